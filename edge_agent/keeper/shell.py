@@ -50,7 +50,6 @@ from edge_agent.keeper.requests import READS, change_of, read_key, start_of
 from edge_agent.keeper.server import Server
 from edge_agent.keeper.spec import StartSpec
 
-MARK_BYTES = 8
 HEARD = (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT)
 UNHEARD = (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGHUP)
 """Signals that the keeper blocks: the first it reads from a descriptor."""
@@ -131,7 +130,7 @@ class Shell:
         if op in READS:
             self._outbox.put(Reply(tag, self._answer(op, body)))
         elif op == "start":
-            event, spec = start_of(body, tag, os.urandom(MARK_BYTES).hex())
+            event, spec = start_of(body, tag, os.urandom(procfs.MARK_BYTES).hex())
             self._specs.setdefault(event.admission.key, spec)
             self._events.append(event)
         else:

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple, NoReturn
 
 from edge_agent.keeper import mounts
 from edge_agent.keeper.machine import linux
-from edge_agent.keeper.machine.procfs import MARK_VARIABLE
+from edge_agent.keeper.machine.procfs import MARK_LIMIT, MARK_VARIABLE
 from edge_agent.keeper.report import StartFault
 from edge_agent.keeper.spec import StartSpec
 
@@ -106,6 +106,8 @@ def _limits(plan: Plan) -> Iterator[tuple[int, tuple[int, int]]]:
         hard = resource.getrlimit(which)[1]
         bound = value if hard == resource.RLIM_INFINITY else min(value, hard)
         yield which, (bound, bound)
+    if resource.getrlimit(MARK_LIMIT)[1] == resource.RLIM_INFINITY:
+        yield MARK_LIMIT, (int(plan.mark, 16), resource.RLIM_INFINITY)
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     most = hard if limits.nofile is None else min(limits.nofile, hard)
     yield resource.RLIMIT_NOFILE, (most if limits.nofile else min(plan.open_files, most), most)

@@ -1,16 +1,23 @@
 """Processes as /proc shows them: who descends from whom, who carries which mark, safe signals.
 
 A process that leaves its session and its parent is still ours: the keeper is a subreaper, so every
-orphan of a task becomes the keeper's child, and a task's environment carries its mark. Reads and
+orphan of a task becomes the keeper's child, and each process of a task carries its mark. Reads and
 signals only; whose a process is, is decided in `machine/members.py`.
 """
 
 import os
+import re
 from typing import Final, NamedTuple
 
 from edge_agent.keeper.machine import linux
 
 MARK_VARIABLE: Final = "INTERTIE_KEEPER_MARK"
+MARK_LIMIT: Final = 10
+"""RLIMIT_LOCKS, which has limited nothing since Linux 2.4.25 (getrlimit(2)). Its value is the mark
+too: programs empty or overwrite their environment, but this they hand on without knowing."""
+MARK_BYTES: Final = 7
+"""So that a mark is a limit, which is a signed number of 64 bits for Python."""
+_MARKED: Final = re.compile(rb"^Max file locks +(\d+)", re.MULTILINE)
 TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
 PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
@@ -83,12 +90,13 @@ def children_of_self() -> list[int]:
 
 
 def mark_of(pid: int) -> str | None:
-    """The mark in a process's environment, as it was when the program was executed."""
+    """The mark in the environment that a program was executed with, or else in its limits."""
     prefix = f"{MARK_VARIABLE}=".encode()
     for entry in read(f"/proc/{pid}/environ").split(b"\0"):
         if entry.startswith(prefix):
             return entry[len(prefix) :].decode("ascii", "replace")
-    return None
+    limit = _MARKED.search(read(f"/proc/{pid}/limits"))
+    return int(limit[1]).to_bytes(8)[-MARK_BYTES:].hex() if limit else None
 
 
 def cgroups_of(pid: int) -> str:

@@ -4,9 +4,10 @@ The parent-death signal reaches only the first process of a task; what that had 
 above each keeper stands its *guard*, a process that only waits for the keeper's end. The kernel
 makes every orphan of a dead keeper the guard's child, whatever session, user or environment it has,
 so the guard knows that nothing is left when it has no child. It dies with nobody but the host, and
-keeps the keeper's locks until it is done: no other keeper begins before.
+keeps the keeper's locks until it is done: no other keeper begins before. A keeper whose guard is
+killed stops as if it had been told to: it could not die safely any more.
 
-The next keeper looks again, for the case that the guard was killed too: groups of our own name and
+The next keeper looks again, for the case that the guard died with it: groups of our own name and
 processes with a mark from the journal are killed until none is left; only then is the run LOST.
 Records of another boot need no killing: nothing survives a boot.
 """
@@ -35,12 +36,14 @@ def part_from_guard(backend: Backend | None, t_kill_ms: int) -> int | None:
         signal.signal(number, signal.SIG_DFL)  # what is ignored cannot be waited for
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     linux.become_subreaper()
+    guard = os.getpid()
     keeper = os.fork()
     if keeper == 0:
         os.setsid()  # no signal to a group reaches both
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
         linux.become_subreaper()  # is not inherited
-        return None
+        linux.die_with_parent(signal.SIGTERM)
+        return None if os.getppid() == guard else 128 + signal.SIGTERM
     code = os.waitstatus_to_exitcode(_end_of(keeper))
     groups = backend.existing() if backend else {}
     _kill_left(groups.values(), _kill_orphans, linux.boot_ns, t_kill_ms)

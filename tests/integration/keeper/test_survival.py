@@ -214,6 +214,33 @@ def test_all_of_a_task_dies_with_the_keeper_though_no_other_keeper_begins(
     assert not any(alive(pid) for pid in pids)
 
 
+def test_a_keeper_that_loses_its_guard_ends_its_tasks_and_itself(
+    box: Any, alive: Any, wait_for: Any
+) -> None:
+    spec = box.python(LEAVES_ALL)
+    box.up().start(spec)
+    pids = [box.pid, *box.printed_pids(spec, 2)]
+    box.process.kill()
+    box.process.wait(20)
+    wait_for(lambda: not any(alive(pid) for pid in pids), "all have ended")
+
+
+def test_what_left_session_and_environment_is_found_after_keeper_and_guard_died_together(
+    box: Any, alive: Any, wait_for: Any
+) -> None:
+    spec = box.python(LEAVES_ALL)
+    box.up().start(spec)
+    pids = box.printed_pids(spec, 2)
+    for number in (signal.SIGSTOP, signal.SIGKILL):
+        os.kill(box.process.pid, number)
+        os.kill(box.pid, number)
+    box.process.wait(20)
+    wait_for(lambda: not alive(box.pid), "the keeper is dead")
+    assert any(alive(pid) for pid in pids), "nobody was left to kill it"
+    assert box.up().run(spec.run).ended.by == "LOST"
+    assert not any(alive(pid) for pid in pids)
+
+
 def test_a_shutdown_stops_every_task_and_refuses_new_ones(box: Any) -> None:
     link = box.up()
     spec = box.spec(
