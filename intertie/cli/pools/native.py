@@ -14,6 +14,7 @@ from intertie.cli.calling import open_pool, run
 from intertie.cli.options import Format, Output
 from intertie.cli.pools.views import RUNS
 from intertie.cli.printing import lines, notice
+from intertie.cli.tasks.repeating import RequestId, new_request_id, repeatable
 from intertie.cli.tasks.specs import Changes, TaskFile, read_task
 from intertie.cli.tasks.submit import upload_progress
 from intertie.errors import Exit
@@ -68,6 +69,7 @@ def submit_native(
         bool, typer.Option("--propagate-exit-code", help="Exit as the task's program did.")
     ] = False,
     quiet: Annotated[bool, typer.Option("-q", "--quiet", help="Print names only.")] = False,
+    request_id: RequestId = None,
     output: Output = Format.TABLE,
 ) -> None:
     """Submit a task of the region's own, which no federation sees or bills.
@@ -76,14 +78,15 @@ def submit_native(
     11 cancelled or evicted, 13 over its time. Ctrl-C leaves it running.
     """
     given = read_task(file, changes)
+    request_id = request_id or new_request_id()
     names: list[str] = []
 
     async def all_of_it() -> PoolRun:
         async with open_pool(ctx) as client:
-            with ExitStack() as stack:
+            with repeatable(request_id), ExitStack() as stack:
                 shown = upload_progress(stack)
                 made = await client.create_native_task(
-                    given.spec, base=given.base, on_progress=shown
+                    given.spec, base=given.base, request_id=str(request_id), on_progress=shown
                 )
             names.append(made.task)
             if not wait:
@@ -102,7 +105,7 @@ def submit_native(
 
 def _goes_on(names: list[str]) -> str:
     if not names:
-        return "interrupted before anything was submitted"
+        return "interrupted"
     task = names[0].rpartition("/")[2]
     return f"interrupted; the task goes on. Stop it: intertie run evict {task} --reason WHY"
 

@@ -20,7 +20,10 @@ def retry(
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Have a parked task tried again, from its checkpoint and with all its attempts."""
+    """Have a parked task tried again, from its checkpoint and with all its attempts.
+
+    Of a task that waits and is excluded from a region, it lifts all exclusions.
+    """
 
     async def ask() -> Task:
         async with open_client(ctx, project) as client:

@@ -88,7 +88,7 @@ async def wait_for(
 def goes_on(names: Sequence[str]) -> str:
     """What to tell after Ctrl-C: the tasks go on."""
     if not names:
-        return "interrupted before anything was submitted"
+        return "interrupted"
     first = names[0].rpartition("/")[2]
     subject = "the task goes on" if len(names) == 1 else f"the {len(names)} tasks go on"
     return (

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack, aclosing
 from dataclasses import dataclass, field
 from typing import Annotated
+from uuid import UUID
 
 import typer
 from rich.console import Console
@@ -14,6 +15,7 @@ from intertie.cli.options import Format, Output, Project
 from intertie.cli.printing import lines, notice, progress_is_shown, structured
 from intertie.cli.tasks.ending import goes_on, state_line, wait_for, worst
 from intertie.cli.tasks.files import write_chunk
+from intertie.cli.tasks.repeating import RequestId, following, new_request_id, repeatable
 from intertie.cli.tasks.specs import Changes, Given, TaskFile, read_task
 from intertie.cli.tasks.views import TASK, TASKS
 from intertie.errors import invalid
@@ -37,6 +39,7 @@ class Submission:
     timeout_s: float | None
     quiet: bool
     fail_if_unmatched: bool
+    request_id: UUID
     names: list[str] = field(default_factory=list)
 
 
@@ -64,6 +67,7 @@ def submit(
     fail_if_unmatched: Annotated[
         bool, typer.Option("--fail-if-unmatched", help="Fail if no region could ever run it.")
     ] = False,
+    request_id: RequestId = None,
     output: Output = Format.TABLE,
 ) -> None:
     """Submit a task.
@@ -77,7 +81,10 @@ def submit(
     if validate_only:
         _validate(ctx, given, project, output)
         return
-    work = Submission(given, count, wait or follow, follow, timeout, quiet, fail_if_unmatched)
+    request_id = request_id or new_request_id()
+    work = Submission(
+        given, count, wait or follow, follow, timeout, quiet, fail_if_unmatched, request_id
+    )
 
     async def all_of_it() -> list[Task]:
         async with open_client(ctx, project) as client:
@@ -100,7 +107,7 @@ def _validate(ctx: typer.Context, given: Given, project: str, output: Format) ->
 
 
 async def _submit(client: Client, work: Submission, output: Format) -> list[Task]:
-    with ExitStack() as stack:
+    with repeatable(work.request_id), ExitStack() as stack:
         shown = upload_progress(stack)
         if work.count == 1:
             created = await _create_one(client, work, shown)
@@ -143,6 +150,7 @@ async def _create_one(client: Client, work: Submission, shown: OnProgress | None
     first = await client.create_task(
         work.given.spec,
         base=work.given.base,
+        request_id=str(work.request_id),
         fail_if_unmatched=work.fail_if_unmatched,
         on_progress=shown,
     )
@@ -157,7 +165,12 @@ async def _create_one(client: Client, work: Submission, shown: OnProgress | None
 async def _create_many(client: Client, work: Submission, shown: OnProgress | None) -> None:
     packed = pack(await client.located(work.given.spec), work.given.base)
     await client.upload(packed, shown)
-    results = await client.create_tasks([packed.spec] * work.count)
+    first = await client.create_task(  # by itself: a batch does not ask whether any region could
+        packed.spec, request_id=str(work.request_id), fail_if_unmatched=work.fail_if_unmatched
+    )
+    further = following(work.request_id, work.count - 1)
+    results = await client.create_tasks([packed.spec] * len(further), request_ids=further)
+    work.names.append(str(first.name))
     work.names += [result.task for result in results if result.task]
     refused = [result.error for result in results if result.error is not None]
     if refused:

@@ -84,6 +84,22 @@ def test_count_submits_so_many_distinct_tasks(place: Any) -> None:
     assert set(listed.split()) == set(names)
 
 
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_submission_repeated_under_its_request_id_gives_the_same_tasks(
+    place: Any, count: int
+) -> None:
+    asked = ("--count", str(count), "--request-id", f"01890000-0000-7000-8000-{count:012}")
+    names = place.submit("once", *asked).split()
+    assert len(set(names)) == count
+    assert place.submit("once", *asked).split() == names
+
+
+def test_none_of_many_is_submitted_that_must_match_and_does_not(place: Any) -> None:
+    asked = ("--count", "3", "--fail-if-unmatched", "--set", "placement.only=[mars]")
+    assert place.cli("submit", place.task_file("nowhere"), *asked).exit_code != 0
+    assert not place.ok("task", "list", "--filter", 'display_name = "nowhere"', "-o", "name")
+
+
 def test_an_array_prints_all_of_its_tasks(place: Any) -> None:
     names = place.submit("array", "--set", "array=3").split()
     assert len(set(names)) == 3

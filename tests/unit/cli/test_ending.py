@@ -80,7 +80,7 @@ def test_a_state_line_tells_where_and_why() -> None:
 
 
 def test_after_ctrl_c_it_is_said_how_to_go_on() -> None:
-    assert "before anything was submitted" in goes_on([])
+    assert goes_on([]) == "interrupted"
     assert "intertie task watch 00-x" in goes_on(["projects/p/tasks/00-x"])
     assert "the 2 tasks go on" in goes_on(["projects/p/tasks/00-x", "projects/p/tasks/00-y"])
 

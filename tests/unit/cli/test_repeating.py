@@ -1,0 +1,27 @@
+"""What somebody is told whose submission got no answer."""
+
+import asyncio
+
+import pytest
+
+from intertie.cli.tasks.repeating import new_request_id, repeatable
+from intertie.errors import Reason, error, invalid
+
+
+@pytest.mark.parametrize(
+    ("end", "is_in_doubt"),
+    [
+        (error(Reason.UNREACHABLE, "No answer."), True),
+        (error(Reason.DEADLINE_EXCEEDED, "Too late."), True),
+        (asyncio.CancelledError(), True),
+        (invalid("run", "is missing"), False),
+    ],
+    ids=["unreachable", "late", "interrupted", "refused"],
+)
+def test_the_request_id_is_told_if_the_outcome_is_unknown(
+    capsys: pytest.CaptureFixture[str], end: BaseException, is_in_doubt: bool
+) -> None:
+    request_id = new_request_id()
+    with pytest.raises(type(end)), repeatable(request_id):
+        raise end
+    assert (f"--request-id {request_id}" in capsys.readouterr().err) is is_in_doubt
