@@ -137,7 +137,7 @@ class Application:
         self._sweepers: tuple[Sweeper | Auditing, ...] = ()
         self._ban_news: BanNews | None = None
         self._evidence = EtcdEvidence(config.replica)
-        self._links = Links()
+        self._links = Links(lambda kind: self.metrics.counter(ALARMS, kind).inc())
         self._prices = Prices()
         self._distances = Distances(self._clock, UNMEASURED, config.timing.rtt_max_age)
         self._specs = SpecForms()

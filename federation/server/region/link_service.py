@@ -165,6 +165,7 @@ class LinkServicer(pb_grpc.LinkServiceServicer):
 
     def _hear(self, link: Link, request: pb.AttachRequest, *, start: int) -> None:
         region = link.hello.region
+        self._links.heard(link)
         for envelope in request.messages[start:]:
             message = region_message_from_pb(envelope)
             check_message(message, link.hello)

@@ -6,21 +6,25 @@ not know what the messages mean.
 
 import asyncio
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from intertie.api.federation.v1 import link_pb2
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.link import Beacon, Beacons, FederationHello, FromFederation, RegionHello
 from intertie.pki.identity import ANONYMOUS, Identity
+from intertie.telemetry.logs import logger
 from intertie.transport.outbox import Outbox
 from intertie.wire.link import federation_message_to_pb
+
+_log = logger(__name__)
 
 
 class Link:
     """One stream: its number tells it from earlier ones of the region.
 
     `peer` is its certificate's identity; `ahead_ms` by how much its clock was ahead at the start;
-    `passed_by` where the replica is that passes it on to us, None if none does.
+    `passed_by` where the replica is that passes it on to us, None if none does. `rival` is another
+    incarnation that was refused since this one last spoke.
     """
 
     def __init__(
@@ -37,6 +41,7 @@ class Link:
         self.ahead_ms = ahead_ms
         self.passed_by = passed_by
         self.is_welcomed = False
+        self.rival = ""
         self.outbox: Outbox[link_pb2.FederationMessage] = Outbox()
 
     def send(self, message: FromFederation) -> bool:
@@ -49,9 +54,10 @@ class Link:
 
 
 class Links:
-    """The present link of each region."""
+    """The present link of each region. `alarm` is told when two live processes are one region."""
 
-    def __init__(self) -> None:
+    def __init__(self, alarm: Callable[[str], None] = lambda _: None) -> None:
+        self._alarm = alarm
         self._by_region: dict[str, Link] = {}
         self._count = 0
         self._beacons = Beacons(beacons=())
@@ -79,6 +85,7 @@ class Links:
         """
         before = self._by_region.get(hello.region)
         if before is not None and before.hello.incarnation != hello.incarnation:
+            before.rival = hello.incarnation
             raise error(
                 Reason.SESSION_TAKEN,
                 f"Another process is attached as {hello.region} "
@@ -93,6 +100,15 @@ class Links:
         self._count += 1
         link = self._by_region[hello.region] = Link(self._count, hello, peer, ahead_ms, passed_by)
         return link
+
+    def heard(self, link: Link) -> None:
+        """It has spoken: so whoever was refused beside it was a clone, not its next life."""
+        rival, link.rival = link.rival, ""
+        if rival:
+            _log.error(
+                "ALARM: two schedulers are one region", region=link.hello.region, other=rival
+            )
+            self._alarm("region_session_taken")
 
     def forget(self, link: Link) -> None:
         """A stream has ended."""

@@ -16,6 +16,7 @@ from intertie.model.link import Assign, CancelRun, LeaseGrant, RegionHello, RunC
 from intertie.model.spec import Residency, Tolerance
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState
 from intertie.model.token import Epoch, Token
+from intertie.telemetry.metrics import ALARMS
 from intertie.testing.fake_region import FakeRegion
 from intertie.testing.waiting import eventually
 from intertie.transport.failure import error_from_rpc
@@ -352,6 +353,14 @@ async def test_a_second_process_of_a_region_is_refused_while_the_first_is_attach
         return True
 
     await eventually(admitted)
+
+
+async def test_a_clone_of_a_region_that_lives_raises_an_alarm(
+    place: Any, replica: Application, eu: FakeRegion
+) -> None:
+    await attach_refused(place.region(replica.address, incarnation="life-2"))
+    await eu.summarise()
+    await eventually(replica.metrics.counter(ALARMS, "region_session_taken")._value.get)
 
 
 async def test_a_new_stream_of_the_same_process_takes_over(
