@@ -16,6 +16,7 @@ from edge_agent.adapters.files.folders import Folders, RunFolders
 from edge_agent.adapters.files.trees import Trees
 from edge_agent.adapters.keeping.process import KeeperProcess
 from edge_agent.adapters.keeping.supervision import Supervision
+from edge_agent.adapters.machine import machine_id
 from edge_agent.adapters.outward import Outward, Parts, TaskSettings
 from edge_agent.adapters.region.connection import Connection
 from edge_agent.adapters.region.link import Dialling, RegionLink
@@ -307,6 +308,7 @@ class Application:
             runs=tuple(listed),
             keeper_incarnation=self.keeping.incarnation,
             address=self.settings.address,
+            machine=machine_id(self.keeping.journal),
         )
 
     def _find_logs(self, task: str, n: int) -> tuple[RunFolders, bool] | None:

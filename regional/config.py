@@ -381,6 +381,7 @@ class Config(Settings):
             jurisdiction=self.jurisdiction,
             incarnation=incarnation,
             software=software,
+            is_shared=self.store_url.startswith("postgres"),
             max_queue=self.max_queue,
             declared=self.declared_tags,
         )

@@ -389,9 +389,10 @@ class FederationCore:
             assert self.open[after.project] >= 0, "more ends than submissions"
             self.queue.remove(after.id)
         else:
-            if after.id in self.queue and not _waits_on(before, after):
+            waits_on = _waits_on(before, after)
+            if after.id in self.queue and not waits_on:
                 self.queue.remove(after.id)
-            self._index(after, waits=before.state is not TaskState.PENDING)
+            self._index(after, waits=not waits_on)
         self._write(after)
         if before.state is not after.state or _stage(before) != _stage(after):
             self._record(before, after, reason, actor, message)
@@ -476,10 +477,10 @@ def changed_meanwhile(task: Task) -> IntertieError:
 def _waits_on(before: Task, after: Task) -> bool:
     """Whether a task that waits for a region goes on waiting as it did."""
     waits = after.state is TaskState.PENDING or lifecycle.wants_another(after)
-    return waits and after.state is before.state
+    return waits and after.state is before.state and after.excluded == before.excluded
 
 
 def _stage(task: Task) -> tuple[object, ...]:
-    """What of a run is worth an event: where and how far it is, not each checkpoint of it."""
+    """What is worth an event: where a run is or may be, and how far; not each checkpoint of it."""
     run = task.run
-    return () if run is None else (run.token, run.state, run.node)
+    return () if run is None else (run.token, run.state, run.node, task.excluded)

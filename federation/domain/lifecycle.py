@@ -193,7 +193,7 @@ def rejected(task: Task, reason: str, message: str, now_ms: int) -> Task:
 
 
 def excluding(task: Task, region: str) -> Task:
-    """The waiting task, never to be sent to this region again."""
+    """The waiting task, not to be sent to this region again unless a person says so."""
     return changed(task, excluded=tuple(sorted({*task.excluded, region})))
 
 
@@ -324,6 +324,13 @@ def retried(task: Task, now_ms: int) -> Task:
         backoff=0,
         retried_run=task.epoch.n,
     )
+
+
+def readmitted(task: Task, now_ms: int) -> Task:
+    """The waiting task as a person has it tried where it was excluded."""
+    assert task.state is TaskState.PENDING, "exclusions that a region holds are not lifted"
+    runs = tuple(changed(run, excluded=()) for run in task.runs)
+    return moved(task, task.state, now_ms, excluded=(), runs=runs, backoff=0)
 
 
 def _newest(task: Task) -> Run:

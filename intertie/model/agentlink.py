@@ -24,6 +24,7 @@ class AgentHello(Value, frozen=True, kw_only=True):
     """First message: which node, since when, what it has, which runs it holds.
 
     `address` is a host name or IP address by which the other nodes of the region reach it.
+    `machine` is the same over all boots of one machine, and another on another one.
     """
 
     node: str
@@ -38,6 +39,7 @@ class AgentHello(Value, frozen=True, kw_only=True):
     keeper_incarnation: str = ""
     features: tuple[str, ...] = ()
     address: str = ""
+    machine: str = ""
 
 
 class Beat(Value, frozen=True, kw_only=True):

@@ -90,6 +90,11 @@ class Peers:
     banned: Callable[[Banned], None]
 
 
+def jittered_s(backoff_s: float, rng: random.Random) -> float:
+    """Half of it to all of it: regions that lost the federation together come back apart."""
+    return rng.uniform(backoff_s / 2, backoff_s)
+
+
 class FederationLink:
     """See the module's text.
 
@@ -167,7 +172,7 @@ class FederationLink:
             lived_s = (self._peers.clock.now().boot_ns - attached_ns) / 1e9
             backoff_s = FIRST_BACKOFF_S if lived_s > MOST_BACKOFF_S else backoff_s * 2
             backoff_s = min(backoff_s, MOST_BACKOFF_S)
-            await asyncio.sleep(backoff_s * (0.5 + self._peers.rng.random() / 2))
+            await asyncio.sleep(jittered_s(backoff_s, self._peers.rng))
 
     def _say(self, problem: IntertieError) -> None:
         """Log why a stream ended; a refusal that each further dial repeats is logged once."""

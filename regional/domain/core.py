@@ -8,7 +8,7 @@ transition and its pending usage durable in one commit and keeps every index tru
 from collections.abc import Iterable, Mapping, Sequence
 
 from intertie.drive.drive import Loaded
-from intertie.drive.effects import Erase, Record, Reserve, Tick, Write
+from intertie.drive.effects import Erase, Hold, Record, Reserve, Tick, Write
 from intertie.drive.timers import earliest
 from intertie.metering import records
 from intertie.metering.records import Body
@@ -187,8 +187,16 @@ class RegionCore:
             case _:
                 raise AssertionError(f"unknown event {event!r}")
         self.scheduling.place()
+        return self._effects()
+
+    def _effects(self) -> Sequence[object]:
+        """All that the present event has come to."""
         if self._pending:
             self.emit(UsagePending(count=self._pending))
+        if self._out and self.site.is_shared:
+            # Who was followed and does not know it would grant leases that the next one does not
+            # count, and disown the runs that the next one has begun.
+            self.emit(Hold(SHARD))
         return self._out
 
     def emit(self, effect: object) -> None:

@@ -8,13 +8,15 @@ from intertie.values import Value, field
 class Site(Value, frozen=True, kw_only=True):
     """Who and where this region is, and what it lends.
 
-    `declared` are the capability tags that the operator gives its nodes.
+    `declared` are the capability tags that the operator gives its nodes. `is_shared`: another
+    scheduler can take the store while this one lives.
     """
 
     region: str
     jurisdiction: str
     incarnation: str
     software: str = ""
+    is_shared: bool = False
     max_queue: int = 10_000
     declared: Mapping[str, str] = field(default_factory=dict)
 

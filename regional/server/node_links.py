@@ -175,8 +175,9 @@ def _taken(before: NodeLink) -> IntertieError:
 def _other_keeper(node: str, run: str) -> IntertieError:
     return error(
         Reason.SESSION_TAKEN,
-        f"{run} may still run under another keeper of {node}, whose journal this one has not.",
-        remedy="Start the agent with its former state_dir. If that is lost, boot the host anew, or "
+        f"{run} may still run under another keeper of {node}: on another machine, or with another "
+        "state_dir.",
+        remedy="Start the agent on its former machine, with its former state_dir. If that is lost, "
         f"end what runs there and say so: intertie node remove {node} --it-is-dead.",
         metadata={"node": node},
     )

@@ -78,13 +78,14 @@ class Supervision:
     def incarnation(self) -> str:
         """`JOURNAL/LIFE` of the keeper that was last spoken with.
 
-        Another life with the same journal is proof of death. A keeper of an earlier version names
-        its boot in place of the journal.
+        Another life with the same journal is proof of death.
         """
-        hello = self.hello
-        if hello is None:
-            return ""
-        return f"{hello.journal or hello.boot_id}/{hello.started_boot_ns}"
+        return f"{self.journal}/{self.hello.started_boot_ns}" if self.hello else ""
+
+    @property
+    def journal(self) -> str:
+        """The id of that keeper's journal; one of an earlier version names its boot instead."""
+        return (self.hello.journal or self.hello.boot_id) if self.hello else ""
 
     def start(self) -> None:
         """Begin."""

@@ -1,7 +1,7 @@
-"""A person has a parked task tried again.
+"""A person has a task tried again: what holds it back is lifted, and only that.
 
-It waits as if it had just been submitted, with its checkpoint, its history and its exclusions; only
-its attempts count anew. Must not touch a task that is not parked.
+A parked task gets all its attempts anew and keeps its exclusions. One that waits loses its
+exclusions, for they may have left it no place. Both keep checkpoint and history.
 """
 
 from typing import TYPE_CHECKING
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class RetryTask(Value, frozen=True, kw_only=True):
-    """A person asks that a parked task be tried again."""
+    """A person asks that a task be tried again."""
 
     ticket: int
     id: str
@@ -35,11 +35,14 @@ def retry(core: "FederationCore", event: RetryTask) -> None:
     task = core.asked_for(event)
     if task is None:
         return
-    if task.state is not TaskState.PARKED:
+    if task.state is TaskState.PARKED:
+        after = lifecycle.retried(task, core.now.utc_ms)
+    elif task.state is TaskState.PENDING and task.excluded:
+        after = lifecycle.readmitted(task, core.now.utc_ms)
+    else:
         core.emit(Fail(event.ticket, not_parked(task)))
         return
     core.reserve(event, task)
-    after = lifecycle.retried(task, core.now.utc_ms)
     core.change(task, after, "RETRY", event.actor, event.reason)
     assert task.id in core.queue, "a task that is tried again waits for a region"
     core.emit(Reply(event.ticket, after))
@@ -47,15 +50,11 @@ def retry(core: "FederationCore", event: RetryTask) -> None:
 
 def not_parked(task: Task) -> IntertieError:
     """WRONG_STATE for a task that is not parked."""
-    remedy = "It needs no retry: it goes on by itself."
-    if task.is_final:
-        remedy = "Submit it anew."
-    elif task.state is TaskState.PENDING and task.excluded:
-        regions = ", ".join(task.excluded)
-        remedy = f"It never returns to {regions}: to have it tried there, submit it anew."
+    remedy = "Submit it anew." if task.is_final else "It needs no retry: it goes on by itself."
     return error(
         Reason.WRONG_STATE,
-        f"{task.name} is {task.state.value}; only a parked task is tried again.",
+        f"{task.name} is {task.state.value}; only a parked task is tried again, or one that "
+        "waits and is excluded from a region.",
         remedy=remedy,
         metadata={"resource": str(task.name), "state": task.state.value},
     )

@@ -148,7 +148,7 @@ def _sentence(check: Check, region: str, demand: Demand) -> str:
     assert not check.holds, "nothing is to be changed about what holds"
     match check.name:
         case "placement" if region in demand.excluded:
-            return f"It was refused or failed at {region}, which is final for this task."
+            return f"It was refused or failed at {region}; if that is mended: intertie task retry."
         case "placement":
             return f"Let placement allow {region}."
         case "lending":

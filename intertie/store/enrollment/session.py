@@ -100,5 +100,6 @@ def remember_incarnation(directory: Path, incarnation: str) -> tuple[str, ...]:
     path = directory / "incarnations.json"
     earlier = tuple(json.loads(read_private(path))) if path.exists() else ()
     kept = [*earlier[-KEPT:], incarnation]
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)  # a store elsewhere makes none
     write_private(path, json.dumps(kept).encode())
     return earlier

@@ -2,12 +2,14 @@
 
     federation regions=2 nodes=2       begin; regions are suzhou, hangzhou, berlin, oslo; replicas=2
     submit a mode=move after=8s lasts=60s saves=1s within=CN cpu=500 gang=2 devices=0
+    submit b native=suzhou             a task of the region's own
     cancel a
     reclaim suzhou within=5s           the owner takes a part back
     drain suzhou                       the federation empties a region
     decide cordon suzhou               see `intertie.twin.scenarios.decisions`
     suspect suzhou-1                   its region's operator sets a node aside
-    retry a                            a person has a parked task tried again
+    remove suzhou-1                    or declares it dead
+    retry a                            a person has a task tried again
     fault cut suzhou federation        any kind of `intertie.twin.swarm.faults`, until mended
     mend cut suzhou federation
     fault old_owner suzhou             an earlier owner of the federation's shards answers it
@@ -53,6 +55,7 @@ from intertie.twin.swarm.draw import PLACES
 from intertie.twin.swarm.faults import ALL_KINDS
 from intertie.twin.swarm.plan import Ask, Fault, NodePlan, Plan, RegionPlan
 from intertie.twin.swarm.taken import Taken
+from regional.domain.runs.run import RegionRun
 
 Words = dict[str, str]
 SETTLE_MS = 150_000
@@ -149,7 +152,8 @@ class Stage:
             ),
         )
         self._waiting.append(name)
-        self._ask(Ask(kind="submit", at_ms=0, spec=spec))
+        region = named.get("native", "")
+        self._ask(Ask(kind="native" if region else "submit", at_ms=0, spec=spec, region=region))
 
     def _do_cancel(self, positional: list[str], _: Words) -> None:
         self._of_task(CancelTask, positional[0])
@@ -178,6 +182,9 @@ class Stage:
     def _do_suspect(self, positional: list[str], _: Words) -> None:
         (node,) = positional
         self._decided(suspicion(node), self._cluster.machines[node].region)
+
+    def _do_remove(self, positional: list[str], _: Words) -> None:
+        self._ask(Ask(kind="remove", at_ms=0, node=positional[0]))
 
     def _decided(self, make: Callable[[int], object], by: str = FEDERATION) -> None:
         self._cluster.ask(
@@ -224,7 +231,8 @@ class Stage:
                 for key in machine.keeper.living
                 if key.task.endswith(self._names[name])
             ]
-            self._moved.append(f"{name}: {self._states.get(name)}; lives on {living or 'nothing'}")
+            state = self._states.get(name, "native")
+            self._moved.append(f"{name}: {state}; lives on {living or 'nothing'}")
 
     def _do_bill(self, positional: list[str], _: Words) -> None:
         id_ = self._id(positional[0])
@@ -284,6 +292,11 @@ class Stage:
                 for kind, _, value in entry.rows:
                     if kind in ("task", "done") and isinstance(value, Task):
                         self._changed(value)
+            case Committed(rows=rows) if self._waiting:
+                for _, _, run in rows:
+                    if isinstance(run, RegionRun) and run.native and not run.has_begun:
+                        self._names[self._waiting.pop(0)] = run.task.rpartition("/")[2]
+                        return
             case Owned(shard=0, what="taken"):
                 self._moved.append(f"the shards are taken by {entry.process.partition('/')[0]}")
             case Lived(what="begin" | "end" | "freeze" | "thaw"):

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from intertie.twin.swarm.plan import Ask, Fault, Plan
-from intertie.twin.swarm.together import followed, hung, parted, rolling, strained
+from intertie.twin.swarm.together import followed, hung, parted, rolling, strained, written_off
 
 Add = Callable[[random.Random, Plan], Plan]
 
@@ -108,6 +108,7 @@ _PARTS: dict[str, tuple[float, *tuple[Add, ...]]] = {
     "taken back": (0.15, _taken_back, _services),
     "parted": (0.15, parted, _services),
     "rolling": (0.15, rolling, _services),
+    "written off": (0.1, written_off),
     "hung": (0.15, _crowd, _services, hung),
     "followed": (0.1, followed),
     "strained": (0.4, strained),

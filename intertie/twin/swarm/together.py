@@ -11,7 +11,7 @@ from dataclasses import replace
 from intertie.twin.parts.federation import FEDERATION
 from intertie.twin.replicas.database import STORE
 from intertie.twin.replicas.etcd import ETCD
-from intertie.twin.swarm.plan import Fault, Plan
+from intertie.twin.swarm.plan import Ask, Fault, Plan
 
 
 def parted(rng: random.Random, plan: Plan) -> Plan:
@@ -45,6 +45,18 @@ def rolling(rng: random.Random, plan: Plan) -> Plan:
         cuts.append(Fault(kind="cut", at_ms=at_ms, for_ms=for_ms, target=node.id, other=region.id))
         at_ms += rng.randint(3_000, 8_000)
     return _with(plan, cuts)
+
+
+def written_off(rng: random.Random, plan: Plan) -> Plan:
+    """A region's nodes lose their power and are declared dead; then they come back after all."""
+    at_ms = rng.randint(2_000, plan.safety_ms // 3)
+    nodes = [node.id for node in rng.choice(plan.regions).nodes]
+    asks = (Ask(kind="remove", at_ms=at_ms + rng.randint(4_000, 7_000), node=n) for n in nodes)
+    outages = (
+        Fault(kind="power", at_ms=at_ms, for_ms=rng.randint(8_000, 15_000), target=node)
+        for node in nodes
+    )
+    return _with(replace(plan, asks=(*plan.asks, *asks)), outages)
 
 
 def hung(rng: random.Random, plan: Plan) -> Plan:

@@ -46,7 +46,7 @@ def _vouched(core: "RegionCore", event: FenceRun, run: RegionRun) -> RegionRun:
     core.change(run, changed(vouched, revision=run.revision + 1))
     vouched = core.runs[run.key]
     message = f"{event.actor} vouches that it is dead: {event.reason}"
-    after = core.ends.lost(vouched, message, dead=True)
+    after = core.ends.lost(vouched, message)
     core.fencing.keep(vouched)  # for the case that it is not
     fact = {"fenced": str(run.token), "node": run.node, "by": event.actor, "reason": event.reason}
     core.emit(Record(SHARD, run.key, run.project, fact))

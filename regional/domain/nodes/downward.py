@@ -2,7 +2,7 @@
 
 A node out of touch loses nothing by silence alone. `move` runs stop themselves when their lease is
 over, and only then may they start elsewhere; the others wait for the node, for proof of death
-(another boot, or a keeper that began anew), or for an operator.
+(another boot of its machine, or a keeper that began anew), or for an operator.
 """
 
 from collections.abc import Sequence
@@ -86,6 +86,7 @@ class Downward:
                 life_of(core.nodes[node].hello),
                 devices,
                 core.now,
+                machine=core.nodes[node].hello.machine,
                 metered_ms=core.held_by(node).metered_until_ms,
                 master=master,
             )
@@ -385,7 +386,7 @@ class Downward:
                 for run in [r for r in held.runs.values() if r.is_move]:
                     if not core.guard.may_move():
                         break
-                    core.ends.lost(run, "its node was silent until the lease was over", silent=True)
+                    core.ends.lost(run, "its node was silent until the lease was over")
                     core.fencing.keep(run)
             node = core.nodes.get(node_id)
             if core.now.boot_ns >= self._unknown_ns(node_id):

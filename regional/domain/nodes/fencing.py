@@ -37,7 +37,8 @@ class Fencing:
     def keep(self, run: RegionRun) -> None:
         """A placement was given up, and its death is not known."""
         held = self._core.held_by(run.node)
-        assert run.key not in held.runs, "it is given up already"
+        present = held.runs.get(run.key)
+        assert present is None or present.token > run.token, "it is given up already"
         held.keep(run)
         self._core.emit(Write(SHARD, UNFENCED, _row(run), run))
 
@@ -70,7 +71,11 @@ class Fencing:
         """Placements that may live where this node, as it now is, can neither see nor kill them."""
         listed = {placement_of(run.task, run.token) for run in hello.runs}
         held = self._held(hello.node).runs.values()
-        return [run for run in held if run.placement not in listed and _is_hidden(run, hello)]
+        return [
+            run
+            for run in held
+            if _is_elsewhere(run, hello) or (run.placement not in listed and _is_hidden(run, hello))
+        ]
 
     def _drop(self, run: RegionRun) -> None:
         self._held(run.node).let_go(run.placement)
@@ -94,7 +99,7 @@ def gave_up(update: AgentRunUpdate) -> bool:
 
 
 def is_dead(run: RegionRun, hello: AgentHello) -> bool:
-    """Whether no process can be left of a placement that a node, as it now is, does not list.
+    """Whether no process can be left on this machine of a placement that it does not list.
 
     Another boot is proof. Another keeper is if it has the journal of the one before it, for then it
     killed what that one had left; unless the kill failed already.
@@ -102,6 +107,12 @@ def is_dead(run: RegionRun, hello: AgentHello) -> bool:
     boot, _, keeper = run.life.partition("/")
     other_keeper = keeper != hello.keeper_incarnation and not _is_hidden(run, hello)
     return boot != hello.boot_id or (other_keeper and not run.unkillable)
+
+
+def _is_elsewhere(run: RegionRun, hello: AgentHello) -> bool:
+    """Whether it was placed on another machine: what this one lists of it is from a copied disk."""
+    boot = run.life.partition("/")[0]
+    return boot != hello.boot_id and run.machine not in ("", hello.machine)
 
 
 def _is_hidden(run: RegionRun, hello: AgentHello) -> bool:

@@ -62,17 +62,15 @@ class Ends:
             core.fencing.keep(changed(run, unkillable=True))
         core.downward.send(run.node, AckRun(task=run.task, token=run.token))
 
-    def lost(
-        self, run: RegionRun, message: str, *, silent: bool = False, dead: bool = False
-    ) -> RegionRun:
+    def lost(self, run: RegionRun, message: str, *, dead: bool = False) -> RegionRun:
         """A placement that cannot live any longer: elsewhere if it may, else it ends LOST.
 
         Returns what became of the run, which may be closed by then.
 
-        A node that is silent or was declared dead is not tried again for the run; one that merely
-        began anew may be.
+        A node that was declared `dead` is not tried again for the run. One that was silent or began
+        anew may be: it gets no work before it answers, and it may be the only one.
         """
-        failure = FailureClass.HARDWARE if silent or dead else None
+        failure = FailureClass.HARDWARE if dead else None
         assert run.node, "a run that waits is not lost"
         cause = Cause(Outcome.LOST, failure, "region", message)
         if run.stop is not None and not run.stop.again:

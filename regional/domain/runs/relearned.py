@@ -150,6 +150,7 @@ def _placed_since(run: RegionRun, since: Since) -> RegionRun:
         token=since.token,
         node=since.node,
         life="",
+        machine="",
         devices=(),
         placements=run.placements + since.token.sub - run.token.sub,
         local_retries=retries,

@@ -48,6 +48,7 @@ class RegionRun(Value, frozen=True, kw_only=True):
     over all placements: it never passes `caps`, what the grant allows. `metered_until_ms` is where
     the last metered interval ended, of the run or of what was on its node before: the next one
     begins no earlier, whatever the clock of its node.
+    `machine` is the one that its node was when it was placed, empty if that is not known.
     `placed_at` is `placement_ms` by the boot clock of the region, see `passed_ms`.
     `places`: where its data come from, as the assignment said; `until_ms`: when its deadline
     passes, by this region's clock, 0 = never.
@@ -79,6 +80,7 @@ class RegionRun(Value, frozen=True, kw_only=True):
     outcome: Outcome | None = None
     node: str = ""
     life: str = ""
+    machine: str = ""
     devices: tuple[int, ...] = ()
     placements: int = 0
     local_retries: int = 0
@@ -211,6 +213,7 @@ def placed(
     devices: tuple[int, ...],
     now: Now,
     *,
+    machine: str,
     metered_ms: int,
     master: str = "",
 ) -> RegionRun:
@@ -229,6 +232,7 @@ def placed(
         token=run.token.next(),
         node=node,
         life=life,
+        machine=machine,
         devices=devices,
         master=master,
         placements=run.placements + 1,
@@ -257,6 +261,7 @@ def requeued(run: RegionRun, message: str, *, cause: str, exclude: bool) -> Regi
         RunState.QUEUED,
         node="",
         life="",
+        machine="",
         devices=(),
         excluded=excluded,
         local_retries=run.local_retries - 1,

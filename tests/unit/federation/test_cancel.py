@@ -4,7 +4,7 @@ from typing import Any
 
 from intertie.drive.effects import Erase, Fail, Reply, Reserve, Write
 from intertie.errors import Reason
-from intertie.model.link import CancelRun
+from intertie.model.link import CancelRun, OfferRelease, OfferRequest
 from intertie.model.states import Outcome, RunState, TaskState
 
 
@@ -16,6 +16,19 @@ def test_a_waiting_task_is_cancelled_at_once(room: Any, pick: Any) -> None:
     assert pick.one(effects, Erase).key == task.id
     assert pick.one(effects, Reserve).name.startswith("demo/")
     room.check()
+
+
+def test_a_task_that_is_cancelled_between_offer_and_assignment_is_sent_nowhere(
+    room: Any, pick: Any
+) -> None:
+    room.attach()
+    task = room.submit()
+    ((_, asked),) = pick.sends(room.wait(0.001), OfferRequest)
+    room.cancel(task)
+    effects = room.offer(asked)
+    assert not pick.some(effects, Write), "neither an assignment nor its grant"
+    assert pick.sends(effects, OfferRelease)
+    assert room.state(task) is TaskState.CANCELLED
 
 
 def test_a_task_in_backoff_is_cancelled_at_once_and_never_placed(room: Any, spec: Any) -> None:

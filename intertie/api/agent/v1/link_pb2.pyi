@@ -59,7 +59,7 @@ class AgentRun(_message.Message):
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., lacks_order: bool = ...) -> None: ...
 
 class AgentHello(_message.Message):
-    __slots__ = ("node", "incarnation", "boot_id", "site", "software", "protocol_min", "protocol_max", "capability", "runs", "keeper_incarnation", "features", "address")
+    __slots__ = ("node", "incarnation", "boot_id", "site", "software", "protocol_min", "protocol_max", "capability", "runs", "keeper_incarnation", "features", "address", "machine")
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     BOOT_ID_FIELD_NUMBER: _ClassVar[int]
@@ -72,6 +72,7 @@ class AgentHello(_message.Message):
     KEEPER_INCARNATION_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    MACHINE_FIELD_NUMBER: _ClassVar[int]
     node: str
     incarnation: str
     boot_id: str
@@ -84,7 +85,8 @@ class AgentHello(_message.Message):
     keeper_incarnation: str
     features: _containers.RepeatedScalarFieldContainer[str]
     address: str
-    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., boot_id: _Optional[str] = ..., site: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[AgentRun, _Mapping]]] = ..., keeper_incarnation: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ...) -> None: ...
+    machine: str
+    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., boot_id: _Optional[str] = ..., site: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[AgentRun, _Mapping]]] = ..., keeper_incarnation: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., machine: _Optional[str] = ...) -> None: ...
 
 class Beat(_message.Message):
     __slots__ = ("seq", "free_disk_bytes", "pressure")

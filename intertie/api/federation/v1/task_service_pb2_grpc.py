@@ -158,7 +158,7 @@ class TaskServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def RetryTask(self, request, context):
-        """Has a PARKED task tried again, with all its attempts.
+        """Has a PARKED task tried again, with all its attempts; or a PENDING one where it was excluded.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -1,12 +1,13 @@
-"""I10: an excluded node or region is never chosen again, and tries stay in their budget. I12: a
-node that was set aside gets no work, nor does one that was declared dead, until it is back clean.
+"""I10: an excluded node or region is not chosen again unless a person says so, and tries stay in
+their budget. I12: a node that was set aside gets no work, nor does one that was declared dead,
+until it is back clean.
 """
 
 from collections.abc import Callable, Mapping
 from typing import Any
 
 from intertie.model.states import TaskState
-from intertie.model.task import Task
+from intertie.model.task import Task, TaskEvent
 from intertie.twin.checkers.base import Checker
 from intertie.twin.engine.history import Committed
 from regional.domain.runs.run import RegionRun
@@ -30,6 +31,10 @@ class Exclusion(Checker):
         return {Committed: self._commit}
 
     def _commit(self, entry: Committed) -> None:
+        for event in entry.events:
+            match event:
+                case TaskEvent(reason="RETRY", before=TaskState.PENDING):
+                    self._lift(event.task)
         for kind, key, value in entry.rows:
             if kind in self._aside:
                 nodes = self._aside[kind]
@@ -39,6 +44,10 @@ class Exclusion(Checker):
                 self._task(entry.at_ms, value)
             elif kind == "run" and isinstance(value, RegionRun):
                 self._run(entry.at_ms, entry.store, key, value)
+
+    def _lift(self, task: str) -> None:
+        self._tasks.pop(task.rpartition("/")[2], None)
+        self._shunned = {key: nodes for key, nodes in self._shunned.items() if key[1] != task}
 
     def _task(self, at_ms: int, task: Task) -> None:
         before = self._tasks.get(task.id)

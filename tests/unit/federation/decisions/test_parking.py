@@ -147,13 +147,12 @@ def test_a_retry_forgets_no_exclusion(room: Any, spec: Any) -> None:
     assert run.excluded == ("n1",), "the next assignment names it (I10)"
 
 
-def test_a_task_that_its_region_gave_back_is_not_said_to_go_on_by_itself(
-    room: Any, pick: Any
-) -> None:
+def test_a_retry_of_a_task_that_waits_lifts_its_exclusions(room: Any, pick: Any) -> None:
     task = room.running()
-    room.end(task, Outcome.REJECTED)
-    remedy = pick.one(_retry(room, task), Fail).error.remedy
-    assert "never returns to eu" in remedy
+    room.end(task, Outcome.REJECTED, excluded=("n1",))
+    assert room.task(task).excluded == ("eu",)
+    after = pick.one(_retry(room, task), Reply).value
+    assert (after.excluded, after.runs[0].excluded) == ((), ())
 
 
 @pytest.mark.parametrize("how", ["waits", "runs"])

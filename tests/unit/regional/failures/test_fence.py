@@ -59,7 +59,7 @@ def test_where_nothing_else_is_the_run_ends_lost(silent: Any) -> None:
     region, task, _ = silent
     assert any(isinstance(e, Reply) for e in _fence(region, task))
     run = region.run(task)
-    assert (run.outcome, run.excluded) == (Outcome.LOST, ("n1",))
+    assert (run.outcome, run.excluded) == (Outcome.LOST, ())
     assert [f.outcome for f in run.failures] == [Outcome.LOST]
 
 

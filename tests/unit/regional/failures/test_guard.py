@@ -7,6 +7,7 @@ import pytest
 from intertie.drive.effects import Fail, Tick
 from intertie.model.agentlink import StartRun
 from intertie.model.guard import GuardChanged
+from intertie.model.states import Outcome
 from regional.domain.events import AcknowledgeGuard
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
@@ -45,21 +46,21 @@ def _silence(region: Any, count: int) -> list[object]:
     return out
 
 
-def _excluded(region: Any, tasks: list[str]) -> int:
-    """How many runs were given up with their node: it is excluded since."""
-    return sum(NODES[i] in region.run(task).excluded for i, task in enumerate(tasks))
+def _given_up(region: Any, tasks: list[str]) -> int:
+    """How many runs were given up with their node."""
+    return sum(region.run(task).outcome is Outcome.LOST for task in tasks)
 
 
 def test_two_of_five_silent_nodes_lose_their_runs(busy: tuple[Any, list[str]]) -> None:
     region, tasks = busy
     assert not _changes(_silence(region, 2))
-    assert _excluded(region, tasks) == 2
+    assert _given_up(region, tasks) == 2
 
 
 def test_three_of_five_silent_nodes_lose_nothing(busy: tuple[Any, list[str]]) -> None:
     region, tasks = busy
     assert _changes(_silence(region, 3)) == [True]
-    assert _excluded(region, tasks) == 0
+    assert _given_up(region, tasks) == 0
     status = region.core.guard.status()
     assert (status.silent, status.held) == (NODES[:3], 3)
 
@@ -72,7 +73,7 @@ def test_an_operator_lets_them_go(busy: tuple[Any, list[str]]) -> None:
     )
     assert _changes(region.do(word)) == [False]
     region.do(Tick())
-    assert _excluded(region, tasks) == 3
+    assert _given_up(region, tasks) == 3
     assert any(isinstance(effect, Fail) for effect in region.do(word))
 
 
@@ -85,4 +86,4 @@ def test_half_back_ends_it(busy: tuple[Any, list[str]]) -> None:
     assert False in _changes(region.do(Tick()))
     region.pass_ms(1_500)
     region.do(Tick())
-    assert _excluded(region, tasks) == 2
+    assert _given_up(region, tasks) == 2

@@ -7,7 +7,7 @@ import pytest
 from intertie.drive.effects import Tick
 from intertie.model.agentlink import AckRun, AgentLease, AgentRunUpdate, StartRun, StopRun
 from intertie.model.link import LeaseGrant, RunUpdate
-from intertie.model.states import FailureClass, Outcome, Reachability, RunState
+from intertie.model.states import Outcome, Reachability, RunState
 from intertie.values import changed
 from regional.domain.events import RenewalSent, TurnAway
 from regional.domain.nodes.leases import LEASED, Leased
@@ -35,7 +35,7 @@ def test_a_move_run_starts_elsewhere_only_when_its_lease_is_over(linked: Any, as
     (again,) = ask.sent(linked.do(Tick()), StartRun, "n2")
     assert again.token == order.token.next()
     run = linked.run(task)
-    assert (run.placements, run.excluded, run.local_retries) == (2, ("n1",), 1)
+    assert (run.placements, run.excluded, run.local_retries) == (2, (), 1)
 
 
 def test_the_lease_counts_from_the_last_beat_that_was_heard(linked: Any, ask: Any) -> None:
@@ -78,7 +78,7 @@ def test_a_move_run_for_which_no_node_is_left_returns_to_the_federation(
     linked.pass_ms(OVER_MS)
     linked.renew()
     update = ask.sent(linked.do(Tick()), RunUpdate)[-1]
-    assert (update.outcome, update.failure_class) == (Outcome.LOST, FailureClass.HARDWARE)
+    assert (update.outcome, update.excluded) == (Outcome.LOST, ())
     assert linked.run(task).state is RunState.ENDED
 
 
@@ -167,6 +167,31 @@ def test_another_boot_is_proof_of_death(linked: Any, ask: Any, spec: Any) -> Non
     _running(linked, ask, spec)
     linked.detach("n1")
     assert len(ask.sent(linked.attach("n1", boot="b2"), StartRun)) == 1
+
+
+@pytest.mark.parametrize("disk", ["empty", "copied"])
+def test_another_machine_with_the_identity_of_a_node_proves_nothing(
+    linked: Any, ask: Any, spec: Any, disk: str
+) -> None:
+    task, order = _running(linked, ask, spec)
+    linked.restart()
+    listed = [order] if disk == "copied" else []
+    out = linked.attach("n1", boot="b2", machine="m2", runs=listed, state=RunState.ENDED)
+    assert out == [TurnAway(node="n1", link=linked.links["n1"], run=task)]
+    assert linked.run(task).state is RunState.RUNNING
+
+
+def test_a_machine_that_got_another_name_is_known_by_its_boot(
+    linked: Any, ask: Any, spec: Any
+) -> None:
+    _, order = _running(linked, ask, spec)
+    linked.detach("n1")
+    assert ask.kinds(linked.attach("n1", machine="m2", runs=[order])) == ["AgentWelcome"]
+
+
+def test_a_node_without_runs_may_come_back_as_another_machine(linked: Any, ask: Any) -> None:
+    linked.detach("n1")
+    assert ask.kinds(linked.attach("n1", boot="b2", machine="m2")) == ["AgentWelcome"]
 
 
 def test_the_same_keeper_without_the_run_is_asked_and_proves_nothing(

@@ -419,3 +419,13 @@ def test_half_of_a_large_pool_is_taken_back_in_one_step() -> None:
 
     small = min(cpu_s(1_000) for _ in range(3))
     assert min(cpu_s(8_000) for _ in range(2)) < 24 * small  # 8 if linear, 64 if not
+
+
+def test_a_reclaim_of_what_is_not_lent_stops_nobody_and_holds_when_more_is_lent(
+    pool: Any, ask: Any
+) -> None:
+    lend(pool, share=0.0)
+    made: Any = next(effect.value for effect in reclaim(pool, 4) if isinstance(effect, Reply))
+    assert (made.guests, made.state) == (0, ReclaimState.RECLAIMED)
+    lend(pool)
+    assert not ask.sent(pool.assign(task())[1], StartRun)
