@@ -24,11 +24,11 @@ class Usage:
 
 
 @contextmanager
-def federation(agents: int = 2) -> Iterator[Cluster]:
+def federation(agents: int = 2, kind: type[Cluster] = Cluster) -> Iterator[Cluster]:
     """A fresh federation in a temporary folder, stopped at the end."""
     folder = Path(tempfile.mkdtemp(prefix="it-bench-"))
     folder.chmod(0o711)
-    cluster = Cluster(folder)
+    cluster = kind(folder)
     try:
         cluster.up(agents)
         yield cluster

@@ -51,6 +51,11 @@ class QuickRegion(FakeRegion):
         super().__init__(server.channel(f"{name}:scheduler"), name, path)
         self._closed_runs = closed_runs
 
+    @property
+    def is_linked(self) -> bool:
+        """Whether its first stream still stands."""
+        return self._call is not None and not self._call.done()
+
     async def _on(self, message: FromFederation) -> None:
         await super()._on(message)
         if isinstance(message, Assign) and message.assignment.task in self.runs:
@@ -93,6 +98,8 @@ async def measure(to: Report) -> None:
         to.add(Figure("cpu_idle_a_region", 1e6 * idle / REGIONS, "us a second"))
         await work(to, server, closed)
         to.add(Figure("memory_after_work", resident_mib(server), "MiB"))
+        lost = sum(not region.is_linked for region in regions)
+        to.add(Figure("links_lost", lost, "regions", "before the bench ends them all at once"))
         for region in regions:
             await region.detach()
 

@@ -39,7 +39,7 @@ class TimingSection(Section):
         description="Allowance for whatever the bounds on clocks do not cover.",
     )
     unknown_after: Millis = Field(
-        default=of_text("15s"),
+        default=of_text("12s"),
         description="Silence after which a region's tasks are shown as UNKNOWN.",
     )
     offer_wait: Millis = Field(

@@ -106,8 +106,8 @@ CHECKS = (
         fast=False,
         beside_others=False,
         counts_tests=True,
-        limit_s=600,
-        environment={**_MEASURED, "INTERTIE_CHAOS_S": "90"},
+        limit_s=900,
+        environment={**_MEASURED, "INTERTIE_CHAOS_S": "180"},
     ),
     Check(
         "coverage",

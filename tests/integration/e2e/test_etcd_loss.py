@@ -1,5 +1,6 @@
 """etcd holds who is a member, nothing else: its loss stops no task and forgets nobody."""
 
+import os
 from typing import Any
 
 import pytest
@@ -12,6 +13,7 @@ from intertie.testing.waiting import eventually, let_pass
 pytestmark = pytest.mark.alone
 
 TTL_S = 3
+AWAY_S = float(os.environ.get("INTERTIE_TEST_ETCD_AWAY_S", TTL_S + 2))
 
 
 async def session(cluster: Any) -> bytes | None:
@@ -42,7 +44,7 @@ async def test_the_loss_of_etcd_stops_no_task_and_forgets_no_member(
     processes = person.processes(task)
 
     cluster.crash("etcd")
-    await let_pass(TTL_S + 2, "etcd is away for longer than its time to live")
+    await let_pass(AWAY_S, "etcd is away for longer than its time to live")
     assert (await person.ended(await person.submit("true"))).state is TaskState.SUCCEEDED
     region = await person.client.get_region("suzhou-core")
     assert region.reachability is Reachability.REACHABLE

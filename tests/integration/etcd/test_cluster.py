@@ -11,12 +11,13 @@ from intertie.store.etcd.faults import EtcdUnavailableError
 from intertie.store.etcd.port import Write
 from intertie.store.etcd.registration import Registration, Standing, register
 from intertie.testing.etcd import EtcdNode, EtcdServers
-from intertie.testing.waiting import PATIENCE_S
+from intertie.testing.waiting import PATIENCE_S, let_pass
 from intertie.testing.watched import Watched
 
 CLOCK = SystemClock()
 Connect = Callable[..., EtcdClient]
 GAP_BOUND_S = 6.0
+TTL_S = 10
 
 
 class Writer:
@@ -108,3 +109,25 @@ async def test_all_goes_on_when_the_leader_is_frozen(
         leader.thaw()
         await asyncio.to_thread(three_etcds.wait_healthy, leader)
     assert standings == [Standing.HELD, Standing.CLOSED]
+
+
+async def test_none_of_fifty_regions_loses_its_session_with_the_leader(
+    three_etcds: EtcdServers, connect: Connect, root: str
+) -> None:
+    leader = await asyncio.to_thread(three_etcds.leader)
+    endpoints = sorted(three_etcds.endpoints, key=lambda e: e != leader.endpoint)
+    keys = [f"{root}regions/r{n}/session" for n in range(50)]
+    sessions = await asyncio.gather(
+        *(register(connect(*endpoints), CLOCK, key, incarnation="one", ttl_s=TTL_S) for key in keys)
+    )
+    reader = connect(*three_etcds.endpoints)
+    before = [await reader.get(key) for key in keys]
+    leader.kill()
+    try:
+        await let_pass(TTL_S + 1, "what is not renewed at the next leader is no longer held")
+        assert all(session.is_held(CLOCK.now()) for session in sessions)
+        assert [await reader.get(key) for key in keys] == before, "none was claimed anew"
+    finally:
+        await asyncio.gather(*(session.close() for session in sessions))
+        three_etcds.start_node(leader)
+        await asyncio.to_thread(three_etcds.wait_healthy, leader)

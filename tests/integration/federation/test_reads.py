@@ -12,6 +12,7 @@ from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.errors import IntertieError, Reason
 from intertie.testing.fake_region import FakeRegion
+from intertie.testing.faulty_store import Fault, FaultyStore
 from intertie.testing.waiting import PATIENCE_S, eventually
 
 PARENT = "projects/demo"
@@ -185,6 +186,43 @@ async def test_a_watch_that_resumes_misses_nothing_and_repeats_nothing(
         more, token = await events_of(resumed, min(7, 29 - len(seen)))
         seen += more
     assert sorted(seen) == sorted(f"{name}:SUBMITTED" for name in made)
+
+
+async def token_of_now(tasks: Any) -> str:
+    stream = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, send_initial=True))
+    return (await events_of(stream, 0))[1]
+
+
+async def test_a_resumed_watch_sees_both_a_persons_change_and_a_run_update_that_came_at_once(
+    tasks: Any, create: Create, eu: FakeRegion, request_id: Any
+) -> None:
+    one, other = [(await tasks.CreateTask(create(n))).name for n in range(2)]
+
+    async def both_run() -> bool:
+        return len(await names(tasks, filter="state = RUNNING")) == 2
+
+    for name in (one, other):
+        await eu.run_of(name)
+    await eventually(both_run)
+    resume = pb.WatchTasksRequest(parent=PARENT, resume_token=await token_of_now(tasks))
+    cancel = pb.CancelTaskRequest(name=one, request_id=request_id(9))
+    await asyncio.gather(tasks.CancelTask(cancel), eu.end(other))
+    seen, _ = await events_of(tasks.WatchTasks(resume), 3)
+    assert sorted(seen) == sorted([f"{one}:CANCEL", f"{one}:CANCELLED", f"{other}:SUCCEEDED"])
+
+
+async def test_a_watch_sees_an_end_that_was_committed_and_never_published(
+    replica: Application, tasks: Any, create: Create, request_id: Any, reason: ReasonOf
+) -> None:
+    made = await tasks.CreateTask(create())
+    watch = pb.WatchTasksRequest(parent=PARENT, resume_token=await token_of_now(tasks))
+    stream = tasks.WatchTasks(watch)
+    assert replica._pump is not None
+    store = replica._pump.store = FaultyStore(replica._pump.store)
+    store.inject(Fault.FAIL_AFTER)
+    cancel = pb.CancelTaskRequest(name=made.name, request_id=request_id(9))
+    assert await reason(tasks.CancelTask(cancel)) is Reason.STORE_UNAVAILABLE
+    assert (await events_of(stream, 1))[0] == [f"{made.name}:CANCEL"]
 
 
 async def test_a_watch_resumes_after_a_restart_of_the_replica(

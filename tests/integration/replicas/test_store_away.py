@@ -9,8 +9,6 @@ from intertie.testing.cut_proxy import CutProxy
 from intertie.testing.postgres.server import PostgresServer
 from intertie.testing.waiting import eventually
 
-"""Sooner than a call to a silent database is given up: whoever follows need not wait for that."""
-
 
 class Behind:
     """The database, as a replica behind the proxy reaches it."""
