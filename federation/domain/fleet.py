@@ -24,7 +24,7 @@ class Timing(Value, frozen=True, kw_only=True):
     lease_ms: int = 600_000
     delta_ms: int = 1_000
     drift: float = 1e-3
-    unknown_after_ms: int = 15_000
+    unknown_after_ms: int = 12_000
     offer_wait_ms: int = 1_000
     hold_ms: int = 3_000
     summary_max_age_ms: int = 30_000
