@@ -31,7 +31,8 @@ _CITED = re.compile(rb'"grant_sha256":"([0-9a-f]{64})"')
 async def fetch_grants(client: MeteringClient, folder: Path, logs: Sequence[LogDirectory]) -> int:
     """Fetch the grants that pulled records cite and that are not here yet; how many came.
 
-    What the federation does not have, or does not show, stays missing: `verify` tells.
+    What the federation does not have, or does not show, stays missing: `verify` tells. The next
+    pull asks again, for a federation that was restored gets its grants back.
 
     Raises:
         IntertieError: GRANT_INVALID, what came is not what the keys of the folder signed.
@@ -40,7 +41,7 @@ async def fetch_grants(client: MeteringClient, folder: Path, logs: Sequence[LogD
     make_private_directory(folder / GRANTS)
     came = 0
     for log in logs:
-        size = log.cursor().size
+        size, has_all = log.cursor().size, True
         for wanted in _pieces(_missing(folder, log)):
             for signed in await client.grants(wanted):
                 if grant_sha256(signed.grant) not in wanted:
@@ -48,7 +49,9 @@ async def fetch_grants(client: MeteringClient, folder: Path, logs: Sequence[LogD
                 verify_grant(signed, keys)
                 write_private(_file(folder, grant_sha256(signed.grant)), _written(signed))
                 came += 1
-        log.set_granted(size)
+            has_all = has_all and all(_file(folder, digest).exists() for digest in wanted)
+        if has_all:
+            log.set_granted(size)
     return came
 
 

@@ -61,6 +61,18 @@ def test_a_pull_that_broke_before_its_grants_is_made_good(used: Any, tmp_path: P
     assert verify(used, tmp_path)[0] == 0
 
 
+def test_a_grant_that_the_federation_did_not_have_is_asked_for_again(
+    used: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def none(*_: object) -> list[object]:
+        return []
+
+    with monkeypatch.context() as restored:
+        restored.setattr("intertie.sdk.metering.client.MeteringClient.grants", none)
+        assert pull(used, tmp_path)["grants"] == 0
+    assert pull(used, tmp_path)["grants"] == 1
+
+
 def test_a_project_gets_its_own_grants_and_an_operator_none(used: Any, tmp_path: Path) -> None:
     assert pull(used, tmp_path / "own", "project/demo/ann")["grants"] == 1
     assert verify(used, tmp_path / "own")[1]["grants_checked"] == 1
