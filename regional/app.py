@@ -46,7 +46,7 @@ from regional.adapters.beacon.ranging import Ranging
 from regional.adapters.blob_source import BlobSource
 from regional.adapters.egress import Egress
 from regional.adapters.enrollment import SHARD as ENROLLMENT_SHARD
-from regional.adapters.enrollment import open_authority, session_of
+from regional.adapters.enrollment import open_authority, outwait, session_of, session_taken
 from regional.adapters.federation_link import FederationLink, Peers
 from regional.adapters.keys import Keys, load_keys
 from regional.adapters.log.publisher import Publisher
@@ -214,6 +214,10 @@ class Application:
         config = self.config
         store = self._store = await asyncio.to_thread(open_store, config.store_url)
         earlier = remember_incarnation(config.state_dir, self.incarnation)
+        self._session = session_of(
+            config, self._clock, self.incarnation, earlier, self.bans, self._session_taken
+        )
+        await outwait(self._session, config)
         self._federation_bans.load()
         identity = IdentityDirectory(config.identity_path, config.trust_domain)
         channels = self._channels = Channels(identity, self._clock, self.metrics)
@@ -245,9 +249,6 @@ class Application:
             self._dial()
         if self.publisher is not None:
             self.publisher.start()
-        self._session = session_of(
-            config, self._clock, self.incarnation, earlier, self.bans, self._session_taken
-        )
         self._sweepers = (*sweepers(config, pump, blobs, self._clock), auditing)
         if self._session is not None:
             self._session.start()
@@ -483,11 +484,7 @@ class Application:
 
     def _session_taken(self) -> None:
         self._alarm("region_session_taken")
-        self._fault = error(
-            Reason.SESSION_TAKEN,
-            f"Another live process holds the session of {self.config.region}.",
-            remedy="Stop one of the two schedulers.",
-        )
+        self._fault = session_taken(self.config.region)
         self._broken.set()
 
     def _alarm(self, kind: str) -> None:

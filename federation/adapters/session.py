@@ -33,5 +33,5 @@ def seek_session(
         taken=taken,
         body=body,
     )
-    session.start()
+    session.start(patiently=not earlier and not config.is_shared)  # it may have been restored
     return session

@@ -9,12 +9,13 @@ from pathlib import Path
 
 from cryptography import x509
 
-from intertie.errors import Reason, error
+from intertie.errors import IntertieError, Reason, error
 from intertie.pki.authority import Authority
 from intertie.pki.bans import Bans
 from intertie.pki.ca_files import load_authority
 from intertie.pki.load import IdentityDirectory
 from intertie.ports import Clock
+from intertie.store.backup.archive import RESTORED
 from intertie.store.enrollment.session import Session
 from intertie.store.etcd.channels import read_tls
 from intertie.store.etcd.client import EtcdClient
@@ -62,4 +63,24 @@ def session_of(
         earlier=earlier,
         ttl_s=etcd.ttl_seconds,
         taken=taken,
+    )
+
+
+async def outwait(session: Session | None, config: Config) -> None:
+    """A restored region cannot tell its crashed self from a rival: it waits before it serves.
+
+    Raises:
+        IntertieError: SESSION_TAKEN, the other one lives.
+    """
+    is_restored = (config.state_dir / RESTORED).exists()
+    if session is not None and is_restored and await session.has_rival():
+        raise session_taken(config.region)
+
+
+def session_taken(region: str) -> IntertieError:
+    """SESSION_TAKEN."""
+    return error(
+        Reason.SESSION_TAKEN,
+        f"Another live process holds the session of {region}.",
+        remedy="Stop one of the two schedulers.",
     )

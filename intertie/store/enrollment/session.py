@@ -2,24 +2,31 @@
 
 The key is `regions/<id>/session` or `replicas/<id>/session`. Another live incarnation there is
 refused with an alarm. A process that was killed takes its own session over at once, because the
-state directory, which only one process can lock, remembers its incarnations. Loss of etcd stops
-nothing: links, runs, submissions and the log go on, and what was banned stays banned.
+state directory, which only one process can lock, remembers its incarnations. One that was
+restored remembers none, and waits for the session to end. Loss of etcd stops nothing: links, runs,
+submissions and the log go on, and what was banned stays banned.
 """
 
+import asyncio
 import json
 from collections.abc import Callable
 from pathlib import Path
 
+from intertie.errors import WorldError
 from intertie.pki.bans import Bans
 from intertie.pki.files import read_private, write_private
 from intertie.ports import Clock
 from intertie.store.enrollment.following import BanFollower
+from intertie.store.etcd.claims import incarnation_of
 from intertie.store.etcd.port import Membership
 from intertie.store.etcd.registration import Registration, Standing
 from intertie.telemetry.logs import logger
 
 KEPT = 8
 """Earlier incarnations that are remembered; a lease of the one before these is long over."""
+LOOK_EVERY_S = 0.25
+SLACK_S = 2.0
+"""For etcd to answer, and to notice that a lease is over."""
 
 _log = logger(__name__)
 
@@ -56,6 +63,9 @@ class Session:
         self._clock = clock
         self._key = key
         self._taken = taken
+        self._earlier = earlier
+        self._ttl_s = ttl_s
+        self._waiting: asyncio.Task[None] | None = None
         self._bans = BanFollower(client, bans)
         self._registration = Registration(
             client,
@@ -73,13 +83,45 @@ class Session:
         """Whether the session is surely ours now."""
         return self._registration.is_held(self._clock.now())
 
-    def start(self) -> None:
-        """Begin both, in the background."""
-        self._registration.start()
+    async def has_rival(self) -> bool:
+        """Whether another's session stands for longer than that of a dead process can.
+
+        Returns as soon as there is none, or etcd does not answer.
+        """
+        until_ns = self._clock.now().boot_ns + (self._ttl_s + SLACK_S) * 1e9
+        if not await self._is_anothers():
+            return False
+        _log.warning("waiting for the session of another process to end", key=self._key)
+        while await self._is_anothers():
+            if self._clock.now().boot_ns >= until_ns:
+                return True
+            await asyncio.sleep(LOOK_EVERY_S)
+        return False
+
+    async def _is_anothers(self) -> bool:
+        try:
+            entry = await asyncio.wait_for(self._client.get(self._key), SLACK_S)
+        except (WorldError, TimeoutError):
+            return False
+        return entry is not None and incarnation_of(entry.value) not in self._earlier
+
+    def start(self, *, patiently: bool = False) -> None:
+        """Begin both, in the background; `patiently`: when a dead process's session has ended."""
+        if patiently:
+            self._waiting = asyncio.create_task(self._start_later(), name=f"wait for {self._key}")
+        else:
+            self._registration.start()
         self._bans.start()
+
+    async def _start_later(self) -> None:
+        await self.has_rival()  # who is found and told of by the registration
+        self._registration.start()
 
     async def stop(self) -> None:
         """Give the session up, so that a successor need not wait for it."""
+        if self._waiting is not None:
+            self._waiting.cancel()
+            await asyncio.wait([self._waiting])
         await self._bans.stop()
         await self._registration.close()
         await self._client.close()

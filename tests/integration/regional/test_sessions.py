@@ -107,3 +107,17 @@ async def test_a_lost_log_key_is_not_replaced_in_silence(place: Any, spec: Any) 
         await place.start()
     assert refusal.value.reason is Reason.CONFIG_INVALID
     assert "log.key" in str(refusal.value)
+
+
+async def test_a_session_that_nobody_renews_is_waited_out_and_one_that_lives_is_not() -> None:
+    etcd, key = MemoryEtcd(SystemClock()), "regions/eu/session"
+    await etcd.txn((), (Write(key, b"crashed", (await etcd.grant(2)).lease),))
+    taken: list[bool] = []
+    same: Any = {"bans": Bans(), "earlier": (), "ttl_s": 2, "taken": lambda: taken.append(True)}
+    restored, rival = (Session(etcd, SystemClock(), key, life, **same) for life in ("r2", "r3"))
+    restored.start(patiently=True)
+    await eventually(lambda: restored.is_held, what="the session")
+    assert await rival.has_rival()
+    assert not taken
+    await rival.stop()
+    await restored.stop()
