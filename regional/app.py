@@ -57,7 +57,7 @@ from regional.adapters.log.store import LOG_SHARD, LogStore
 from regional.adapters.log.witness import WitnessClient
 from regional.adapters.newest import newest_only
 from regional.adapters.reading import RunReader
-from regional.adapters.rows import DECODERS
+from regional.adapters.rows import DECODERS, UNSEEN
 from regional.adapters.stubs import FederationStubs
 from regional.adapters.sweeping import sweepers
 from regional.adapters.uplink.audit import exchange, noted
@@ -65,7 +65,7 @@ from regional.adapters.uplink.banned import FederationBans
 from regional.adapters.uplink.hello import region_hello
 from regional.config import Config
 from regional.domain import events
-from regional.domain.core import DONE, PENDING, SHARD, RegionCore
+from regional.domain.core import SHARD, RegionCore
 from regional.server.agent_link import AgentLinkServicer
 from regional.server.enrollment import desk
 from regional.server.enrollment.serving import add_enrollment
@@ -75,8 +75,6 @@ from regional.server.serving import REGION_METHODS, add_services
 from regional.server.status import Upward, add_status
 
 STOP_GRACE_S = 2.0
-UNSEEN = frozenset({DONE, PENDING})
-"""Kinds that are written and not kept in memory."""
 SHARDS = (SHARD, LOG_SHARD)
 SILENT_BEATS = 3
 """Beats that a node may miss before another process may take its id over."""
@@ -405,6 +403,7 @@ class Application:
 
         peers = Peers(
             core=pump,
+            store=store,
             reader=RunReader(
                 store, blobs, self.nodes.read, Egress(pump, config.jurisdiction, self._clock)
             ),

@@ -79,6 +79,7 @@ def _assign(effect: SendAssignment, signed: SignedGrant, specs: SpecForms) -> As
         checkpoint=task.checkpoint,
         places=effect.places,
         deadline_ms=effect.deadline_ms,
+        last_heard=effect.last_heard,
     )
     return Assign(
         assignment=assignment,

@@ -152,7 +152,7 @@ class FederationCore:
 
     def _load(self, loaded: Sequence[Loaded]) -> None:
         specs = {row.key: row.value for row in loaded if row.kind == SPEC}
-        for row in loaded:
+        for row in sorted(loaded, key=lambda row: row.kind == LIVE):  # tasks depend on the rest
             if isinstance(row.value, RegionRecord):
                 self.records[row.key] = row.value
                 self.router.places[row.key] = row.value.jurisdiction
@@ -357,6 +357,7 @@ class FederationCore:
             self.router.places[record.id] = record.jurisdiction
             self._judge_anew(record.id)
         self.emit(Write(0, REGION, record.id, record))
+        self.recovery.recall.look_again(record.id)
 
     def _judge_anew(self, region: str) -> None:
         """A region's place is news: what waits and has data there asks for something else now."""
@@ -408,7 +409,9 @@ class FederationCore:
 
     def seek(self, task: Task, demand: Demand) -> None:
         """Look for a region for a task: at once, or later if it was sent back before."""
-        if task.backoff:
+        if self.recovery.recall.holds(task):
+            self.recovery.recall.hold(task, demand)
+        elif task.backoff:
             self.queue.add_later(task.id, self._sent_back(task, demand))
         else:
             self.queue.add(task.id, demand, self.now.boot_ns)

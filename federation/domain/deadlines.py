@@ -69,6 +69,9 @@ class Deadlines:
             if _left_ms(task, core.now.utc_ms) > 0:  # the wall clock was set back
                 self.waits(task)
                 continue
+            if core.recovery.recall.holds(task):  # it may have ended in time
+                heapq.heappush(self._due, (core.now.boot_ns + AGAIN_NS, task.id))
+                continue
             told = "its deadline passed while it waited"
             after = lifecycle.moved(
                 task,

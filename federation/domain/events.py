@@ -12,6 +12,7 @@ from intertie.model.link import (
     FromFederation,
     FromRegion,
     HighWater,
+    LastHeard,
     RegionHello,
 )
 from intertie.model.spec import TaskSpec
@@ -150,8 +151,8 @@ class Send(Value, frozen=True, kw_only=True):
 class SendAssignment(Value, frozen=True, kw_only=True):
     """Outward: send the newest run of a task to its region, with its signed grant.
 
-    Encoding the spec and signing `grant` (its canonical bytes) are the shell's. `places` and
-    `deadline_ms` as in `Assignment`, `link` as in `Send`.
+    Encoding the spec and signing `grant` (its canonical bytes) are the shell's. `places`,
+    `deadline_ms` and `last_heard` as in `Assignment`, `link` as in `Send`.
     """
 
     task: Task
@@ -161,6 +162,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
     shard_epoch: int
     places: Mapping[str, str] = field(default_factory=dict)
     deadline_ms: int = 0
+    last_heard: LastHeard | None = None
     link: int = 0
 
 

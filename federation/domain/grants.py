@@ -4,7 +4,9 @@ Bytes only; signing is the shell's. The cap is generous by design: it bounds wha
 region can bill, it does not estimate.
 """
 
-from intertie.metering.grant import Grant
+from intertie.drive.effects import Write
+from intertie.metering.grant import Grant, grant_sha256
+from intertie.model.names import shard_of_id
 from intertie.model.pool import Shape
 from intertie.model.task import Task
 from intertie.residency import NONE, Policy
@@ -50,3 +52,9 @@ def grant_of(
         policy_sha256=policy.sha256 if policy.is_set else "",
         not_after_ms=run.assigned_ms + MAX_RUN_MS,
     )
+
+
+def stored(task: str, grant: bytes) -> Write:
+    """The row of a grant. Records cite its digest alone: the scope finds it without its shard."""
+    digest = grant_sha256(grant)
+    return Write(shard_of_id(task), "grant", digest, grant, digest, task)

@@ -99,6 +99,31 @@ def assigned(
     )
 
 
+def recalled(task: Task, run: Run, now_ms: int) -> Task:
+    """The task of a restored store with a run that it was given after the copy was made."""
+    assert run.token.epoch > task.epoch, "epochs grow (I5)"
+    if task.state is TaskState.PARKED:
+        task = retried(task, now_ms)
+    over = {
+        "state": RunState.ENDED,
+        "outcome": Outcome.SUPERSEDED,
+        "ended_ms": run.assigned_ms,
+        "cause": "federation",
+        "message": f"run {run.n} followed it after the restored copy was made",
+        "wait": None,
+    }
+    runs = [r if r.state is RunState.ENDED else changed(r, **over) for r in task.runs]
+    return moved(
+        task,
+        task.state if task.state is TaskState.CANCELLING else TaskState.ASSIGNED,
+        now_ms,
+        epoch=run.token.epoch,
+        region=run.region,
+        runs=(*runs[1 - MAX_RUNS :], run),
+        attempts=task.attempts + 1,
+    )
+
+
 def granted(task: Task, grant_sha256: str) -> Task:
     """The task whose newest run cites this grant."""
     return changed(task, runs=(*task.runs[:-1], changed(_newest(task), grant_sha256=grant_sha256)))

@@ -14,17 +14,18 @@ from typing import TYPE_CHECKING
 from federation.domain import lifecycle
 from federation.domain.events import GrantRead, ReadGrant, Send, SendAssignment
 from federation.domain.fleet import MS, Member
-from federation.domain.grants import grant_of
+from federation.domain.grants import grant_of, stored
 from federation.domain.queue import Round, Waiting
+from federation.domain.recovery.reminders import last_heard
 from federation.domain.routing.decisions import DECISION
 from federation.domain.routing.demand import Demand
 from federation.domain.routing.expected.rank import bearable, ranked
 from federation.domain.routing.verdicts import why_waiting
 from intertie.drive.effects import Write
 from intertie.errors import IntertieError, Reason, error
-from intertie.metering.grant import Grant, grant_sha256
+from intertie.metering.grant import Grant
 from intertie.model.decision import Decision, Lot
-from intertie.model.link import Offer, OfferRelease, OfferRequest
+from intertie.model.link import LastHeard, Offer, OfferRelease, OfferRequest
 from intertie.model.names import order_of_id, shard_of_id
 from intertie.model.states import RegionState, TaskState, WaitReason
 from intertie.model.task import Run, Task, Wait
@@ -301,12 +302,15 @@ class Offers:
     def grant_read(self, event: GrantRead) -> None:
         """A grant has come back from the store; the task may have moved on meanwhile."""
         task = self._core.tasks.get(event.task)
-        if task is None or task.state is TaskState.CANCELLING:
+        if task is None:
             return
         runs = (task.run_at(region) for region in task.regions)
         run = next((r for r in runs if r is not None and r.token.epoch == event.epoch), None)
-        if run is not None:
-            self._emit_assignment(lifecycle.told_by(task, run), "", event.grant)
+        if run is None:
+            return
+        is_reminder = self._core.recovery.reminders.is_due(run.region)
+        if is_reminder or task.state is not TaskState.CANCELLING:
+            self._emit_assignment(lifecycle.told_by(task, run), "", event.grant, last_heard(run))
 
     def _grant(self, task: Task) -> Grant:
         run = task.run
@@ -320,12 +324,12 @@ class Offers:
 
     def _send_assignment(self, task: Task, offer: str, grant: Grant) -> None:
         data = grant.encode()
-        digest = grant_sha256(data)
-        # Records cite it by its digest alone: the scope finds it without knowing its shard.
-        self._core.emit(Write(shard_of_id(task.id), "grant", digest, data, digest, task.id))
+        self._core.emit(stored(task.id, data))
         self._emit_assignment(task, offer, data)
 
-    def _emit_assignment(self, task: Task, offer: str, grant: bytes) -> None:
+    def _emit_assignment(
+        self, task: Task, offer: str, grant: bytes, heard: LastHeard | None = None
+    ) -> None:
         core = self._core
         checkpoint = core.router.checkpoint_for(task, task.region, core.now)
         core.emit(
@@ -337,6 +341,7 @@ class Offers:
                 shard_epoch=core.shard_epochs.get(shard_of_id(task.id), 0),
                 places=core.router.places_of(task),
                 deadline_ms=core.deadlines.left_ms(task),
+                last_heard=heard,
             )
         )
 

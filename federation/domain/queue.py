@@ -105,6 +105,11 @@ class Queue:
                 del self._back[task]
                 self.add(task, back.demand, now_ns)
 
+    def take_back(self, task: str) -> Demand | None:
+        """A task that waits apart does so no more: what it asks for. None for any other."""
+        back = self._back.pop(task, None)
+        return back.demand if back is not None else None
+
     def remove(self, task: str) -> None:
         """A task waits no more."""
         self._back.pop(task, None)

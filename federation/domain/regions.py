@@ -25,6 +25,7 @@ from intertie.model.link import (
     LeaseGrant,
     LeaseRenew,
     Offer,
+    Recalled,
     RunClosed,
     RunDigest,
     RunUpdate,
@@ -114,7 +115,8 @@ class Regions:
         core.states.mark(region)
         self._silent.pop(region, None)
         self._newest.pop(region, None)
-        self._ask_digest(region)
+        core.recovery.recall.attached(event.hello)
+        self.ask_digest(region)
         core.queue.hurry(core.now.boot_ns)
         self._schedule()
 
@@ -123,6 +125,7 @@ class Regions:
         if self._core.fleet.detach(event.link, event.region):
             self._silent[event.region] = self._core.now.boot_ns
             self._core.offers.forget_region(event.region)
+            self._core.recovery.recall.look_again(event.region)
             self._schedule()
 
     def heard(self, event: Heard) -> None:
@@ -143,9 +146,11 @@ class Regions:
             case AssignAck() as ack:
                 self._acked(event.region, ack)
             case RunUpdate() as update:
-                self._updated(event.region, update)
+                self.updated(event.region, update)
             case RunDigest() as digest:
                 self._digest_part(event.region, digest)
+            case Recalled() as told:
+                core.recovery.recall.heard(event.region, told)
             case _:
                 raise AssertionError(f"a {type(event.message).__name__} is not for the core")
 
@@ -201,11 +206,12 @@ class Regions:
         core.router.rejections.note(core.router.classes.of_task(after), region, core.now.boot_ns)
         core.change(task, after, "REJECTED", region, ack.message)
 
-    def _updated(self, region: str, update: RunUpdate) -> None:
+    def updated(self, region: str, update: RunUpdate) -> None:
+        """A region tells the whole state of a run."""
         core, held = self._core, self._held(region, update.task, update.token.epoch)
         if held is None:
             self._learn_late(region, update)
-            self._not_ours(region, update.task, update.token, update.state)
+            self.not_ours(region, update.task, update.token, update.state)
             return
         if self._is_late(region, update):
             return
@@ -228,7 +234,8 @@ class Regions:
     def _ended(self, task: Task, run: Run, update: RunUpdate) -> None:
         """A run has ended: what comes of its task, and of a run beside it."""
         core, region = self._core, run.region
-        after = lifecycle.ended(lifecycle.told_by(task, run), update, core.now.utc_ms)
+        ending = core.recovery.recall.as_it_was(lifecycle.told_by(task, run), update)
+        after = lifecycle.ended(ending, update, core.now.utc_ms)
         if update.outcome is Outcome.REJECTED and not after.is_final:
             after = lifecycle.excluding(after, region)  # a node of it found that it may not
         told_by = after.run
@@ -241,7 +248,7 @@ class Regions:
         self._send(region, RunClosed(task=update.task, token=update.token))
         for loser in beaten:
             assert loser is not None, "a task has runs where it is"
-            self._not_ours(loser.region, update.task, loser.token, loser.state)
+            self.not_ours(loser.region, update.task, loser.token, loser.state)
 
     def _is_late(self, region: str, update: RunUpdate) -> bool:
         """Whether its region has told of a later state of the run on this link."""
@@ -263,8 +270,10 @@ class Regions:
         if after is not task:
             core.change(task, after, "SHUNS", region)
 
-    def _not_ours(self, region: str, name: str, token: Token, state: RunState) -> None:
+    def not_ours(self, region: str, name: str, token: Token, state: RunState) -> None:
         """A run that was replaced, or whose task is over: close it, or stop it."""
+        if self._core.recovery.recall.may_count(region, name, token.epoch):
+            return
         if state is RunState.ENDED:
             self._send(region, RunClosed(task=name, token=token))
             return
@@ -281,13 +290,15 @@ class Regions:
 
     # --- digests ---------------------------------------------------------------------------------
 
-    def _ask_digest(self, region: str) -> None:
+    def ask_digest(self, region: str) -> None:
+        """Ask a region what it has; after a restore of our store, first what it had."""
         core = self._core
         self._digests += 1
         self._digest[region] = {}
         member = core.fleet.members[region]
         core.fleet.update(member, digest=self._digests, digest_ns=core.now.boot_ns)
-        self._send(region, DigestRequest(id=self._digests))
+        if not core.recovery.recall.ask(region):
+            self._send(region, DigestRequest(id=self._digests))
 
     def _digest_part(self, region: str, part: RunDigest) -> None:
         member = self._core.fleet.members[region]
@@ -297,11 +308,14 @@ class Regions:
         entries.update((entry.task, entry) for entry in part.entries)
         if part.last:
             del self._digest[region]
-            self._reconcile(region, entries)
+            lacking = self._reconcile(region, entries, is_restored=part.restored)
+            self._core.recovery.reminders.compared(region, part, lacking)
+            if part.restored:
+                self._schedule()
 
-    def _reconcile(self, region: str, entries: dict[str, DigestEntry]) -> None:
-        """Repair what was lost in either direction."""
-        core = self._core
+    def _reconcile(self, region: str, entries: dict[str, DigestEntry], *, is_restored: bool) -> int:
+        """Repair what was lost in either direction; returns how many runs the region lacks."""
+        core, lacking = self._core, 0
         missed, self._missed[region] = self._missed.get(region, {}), {}
         for id_ in sorted(core.at_region.get(region, ())):
             task = core.tasks[id_]
@@ -312,10 +326,21 @@ class Regions:
                 self._known_to_region(task, run, entry)
                 continue
             if entry is not None:
-                self._not_ours(region, entry.task, entry.token, entry.state)
-            self._unknown_to_region(task, run, missed)
+                self.not_ours(region, entry.task, entry.token, entry.state)
+            if run.state is RunState.ASSIGNED and core.recovery.recall.holds(task):
+                continue  # it may have been refused there, and run elsewhere
+            lacking += 1
+            if is_restored:
+                core.offers.send_again(task, run)
+            else:
+                self._unknown_to_region(task, run, missed)
         for entry in entries.values():
-            self._not_ours(region, entry.task, entry.token, entry.state)
+            self.not_ours(region, entry.task, entry.token, entry.state)
+        return lacking
+
+    def is_missed(self, task: Task) -> bool:
+        """Whether its region has last said that it does not know the run of a task."""
+        return task.state is TaskState.UNKNOWN and task.id in self._missed.get(task.region, ())
 
     def _known_to_region(self, task: Task, run: Run, entry: DigestEntry) -> None:
         """Both have the run: repeat what may have been lost on the way."""
@@ -369,7 +394,7 @@ class Regions:
         now_ns = core.now.boot_ns
         for region, member in list(core.fleet.members.items()):
             if member.link and now_ns - member.digest_ns >= core.timing.digest_every_ms * MS:
-                self._ask_digest(region)
+                self.ask_digest(region)
         for region, due_ns in sorted(self._silent.items()):
             if due_ns <= now_ns:
                 self._look_at(region)

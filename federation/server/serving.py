@@ -104,6 +104,7 @@ def add_services(server: Server, needs: Needs) -> None:
             distances=needs.distances,
             bans=needs.bans,
             silence_s=needs.silence_s,
+            grant_key=needs.signer.key,
         ),
         server,
     )

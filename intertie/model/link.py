@@ -13,6 +13,9 @@ from intertie.model.task import CheckpointRef, StoredFile, Wait
 from intertie.model.token import Epoch, Token
 from intertie.values import Value, field
 
+RESTORES = "restores"
+"""The feature by which each side tells the other what its restored store lacks (ADR 10)."""
+
 # --- region -> federation ------------------------------------------------------------------------
 
 
@@ -131,11 +134,34 @@ class DigestEntry(Value, frozen=True, kw_only=True):
 
 
 class RunDigest(Value, frozen=True, kw_only=True):
-    """All guest runs that the region has not closed, in parts: `last` ends the digest `id`."""
+    """All guest runs that the region has not closed, in parts: `last` ends the digest `id`.
+
+    `restored`: its store is an older copy; it wants the runs that it lacks, and then `Reminded`.
+    """
 
     id: int
     entries: tuple[DigestEntry, ...]
     last: bool
+    restored: bool = False
+
+
+class RecalledRun(Value, frozen=True, kw_only=True):
+    """A run, with its grant as it came in `Assign`; that is empty if the region did not keep it."""
+
+    update: RunUpdate
+    variant: int = -1
+    grant: bytes = b""
+    grant_index: int = 0
+    proof: tuple[bytes, ...] = ()
+    envelope: bytes = b""
+
+
+class Recalled(Value, frozen=True, kw_only=True):
+    """Answer to Recall: a page of all guest runs that are kept; the last one has no `next`."""
+
+    page: str = ""
+    runs: tuple[RecalledRun, ...] = ()
+    next: str = ""
 
 
 class Bytes(Value, frozen=True, kw_only=True):
@@ -222,6 +248,19 @@ class OfferRelease(Value, frozen=True, kw_only=True):
     id: str
 
 
+class LastHeard(Value, frozen=True, kw_only=True):
+    """What the federation last heard of a run, for a region that has forgotten it.
+
+    `accepted`: the region has told of it. `nodes` had it last, by rank; `since_ms` is when it
+    started there, or else was assigned (UTC).
+    """
+
+    token: Token
+    accepted: bool = False
+    nodes: tuple[str, ...] = ()
+    since_ms: int = 0
+
+
 class Assignment(Value, frozen=True, kw_only=True):
     """What is assigned: becomes `Assign` when the shell has signed its grant.
 
@@ -245,6 +284,7 @@ class Assignment(Value, frozen=True, kw_only=True):
     checkpoint: CheckpointRef | None = None
     places: Mapping[str, str] = field(default_factory=dict)
     deadline_ms: int = 0
+    last_heard: LastHeard | None = None
 
 
 class Assign(Value, frozen=True, kw_only=True):
@@ -283,6 +323,18 @@ class DigestRequest(Value, frozen=True, kw_only=True):
     """Ask for a digest now."""
 
     id: int
+
+
+class Reminded(Value, frozen=True, kw_only=True):
+    """By this digest a restored region lacks no run, and was told which are not its any more."""
+
+    digest: int
+
+
+class Recall(Value, frozen=True, kw_only=True):
+    """Our store was restored: ask for a page of all that a region was assigned, "" = the first."""
+
+    page: str = ""
 
 
 class ReadBytes(Value, frozen=True, kw_only=True):
@@ -344,6 +396,7 @@ FromRegion = (
     | Bytes
     | RttReport
     | BandwidthReport
+    | Recalled
 )
 FromFederation = (
     FederationHello
@@ -358,4 +411,6 @@ FromFederation = (
     | PolicyUpdate
     | Beacons
     | Banned
+    | Recall
+    | Reminded
 )

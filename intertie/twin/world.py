@@ -190,7 +190,7 @@ class World:
         self.federation.push(
             LinkUp(ticket=self.tickets, link=self.links, hello=hello, welcome=welcome)
         )
-        self.region.push(FederationUp(link=self.links, replica="fed-1"))
+        self.region.push(FederationUp(link=self.links, replica="fed-1", reminds=True))
         self.settle()
         self._beat()
         self.settle()
@@ -266,10 +266,10 @@ class World:
                 self.federation.push(GrantRead(task=effect.task, epoch=effect.epoch, grant=grant))
             case SendAssignment() if self.is_linked:
                 self._assign(effect)
-            case Send() if self.is_linked:
+            case Send() if self.is_linked and not isinstance(effect.message, FederationHello):
                 if isinstance(effect.message, LeaseGrant):
                     assert effect.message.lease_ms
-                self.region.push(FederationSaid(link=self.region_link, message=effect.message))
+                self.region.push(FederationSaid(link=self.uplink, message=effect.message))
 
     @property
     def region_link(self) -> int:
@@ -296,6 +296,7 @@ class World:
             principal="p",
             payer=effect.task.project,
             checkpoint=effect.task.checkpoint,
+            last_heard=effect.last_heard,
         )
         grant = parse_grant(effect.grant)
         self.region.push(

@@ -20,7 +20,10 @@ from intertie.model.link import (
     OfferRequest,
     PolicyUpdate,
     ReadBytes,
+    Recall,
+    Recalled,
     RegionHello,
+    Reminded,
     RttReport,
     RunClosed,
     RunDigest,
@@ -42,6 +45,7 @@ FROM_REGION: OneOf[FromRegion, link_pb2.RegionMessage] = OneOf(
         "byte_chunk": Bytes,
         "rtt_report": RttReport,
         "bandwidth_report": BandwidthReport,
+        "recalled": Recalled,
     },
 )
 FROM_FEDERATION: OneOf[FromFederation, link_pb2.FederationMessage] = OneOf(
@@ -59,6 +63,8 @@ FROM_FEDERATION: OneOf[FromFederation, link_pb2.FederationMessage] = OneOf(
         "policy_update": PolicyUpdate,
         "beacons": Beacons,
         "banned": Banned,
+        "recall": Recall,
+        "reminded": Reminded,
     },
 )
 

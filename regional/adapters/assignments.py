@@ -54,11 +54,11 @@ class Assignments:
             spec=spec,
             caps=grant.maximum,
             grant_sha256=sha256(assign.grant).hexdigest(),
+            signed=_signed(assign),
         )
 
     def _grant(self, assign: Assign, name: TaskName, utc_ms: int) -> Grant:
-        signed = SignedGrant(assign.grant, assign.grant_index, assign.proof, assign.envelope)
-        grant = verify_grant(signed, self._keys)
+        grant = verify_grant(_signed(assign), self._keys)
         assignment = assign.assignment
         pairs = {
             "task": (grant.task, name.id),
@@ -73,11 +73,16 @@ class Assignments:
                 raise _invalid(f"grant.{field}: is for {granted!r}, not {meant!r}")
         if self._region in (grant.payer, grant.project):  # usage would count as our own work
             raise _invalid(f"grant.payer: {self._region} is this region, which pays nobody")
-        if utc_ms >= grant.not_after_ms:
+        was_accepted = assignment.last_heard is not None and assignment.last_heard.accepted
+        if utc_ms >= grant.not_after_ms and not was_accepted:
             raise _invalid(f"grant.not_after_ms: is over since {utc_ms - grant.not_after_ms} ms")
         if ID.fullmatch(assignment.principal) is None:
             raise _invalid("assign.principal: is no opaque id")
         return grant
+
+
+def _signed(assign: Assign) -> SignedGrant:
+    return SignedGrant(assign.grant, assign.grant_index, assign.proof, assign.envelope)
 
 
 def _spec(assignment: Assignment) -> TaskSpec:
@@ -89,6 +94,9 @@ def _spec(assignment: Assignment) -> TaskSpec:
         raise _invalid(f"assign.local_retries: is not between 0 and {MAX_RETRIES}")
     if not 0 <= assignment.deadline_ms <= limits.MAX_DURATION_MS:
         raise _invalid(f"assign.deadline_ms: {assignment.deadline_ms} is out of range")
+    heard = assignment.last_heard
+    if heard is not None and heard.token.epoch != assignment.epoch:
+        raise _invalid(f"assign.last_heard: {heard.token} is of another run")
     return spec
 
 

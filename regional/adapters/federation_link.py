@@ -20,6 +20,7 @@ from intertie.api.federation.v1 import link_service_pb2 as pb
 from intertie.api.federation.v1.link_service_pb2_grpc import LinkServiceStub
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.link import (
+    RESTORES,
     Assign,
     Banned,
     Beacons,
@@ -30,10 +31,11 @@ from intertie.model.link import (
     LeaseRenew,
     PolicyUpdate,
     ReadBytes,
+    Recall,
     RegionHello,
 )
 from intertie.model.pool import Summary
-from intertie.ports import Clock
+from intertie.ports import Clock, Store, StoreUnavailableError
 from intertie.telemetry.logs import logger
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
@@ -43,6 +45,7 @@ from intertie.transport.versions import agree
 from intertie.wire.link import federation_message_from_pb, region_message_to_pb
 from regional.adapters.assignments import Assignments
 from regional.adapters.egress import policy_heard
+from regional.adapters.uplink.recall import recall
 from regional.domain.events import FederationDown, FederationSaid, FederationUp, RenewalSent
 
 FIRST_BACKOFF_S, MOST_BACKOFF_S = 0.2, 1.0
@@ -80,6 +83,7 @@ class Peers:
     """What a link needs of the rest of the region."""
 
     core: Core
+    store: Store
     reader: Reader
     assignments: Assignments
     hello: Callable[[], RegionHello]
@@ -228,6 +232,7 @@ class FederationLink:
                 replica=hello.replica,
                 generation=hello.generation,
                 shard_epoch=hello.shard_epoch,
+                reminds=RESTORES in hello.features,
             )
         )
         try:
@@ -284,6 +289,8 @@ class FederationLink:
                 message = federation_message_from_pb(envelope)
                 if isinstance(message, ReadBytes):
                     group.create_task(self._answer(message, number))
+                elif isinstance(message, Recall):
+                    group.create_task(self._recall(message, number))
                 else:
                     self._dispatch(number, message)
             start = 0
@@ -310,6 +317,10 @@ class FederationLink:
 
     async def _answer(self, request: ReadBytes, number: int) -> None:
         self.send(number, await self._peers.reader.read(request))
+
+    async def _recall(self, asked: Recall, number: int) -> None:
+        with suppress(StoreUnavailableError):  # it is asked for again when a digest is due
+            self.send(number, await recall(self._peers.store, asked))
 
 
 async def _read(

@@ -6,7 +6,7 @@ from intertie.model.lending import Lending, Quantity, Reclaim
 from intertie.model.link import HighWater
 from intertie.store.codec import decoder
 from intertie.store.pump import Pump
-from regional.domain.core import RUN, RegionCore
+from regional.domain.core import DONE, GRANT, PENDING, RUN, RegionCore
 from regional.domain.failures.owner import OWNER, Owner
 from regional.domain.failures.quarantine import QUARANTINED, Quarantined
 from regional.domain.failures.restored import RESTORED, OlderCopy
@@ -19,6 +19,8 @@ from regional.domain.residence import POLICY, KnownPolicy
 from regional.domain.runs.run import RegionRun
 from regional.domain.upward import HIGH_WATER
 
+UNSEEN = frozenset({DONE, PENDING, GRANT})
+"""Kinds that are written and not kept in memory."""
 DECODERS: Mapping[str, Callable[[bytes], object]] = {
     RUN: decoder(RegionRun),
     UNFENCED: decoder(RegionRun),

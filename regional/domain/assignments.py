@@ -52,6 +52,11 @@ class Assignments:
         if standing is not None and standing.token.epoch >= assignment.epoch:
             self._repeat(standing, assignment)
             return
+        run = self._new(event)
+        if core.restored.takes_back(run, assignment.last_heard):
+            core.keep_grant(run, event.signed)
+            self._ack(assignment)
+            return
         refusal = self._refusal(event)
         if refusal is not None:
             self._ack(assignment, *refusal)
@@ -64,7 +69,8 @@ class Assignments:
                 # Not beside it, wherever: the federation asks again when it has had time to die.
                 self._ack(assignment, "WRONG_STATE", "an older run of the task is being stopped")
                 return
-        for rank in ranks_of(self._new(event)):
+        core.keep_grant(run, event.signed)
+        for rank in ranks_of(run):
             core.change(None, rank)
         self._ack(assignment)
 
@@ -103,7 +109,9 @@ class Assignments:
     def _refusal(self, event: Assigned) -> tuple[str, str] | None:
         """Why the region does not accept: it re-checks residency and its own bounds."""
         core, spec = self._core, event.spec
-        places = event.assignment.places
+        places, heard = event.assignment.places, event.assignment.last_heard
+        if heard is not None and heard.accepted:
+            return "WRONG_STATE", "it was accepted before, and does not begin a second time"
         answer = core.residence.ruling(spec, core.site.jurisdiction, places)
         if not answer.allowed:
             return "RESIDENCY_VIOLATION", f"{answer.rule}: {answer.reason}"
@@ -147,6 +155,8 @@ class Assignments:
         core = self._core
         key = f"{cancel.task}@{cancel.epoch}"
         run = core.runs.get(key)
+        if run is None and core.restored.may_lack:
+            return  # it is told again when we have it back
         if run is None:
             self._remember(key)
             ack = AssignAck(

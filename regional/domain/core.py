@@ -11,6 +11,7 @@ from intertie.drive.drive import Loaded
 from intertie.drive.effects import Erase, Hold, Record, Reserve, Tick, Write
 from intertie.drive.timers import earliest
 from intertie.metering import records
+from intertie.metering.grant import SignedGrant
 from intertie.metering.records import Body
 from intertie.model.lending import Lending, Quantity, Reclaim
 from intertie.model.link import HighWater
@@ -60,6 +61,8 @@ SHARD = 0
 """The shard of the pool in the region's store."""
 RUN, DONE, PENDING = "run", "done", "pending"
 """Kinds of rows: runs that matter, runs that are closed, usage that waits for the sequencer."""
+GRANT = "grant"
+"""Kind of rows: the grant of a run as it came, for a federation that has lost it."""
 REQUESTS = "request"
 """The space of request_ids."""
 LISTED = "runs"
@@ -171,7 +174,7 @@ class RegionCore:
             case LogBehind() | LogRead() | NobodyToAsk():
                 self.restored.told(event)
             case ForgetRuns():
-                forget_runs(self, event, SHARD, DONE)
+                forget_runs(self, event, SHARD, (DONE, GRANT))
             case NodeUp() | NodeDown():
                 self.downward.link_event(event)
             case _ if isinstance(event, Order):
@@ -229,6 +232,11 @@ class RegionCore:
             self.emit(Record(SHARD, key, after.project, fact))
         for body in bodies:
             self.pend(body)
+
+    def keep_grant(self, run: RegionRun, signed: SignedGrant | None) -> None:
+        """Keep the grant of a new run, for as long as the run."""
+        if signed is not None:
+            self.emit(Write(SHARD, GRANT, run.key, signed))
 
     def pend(self, body: Body) -> None:
         """Add pending usage."""

@@ -6,12 +6,13 @@ link that they came by. The shell has verified grants before the core hears of a
 
 from collections.abc import Mapping
 
+from intertie.metering.grant import SignedGrant
 from intertie.model.agentlink import AgentHello, FromAgent, FromRegionToAgent
 from intertie.model.lending import Lending, Quantity
 from intertie.model.link import Assignment, FromFederation, FromRegion
 from intertie.model.spec import TaskSpec
 from intertie.residency import Policy
-from intertie.values import Value
+from intertie.values import Value, field
 from regional.domain.runs.relearned import Since
 from regional.domain.runs.run import RegionRun
 
@@ -23,6 +24,8 @@ class FederationUp(Value, frozen=True, kw_only=True):
     replica: str
     generation: int = 1
     shard_epoch: int = 0
+    reminds: bool = False
+    """Whether it sends a restored region the runs that this one lacks."""
 
 
 class FederationDown(Value, frozen=True, kw_only=True):
@@ -53,6 +56,7 @@ class Assigned(Value, frozen=True, kw_only=True):
     spec: TaskSpec
     caps: Mapping[str, int]
     grant_sha256: str
+    signed: SignedGrant | None = None
 
 
 class AssignRefused(Value, frozen=True, kw_only=True):
@@ -81,10 +85,11 @@ class LogBehind(Value, frozen=True, kw_only=True):
 
 
 class LogRead(Value, frozen=True, kw_only=True):
-    """Our log is back; `since`: what it says of our runs, by their keys."""
+    """Our log is back; `since`: what it says of our runs, by their keys; `others`: of the rest."""
 
     ticket: int
     since: Mapping[str, Since]
+    others: Mapping[str, Since] = field(default_factory=dict)
 
 
 class NobodyToAsk(Value, frozen=True, kw_only=True):

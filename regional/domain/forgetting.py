@@ -16,9 +16,10 @@ class ForgetRuns(Value, frozen=True, kw_only=True):
     runs: tuple[str, ...]
 
 
-def forget_runs(core: "RegionCore", event: ForgetRuns, shard: int, done: str) -> None:
-    """Erase rows of the kind `done`."""
+def forget_runs(core: "RegionCore", event: ForgetRuns, shard: int, kinds: tuple[str, ...]) -> None:
+    """Erase their rows of these kinds."""
     for key in event.runs:
         assert key not in core.runs, "a run that matters is not forgotten"
-        core.emit(Erase(shard, done, key))
+        for kind in kinds:
+            core.emit(Erase(shard, kind, key))
     core.emit(Reply(event.ticket, len(event.runs)))

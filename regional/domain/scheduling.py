@@ -179,6 +179,8 @@ class Scheduling:
         ruling = core.residence.offers(request)
         if not ruling.allowed:
             return self._answer(request, -1, 0, 0, f"residency: {ruling.reason}")
+        if core.restored.may_lack:
+            return self._answer(request, 0, 0, 0, "its store was restored a moment ago")
         whole = [Room.whole(node) for node in core.nodes.values() if node.takes_work]
         quota = core.lender.quota()
         for variant, asked in enumerate(request.shapes):

@@ -16,6 +16,7 @@ from intertie.model.link import (
     LeaseGrant,
     OfferRelease,
     OfferRequest,
+    Reminded,
     RunClosed,
     RunDigest,
 )
@@ -52,6 +53,7 @@ class Upward:
         self._away_ns: tuple[int, int] | None = None
         self._revision = 0
         self._summary_due_ns = 0
+        self.reminds = False
         self.high_water: HighWater | None = None
 
     @property
@@ -94,7 +96,7 @@ class Upward:
             case FederationUp(link=link):
                 if not self._core.owner.admits(event):
                     return
-                self._link = link
+                self._link, self.reminds = link, event.reminds
                 self._sent_ns.clear()
                 self._tell_all()
                 self._summary()
@@ -121,6 +123,8 @@ class Upward:
                 self._core.assignments.closed(closed)
             case DigestRequest(id=id_):
                 self._digest(id_)
+            case Reminded():
+                self._core.restored.judged()
             case _:
                 raise AssertionError(f"a {type(event.message).__name__} is not for the core")
 
@@ -147,7 +151,8 @@ class Upward:
             self._away_ns = self._away_now() or self._away_ns
             self._lease_until_ns = until
             self._core.scheduling.freed()
-        self._core.restored.judged()
+        if not self.reminds:
+            self._core.restored.judged()
 
     def _keep(self, mark: HighWater | None) -> None:
         """Keep how far the federation's store is, to show it when we attach again."""
@@ -200,9 +205,10 @@ class Upward:
     def _digest(self, id_: int) -> None:
         entries = [entry_of(self._core.ranks(run)) for run in self._guests()]
         parts = [entries[i : i + _DIGEST_PART] for i in range(0, len(entries), _DIGEST_PART)]
+        restored = self._core.restored.is_read
         for index, part in enumerate(parts or [[]]):
             last = index >= len(parts) - 1
-            self.send(RunDigest(id=id_, entries=tuple(part), last=last))
+            self.send(RunDigest(id=id_, entries=tuple(part), last=last, restored=restored))
 
     def send(self, message: FromRegion) -> None:
         """Send upward; lost if there is no link, repaired by digests."""

@@ -3,14 +3,18 @@
 import json
 from collections.abc import Callable, Mapping
 
+import pytest
+
 from federation.domain.events import CancelTask
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import Gang, OutputSpec, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.twin.world import World
+from intertie.values import changed
 from regional.domain.core import RegionCore
 from regional.domain.events import LogRead
 from regional.domain.failures.restored import ONLY, RESTORED, OlderCopy
+from regional.domain.nodes.removal import REMOVED, Removed
 from regional.domain.runs.relearned import Relearning
 
 Submit = Callable[[TaskSpec], Task]
@@ -32,10 +36,12 @@ def _reach_the_federation(world: World, since: list[bytes]) -> None:
     found = Relearning(core.runs.values())
     for body in since:
         found.take(json.loads(body))
-    world.order(lambda ticket: LogRead(ticket=ticket, since=found.since()))
+    world.order(lambda ticket: LogRead(ticket=ticket, since=found.since(), others=found.others()))
     world.link()
+    world.run(1_500)
     for node in world.nodes.values():
-        world.attach(node)
+        if node.is_up:
+            world.attach(node)
 
 
 def _end_all(world: World, tasks: list[Task]) -> None:
@@ -102,3 +108,106 @@ def test_what_lives_when_the_copy_is_restored_goes_on_to_its_end(
     _settle(world, tasks)
     assert {world.task(task.id).state for task in tasks} == {TaskState.SUCCEEDED}
     assert _begun(world) == sorted(str(task.name) for task in tasks), "each began once"
+
+
+@pytest.mark.parametrize("has_log", [True, False], ids=["log", "no-log"])
+def test_runs_that_came_after_the_copy_are_taken_back_and_begin_once(
+    world: World, submit: Submit, spec: TaskSpec, has_log: bool
+) -> None:
+    copy = dict(world.region_rows)
+    tasks = [submit(spec) for _ in range(8)]
+    world.run(300)
+    world.unlink()
+    since = _restore(world, copy)
+    _reach_the_federation(world, since if has_log else [])
+    _settle(world, tasks)
+    assert {world.task(task.id).state for task in tasks} == {TaskState.SUCCEEDED}
+    assert _begun(world) == sorted(str(task.name) for task in tasks)
+
+
+def test_a_placement_that_only_its_node_knows_goes_on(
+    world: World, submit: Submit, spec: TaskSpec
+) -> None:
+    copy = dict(world.region_rows)
+    tasks = [submit(spec) for _ in range(8)]
+    world.run(300)
+    world.unlink()
+    _end_all(world, tasks)
+    living = [task for task in tasks if world.where(str(task.name))]
+    assert living, "they began while the federation heard nothing"
+    _restore(world, copy)
+    _reach_the_federation(world, [])
+    _settle(world, tasks)
+    assert {world.task(task.id).state for task in tasks} == {TaskState.SUCCEEDED}
+    assert {_begun(world).count(str(task.name)) for task in living} == {1}
+
+
+@pytest.mark.parametrize(("outputs", "runs"), [((), 1), ((OutputSpec(path="out"),), 2)])
+def test_an_end_that_only_the_log_knows_counts_unless_its_outputs_are_gone(
+    world: World, submit: Submit, spec: TaskSpec, outputs: tuple[OutputSpec, ...], runs: int
+) -> None:
+    copy = dict(world.region_rows)
+    task = submit(changed(spec, outputs=outputs))
+    world.run(300)
+    world.unlink()
+    _end_all(world, [task])
+    _reach_the_federation(world, _restore(world, copy))
+    _settle(world, [task])
+    assert (world.task(task.id).state, len(_begun(world))) == (TaskState.SUCCEEDED, runs)
+
+
+def test_a_forgotten_run_on_a_node_that_is_away_waits_for_that_node(
+    world: World, submit: Submit, spec: TaskSpec
+) -> None:
+    copy = dict(world.region_rows)
+    task = submit(spec)
+    world.run(300)
+    (node,) = world.where(str(task.name))
+    world.kill(node)
+    _reach_the_federation(world, _restore(world, copy))
+    world.run(120_000)
+    wait = world.wait_of(task.id)
+    assert wait is not None
+    assert wait.detail.startswith(f"{node} is out of touch")
+    assert len(_begun(world)) == 1
+    world.attach(world.nodes[node])
+    _settle(world, [task])
+    assert world.task(task.id).state is TaskState.SUCCEEDED
+
+
+def test_a_forgotten_run_that_was_cancelled_meanwhile_is_stopped_and_has_its_end(
+    world: World, submit: Submit, spec: TaskSpec
+) -> None:
+    copy = dict(world.region_rows)
+    task = submit(spec)
+    world.run(300)
+    since = _restore(world, copy)
+    asked = {"actor": "p", "request_id": "c", "request_digest": "d", "reason": ""}
+    world.ask(lambda ticket: CancelTask(ticket=ticket, id=task.id, project="vision", **asked))
+    _reach_the_federation(world, since)
+    assert world.task(task.id).state is TaskState.CANCELLED
+    assert not world.where(str(task.name))
+    assert [end["outcome"] for end in world.records("run_end")] == ["CANCELLED"]
+
+
+def test_a_forgotten_gang_is_stopped_before_it_begins_again(
+    world: World, submit: Submit, spec: TaskSpec
+) -> None:
+    copy = dict(world.region_rows)
+    task = submit(changed(spec, gang=Gang(nodes=2)))
+    world.run(300)
+    _reach_the_federation(world, _restore(world, copy))
+    assert not world.where(str(task.name))
+    _settle(world, [task])
+    assert world.task(task.id).state is TaskState.SUCCEEDED
+
+
+def test_a_node_that_is_dead_in_the_copy_keeps_what_it_was_given_since(
+    world: World, submit: Submit, spec: TaskSpec
+) -> None:
+    copy = world.region_rows | {(REMOVED, node): Removed(node=node) for node in world.nodes}
+    task = submit(spec)
+    world.run(300)
+    _reach_the_federation(world, _restore(world, copy))
+    _settle(world, [task])
+    assert (world.task(task.id).state, len(_begun(world))) == (TaskState.SUCCEEDED, 1)

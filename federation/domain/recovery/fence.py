@@ -62,6 +62,8 @@ def _refusal(core: "FederationCore", task: Task) -> IntertieError | None:
             remedy="There is nothing to fence.",
             metadata={"resource": str(task.name), "state": task.state.value},
         )
+    if core.regions.is_missed(task):
+        return None  # its region can neither stop nor fence what it has forgotten
     lost_ns = core.fleet.lost_since(task.region)
     if lost_ns is None:
         return error(

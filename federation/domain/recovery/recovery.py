@@ -7,6 +7,8 @@ from federation.domain.recovery.duplicates import Duplicates
 from federation.domain.recovery.fence import FenceRun, fence
 from federation.domain.recovery.generation import Generations
 from federation.domain.recovery.guard import AcknowledgeGuard, RegionGuard
+from federation.domain.recovery.recall import Recalling
+from federation.domain.recovery.reminders import Reminders
 from federation.domain.recovery.retries import RetryTask, retry
 from federation.domain.recovery.stopping import PlannedStop, Stopping
 
@@ -23,6 +25,8 @@ class Recovery:
         self.generations = Generations(core, mark_key)
         self.stopping = Stopping(core)
         self.duplicates = Duplicates(core)
+        self.recall = Recalling(core)
+        self.reminders = Reminders(core)
 
     @property
     def deadline(self) -> int | None:

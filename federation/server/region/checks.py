@@ -8,13 +8,18 @@ import re
 
 from intertie.errors import IntertieError, PeerError, Reason, error, invalid
 from intertie.latency import MAX_RTT_US
+from intertie.metering.dsse import StatementKey
+from intertie.metering.grant import SignedGrant, verify_grant
 from intertie.metering.log.note import ED25519_NOTE, Key
 from intertie.model.jurisdiction import Jurisdiction
 from intertie.model.link import (
+    RESTORES,
     AssignAck,
     BandwidthReport,
     FromRegion,
     Offer,
+    Recalled,
+    RecalledRun,
     RegionHello,
     RttReport,
     RunDigest,
@@ -31,7 +36,7 @@ from intertie.transport.versions import agree
 POLICY = "policy"
 BEACONS = "beacons"
 BANS = "bans"
-FEATURES = ("read_bytes", "digest", POLICY, BEACONS, BANS)
+FEATURES = ("read_bytes", "digest", POLICY, BEACONS, BANS, RESTORES)
 """Optional features that this version speaks."""
 
 MAX_INCARNATION = 64
@@ -89,6 +94,9 @@ def check_message(message: FromRegion, hello: RegionHello) -> None:
     match message:
         case RunUpdate():
             _check_update(message)
+        case Recalled():
+            for run in message.runs:
+                _check_update(run.update)
         case AssignAck():
             TaskName.parse(message.task, "assign_ack.task")
         case RunDigest():
@@ -108,6 +116,17 @@ def check_message(message: FromRegion, hello: RegionHello) -> None:
             raise _broken("a second hello")
         case _:
             pass
+
+
+def is_granted(run: RecalledRun, region: str, key: StatementKey) -> bool:
+    """Whether a run comes with a grant that we signed, for this very run at this region."""
+    signed = SignedGrant(run.grant, run.grant_index, run.proof, run.envelope)
+    try:
+        grant = verify_grant(signed, (key,))
+    except IntertieError:
+        return False
+    granted = (str(TaskName(grant.project, grant.task)), grant.epoch, grant.region)
+    return granted == (run.update.task, str(run.update.token.epoch), region)
 
 
 def _check_update(update: RunUpdate) -> None:

@@ -9,17 +9,27 @@ from collections.abc import AsyncIterator, Callable
 
 from federation.domain.events import Heard, LinkDown, LinkUp
 from federation.server.region.banning import BanNews
-from federation.server.region.checks import BEACONS, FEATURES, POLICY, check_hello, check_message
+from federation.server.region.checks import (
+    BEACONS,
+    FEATURES,
+    POLICY,
+    check_hello,
+    check_message,
+    is_granted,
+)
 from federation.server.region.distances import Distances
 from federation.server.region.links import Link, Links
 from intertie.api.federation.v1 import link_service_pb2 as pb
 from intertie.api.federation.v1 import link_service_pb2_grpc as pb_grpc
 from intertie.errors import Reason, error, invalid
+from intertie.metering.dsse import StatementKey
 from intertie.model.link import (
     BandwidthReport,
     Bytes,
     FederationHello,
     PolicyUpdate,
+    Recalled,
+    RecalledRun,
     RegionHello,
     RttReport,
 )
@@ -28,6 +38,7 @@ from intertie.telemetry.logs import logger
 from intertie.transport.call import Context, caller, clock_ahead_ms, passed_by
 from intertie.transport.layers.silence import heard_within
 from intertie.transport.versions import software
+from intertie.values import changed
 from intertie.wire.link import region_message_from_pb
 
 HELLO_WITHIN_S = 10.0
@@ -51,6 +62,7 @@ class LinkServicer(pb_grpc.LinkServiceServicer):
         distances: takes what regions measure, and where they are.
         bans: told to each region that attaches.
         silence_s: after which a region that says nothing loses its stream.
+        grant_key: by which we know our own grants when regions give them back.
     """
 
     def __init__(
@@ -66,6 +78,7 @@ class LinkServicer(pb_grpc.LinkServiceServicer):
         distances: Distances,
         bans: BanNews,
         silence_s: float,
+        grant_key: StatementKey,
     ) -> None:
         self._pump = pump
         self._links = links
@@ -77,6 +90,7 @@ class LinkServicer(pb_grpc.LinkServiceServicer):
         self._distances = distances
         self._bans = bans
         self._silence_s = silence_s
+        self._grant_key = grant_key
 
     async def Attach(
         self, request_iterator: AsyncIterator[pb.AttachRequest], context: Context
@@ -169,9 +183,19 @@ class LinkServicer(pb_grpc.LinkServiceServicer):
         for envelope in request.messages[start:]:
             message = region_message_from_pb(envelope)
             check_message(message, link.hello)
+            if isinstance(message, Recalled):
+                runs = tuple(self._believed(run, region) for run in message.runs)
+                message = changed(message, runs=runs)
             if isinstance(message, Bytes):
                 self._chunks(region, message)
             elif isinstance(message, (RttReport, BandwidthReport)):
                 self._distances.heard(region, message)
             else:
                 self._pump.tell(Heard(link=link.number, region=region, message=message))
+
+    def _believed(self, run: RecalledRun, region: str) -> RecalledRun:
+        """A run without its grant, unless that is ours: one bad row must not cost all others."""
+        if not run.grant or is_granted(run, region, self._grant_key):
+            return run
+        _log.error("a region shows a grant that is not ours", region=region, task=run.update.task)
+        return RecalledRun(update=run.update)

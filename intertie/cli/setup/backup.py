@@ -27,8 +27,8 @@ State = Annotated[
 Backup = Annotated[Path, typer.Argument(metavar="FILE", show_default=False)]
 
 _NEXT = {
-    "federation": "Tasks that were acknowledged after the copy are not in it. Read "
-    "docs/operations.md, Restore, before you start it.",
+    "federation": "Tasks that were acknowledged after the copy are not in it. Before you start "
+    "it, run `intertie federation restore`: docs/operations.md, Restore.",
     "regional": "Start it, in whatever order with its nodes and the federation. It begins no "
     "guest's run before the federation has told what became of them since the copy: "
     "docs/operations.md, A restored region.",

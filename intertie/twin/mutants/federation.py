@@ -169,7 +169,7 @@ MUTANTS = (
         ("L3", "I2a"),
         (
             Cut(
-                f"{_REGIONS}:Regions._not_ours",
+                f"{_REGIONS}:Regions.not_ours",
                 "self._send(region, stop)",
                 "pass",
             ),

@@ -1,10 +1,10 @@
-"""Tells the core of a restored region what its log says of the runs that the old copy knows.
+"""Tells the core of a restored region what its log says of runs since the old copy was made.
 
 The log on disk is whole again by then (`recovery`). Must not judge what it means: that is
 `regional.domain.failures.restored`.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from intertie.drive.drive import unconfirmed
@@ -14,7 +14,7 @@ from intertie.store.pump import Pump
 from regional.adapters.log.store import LogStore
 from regional.domain.core import RegionCore
 from regional.domain.events import LogBehind, LogRead, NobodyToAsk
-from regional.domain.runs.relearned import Relearning, Since
+from regional.domain.runs.relearned import Relearning
 
 _NO_FEWER = -1
 """Records of the log, as far as anybody knows: the witness says more."""
@@ -60,25 +60,26 @@ class Relearner:
     async def ready(self) -> None:
         """The log is what the witness knows."""
         if self.waits:
-            since = await self._since()
-            await self._pump.ask(lambda ticket: LogRead(ticket=ticket, since=since))
+            found = await self._read()
+            since, others = found.since(), found.others()
+            await self._pump.ask(lambda ticket: LogRead(ticket=ticket, since=since, others=others))
         self._go_on()
 
     def _go_on(self) -> None:
         for step in self._then:
             step()
 
-    async def _since(self) -> Mapping[str, Since]:
+    async def _read(self) -> Relearning:
         core = self._core()
         copy = core.restored.copy
         assert copy is not None, "read for an older copy only"
-        if copy.size < 0:
-            return {}  # the witness knew no more than the copy
         found = Relearning(core.runs.values())
+        if copy.size < 0:
+            return found  # the witness knew no more than the copy
         async for piece in self._log.leaves(copy.size, (await self._log.load()).size):
             for leaf in piece:
                 found.take(canonical.parse(leaf))
-        return found.since()
+        return found
 
     def _core(self) -> RegionCore:
         core = self._pump.drive.core

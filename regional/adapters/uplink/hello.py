@@ -1,6 +1,6 @@
 """What a region says first on each link: who it is, since when, and what it understands."""
 
-from intertie.model.link import RegionHello
+from intertie.model.link import RESTORES, RegionHello
 from intertie.store.pump import Pump
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
 from regional.adapters.beacon.ranging import BEACONS
@@ -9,7 +9,7 @@ from regional.adapters.rows import high_water
 from regional.adapters.uplink.banned import FEATURE as BANS
 from regional.config import Config
 
-FEATURES = ("read_bytes", "digest", "policy", BEACONS, BANS)
+FEATURES = ("read_bytes", "digest", "policy", BEACONS, BANS, RESTORES)
 
 
 def region_hello(

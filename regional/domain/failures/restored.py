@@ -1,19 +1,23 @@
 """A region whose store is an older copy begins no guest's run before the federation has spoken.
 
-The copy holds runs that have ended since, have moved, or are forbidden by now. So guests wait, and
-what lives on nodes goes on, until two have told what became of them: our own metering log, fetched
-back from the mirror (`runs.relearned`), and then the federation, which has judged all that we hold
-before it grants a lease on a link (`regional.adapters.federation_link`). Native work goes on. The
-mark is a row; whoever restores the store has the shell make it (`regional.adapters.log.relearn`).
+The copy holds runs that have ended since, have moved, or are forbidden by now, and lacks those that
+came later. So guests wait, and what lives on nodes goes on, until two have told what became of
+them: our own metering log, fetched back from the mirror (`runs.relearned`), and then the
+federation, which judges all that we hold and sends again what we lack (ADR 10). A run is where the
+newest token puts it that the log, the federation or a node knows. Native work goes on. The mark is
+a row; whoever restores the store has the shell make it (`regional.adapters.log.relearn`).
 """
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from intertie.drive.effects import Erase, Reply, Write
-from intertie.values import Value, changed
-from regional.domain.events import AttachAnew, LogBehind, LogRead, NobodyToAsk
-from regional.domain.runs.relearned import relearned
-from regional.domain.runs.run import RegionRun
+from intertie.model.link import LastHeard
+from intertie.model.token import Token
+from intertie.values import Value, changed, field
+from regional.domain.events import AttachAnew, HangUp, LogBehind, LogRead, NobodyToAsk
+from regional.domain.runs.relearned import Since, relearned
+from regional.domain.runs.run import RegionRun, key_of, moved, ranks_of
 
 if TYPE_CHECKING:
     from regional.domain.core import RegionCore
@@ -26,11 +30,13 @@ _SHARD = 0
 class OlderCopy(Value, frozen=True, kw_only=True):
     """The store is one; `size`: records of the log that it held, -1 = no fewer than there are.
 
-    `is_read`: what the log says since then was taken in.
+    `is_read`: what the log says since then was taken in; `others` is what it says of runs that the
+    copy lacks, by their keys.
     """
 
     size: int = -1
     is_read: bool = False
+    others: Mapping[str, Since] = field(default_factory=dict)
 
 
 class Restored:
@@ -44,6 +50,16 @@ class Restored:
     def waits(self) -> bool:
         """Whether what became of our runs is not known yet."""
         return self.copy is not None
+
+    @property
+    def is_read(self) -> bool:
+        """Whether it is only the federation that has not told yet."""
+        return self.copy is not None and self.copy.is_read
+
+    @property
+    def may_lack(self) -> bool:
+        """Whether the federation may yet send runs that we have forgotten."""
+        return self.waits and self._core.upward.reminds
 
     def holds(self, run: RegionRun) -> bool:
         """Whether a run may begin nowhere for now, and is not given up either."""
@@ -66,8 +82,59 @@ class Restored:
 
     def judged(self) -> None:
         """The federation has judged all that we hold, and said what is not ours any more."""
-        if self.copy is not None and self.copy.is_read:
+        if self.is_read:
+            self._ask_nodes()
             self._over()
+
+    def takes_back(self, run: RegionRun, heard: LastHeard | None) -> bool:
+        """Have a run again that was accepted after the copy was made; False if it is a new one."""
+        core, copy = self._core, self.copy
+        if copy is None or heard is None or not copy.is_read:
+            return False
+        if not (heard.accepted or run.key in copy.others or self._is_listed(run)):
+            return False
+        assert run.key not in core.runs, "what we have is not taken back"
+        for rank in ranks_of(changed(run, queued_ms=heard.since_ms)):
+            since = copy.others.get(rank.key)
+            self._learn(None, self._as_last_known(rank, since, heard))
+        core.upward.tell(run)
+        return True
+
+    def _learn(self, before: RegionRun | None, after: RegionRun) -> None:
+        self._core.removal.was_back(after.node)
+        self._core.change(before, after)
+
+    def _as_last_known(self, rank: RegionRun, since: Since | None, heard: LastHeard) -> RegionRun:
+        if since is not None:
+            rank = relearned(rank, since, self._core.now.utc_ms)
+        if heard.token <= rank.token:
+            return rank
+        node = heard.nodes[rank.rank] if rank.rank < len(heard.nodes) else ""
+        if node and rank.is_live:
+            return self._placed(rank, heard.token, node)
+        return changed(rank, token=heard.token)
+
+    def _placed(self, run: RegionRun, token: Token, node: str) -> RegionRun:
+        """A run after a placement that never reached the log."""
+        assert token > run.token, "tokens grow (I4)"
+        since = Since(token, 0, node, placement_ms=max(run.queued_ms, run.placement_ms))
+        return relearned(run, since, self._core.now.utc_ms)
+
+    def _is_listed(self, run: RegionRun) -> bool:
+        listed = (held for node in self._core.nodes.values() for held in node.hello.runs)
+        return any(key_of(held.task, held.token.epoch) == run.key for held in listed)
+
+    def _ask_nodes(self) -> None:
+        """Nodes know what was placed and metered while neither log nor federation heard of it."""
+        core = self._core
+        for node in core.nodes.values():
+            for held in node.hello.runs:
+                run = core.runs.get(key_of(held.task, held.token.epoch))
+                if run and run.is_live and run.shape.nodes == 1 and held.token > run.token:
+                    self._learn(run, self._placed(run, held.token, node.id))
+                    core.upward.tell(run)
+        for run in [run for run in core.runs.values() if run.is_live and run.node]:
+            core.change(run, moved(run, run.state, may_skip=True))
 
     def _read(self, event: LogRead) -> None:
         """Take in what the log says; runs that have changed meanwhile know better."""
@@ -78,11 +145,13 @@ class Restored:
             if run is None or not run.is_live or run.token > since.token:
                 continue
             after = relearned(run, since, core.now.utc_ms)
-            core.change(run, after)
+            self._learn(run, after)
             core.upward.tell(after)
             if not after.is_live:
                 core.over(after)
-        self._keep(changed(self.copy, is_read=True))
+        self._keep(changed(self.copy, is_read=True, others=event.others))
+        if core.upward.link and core.upward.reminds:  # a new link begins with a digest
+            core.emit(HangUp(link=core.upward.link, why="Our store is an older copy."))
 
     def _keep(self, copy: OlderCopy) -> None:
         self.copy = copy

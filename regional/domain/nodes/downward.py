@@ -371,6 +371,8 @@ class Downward:
 
     def look_again(self) -> None:
         """The guard holds runs, or has let go of them: look at the next tick."""
+        holding = {node for node, held in self._core.held.items() if held.runs}
+        self._silent |= holding - self._core.nodes.keys()  # a restored region has learned of more
         self._due = self._core.now.boot_ns
 
     # --- silence ---------------------------------------------------------------------------------

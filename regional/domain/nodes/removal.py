@@ -105,6 +105,15 @@ class Removal:
         node.owes |= node.held.unfenced.keys()
         self._settle(node)
 
+    def was_back(self, id_: str) -> None:
+        """A node got work after the copy that we were restored from: it had come back clean."""
+        if self._rows.pop(id_, None) is None:
+            return
+        self._core.emit(Erase(SHARD, REMOVED, id_))
+        self._record(id_, {"back": "before the restore"})
+        if id_ in self._core.nodes:
+            self._core.nodes[id_].owes.clear()
+
     def heard(self, node: Node, update: AgentRunUpdate) -> bool:
         """A node reports an end; returns whether it is one that has not been settled by it.
 

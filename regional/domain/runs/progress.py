@@ -13,7 +13,7 @@ from intertie.model.task import CheckpointRef
 from intertie.values import changed
 from regional.domain.nodes.pool import Node
 from regional.domain.runs import usage
-from regional.domain.runs.run import RegionRun, StopOrder
+from regional.domain.runs.run import RegionRun, StopOrder, moved
 
 if TYPE_CHECKING:
     from regional.domain.core import RegionCore
@@ -32,10 +32,14 @@ class Progress:
         core = self._core
         run = core.downward.run_of(node, sample.task, sample.token)
         if run is None:
-            self._ack_usage(node.id, sample)
+            if not core.restored.waits:  # or it may be ours, and younger than our copy
+                self._ack_usage(node.id, sample)
             return
         if sample.interval > run.intervals + 1:
-            return
+            if not run.may_skip or not run.is_live:
+                return
+            before, run = run, moved(run, run.state, intervals=sample.interval - 1, usage_lost=True)
+            core.change(before, run)
         if sample.interval == run.intervals + 1 and run.is_live:
             self._take(run, sample, node)
         self._ack_usage(node.id, sample)
@@ -54,6 +58,7 @@ class Progress:
             metered_until_ms=sample.end_ms,
             billed=metered.billed,
             usage_complete=sample.final,
+            may_skip=False,
             revision=run.revision + 1,
         )
         assert after.run_ms >= run.run_ms, "run time grows"
@@ -73,6 +78,8 @@ class Progress:
         """One row, which a newer token or step replaces (I4)."""
         core = self._core
         run = core.downward.run_of(node, offer.task, offer.token)
+        if run is None and core.restored.waits:
+            return  # it is offered again
         old = run.checkpoint if run is not None else None
         stale = run is None or not run.is_live
         if stale or (old is not None and (old.token, old.step) >= (offer.token, offer.step)):

@@ -1,10 +1,11 @@
-"""What the metering log says of runs that an older copy of the region's store still knows.
+"""What the metering log says of runs since an older copy of the region's store was made.
 
 After a restore the log comes back from the mirror, the runs do not. The log tells which of them
 have ended, where the others were placed last, and what they were billed: enough to go on with what
 still lives, and never to bill or end anything twice. Pure functions; must not read the log.
 """
 
+from collections import deque
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -12,12 +13,14 @@ from typing import Any
 from intertie.metering.rids import parse_rid
 from intertie.model.meters import METERS
 from intertie.model.names import TaskName
-from intertie.model.states import Outcome, RunState
+from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.token import Token
 from intertie.values import changed
 from regional.domain.runs import run as lifecycle
-from regional.domain.runs.run import RegionRun, StopOrder
+from regional.domain.runs.run import RegionRun, StopOrder, key_of
 
+KEPT_ENDS = 10_000
+"""Ends of runs that the copy does not know, the newest: the federation has heard the others."""
 _BILLABLE = frozenset(meter.name for meter in METERS.values() if meter.billable)
 _WHY = "by the metering log, since the copy from which this region's store was restored"
 
@@ -38,32 +41,29 @@ class Since:
     metered_until_ms: int = 0
     billed: dict[str, int] = field(default_factory=dict)
     outcome: Outcome | None = None
+    failure_class: FailureClass | None = None
 
 
 class Relearning:
     """Reads the records that the copy lacks, in their order."""
 
     def __init__(self, runs: Iterable[RegionRun]) -> None:
-        self._found: dict[tuple[str, str, int], tuple[str, Since]] = {}
+        self._copy = {run.key: (run.token, run.intervals) for run in runs if run.is_live}
+        self._found = {key: Since(*known) for key, known in self._copy.items()}
         self._counted: dict[str, set[tuple[Token, int]]] = {}
-        self._copy: dict[str, tuple[Token, int]] = {}
-        for run in runs:
-            if run.is_live:
-                name = (TaskName.parse(run.task).id, str(run.token.epoch), run.rank)
-                self._found[name] = (run.key, Since(run.token, run.intervals))
-                self._copy[run.key] = (run.token, run.intervals)
+        self._ended: deque[str] = deque()
 
     def take(self, record: Mapping[str, Any]) -> None:
-        """Note what a record says, if it is of a run that the copy knows."""
-        epoch = str(record.get("run", "")).partition(".")[0]
-        found = self._found.get((record.get("task", ""), epoch, record.get("rank", 0)))
-        if found is None:
+        """Note what a record says, if it is of a run."""
+        if record["kind"] not in ("run_end", "placement", "usage"):
             return
-        key, since = found
         token = Token.parse(record["run"])
+        task = TaskName(record["project"], record["task"])
+        key = key_of(str(task), token.epoch, record["rank"])
+        since = self._found.setdefault(key, Since(Token(token.epoch, 0), 0))
         match record["kind"]:
             case "run_end":
-                since.outcome = Outcome(record["outcome"])
+                self._end(key, since, record)
             case "placement" if token > since.token:
                 since.earlier_ms += since.run_ms
                 since.token, since.intervals, since.run_ms = token, 0, 0
@@ -72,17 +72,31 @@ class Relearning:
                 self._used(key, since, token, record)
 
     def since(self) -> Mapping[str, Since]:
-        """What was found, by the key of the run; of runs of which the log says nothing, nothing."""
+        """What was found of the copy's runs, by their keys; nothing where the log says nothing."""
         return {
             key: since
-            for key, since in self._found.values()
-            if since.outcome or (since.token, since.intervals) != self._copy[key]
+            for key, known in self._copy.items()
+            if (since := self._found[key]).outcome or (since.token, since.intervals) != known
         }
+
+    def others(self) -> Mapping[str, Since]:
+        """The same of runs that came after the copy was made."""
+        return {key: since for key, since in self._found.items() if key not in self._copy}
+
+    def _end(self, key: str, since: Since, record: Mapping[str, Any]) -> None:
+        since.outcome = Outcome(record["outcome"])
+        if record.get("failure_class"):
+            since.failure_class = FailureClass(record["failure_class"])
+        if key not in self._copy:
+            self._counted.pop(key, None)
+            self._ended.append(key)
+            if len(self._ended) > KEPT_ENDS:
+                self._found.pop(self._ended.popleft(), None)
 
     def _used(self, key: str, since: Since, token: Token, record: Mapping[str, Any]) -> None:
         interval = parse_rid(record["rid"]).interval
         assert interval > 0, "intervals are counted from 1"
-        if (token, interval) <= self._copy[key]:
+        if key in self._copy and (token, interval) <= self._copy[key]:
             return  # pending when the copy was made: the run has it
         if record["meter"] in _BILLABLE:
             meter = record["meter"]
@@ -102,7 +116,7 @@ class Relearning:
 def relearned(run: RegionRun, since: Since, now_ms: int) -> RegionRun:
     """A run of the copy as the log knows it.
 
-    One that has ended is LOST if it had a result, for the log has no outputs: a federation that
+    One that has ended is LOST if its result had outputs, for the log has none: a federation that
     knows its end is not surprised, and one that does not tries again.
     """
     assert run.is_live, "what has ended stays as it is"
@@ -110,10 +124,17 @@ def relearned(run: RegionRun, since: Since, now_ms: int) -> RegionRun:
     after = _counted(run, since) if since.token == run.token else _placed_since(run, since)
     if since.outcome is None:
         return changed(after, revision=run.revision + 1)
-    has_result = since.outcome is Outcome.SUCCEEDED
-    outcome = Outcome.LOST if has_result else since.outcome
-    message = f"it ended {since.outcome.value} {_WHY}"
-    return lifecycle.ended(after, outcome, now_ms, cause="region", message=message)
+    outcome = since.outcome
+    if outcome is Outcome.SUCCEEDED and run.spec.outputs:
+        outcome = Outcome.LOST
+    return lifecycle.ended(
+        changed(after, exit_code=0 if outcome is Outcome.SUCCEEDED else None),
+        outcome,
+        now_ms,
+        cause="region",
+        message=f"it ended {since.outcome.value} {_WHY}",
+        failure_class=since.failure_class,
+    )
 
 
 def _counted(run: RegionRun, since: Since) -> RegionRun:
@@ -137,12 +158,8 @@ def _placed_since(run: RegionRun, since: Since) -> RegionRun:
     goes_on = run.shape.nodes == 1 and not run.shape.devices
     tries = since.token.sub - run.token.sub - (run.state is RunState.QUEUED)
     retries = max(0, run.local_retries - tries)
-    stop = StopOrder(
-        outcome=Outcome.LOST,
-        reason=f"it was placed anew {_WHY}",
-        cause="region",
-        again=retries > 0 and run.shape.nodes == 1,
-    )
+    # Not `again`: it may have succeeded before its node hears the order.
+    stop = StopOrder(outcome=Outcome.LOST, reason=f"it was placed anew {_WHY}", cause="region")
     return changed(
         run,
         state=RunState.STAGING if goes_on else RunState.STOPPING,

@@ -58,6 +58,7 @@ class RegionRun(Value, frozen=True, kw_only=True):
     `wait`: what it waits for while its node is out of touch, or a gang for its nodes. `rank` counts
     from 0; all ranks of a run stand in equal rows but for what their nodes have said. `master` is
     host:port at which they meet. `follows`: the rank whose end ended this one, -1 = none.
+    `may_skip`: the store was restored; samples before the next may be acknowledged and gone.
     """
 
     task: str
@@ -120,6 +121,7 @@ class RegionRun(Value, frozen=True, kw_only=True):
     rank: int = 0
     master: str = ""
     follows: int = -1
+    may_skip: bool = False
 
     @property
     def placement(self) -> str:

@@ -94,6 +94,7 @@ class Room:
     seed: int = 0
     prices: str = "p1"
     said: list[object] = field(default_factory=list)
+    features: tuple[str, ...] = ()
     rows: dict[tuple[str, str], object] = field(default_factory=dict)
     core: FederationCore = field(init=False)
     _ids: SeededIds = field(init=False)
@@ -222,6 +223,7 @@ class Room:
             software="0.1.0",
             protocol_min=1,
             protocol_max=1,
+            features=self.features,
         )
         welcome = FederationHello(replica="r1", software="0.1.0", protocol=1, generation=1)
         return self.give(LinkUp(ticket=link, link=link, hello=hello, welcome=welcome))

@@ -13,7 +13,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class RegionMessage(_message.Message):
-    __slots__ = ("hello", "lease_renew", "summary", "offer", "assign_ack", "run_update", "run_digest", "byte_chunk", "rtt_report", "bandwidth_report")
+    __slots__ = ("hello", "lease_renew", "summary", "offer", "assign_ack", "run_update", "run_digest", "byte_chunk", "rtt_report", "bandwidth_report", "recalled")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     LEASE_RENEW_FIELD_NUMBER: _ClassVar[int]
     SUMMARY_FIELD_NUMBER: _ClassVar[int]
@@ -24,6 +24,7 @@ class RegionMessage(_message.Message):
     BYTE_CHUNK_FIELD_NUMBER: _ClassVar[int]
     RTT_REPORT_FIELD_NUMBER: _ClassVar[int]
     BANDWIDTH_REPORT_FIELD_NUMBER: _ClassVar[int]
+    RECALLED_FIELD_NUMBER: _ClassVar[int]
     hello: RegionHello
     lease_renew: LeaseRenew
     summary: _pool_pb2.Summary
@@ -34,10 +35,11 @@ class RegionMessage(_message.Message):
     byte_chunk: ByteChunk
     rtt_report: RttReport
     bandwidth_report: BandwidthReport
-    def __init__(self, hello: _Optional[_Union[RegionHello, _Mapping]] = ..., lease_renew: _Optional[_Union[LeaseRenew, _Mapping]] = ..., summary: _Optional[_Union[_pool_pb2.Summary, _Mapping]] = ..., offer: _Optional[_Union[Offer, _Mapping]] = ..., assign_ack: _Optional[_Union[AssignAck, _Mapping]] = ..., run_update: _Optional[_Union[RunUpdate, _Mapping]] = ..., run_digest: _Optional[_Union[RunDigest, _Mapping]] = ..., byte_chunk: _Optional[_Union[ByteChunk, _Mapping]] = ..., rtt_report: _Optional[_Union[RttReport, _Mapping]] = ..., bandwidth_report: _Optional[_Union[BandwidthReport, _Mapping]] = ...) -> None: ...
+    recalled: Recalled
+    def __init__(self, hello: _Optional[_Union[RegionHello, _Mapping]] = ..., lease_renew: _Optional[_Union[LeaseRenew, _Mapping]] = ..., summary: _Optional[_Union[_pool_pb2.Summary, _Mapping]] = ..., offer: _Optional[_Union[Offer, _Mapping]] = ..., assign_ack: _Optional[_Union[AssignAck, _Mapping]] = ..., run_update: _Optional[_Union[RunUpdate, _Mapping]] = ..., run_digest: _Optional[_Union[RunDigest, _Mapping]] = ..., byte_chunk: _Optional[_Union[ByteChunk, _Mapping]] = ..., rtt_report: _Optional[_Union[RttReport, _Mapping]] = ..., bandwidth_report: _Optional[_Union[BandwidthReport, _Mapping]] = ..., recalled: _Optional[_Union[Recalled, _Mapping]] = ...) -> None: ...
 
 class FederationMessage(_message.Message):
-    __slots__ = ("hello", "lease_grant", "offer_request", "offer_release", "assign", "cancel_run", "run_closed", "digest_request", "read_bytes", "policy_update", "beacons", "banned")
+    __slots__ = ("hello", "lease_grant", "offer_request", "offer_release", "assign", "cancel_run", "run_closed", "digest_request", "read_bytes", "policy_update", "beacons", "banned", "recall", "reminded")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     LEASE_GRANT_FIELD_NUMBER: _ClassVar[int]
     OFFER_REQUEST_FIELD_NUMBER: _ClassVar[int]
@@ -50,6 +52,8 @@ class FederationMessage(_message.Message):
     POLICY_UPDATE_FIELD_NUMBER: _ClassVar[int]
     BEACONS_FIELD_NUMBER: _ClassVar[int]
     BANNED_FIELD_NUMBER: _ClassVar[int]
+    RECALL_FIELD_NUMBER: _ClassVar[int]
+    REMINDED_FIELD_NUMBER: _ClassVar[int]
     hello: FederationHello
     lease_grant: LeaseGrant
     offer_request: OfferRequest
@@ -62,7 +66,9 @@ class FederationMessage(_message.Message):
     policy_update: PolicyUpdate
     beacons: Beacons
     banned: Banned
-    def __init__(self, hello: _Optional[_Union[FederationHello, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., offer_request: _Optional[_Union[OfferRequest, _Mapping]] = ..., offer_release: _Optional[_Union[OfferRelease, _Mapping]] = ..., assign: _Optional[_Union[Assign, _Mapping]] = ..., cancel_run: _Optional[_Union[CancelRun, _Mapping]] = ..., run_closed: _Optional[_Union[RunClosed, _Mapping]] = ..., digest_request: _Optional[_Union[DigestRequest, _Mapping]] = ..., read_bytes: _Optional[_Union[ReadBytes, _Mapping]] = ..., policy_update: _Optional[_Union[PolicyUpdate, _Mapping]] = ..., beacons: _Optional[_Union[Beacons, _Mapping]] = ..., banned: _Optional[_Union[Banned, _Mapping]] = ...) -> None: ...
+    recall: Recall
+    reminded: Reminded
+    def __init__(self, hello: _Optional[_Union[FederationHello, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., offer_request: _Optional[_Union[OfferRequest, _Mapping]] = ..., offer_release: _Optional[_Union[OfferRelease, _Mapping]] = ..., assign: _Optional[_Union[Assign, _Mapping]] = ..., cancel_run: _Optional[_Union[CancelRun, _Mapping]] = ..., run_closed: _Optional[_Union[RunClosed, _Mapping]] = ..., digest_request: _Optional[_Union[DigestRequest, _Mapping]] = ..., read_bytes: _Optional[_Union[ReadBytes, _Mapping]] = ..., policy_update: _Optional[_Union[PolicyUpdate, _Mapping]] = ..., beacons: _Optional[_Union[Beacons, _Mapping]] = ..., banned: _Optional[_Union[Banned, _Mapping]] = ..., recall: _Optional[_Union[Recall, _Mapping]] = ..., reminded: _Optional[_Union[Reminded, _Mapping]] = ...) -> None: ...
 
 class RegionHello(_message.Message):
     __slots__ = ("region", "incarnation", "jurisdiction", "software", "protocol_min", "protocol_max", "features", "log_vkey", "beacon", "high_water", "coordinates")
@@ -209,14 +215,16 @@ class DigestEntry(_message.Message):
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class RunDigest(_message.Message):
-    __slots__ = ("id", "entries", "last")
+    __slots__ = ("id", "entries", "last", "restored")
     ID_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     LAST_FIELD_NUMBER: _ClassVar[int]
+    RESTORED_FIELD_NUMBER: _ClassVar[int]
     id: int
     entries: _containers.RepeatedCompositeFieldContainer[DigestEntry]
     last: bool
-    def __init__(self, id: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[DigestEntry, _Mapping]]] = ..., last: bool = ...) -> None: ...
+    restored: bool
+    def __init__(self, id: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[DigestEntry, _Mapping]]] = ..., last: bool = ..., restored: bool = ...) -> None: ...
 
 class ByteChunk(_message.Message):
     __slots__ = ("id", "data", "offset", "next_offset", "final", "error", "error_message")
@@ -287,7 +295,7 @@ class OfferRelease(_message.Message):
     def __init__(self, id: _Optional[str] = ...) -> None: ...
 
 class Assignment(_message.Message):
-    __slots__ = ("task", "epoch", "shard", "shard_epoch", "offer", "variant", "local_retries", "attempts_left", "index", "spec", "principal", "payer", "excluded", "checkpoint", "places", "deadline_ms")
+    __slots__ = ("task", "epoch", "shard", "shard_epoch", "offer", "variant", "local_retries", "attempts_left", "index", "spec", "principal", "payer", "excluded", "checkpoint", "places", "deadline_ms", "last_heard")
     class PlacesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -311,6 +319,7 @@ class Assignment(_message.Message):
     CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     PLACES_FIELD_NUMBER: _ClassVar[int]
     DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
+    LAST_HEARD_FIELD_NUMBER: _ClassVar[int]
     task: str
     epoch: _token_pb2.Epoch
     shard: int
@@ -327,7 +336,8 @@ class Assignment(_message.Message):
     checkpoint: _files_pb2.CheckpointRef
     places: _containers.ScalarMap[str, str]
     deadline_ms: int
-    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., shard: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., offer: _Optional[str] = ..., variant: _Optional[int] = ..., local_retries: _Optional[int] = ..., attempts_left: _Optional[int] = ..., index: _Optional[int] = ..., spec: _Optional[bytes] = ..., principal: _Optional[str] = ..., payer: _Optional[str] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., places: _Optional[_Mapping[str, str]] = ..., deadline_ms: _Optional[int] = ...) -> None: ...
+    last_heard: LastHeard
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., shard: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., offer: _Optional[str] = ..., variant: _Optional[int] = ..., local_retries: _Optional[int] = ..., attempts_left: _Optional[int] = ..., index: _Optional[int] = ..., spec: _Optional[bytes] = ..., principal: _Optional[str] = ..., payer: _Optional[str] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., places: _Optional[_Mapping[str, str]] = ..., deadline_ms: _Optional[int] = ..., last_heard: _Optional[_Union[LastHeard, _Mapping]] = ...) -> None: ...
 
 class Assign(_message.Message):
     __slots__ = ("assignment", "grant", "grant_index", "proof", "envelope")
@@ -460,3 +470,53 @@ class Banned(_message.Message):
     ids: _containers.RepeatedScalarFieldContainer[str]
     serials: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, ids: _Optional[_Iterable[str]] = ..., serials: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class LastHeard(_message.Message):
+    __slots__ = ("token", "accepted", "nodes", "since_ms")
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    ACCEPTED_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    SINCE_MS_FIELD_NUMBER: _ClassVar[int]
+    token: _token_pb2.Token
+    accepted: bool
+    nodes: _containers.RepeatedScalarFieldContainer[str]
+    since_ms: int
+    def __init__(self, token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., accepted: bool = ..., nodes: _Optional[_Iterable[str]] = ..., since_ms: _Optional[int] = ...) -> None: ...
+
+class Reminded(_message.Message):
+    __slots__ = ("digest",)
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    digest: int
+    def __init__(self, digest: _Optional[int] = ...) -> None: ...
+
+class Recall(_message.Message):
+    __slots__ = ("page",)
+    PAGE_FIELD_NUMBER: _ClassVar[int]
+    page: str
+    def __init__(self, page: _Optional[str] = ...) -> None: ...
+
+class Recalled(_message.Message):
+    __slots__ = ("page", "runs", "next")
+    PAGE_FIELD_NUMBER: _ClassVar[int]
+    RUNS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    page: str
+    runs: _containers.RepeatedCompositeFieldContainer[RecalledRun]
+    next: str
+    def __init__(self, page: _Optional[str] = ..., runs: _Optional[_Iterable[_Union[RecalledRun, _Mapping]]] = ..., next: _Optional[str] = ...) -> None: ...
+
+class RecalledRun(_message.Message):
+    __slots__ = ("update", "variant", "grant", "grant_index", "proof", "envelope")
+    UPDATE_FIELD_NUMBER: _ClassVar[int]
+    VARIANT_FIELD_NUMBER: _ClassVar[int]
+    GRANT_FIELD_NUMBER: _ClassVar[int]
+    GRANT_INDEX_FIELD_NUMBER: _ClassVar[int]
+    PROOF_FIELD_NUMBER: _ClassVar[int]
+    ENVELOPE_FIELD_NUMBER: _ClassVar[int]
+    update: RunUpdate
+    variant: int
+    grant: bytes
+    grant_index: int
+    proof: _containers.RepeatedScalarFieldContainer[bytes]
+    envelope: bytes
+    def __init__(self, update: _Optional[_Union[RunUpdate, _Mapping]] = ..., variant: _Optional[int] = ..., grant: _Optional[bytes] = ..., grant_index: _Optional[int] = ..., proof: _Optional[_Iterable[bytes]] = ..., envelope: _Optional[bytes] = ...) -> None: ...

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from intertie.model.agentlink import AckRun, StartRun, StopRun
+from intertie.model.agentlink import AckRun, AckUsage, StartRun, StopRun
 from intertie.model.link import CancelRun, RunUpdate
 from intertie.model.states import Outcome, RunState
 from regional.domain.core import RUN
@@ -78,7 +78,7 @@ def test_a_run_that_has_ended_since_is_closed_without_a_second_end(waiting: Any,
     copies.read(since)
     out = region.attach_upward()
     (update,) = [u for u in ask.sent(out, RunUpdate) if u.task == task]
-    assert (update.state, update.outcome) == (RunState.ENDED, Outcome.LOST)
+    assert (update.state, update.outcome) == (RunState.ENDED, Outcome.SUCCEEDED)
     assert not region.records("run_end")
     assert not [order for order in ask.sent(region.attach("n2"), StartRun) if order.task == task]
 
@@ -195,3 +195,30 @@ def test_a_region_without_a_federation_has_nobody_to_wait_for(linked: Any, spec:
     Copies(linked).restore()
     linked.do(NobodyToAsk())
     assert MARK in linked.rows, "guests were there when it was"
+
+
+def test_samples_that_were_lost_with_the_store_do_not_hold_up_later_ones(
+    linked: Any, ask: Any, spec: Any
+) -> None:
+    task, out = linked.assign(spec)
+    (order,) = ask.sent(out, StartRun)
+    linked.runs_on("n1", order)
+    copies = Copies(linked)
+    linked.sample("n1", order, 1)
+    copies.restore()
+    copies.read([])
+    linked.attach_upward()
+    linked.attach("n1", runs=[order])
+    assert ask.sent(linked.sample("n1", order, 2), AckUsage)
+    assert linked.run(task).usage_lost
+    assert not ask.sent(linked.sample("n1", order, 4), AckUsage), "once only"
+
+
+def test_a_sample_of_a_run_that_the_copy_lacks_stays_on_its_node(
+    linked: Any, ask: Any, spec: Any
+) -> None:
+    copies = Copies(linked)
+    (order,) = ask.sent(linked.assign(spec)[1], StartRun)
+    copies.restore()
+    linked.attach("n1", runs=[order])
+    assert not ask.sent(linked.sample("n1", order, 1), AckUsage)
