@@ -203,6 +203,8 @@ class Upward:
         return [run for run in self._core.runs.values() if not run.native and not run.rank]
 
     def _digest(self, id_: int) -> None:
+        if self._core.restored.waits and not self._core.restored.is_read:
+            return  # what it lacks would be given up, while our nodes run it under our leases
         entries = [entry_of(self._core.ranks(run)) for run in self._guests()]
         parts = [entries[i : i + _DIGEST_PART] for i in range(0, len(entries), _DIGEST_PART)]
         restored = self._core.restored.is_read

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 import pytest
 
 from federation.domain.events import CancelTask
-from intertie.model.spec import Gang, OutputSpec, TaskSpec
-from intertie.model.states import TaskState
+from intertie.model.spec import Gang, OutputSpec, TaskSpec, Tolerance
+from intertie.model.states import OnDisconnect, TaskState
 from intertie.model.task import Task
 from intertie.twin.world import World
 from intertie.values import changed
@@ -209,5 +209,21 @@ def test_a_node_that_is_dead_in_the_copy_keeps_what_it_was_given_since(
     task = submit(spec)
     world.run(300)
     _reach_the_federation(world, _restore(world, copy))
+    _settle(world, [task])
+    assert (world.task(task.id).state, len(_begun(world))) == (TaskState.SUCCEEDED, 1)
+
+
+def test_a_forgotten_move_run_is_not_given_up_while_the_log_is_awaited(
+    world: World, submit: Submit, spec: TaskSpec
+) -> None:
+    copy = dict(world.region_rows)
+    task = submit(changed(spec, tolerance=Tolerance(on_disconnect=OnDisconnect.MOVE)))
+    world.run(300)
+    since = _restore(world, copy)
+    world.link()
+    world.run(900_000)
+    assert world.where(str(task.name)), "its node gets leases"
+    assert [run.outcome for run in world.task(task.id).runs] == [None]
+    _reach_the_federation(world, since)
     _settle(world, [task])
     assert (world.task(task.id).state, len(_begun(world))) == (TaskState.SUCCEEDED, 1)
