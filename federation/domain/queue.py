@@ -105,10 +105,11 @@ class Queue:
                 del self._back[task]
                 self.add(task, back.demand, now_ns)
 
-    def take_back(self, task: str) -> Demand | None:
-        """A task that waits apart does so no more: what it asks for. None for any other."""
-        back = self._back.pop(task, None)
-        return back.demand if back is not None else None
+    def take_back(self, task: str) -> Demand:
+        """A task that waits does so no more: what it asks for."""
+        demand = self._back[task].demand if task in self._back else self._of[task].demand
+        self.remove(task)
+        return demand
 
     def remove(self, task: str) -> None:
         """A task waits no more."""

@@ -157,10 +157,11 @@ class Recalling:
             return
         core, self._awaited = self._core, None
         held, self._held = self._held, set()
-        for id_ in sorted(held, key=order_of_id):
-            demand = core.queue.take_back(id_)
-            if demand is not None:
-                core.seek(core.tasks[id_], demand)
+        waiting = [task for task in core.tasks.values() if task.id in core.queue]
+        # Also those that were let go: a region may come late, or be unknown to the copy.
+        ids = [task.id for task in waiting if task.id in held or self.holds(task)]
+        for id_ in sorted(ids, key=order_of_id):
+            core.seek(core.tasks[id_], core.queue.take_back(id_))
 
     def _who(self) -> list[str]:
         """Regions that may have been assigned something before the restore, and have not told."""
@@ -172,7 +173,7 @@ class Recalling:
                 if self._is_earlier(record.recalled)
                 and record.state is not RegionState.REQUESTED
                 and gone(record) is None
-                and (record.joined_ms <= began_ms or record.id in self._pages)
+                and (record.joined_ms <= began_ms or record.seen_ms)
             )
         return self._awaited
 

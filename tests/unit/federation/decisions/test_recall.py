@@ -178,3 +178,27 @@ def test_a_run_that_a_restored_region_never_takes_back_can_be_vouched_for(
     words = {"reason": "off", "actor": "olga", "request_id": "f", "request_digest": "d"}
     room.give(FenceRun(ticket=1, id=task.id, project=task.project, **words))
     assert room.state(task) is TaskState.PENDING
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_region_that_the_copy_does_not_know_is_waited_for_once_it_has_attached(
+    room: Any, restarts: bool
+) -> None:
+    room.hello("us")
+    task = room.submit()
+    copy = dict(room.rows)
+    room.attach()
+    (sent,) = room.place()
+    _restore(room, copy)
+    room.hello("us")
+    room.hear(Recalled(), "us")
+    room.wait(1)
+    room.hello("eu")
+    if restarts:
+        room.restart()
+    room.attach("us")
+    assert not room.place_again("us")
+    room.hello("eu")
+    room.hear(Recalled(runs=(_run(sent),)))
+    assert room.state(task) is TaskState.RUNNING
+    room.check()
