@@ -17,6 +17,9 @@ from intertie.model.states import WaitReason
 from intertie.model.task import Wait
 from intertie.values import Value, changed
 
+NEVER = 2**62
+"""The `due_ns` of a task that waits apart until it is taken back."""
+
 
 @dataclass(slots=True)
 class Round:
@@ -94,7 +97,8 @@ class Queue:
         """A task was sent back: it joins its class at `back.due_ns`."""
         assert task not in self, f"{task} waits already"
         self._back[task] = back
-        heapq.heappush(self._due, (back.due_ns, task))
+        if back.due_ns != NEVER:
+            heapq.heappush(self._due, (back.due_ns, task))
 
     def join_due(self, now_ns: int) -> None:
         """Let those join whose time has come."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from federation.domain import lifecycle
 from federation.domain.events import Send
 from federation.domain.grants import MAX_RUN_MS, stored
-from federation.domain.queue import SentBack
+from federation.domain.queue import NEVER, SentBack
 from federation.domain.routing.demand import Demand
 from federation.domain.states import gone
 from intertie.metering.grant import grant_sha256, parse_grant
@@ -27,7 +27,6 @@ from intertie.values import changed
 if TYPE_CHECKING:
     from federation.domain.core import FederationCore
 
-_NEVER = 2**62
 _NAMED = 5
 """Regions that a task names as those it waits for."""
 
@@ -181,5 +180,5 @@ class Recalling:
         assert task.spec is not None, "a live task holds its spec"
         is_stay = task.spec.tolerance.on_disconnect is OnDisconnect.STAY
         if is_stay or any(map(self._core.fleet.link_of, self._who())):
-            return _NEVER  # a region that is telling gets leases meanwhile
+            return NEVER  # a region that is telling gets leases meanwhile
         return max(map(self._core.fleet.may_reassign_at, self._who()))

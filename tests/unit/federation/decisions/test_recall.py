@@ -202,3 +202,10 @@ def test_a_region_that_the_copy_does_not_know_is_waited_for_once_it_has_attached
     room.hear(Recalled(runs=(_run(sent),)))
     assert room.state(task) is TaskState.RUNNING
     room.check()
+
+
+def test_a_region_that_comes_and_goes_leaves_no_timers_behind(room: Any) -> None:
+    _assigned_since(room)
+    room.hello("eu")
+    room.lose()
+    assert room.core.queue.deadline is None
