@@ -115,7 +115,9 @@ class Generations:
     def shown(self, mark: HighWater, by: str, *, region: str = "") -> None:
         """Somebody kept a mark of this store: beyond the store's own, it is an older copy."""
         own = self.current
-        if (mark.generation, mark.mark_ms) <= (own.number, own.mark_ms):
+        # No mark of ours is older than its generation: an earlier restore took the same number.
+        is_namesake = mark.generation == own.number and mark.mark_ms < own.since_ms
+        if (mark.generation, mark.mark_ms) <= (own.number, own.mark_ms) and not is_namesake:
             return
         if not is_given(mark, self._key):
             message = f"{by} shows a mark that this federation never gave"

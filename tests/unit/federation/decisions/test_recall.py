@@ -209,3 +209,15 @@ def test_a_region_that_comes_and_goes_leaves_no_timers_behind(room: Any) -> None
     room.hello("eu")
     room.lose()
     assert room.core.queue.deadline is None
+
+
+def test_a_generation_that_is_begun_a_second_time_only_reads(room: Any) -> None:
+    """One copy is restored twice, and no etcd tells of the first time."""
+    _restore(room, {})
+    mark = room.core.recovery.generations.mark()
+    room.core.recovery.generations.shown(mark, "eu")
+    assert not room.core.recovery.generations.behind
+    room.wait(60)
+    _restore(room, {})
+    room.core.recovery.generations.shown(mark, "eu")
+    assert room.core.recovery.generations.behind
