@@ -231,6 +231,7 @@ class Downward:
         lacking = {(r.task, r.token) for r in node.hello.runs if r.lacks_order}
         for run in list(node.held.runs.values()):
             if listed.pop((run.task, run.token), None) is not None:
+                self._core.fencing.locate(run, node.hello)
                 if (run.task, run.token) in lacking:
                     self._send_start(run)  # it has the process: that goes on, or its end is told
                 if run.stop is not None:

@@ -14,7 +14,7 @@ from intertie.model.states import RunState
 from intertie.model.token import Token
 from intertie.values import changed
 from regional.domain.nodes.pool import Held
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRun, moved
 
 if TYPE_CHECKING:
     from regional.domain.core import RegionCore
@@ -77,6 +77,12 @@ class Fencing:
             if _is_elsewhere(run, hello) or (run.placement not in listed and _is_hidden(run, hello))
         ]
 
+    def locate(self, run: RegionRun, hello: AgentHello) -> None:
+        """A node lists a run whose machine was renamed, or is not known since a restore."""
+        if run.machine != hello.machine:
+            life = run.life or life_of(hello)
+            self._core.change(run, moved(run, run.state, machine=hello.machine, life=life))
+
     def _drop(self, run: RegionRun) -> None:
         self._held(run.node).let_go(run.placement)
         self._core.emit(Erase(SHARD, UNFENCED, _row(run)))
@@ -110,9 +116,11 @@ def is_dead(run: RegionRun, hello: AgentHello) -> bool:
 
 
 def _is_elsewhere(run: RegionRun, hello: AgentHello) -> bool:
-    """Whether it was placed on another machine: what this one lists of it is from a copied disk."""
-    boot = run.life.partition("/")[0]
-    return boot != hello.boot_id and run.machine not in ("", hello.machine)
+    """Whether it was placed on another machine: what this one lists of it is from a copied disk.
+
+    Containers share a boot; so only its very keeper shows that a machine was merely renamed.
+    """
+    return run.life != life_of(hello) and run.machine not in ("", hello.machine)
 
 
 def _is_hidden(run: RegionRun, hello: AgentHello) -> bool:

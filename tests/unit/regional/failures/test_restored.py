@@ -9,7 +9,14 @@ from intertie.model.agentlink import AckRun, AckUsage, StartRun, StopRun
 from intertie.model.link import CancelRun, RunUpdate
 from intertie.model.states import Outcome, RunState
 from regional.domain.core import RUN
-from regional.domain.events import AttachAnew, CreateNative, LogBehind, LogRead, NobodyToAsk
+from regional.domain.events import (
+    AttachAnew,
+    CreateNative,
+    LogBehind,
+    LogRead,
+    NobodyToAsk,
+    TurnAway,
+)
 from regional.domain.failures.restored import ONLY, RESTORED, OlderCopy
 from regional.domain.runs.relearned import Relearning
 
@@ -222,3 +229,16 @@ def test_a_sample_of_a_run_that_the_copy_lacks_stays_on_its_node(
     copies.restore()
     linked.attach("n1", runs=[order])
     assert not ask.sent(linked.sample("n1", order, 1), AckUsage)
+
+
+def test_a_run_that_was_placed_since_belongs_to_the_machine_that_lists_it(
+    waiting: Any, ask: Any
+) -> None:
+    region, task, copies = waiting
+    (order,) = [o for o in ask.sent(region.attach("n2"), StartRun) if o.task == task]
+    copies.read(copies.restore())
+    region.attach_upward()
+    region.attach("n2", runs=[order])
+    region.detach("n2")
+    out = region.attach("n2", boot="b2", machine="m2")
+    assert out == [TurnAway(node="n2", link=region.links["n2"], run=task)]

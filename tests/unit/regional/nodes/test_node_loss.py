@@ -169,24 +169,29 @@ def test_another_boot_is_proof_of_death(linked: Any, ask: Any, spec: Any) -> Non
     assert len(ask.sent(linked.attach("n1", boot="b2"), StartRun)) == 1
 
 
+@pytest.mark.parametrize("boot", ["b1", "b2"], ids=["container", "host"])
 @pytest.mark.parametrize("disk", ["empty", "copied"])
 def test_another_machine_with_the_identity_of_a_node_proves_nothing(
-    linked: Any, ask: Any, spec: Any, disk: str
+    linked: Any, ask: Any, spec: Any, disk: str, boot: str
 ) -> None:
     task, order = _running(linked, ask, spec)
     linked.restart()
     listed = [order] if disk == "copied" else []
-    out = linked.attach("n1", boot="b2", machine="m2", runs=listed, state=RunState.ENDED)
+    out = linked.attach(
+        "n1", boot=boot, keeper="k2", machine="m2", runs=listed, state=RunState.ENDED
+    )
     assert out == [TurnAway(node="n1", link=linked.links["n1"], run=task)]
     assert linked.run(task).state is RunState.RUNNING
 
 
-def test_a_machine_that_got_another_name_is_known_by_its_boot(
+def test_a_machine_that_got_another_name_is_known_by_its_keeper_and_by_that_name_from_then_on(
     linked: Any, ask: Any, spec: Any
 ) -> None:
     _, order = _running(linked, ask, spec)
     linked.detach("n1")
     assert ask.kinds(linked.attach("n1", machine="m2", runs=[order])) == ["AgentWelcome"]
+    linked.detach("n1")
+    assert ask.sent(linked.attach("n1", machine="m2", boot="b2"), StartRun)
 
 
 def test_a_node_without_runs_may_come_back_as_another_machine(linked: Any, ask: Any) -> None:
