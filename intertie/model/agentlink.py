@@ -1,12 +1,26 @@
 """Messages between an agent and its region (AgentLinkService.Attach). Durations in ms."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from intertie.model.pool import NodeCapability
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.task import CheckpointRef, StoredFile
 from intertie.model.token import Token
 from intertie.values import Value, field
+
+MAX_OUTPUT_FILES = 10_000
+MAX_OUTPUT_PATH_BYTES = 1_000_000
+
+
+def listing_fault(paths: Sequence[str]) -> str:
+    """Why the end of a run cannot name these files, empty if it can: it is one message."""
+    if len(paths) > MAX_OUTPUT_FILES:
+        return f"{len(paths)} files; the limit is {MAX_OUTPUT_FILES}"
+    size = sum(len(path.encode()) for path in paths)
+    if size > MAX_OUTPUT_PATH_BYTES:
+        return f"their paths have {size} bytes; the limit is {MAX_OUTPUT_PATH_BYTES}"
+    return ""
+
 
 # --- agent -> region -----------------------------------------------------------------------------
 

@@ -21,7 +21,8 @@ FIELDS: Mapping[str, str] = {
     "TaskSpec.data": "Inputs that are somewhere already.",
     "TaskSpec.model_weights": "Weights that are somewhere already.",
     "TaskSpec.checkpoint": "How it saves its state, so that another node can go on from there.",
-    "TaskSpec.outputs": "Results that the region keeps and you can download.",
+    "TaskSpec.outputs": "Results that the region keeps and you can download: at most 10,000 "
+    "files, whose paths have 1 MB together.",
     "TaskSpec.residency": "Where the task and its data may be. A hard bound, checked four times.",
     "TaskSpec.tolerance": "What it can bear.",
     "TaskSpec.objective": "What to prefer among regions that all may and can run it.",

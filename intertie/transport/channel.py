@@ -11,6 +11,9 @@ import grpc.aio
 from intertie.ports import Clock
 from intertie.transport.client import DEFAULT_DEADLINE_S, ClientDefaults
 
+MAX_ANSWER_BYTES = 64 << 20
+"""Pages are far smaller; but one task tells up to 32 runs, each with the list of its outputs."""
+
 
 @dataclass(frozen=True, slots=True)
 class ChannelOptions:
@@ -43,7 +46,7 @@ def open_channel(
     """
     arguments: list[tuple[str, str | int]] = [
         ("grpc.ssl_target_name_override", server_name),
-        ("grpc.max_receive_message_length", options.max_message_bytes),
+        ("grpc.max_receive_message_length", MAX_ANSWER_BYTES),
         ("grpc.max_send_message_length", options.max_message_bytes),
         ("grpc.keepalive_time_ms", options.keepalive_ms),
         ("grpc.keepalive_timeout_ms", options.keepalive_timeout_ms),

@@ -7,7 +7,7 @@ know what the messages say.
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from typing import Generic, TypeVar
 
 from google.protobuf.message import Message
@@ -17,7 +17,19 @@ from intertie.errors import IntertieError, Reason, error
 M = TypeVar("M", bound=Message)
 
 MAX_BATCH_BYTES = 1 << 20
-"""A batch ends with the message that passes this; no message may be larger than 1 MiB itself."""
+"""A batch ends with the message that passes this; none on a link is much above 2 MiB itself."""
+
+
+def fitting(messages: Iterable[M]) -> list[M]:
+    """The first of them, as many as make one batch or page; no further one is taken."""
+    taken: list[M] = []
+    size = 0
+    for message in messages:
+        taken.append(message)
+        size += message.ByteSize()
+        if size >= MAX_BATCH_BYTES:
+            break
+    return taken
 
 
 class Outbox(Generic[M]):
@@ -88,10 +100,5 @@ class Outbox(Generic[M]):
             await self._wake.wait()
 
     def _take(self) -> list[M]:
-        batch: list[M] = []
-        size = 0
-        while self._waiting and len(batch) < self._batch and size < MAX_BATCH_BYTES:
-            message = self._waiting.popleft()
-            size += message.ByteSize()
-            batch.append(message)
-        return batch
+        most = min(len(self._waiting), self._batch)
+        return fitting(self._waiting.popleft() for _ in range(most))

@@ -23,6 +23,7 @@ from intertie.pki.spiffe import Role
 from intertie.ports import Clock, IdSource
 from intertie.telemetry.registry import Metrics
 from intertie.transport.auditing.trail import Trail
+from intertie.transport.channel import MAX_ANSWER_BYTES
 from intertie.transport.credentials import server_credentials
 from intertie.transport.layers.authorization import AuthorizationLayer
 from intertie.transport.layers.bounds import BoundsLayer, Limits
@@ -182,7 +183,7 @@ def _channel_arguments(
     return [
         ("grpc.so_reuseport", 0),  # else two servers would share a port in silence
         ("grpc.max_receive_message_length", options.max_message_bytes),
-        ("grpc.max_send_message_length", options.max_message_bytes),
+        ("grpc.max_send_message_length", MAX_ANSWER_BYTES),
         ("grpc.max_concurrent_streams", options.max_concurrent_streams),
         ("grpc.keepalive_time_ms", options.keepalive_ms),
         ("grpc.keepalive_timeout_ms", options.keepalive_timeout_ms),

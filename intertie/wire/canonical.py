@@ -13,8 +13,9 @@ import msgspec
 from google.protobuf.message import Message
 
 from intertie.bare import bare
-from intertie.errors import CallerError, IntertieError, invalid
+from intertie.errors import CallerError, IntertieError, Reason, error, invalid
 from intertie.model.spec import TaskSpec
+from intertie.model.validate.limits import MAX_SPEC_BYTES
 
 _SHOWN = 200
 """Characters of what is wrong with bytes: it may quote all of them."""
@@ -43,11 +44,21 @@ def read_spec(data: bytes) -> TaskSpec:
     """
     try:
         spec = _DECODER.decode(data)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, CallerError) as error:
-        raise invalid("spec", f"is no canonical spec: {str(error)[:_SHOWN]}") from None
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, CallerError) as fault:
+        raise invalid("spec", f"is no canonical spec: {str(fault)[:_SHOWN]}") from None
     if _ENCODER.encode(spec) != data:
         raise _not_canonical()
     return spec
+
+
+def check_size(data: bytes) -> None:
+    """Refuse the bytes of a spec that no link could carry on, with TOO_LARGE."""
+    if len(data) > MAX_SPEC_BYTES:
+        raise error(
+            Reason.TOO_LARGE,
+            f"spec: {len(data)} bytes; the limit is {MAX_SPEC_BYTES}.",
+            remedy="Pack many files into an archive, and put long texts into files.",
+        )
 
 
 def _not_canonical() -> IntertieError:

@@ -13,6 +13,7 @@ from intertie.model.agentlink import (
     CheckpointOffer,
     FromAgent,
     UsageSample,
+    listing_fault,
 )
 from intertie.model.jurisdiction import covers, path_fault
 from intertie.model.names import TaskName
@@ -25,7 +26,6 @@ from regional.domain.runs.usage import MAX_INSTANT_MS, sample_fault
 
 MAX_INCARNATION = 128
 MAX_DEVICES = 1_024
-MAX_FILES = 10_000
 MAX_STEP = 1 << 53
 _HOST = re.compile(r"[A-Za-z0-9.:-]{0,253}")
 _SHA256 = re.compile(r"[0-9a-f]{64}")
@@ -109,8 +109,9 @@ def _check_update(update: AgentRunUpdate) -> None:
     instants = (update.started_ms, update.ended_ms, update.boot_ms, update.resumed_step)
     if not all(0 <= value < MAX_INSTANT_MS for value in instants):
         raise _broken("run_update: an instant or step is out of range")
-    if len(update.outputs) + len(update.logs) > MAX_FILES:
-        raise _broken(f"run_update.outputs: over {MAX_FILES} files")
+    for name, files in (("outputs", update.outputs), ("logs", update.logs)):
+        if fault := listing_fault([file.path for file in files]):
+            raise _broken(f"run_update.{name}: {fault}")
     for file in (*update.outputs, *update.logs):
         _check_file(file)
 

@@ -26,7 +26,8 @@ from intertie.store.blobs import BlobStore
 from intertie.store.codec import decoder
 from intertie.store.pump import Pump
 from intertie.transport.call import Context, caller
-from intertie.wire.canonical import request_digest
+from intertie.transport.outbox import fitting
+from intertie.wire.canonical import check_size, encode_spec, request_digest
 from intertie.wire.tasks import spec_from_pb
 from intertie.wire.tokens import Tokens
 from regional.domain.core import DONE, LISTED, REQUESTS, RUN, SHARD, RegionCore
@@ -165,10 +166,10 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
             )
             found |= {row.ord: _decode(row.body) for row in rows}
         page = sorted(found, reverse=True)
-        more = page[size - 1] if len(page) > size else ""
-        runs = [found[order] for order in page[:size]]
+        runs = fitting(run_to_pb(found[order]) for order in page[:size])
+        more = page[len(runs) - 1] if len(page) > len(runs) else ""
         return pb.ListRunsResponse(
-            runs=[run_to_pb(run) for run in runs if run.is_live or not request.live_only],
+            runs=[run for run in runs if not (request.live_only and run.outcome)],
             next_page_token=self._pages.sealed("runs", bound, more),
         )
 
@@ -179,6 +180,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         del context
         check_request_id(request.request_id)
         spec = await self._spec(request)
+        check_size(encode_spec(spec))
         digest = request_digest(request)
         id_ = task_id(shard_of(self._region, request.request_id), self._ids.uuid7())
         principal = _principal(caller())

@@ -17,11 +17,14 @@ from edge_agent.domain.events import Collect, Collected
 from edge_agent.keeper.logs import LogReader
 from intertie.errors import IntertieError
 from intertie.failure.signature import TAIL_BYTES, digest_of_tail
+from intertie.model.agentlink import listing_fault
 from intertie.model.task import StoredFile
 from intertie.model.texts import relative_path_fault
 from intertie.telemetry.logs import logger
 
 STREAMS = ("stdout", "stderr")
+MAX_FAULT = 2_000
+"""Characters of what is told to be at fault."""
 
 _log = logger(__name__)
 
@@ -39,6 +42,8 @@ class Collector:
         folders = self._folders.of(order.key)
         place = Confined(Path(folders.out), self._folders.uid(order.slot))
         outputs, fault = await self._outputs(place, order.order.outputs)
+        # It quotes names that the task chose, which need not be text.
+        fault = fault.encode(errors="backslashreplace").decode()[:MAX_FAULT]
         logs = await self._logs(folders)
         tail = await asyncio.to_thread(_last_words, folders)
         saved = None
@@ -60,6 +65,8 @@ class Collector:
                 faults.append(f"the output {path} was not written")
             except (RefusedError, OSError) as fault:
                 faults.append(f"the output {path} cannot be kept: {fault}")
+            if too_many := listing_fault([file.path for file in found]):
+                return (), f"the outputs cannot be kept: {too_many}; pack them into an archive"
         try:
             await self._blobs.upload(found)
         except (IntertieError, RefusedError, OSError) as fault:

@@ -10,10 +10,11 @@ from federation.server.task.filters import Filter, parse_filter
 from federation.server.task.reads import Tasks, not_found, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import invalid
-from intertie.model.names import RunName, TaskName
+from intertie.model.names import RunName, TaskName, order_of_id
 from intertie.model.task import Run, StoredFile, Task, TaskEvent
 from intertie.ports import Store
 from intertie.store.codec import decoder
+from intertie.transport.outbox import fitting
 from intertie.wire.tasks import event_to_pb, run_to_pb, task_to_pb
 from intertie.wire.tokens import Tokens
 
@@ -41,8 +42,11 @@ class Lists:
         bound = (project, request.filter)
         before = self._opened("tasks", bound, request.page_token)
         found, before = await self._matching(project, wanted, size, before)
+        tasks = fitting(task_to_pb(self._tasks.shown(task)) for task in found)
+        if len(tasks) < len(found):
+            before = order_of_id(found[len(tasks) - 1].id)
         return pb.ListTasksResponse(
-            tasks=[task_to_pb(self._tasks.shown(task)) for task in found],
+            tasks=tasks,
             next_page_token=self._sealed("tasks", bound, before),
         )
 

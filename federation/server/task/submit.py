@@ -27,7 +27,7 @@ from intertie.residency import NONE, Policy
 from intertie.residency.areas import check_against
 from intertie.store.pump import Make, Named, Pump
 from intertie.transport.status import status_of
-from intertie.wire.canonical import read_spec, request_digest, spec_sha256
+from intertie.wire.canonical import check_size, encode_spec, read_spec, request_digest, spec_sha256
 from intertie.wire.tasks import spec_from_pb
 
 T = TypeVar("T")
@@ -291,9 +291,12 @@ class Submissions:
 
 def _read(request: pb.CreateTaskRequest | pb.BatchCreateTasksItem) -> TaskSpec:
     if not request.canonical_spec:
-        return spec_from_pb(request.spec)
+        spec = spec_from_pb(request.spec)
+        check_size(encode_spec(spec))
+        return spec
     if request.HasField("spec"):
         raise invalid("canonical_spec", "stands in the place of spec: give one of them")
+    check_size(request.canonical_spec)
     return read_spec(request.canonical_spec)
 
 

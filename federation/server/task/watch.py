@@ -5,7 +5,7 @@ misses none and sees none twice. Reads go no faster than the watcher takes them;
 for it.
 """
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -17,6 +17,7 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.names import TaskName
 from intertie.model.task import Task, TaskEvent
 from intertie.ports import Clock
+from intertie.transport.outbox import MAX_BATCH_BYTES, fitting
 from intertie.wire.tasks import event_to_pb, task_to_pb
 from intertie.wire.tokens import Tokens, invalid_token
 
@@ -57,14 +58,16 @@ class Watches:
         cursor = self._start(request.resume_token, bound, shards)
         if request.send_initial:
             found = [await self._tasks.get(name) for name in named.values()]
-            shown = [task_to_pb(self._tasks.shown(task)) for task in found]
-            yield pb.WatchTasksResponse(tasks=shown, resume_token=self._token(bound, cursor))
+            for response in self._initial(found, self._token(bound, cursor)):
+                yield response
         sent_ns = self._clock.now().boot_ns
         while True:
+            told = dict(cursor)
             entries = await self._next(cursor, project, named)
             now_ns = self._clock.now().boot_ns
             if entries:
-                yield await self._response(entries, bound, cursor)
+                async for response in self._responses(entries, bound, told, cursor):
+                    yield response
                 sent_ns = now_ns
             elif now_ns - sent_ns >= self._heartbeat_s * 1000 * _MS:
                 yield pb.WatchTasksResponse(resume_token=self._token(bound, cursor))
@@ -94,22 +97,36 @@ class Watches:
                 break
         return entries
 
-    async def _response(
-        self, entries: Sequence[Logged], bound: Sequence[str], cursor: Cursor
-    ) -> pb.WatchTasksResponse:
-        response = pb.WatchTasksResponse(resume_token=self._token(bound, cursor))
-        changed: dict[str, TaskName] = {}
+    def _initial(self, tasks: Sequence[Task], token: str) -> Iterator[pb.WatchTasksResponse]:
+        """The present states; only the last part has a token, for before it some are not told."""
+        while True:
+            part = fitting(task_to_pb(self._tasks.shown(task)) for task in tasks)
+            tasks = tasks[len(part) :]
+            yield pb.WatchTasksResponse(tasks=part, resume_token="" if tasks else token)
+            if not tasks:
+                return
+
+    async def _responses(
+        self, entries: Sequence[Logged], bound: Sequence[str], told: Cursor, end: Cursor
+    ) -> AsyncIterator[pb.WatchTasksResponse]:
+        """The entries from `told` to `end` with their tasks: in several parts, if large."""
+        response, shown, size = pb.WatchTasksResponse(), set[str](), 0
         for entry in entries:
-            event = entry.value
-            assert isinstance(event, TaskEvent), "the log of tasks holds their events"
-            response.events.append(event_to_pb(event))
-            changed[entry.key] = TaskName(entry.scope, entry.key)
-        for name in changed.values():
-            task = await self._known(name)
-            if task is None:
-                continue  # forgotten since: its changes are all that is left
-            response.tasks.append(task_to_pb(self._tasks.shown(task)))
-        return response
+            assert isinstance(entry.value, TaskEvent), "the log of tasks holds their events"
+            if entry.key not in shown:
+                if size >= MAX_BATCH_BYTES:
+                    response.resume_token = self._token(bound, told)
+                    yield response
+                    response, shown, size = pb.WatchTasksResponse(), set(), 0
+                shown.add(entry.key)
+                task = await self._known(TaskName(entry.scope, entry.key))
+                if task is not None:  # or forgotten since: its changes are all that is left
+                    response.tasks.append(task_to_pb(self._tasks.shown(task)))
+                    size += response.tasks[-1].ByteSize()
+            response.events.append(event_to_pb(entry.value))
+            told[entry.shard] = entry.seq
+        response.resume_token = self._token(bound, end)
+        yield response
 
     async def _known(self, name: TaskName) -> Task | None:
         try:

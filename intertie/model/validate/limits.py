@@ -9,6 +9,9 @@ MAX_ENV_BYTES = 256 << 10
 MAX_ENV_VARIABLE_BYTES = 128 << 10
 """One variable: Linux refuses to start a program with a longer one (MAX_ARG_STRLEN)."""
 
+MAX_SPEC_BYTES = 2 << 20
+"""All of a spec as canonical bytes: it has to fit into a message of each link, beside others."""
+
 MAX_FILES = 10_000
 MAX_FILES_BYTES = 64 << 30
 MAX_OUTPUTS = 1_000

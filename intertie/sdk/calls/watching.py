@@ -59,9 +59,9 @@ async def watch(
                 async for response in stream:
                     token = response.resume_token
                     batch = _batch(response, with_tasks=begun or send_initial)
-                    if batch.events or batch.tasks or not begun:
+                    if batch.events or batch.tasks or (token and not begun):
                         yield batch
-                    begun = True
+                    begun = begun or bool(token)  # the present states may come in parts
         except IntertieError as problem:
             restored = problem.reason is Reason.TOKEN_INVALID and tasks and token != resume_token
             if not restored:

@@ -202,6 +202,26 @@ async def test_outputs_come_back_and_a_missing_one_is_evidence(site: Any, agent:
     assert "c.txt" in end.evidence["output"]
 
 
+@pytest.mark.parametrize(
+    ("code", "told"),
+    [
+        ("for d in a b; do seq -f $d/%g 5001 | xargs touch; done", "10002 files"),
+        ("p=a$(printf /%0200d 1 2 3 4); mkdir -p $p; cd $p; seq 1300 | xargs touch", "their paths"),
+        (r"mkdir -p a/$(printf '\377')/$(seq -s/ 70)", "folders deep"),
+    ],
+    ids=["many", "long", "no text"],
+)
+async def test_outputs_that_no_message_could_name_are_the_fault_of_their_task(
+    site: Any, agent: Any, code: str, told: str
+) -> None:
+    code = f'cd "$INTERTIE_OUTPUT_DIR"; mkdir a b; {code}'
+    order = site.order(code, shell=True, outputs=("a", "b"))
+    site.region.send("n1", order)
+    end = await site.region.ended(order)
+    assert end.outputs == ()
+    assert told in end.evidence["output"]
+
+
 async def test_a_link_in_the_place_of_an_output_is_not_followed(site: Any, agent: Any) -> None:
     order = site.order('ln -s /etc/passwd "$INTERTIE_OUTPUT_DIR/a"', shell=True, outputs=("a",))
     site.region.send("n1", order)

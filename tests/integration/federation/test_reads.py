@@ -335,3 +335,66 @@ async def test_a_call_without_a_known_task_or_with_a_broken_name_says_which(
     assert await reason(tasks.GetTask(broken)) is Reason.INVALID_FIELD
     other_shard = f"{PARENT}/tasks/ff-00000000-0000-7000-8000-000000000000"
     assert await reason(tasks.GetTask(pb.GetTaskRequest(name=other_shard))) is Reason.NOT_FOUND
+
+
+# --- large tasks ----------------------------------------------------------------------------------
+
+STOCK_BYTES = 4 << 20
+"""What a client of gRPC takes unless it is told otherwise."""
+
+
+async def large_tasks(tasks: Any, create: Create) -> list[str]:
+    """More of them than such a message holds."""
+    requests = [create(n) for n in range(24)]
+    for request in requests:
+        request.spec.run.env.update({"A": "a" * 100_000, "B": "b" * 100_000})
+    return sorted([(await tasks.CreateTask(request)).name for request in requests])
+
+
+async def test_pages_of_large_tasks_end_early_and_leave_none_out(
+    tasks: Any, create: Create
+) -> None:
+    made = await large_tasks(tasks, create)
+    pages = [await tasks.ListTasks(pb.ListTasksRequest(parent=PARENT))]
+    while token := pages[-1].next_page_token:
+        pages.append(await tasks.ListTasks(pb.ListTasksRequest(parent=PARENT, page_token=token)))
+    assert max(page.ByteSize() for page in pages) < STOCK_BYTES
+    assert sorted(task.name for page in pages for task in page.tasks) == made
+
+
+async def test_a_watch_of_large_tasks_may_be_resumed_after_each_part(
+    tasks: Any, create: Create
+) -> None:
+    token = await token_of_now(tasks)
+    made = await large_tasks(tasks, create)
+    seen: list[str] = []
+    while len(seen) < len(made):
+        resumed = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, resume_token=token))
+        part, token = await events_of(resumed, 1)
+        assert len(part) < len(made)
+        seen += part
+    assert sorted(seen) == [f"{name}:SUBMITTED" for name in made]
+
+
+async def test_a_watch_gives_its_first_token_when_all_large_tasks_are_told(
+    tasks: Any, create: Create
+) -> None:
+    made = await large_tasks(tasks, create)
+    stream = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, tasks=made, send_initial=True))
+    seen: list[str] = []
+    async for part in stream:
+        assert part.ByteSize() < STOCK_BYTES
+        seen += [task.name for task in part.tasks]
+        if part.resume_token:
+            break
+    stream.cancel()
+    assert seen == made
+
+
+async def test_a_spec_that_no_link_could_carry_is_refused(
+    tasks: Any, create: Create, refusal: Refusal
+) -> None:
+    request = create()  # JSON takes six bytes for each of these
+    request.spec.run.env.update({"A": "\1" * 125_000, "B": "\1" * 125_000})
+    request.spec.run.command.append("\1" * 125_000)
+    assert "the limit is 2097152" in (await refusal(tasks.CreateTask(request))).message
