@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from federation.domain.events import LinkDown
 from federation.domain.states import HangUp
-from intertie.drive.effects import Fail, Write
+from intertie.drive.effects import Fail, Hold, Write
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.link import HighWater, RegionHello
 from intertie.values import Value, changed
@@ -149,6 +149,8 @@ class Generations:
     def _only_read(self, why: str) -> None:
         core = self._core
         self.behind = why
+        if core.is_shared:  # or the mark is our successor's, and the store refuses this
+            core.emit(Hold(0))
         core.emit(FederationAlarm(kind="store_behind", message=why))
         for region, member in list(core.fleet.members.items()):
             if member.link:

@@ -14,7 +14,7 @@ from federation.domain.recovery.generation import (
     next_generation,
 )
 from federation.domain.states import HangUp
-from intertie.drive.effects import Fail, Reply, Write
+from intertie.drive.effects import Fail, Hold, Reply, Write
 from intertie.errors import Reason
 from intertie.model.link import FederationHello, HighWater, LeaseGrant, RegionHello
 from intertie.model.states import Outcome, TaskState
@@ -159,3 +159,9 @@ def test_generations_are_counted_from_one() -> None:
 def test_a_new_generation_is_beyond_one_that_the_copy_never_knew() -> None:
     kept = HighWater(generation=4, mark_ms=5)
     assert next_generation(None, 9, "olga", "an old copy again", kept).number == 5
+
+
+def test_only_the_owner_of_a_shared_store_says_that_it_is_behind(restored: Any, pick: Any) -> None:
+    room, mark = restored
+    room.core.is_shared = True
+    assert pick.some(_attach(room, mark), Hold), "who was followed is fenced before its alarm"
