@@ -17,8 +17,9 @@ WHOLE_NODE = TaskSpec(run=RunSpec(command=("true",)), resources=Resources(cpu=4_
 
 
 def _ends(place: Any) -> Sequence[str]:
-    """The tasks whose run_end is in the mirror."""
-    records = map(parse_record, place.witness.mirror.get(place.origin, []))
+    """The tasks whose run_end is cosigned: no other comes back from the mirror."""
+    cosigned = place.witness.size(place.origin)
+    records = map(parse_record, place.witness.mirror.get(place.origin, [])[:cosigned])
     return [str(record["task"]) for record in records if record["kind"] == "run_end"]
 
 
