@@ -208,7 +208,7 @@ class Outward:
 
     async def _looked(self, effect: LookForCheckpoint) -> None:
         slot = effect.slot
-        saved = await self._parts.checkpoints.save(effect.key, slot, effect.above_step)
+        saved = await self._parts.checkpoints.save(effect.key, slot, effect.above_step, effect.disk)
         self._tell(CheckpointLooked(key=effect.key, saved=saved))
 
     async def _collected(self, effect: Collect) -> None:

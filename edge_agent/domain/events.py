@@ -242,6 +242,7 @@ class LookForCheckpoint(Value, frozen=True):
     key: RunKey
     slot: int
     above_step: int
+    disk: int
 
 
 class Collect(Value, frozen=True):

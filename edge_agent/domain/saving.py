@@ -52,7 +52,7 @@ class Saving:
             return
         self._looking.add(run.key)
         self._looked_ns[run.key] = core.now.boot_ns
-        core.emit(LookForCheckpoint(run.key, run.slot, run.saved_step))
+        core.emit(LookForCheckpoint(run.key, run.slot, run.saved_step, core.orders[run.key].disk))
 
     def looked(self, event: CheckpointLooked) -> None:
         """What was found."""

@@ -81,6 +81,14 @@ class Confined:
                     raise RefusedError(f"there are over {MAX_FILES} files")
         return sorted(found)
 
+    def size(self, path: str) -> int:
+        """The bytes that reading a file gives: with holes, far more than it takes on disk."""
+        fd = self.open(path)
+        try:
+            return os.fstat(fd).st_size
+        finally:
+            os.close(fd)
+
     def _entries(self, folder: str) -> list[tuple[str, bool]]:
         """Plain files and folders; links, pipes and sockets are passed over."""
         with self._folder(folder.split("/") if folder else []) as fd, os.scandir(fd) as entries:

@@ -12,7 +12,7 @@ from pathlib import Path
 from edge_agent.adapters.files.confined import Confined, RefusedError
 from edge_agent.adapters.files.folders import Folders
 from edge_agent.adapters.region.blobs import RegionBlobs
-from edge_agent.adapters.work.sources import Bytes, TaskFile
+from edge_agent.adapters.work.sources import Bytes, task_files
 from edge_agent.domain.events import RunKey, SavedCheckpoint
 from intertie.errors import IntertieError
 from intertie.model.manifest import Manifest, encode_manifest
@@ -40,15 +40,17 @@ class Checkpoints:
         self._blobs = blobs
         self._clock = clock
 
-    async def save(self, key: RunKey, slot: int, above_step: int) -> SavedCheckpoint | None:
-        """Upload the newest entry above a step; None if there is none that can be read."""
+    async def save(
+        self, key: RunKey, slot: int, above_step: int, disk: int
+    ) -> SavedCheckpoint | None:
+        """Upload the newest entry above a step; None unless it can be read and fits on `disk`."""
         place = Confined(Path(self._folders.of(key).checkpoint), self._folders.uid(slot))
         for _ in range(TRIES):
             entry = await asyncio.to_thread(_newest, place, above_step)
             if entry is None:
                 return None
             try:
-                return await self._save(place, entry)
+                return await self._save(place, entry, disk)
             except FileNotFoundError:
                 continue  # the task has dropped it: there is a newer one
             except (RefusedError, IntertieError, OSError) as fault:
@@ -56,8 +58,10 @@ class Checkpoints:
                 return None
         return None
 
-    async def _save(self, place: Confined, entry: _Entry) -> SavedCheckpoint:
-        files = await asyncio.to_thread(_files, place, str(entry.step))
+    async def _save(self, place: Confined, entry: _Entry, disk: int) -> SavedCheckpoint:
+        files = await asyncio.to_thread(task_files, place, str(entry.step), disk)
+        if not files:
+            raise RefusedError("it is empty")
         await self._blobs.upload(files)
         prefix = len(f"{entry.step}/")
         manifest = Manifest(
@@ -98,10 +102,3 @@ def _newest(place: Confined, above_step: int) -> _Entry | None:
                 changed_ns = entry.stat(follow_symlinks=False).st_ctime_ns
                 best = _Entry(step, changed_ns // 1_000_000)
     return best
-
-
-def _files(place: Confined, folder: str) -> list[TaskFile]:
-    found = [TaskFile.of(place, path) for path in place.files(folder)]
-    if not found:
-        raise RefusedError("it is empty")
-    return found

@@ -12,7 +12,7 @@ from edge_agent.adapters.files.confined import Confined, RefusedError
 from edge_agent.adapters.files.folders import Folders, RunFolders
 from edge_agent.adapters.region.blobs import RegionBlobs
 from edge_agent.adapters.work.checkpoints import Checkpoints
-from edge_agent.adapters.work.sources import TaskFile, log_pieces
+from edge_agent.adapters.work.sources import TaskFile, log_pieces, task_files
 from edge_agent.domain.events import Collect, Collected
 from edge_agent.keeper.logs import LogReader
 from intertie.errors import IntertieError
@@ -41,26 +41,29 @@ class Collector:
         """Upload everything; the event that says what there is."""
         folders = self._folders.of(order.key)
         place = Confined(Path(folders.out), self._folders.uid(order.slot))
-        outputs, fault = await self._outputs(place, order.order.outputs)
+        outputs, fault = await self._outputs(place, order.order.outputs, order.order.disk)
         # It quotes names that the task chose, which need not be text.
         fault = fault.encode(errors="backslashreplace").decode()[:MAX_FAULT]
         logs = await self._logs(folders)
         tail = await asyncio.to_thread(_last_words, folders)
         saved = None
         if order.above_step is not None:
-            saved = await self._checkpoints.save(order.key, order.slot, order.above_step)
+            saved = await self._checkpoints.save(
+                order.key, order.slot, order.above_step, order.order.disk
+            )
         return Collected(
             key=order.key, outputs=outputs, logs=logs, saved=saved, fault=fault, tail=tail
         )
 
     async def _outputs(
-        self, place: Confined, paths: Sequence[str]
+        self, place: Confined, paths: Sequence[str], disk: int
     ) -> tuple[tuple[StoredFile, ...], str]:
         found: list[TaskFile] = []
         faults: list[str] = []
         for path in paths:
+            left = disk - sum(file.size for file in found)
             try:
-                found += await asyncio.to_thread(_output, place, path)
+                found += await asyncio.to_thread(_output, place, path, left)
             except FileNotFoundError:
                 faults.append(f"the output {path} was not written")
             except (RefusedError, OSError) as fault:
@@ -88,11 +91,11 @@ class Collector:
         return tuple(kept)
 
 
-def _output(place: Confined, path: str) -> list[TaskFile]:
+def _output(place: Confined, path: str, most_bytes: int) -> list[TaskFile]:
     fault = relative_path_fault(path)
     if fault:
         raise RefusedError(fault)
-    return [TaskFile.of(place, each) for each in place.files(path)]
+    return task_files(place, path, most_bytes)
 
 
 def _last_words(folders: RunFolders) -> str:

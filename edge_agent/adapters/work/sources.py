@@ -8,7 +8,7 @@ import hashlib
 import os
 from dataclasses import dataclass, field
 
-from edge_agent.adapters.files.confined import Confined
+from edge_agent.adapters.files.confined import Confined, RefusedError
 from edge_agent.keeper.logs import LogReader
 
 _STEP_BYTES = 256 << 10
@@ -65,6 +65,18 @@ class TaskFile:
             return os.pread(fd, limit, offset)
         finally:
             os.close(fd)
+
+
+def task_files(place: Confined, path: str, most_bytes: int) -> list[TaskFile]:
+    """The files at a path; none is read if they have more than `most_bytes` together.
+
+    Blocks. Raises FileNotFoundError, RefusedError.
+    """
+    paths = place.files(path)
+    size = sum(map(place.size, paths))
+    if size > most_bytes:
+        raise RefusedError(f"it has {size} bytes, and resources.disk leaves {most_bytes}")
+    return [TaskFile.of(place, each) for each in paths]
 
 
 @dataclass(frozen=True, slots=True)
