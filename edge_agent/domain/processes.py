@@ -88,6 +88,8 @@ class Processes:
     def _absent(self, run: NodeRun) -> None:
         """The keeper has nothing of this run."""
         match run.phase:
+            case Phase.STAGING | Phase.STARTING if run.boot_id not in ("", self._core.now.boot_id):
+                self._gone(run)  # while the host was off, somebody may have vouched for its death
             case Phase.STAGING:
                 self._core.order_book.stage(run)
             case Phase.STARTING:

@@ -141,13 +141,14 @@ def after_boot(run: NodeRun, boot_id: str) -> NodeRun:
     return changed(run, end=changed(end, evidence=left))
 
 
-def accepted(order: StartRun, slot: int) -> NodeRun:
+def accepted(order: StartRun, slot: int, boot_id: str) -> NodeRun:
     """A run as it begins here. Without files and checkpoint there is nothing to stage."""
     bare = not order.files and order.checkpoint is None
     return NodeRun(
         key=RunKey(order.task, order.token),
         n=order.run,
         slot=slot,
+        boot_id=boot_id,
         is_move=order.is_move,
         checkpoint_interval_ms=order.checkpoint_interval_ms,
         phase=Phase.STARTING if bare else Phase.STAGING,

@@ -158,7 +158,7 @@ class Scheduling:
 
     def _lent(self, run: RegionRun, quota: Quota | None) -> Shape | None:
         """What to look for for a run; None if it may not begin, or the owner lends nothing now."""
-        if self._core.restored.holds(run):
+        if self._core.restored.holds(run) or not self._core.upward.may_begin(run):
             return None
         if run.native or quota is None:
             return run.shape

@@ -66,6 +66,13 @@ class Upward:
         """The present link, 0 = none."""
         return self._link
 
+    def may_begin(self, run: RegionRun) -> bool:
+        """Whether a run may get a process: a guest's only under a lease, even if it lives without.
+
+        While we were away somebody may have vouched, and truly, that it had none.
+        """
+        return run.native or self.lease_left_ms() > 0
+
     def lease_left_ms(self) -> int:
         """What is left of the federation's lease, counted from when its renewal was sent."""
         left_ns = self._lease_until_ns - self._core.now.boot_ns
@@ -151,6 +158,7 @@ class Upward:
             self._away_ns = self._away_now() or self._away_ns
             self._lease_until_ns = until
             self._core.scheduling.freed()
+            self._core.downward.send_unsent()
         if not self.reminds:
             self._core.restored.judged()
 

@@ -9,6 +9,7 @@
     decide cordon suzhou               see `intertie.twin.scenarios.decisions`
     suspect suzhou-1                   its region's operator sets a node aside
     remove suzhou-1                    or declares it dead
+    fence a                            an administrator vouches that its run is dead
     retry a                            a person has a task tried again
     fault cut suzhou federation        any kind of `intertie.twin.swarm.faults`, until mended
     mend cut suzhou federation
@@ -27,6 +28,7 @@ from collections.abc import Callable
 from typing import Any
 
 from federation.domain.events import CancelTask
+from federation.domain.recovery.fence import FenceRun
 from federation.domain.recovery.retries import RetryTask
 from intertie.model.spec import (
     Accelerators,
@@ -161,7 +163,10 @@ class Stage:
     def _do_retry(self, positional: list[str], _: Words) -> None:
         self._of_task(RetryTask, positional[0])
 
-    def _of_task(self, kind: type[CancelTask] | type[RetryTask], name: str) -> None:
+    def _do_fence(self, positional: list[str], _: Words) -> None:
+        self._of_task(FenceRun, positional[0])
+
+    def _of_task(self, kind: type[CancelTask | RetryTask | FenceRun], name: str) -> None:
         id_, request = self._id(name), f"asked{self._asks}"
         self._decided(
             lambda ticket: kind(

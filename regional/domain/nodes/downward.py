@@ -48,6 +48,7 @@ class Downward:
         self._core = core
         self._due: int | None = None
         self._silent: set[str] = set()
+        self._unsent: dict[str, Token] = {}
 
     @property
     def deadline(self) -> int | None:
@@ -157,6 +158,21 @@ class Downward:
     def _send_start(self, run: RegionRun) -> None:
         self.send(run.node, start_order(run, self._lease_ms(run), self._core.residence.paths))
 
+    def _start_again(self, run: RegionRun) -> None:
+        """Its node has not got the order: now, or when the federation has granted a lease."""
+        if self._core.upward.may_begin(run):
+            self._send_start(run)
+        else:
+            self._unsent[run.key] = run.token
+
+    def send_unsent(self) -> None:
+        """A lease has come, and before it word of all that was replaced."""
+        unsent, self._unsent = self._unsent, {}
+        for key, token in unsent.items():
+            run = self._core.runs.get(key)
+            if run and run.token == token and run.state is RunState.STAGING:
+                self._start_again(run)
+
     def _send_stop(self, run: RegionRun) -> None:
         self.send(run.node, stop_order(run, self._core.timing.notice_ms))
 
@@ -239,7 +255,7 @@ class Downward:
             elif self._core.restored.holds(run):
                 continue  # it may have ended since our copy was made
             elif not run.has_begun and run.stop is None:
-                self._send_start(run)
+                self._start_again(run)
             elif not run.has_begun:
                 self._core.ends.lost(run, "it had not started")
             elif run.life != life_of(node.hello) and is_dead(run, node.hello):

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from edge_agent.domain.events import CheckpointLooked, Halt, LookForCheckpoint, RunKey
+from edge_agent.domain.events import CheckpointLooked, Halt, Launch, LookForCheckpoint, RunKey
 from intertie.drive.effects import Tick
 from intertie.model.states import Outcome, RunState
 
@@ -28,3 +28,12 @@ def test_an_answer_to_the_core_before_is_none_to_this_one(desk: Any) -> None:
     desk.clock.advance(1.5)
     out = desk.tell(Tick())
     assert any(isinstance(effect, LookForCheckpoint) for effect in out), "it looks by itself"
+
+
+def test_what_was_ordered_under_an_earlier_boot_does_not_begin(desk: Any) -> None:
+    order = desk.start()
+    desk.clock.reboot()
+    desk.restart()
+    assert not any(isinstance(effect, Launch) for effect in desk.keeper())
+    desk.attach()
+    assert desk.updates(order)[-1].evidence == {"lost": "1"}

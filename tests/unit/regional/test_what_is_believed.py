@@ -147,6 +147,7 @@ def test_a_device_is_never_metered_for_two_runs_at_one_time(
     )
     region.attach_upward()
     for clock_off_ms in (0, -7_000, -400_000):
+        region.renew()
         _, out = region.assign(ask.on_devices(1))
         region.attach("n1", capability=capability)
         (order,) = ask.sent(out, StartRun) or ask.sent(

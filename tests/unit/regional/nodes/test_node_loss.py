@@ -382,3 +382,12 @@ def test_a_run_that_its_node_may_not_run_for_residency_goes_back_as_rejected(
     (update,) = ask.sent(linked.ends("n1", order, exit_code=None, evidence=why), RunUpdate)
     assert (update.outcome, update.failure_class) == (Outcome.REJECTED, None)
     assert linked.run(task).state is RunState.ENDED
+
+
+def test_an_order_that_a_restart_lost_is_sent_again_when_there_is_a_lease(
+    linked: Any, ask: Any, spec: Any
+) -> None:
+    (order,) = ask.sent(linked.assign(spec)[1], StartRun)
+    linked.restart()
+    assert not ask.sent(linked.attach("n1"), StartRun)
+    assert ask.sent(linked.attach_upward(), StartRun) == [order]

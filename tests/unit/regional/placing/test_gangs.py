@@ -99,7 +99,7 @@ def test_when_the_last_gang_that_waited_is_cancelled_no_timer_is_left(pool: Any)
 def test_a_gang_that_may_not_start_without_a_lease_keeps_no_node_from_others(
     region: Any, ask: Any
 ) -> None:
-    region.attach_upward(lease_ms=0)
+    region.attach_upward(lease_ms=2_000)  # too short to live on
     region.attach("n1")
     region.attach("n2")
     region.assign(gang(2, move=True))
@@ -215,5 +215,6 @@ def test_a_gang_has_its_turn_for_a_time_only(pool: Any, ask: Any) -> None:
     pool.ends(*running[0])
     assert not pool.run(later).node
     pool.pass_ms(pool.core.timing.gang_hold_ms + 1)
+    pool.renew()
     pool.beat(running[1][0])
     assert pool.run(later).node
