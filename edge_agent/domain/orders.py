@@ -77,7 +77,7 @@ class Orders:
         if slot is None:
             self.refuse(key, {"staging": "all slots of the node are taken"})
             return
-        run = accepted(order, slot, self._core.now.boot_id)
+        run = accepted(order, slot, core.processes.keeper_for(key))
         core.accept(order, run)
         if found is not None:  # it runs, or has ended: our journal was lost
             core.processes.seen(found)

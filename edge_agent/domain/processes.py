@@ -42,6 +42,8 @@ class Processes:
     def __init__(self, core: "AgentCore") -> None:
         self._core = core
         self._is_up = False
+        self._keeper = ""
+        self._for_next: set[RunKey] = set()
         self._down_ns = 0
         self._launched: set[RunKey] = set()
         self._collecting: set[RunKey] = set()
@@ -63,10 +65,16 @@ class Processes:
 
     # --- the keeper ------------------------------------------------------------------------------
 
+    def keeper_for(self, key: RunKey) -> str:
+        """The life of the keeper that is to start a new run; empty = the next one that answers."""
+        if not self._is_up:
+            self._for_next.add(key)
+        return self._keeper if self._is_up else ""
+
     def keeper_up(self, event: KeeperUp) -> None:
         """Compare what the keeper has with what should be."""
         core = self._core
-        self._is_up = True
+        self._is_up, self._keeper = True, event.incarnation
         self._launched.clear()
         present = {process.key: process for process in event.processes}
         for run in list(core.runs.values()):
@@ -78,6 +86,7 @@ class Processes:
                 self._absent(run)
         for process in present.values():
             self._unknown(process)
+        self._for_next.clear()
         self._down_ns = 0
 
     def keeper_down(self, _: KeeperDown) -> None:
@@ -87,9 +96,10 @@ class Processes:
 
     def _absent(self, run: NodeRun) -> None:
         """The keeper has nothing of this run."""
+        is_meant = run.keeper == self._keeper or run.key in self._for_next
         match run.phase:
-            case Phase.STAGING | Phase.STARTING if run.boot_id not in ("", self._core.now.boot_id):
-                self._gone(run)  # while the host was off, somebody may have vouched for its death
+            case Phase.STAGING | Phase.STARTING if not is_meant:
+                self._gone(run)  # while the node was dead, somebody may have vouched for its death
             case Phase.STAGING:
                 self._core.order_book.stage(run)
             case Phase.STARTING:

@@ -83,7 +83,7 @@ class End(Value, frozen=True, kw_only=True):
 
 
 class NodeRun(Value, frozen=True, kw_only=True):
-    """One run. `slot` names its user and ports on this node.
+    """One run. `slot` names its user and ports on this node, `keeper` the life it is meant for.
 
     Time runs on a line of its own: UTC at the start plus the boot clock since, so that no step of
     the wall clock makes an interval longer, shorter or twice. `sampled_ms` and `sampled_cpu_ms` are
@@ -96,6 +96,7 @@ class NodeRun(Value, frozen=True, kw_only=True):
     is_move: bool
     checkpoint_interval_ms: int
     phase: Phase
+    keeper: str = ""
     pid: int = 0
     boot_id: str = ""
     started_ns: int = 0
@@ -141,14 +142,14 @@ def after_boot(run: NodeRun, boot_id: str) -> NodeRun:
     return changed(run, end=changed(end, evidence=left))
 
 
-def accepted(order: StartRun, slot: int, boot_id: str) -> NodeRun:
+def accepted(order: StartRun, slot: int, keeper: str) -> NodeRun:
     """A run as it begins here. Without files and checkpoint there is nothing to stage."""
     bare = not order.files and order.checkpoint is None
     return NodeRun(
         key=RunKey(order.task, order.token),
         n=order.run,
         slot=slot,
-        boot_id=boot_id,
+        keeper=keeper,
         is_move=order.is_move,
         checkpoint_interval_ms=order.checkpoint_interval_ms,
         phase=Phase.STARTING if bare else Phase.STAGING,

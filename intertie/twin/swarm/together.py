@@ -8,6 +8,7 @@ import random
 from collections.abc import Iterable
 from dataclasses import replace
 
+from intertie.model.spec import Residency, Resources, RunSpec, TaskSpec
 from intertie.twin.parts.federation import FEDERATION
 from intertie.twin.replicas.database import STORE
 from intertie.twin.replicas.etcd import ETCD
@@ -48,15 +49,24 @@ def rolling(rng: random.Random, plan: Plan) -> Plan:
 
 
 def written_off(rng: random.Random, plan: Plan) -> Plan:
-    """A region's nodes lose their power and are declared dead; then they come back after all."""
+    """The nodes of the smallest region lose their power and are declared dead, with a task that is
+    bound there; then they come back after all.
+    """
     at_ms = rng.randint(2_000, plan.safety_ms // 3)
-    nodes = [node.id for node in rng.choice(plan.regions).nodes]
+    region = min(plan.regions, key=lambda region: len(region.nodes))
+    nodes = [node.id for node in region.nodes]
+    spec = TaskSpec(
+        run=RunSpec(command=("true",)),
+        resources=Resources(cpu=250, memory=1 << 27, disk=1 << 20),
+        residency=Residency(within=(region.jurisdiction,)),
+    )
+    bound = Ask(kind="submit", at_ms=at_ms - 500, spec=spec)
     asks = (Ask(kind="remove", at_ms=at_ms + rng.randint(4_000, 7_000), node=n) for n in nodes)
     outages = (
         Fault(kind="power", at_ms=at_ms, for_ms=rng.randint(8_000, 15_000), target=node)
         for node in nodes
     )
-    return _with(replace(plan, asks=(*plan.asks, *asks)), outages)
+    return _with(replace(plan, asks=(*plan.asks, bound, *asks)), outages)
 
 
 def hung(rng: random.Random, plan: Plan) -> Plan:

@@ -30,10 +30,9 @@ def test_an_answer_to_the_core_before_is_none_to_this_one(desk: Any) -> None:
     assert any(isinstance(effect, LookForCheckpoint) for effect in out), "it looks by itself"
 
 
-def test_what_was_ordered_under_an_earlier_boot_does_not_begin(desk: Any) -> None:
+def test_what_was_ordered_under_an_earlier_keeper_does_not_begin(desk: Any) -> None:
     order = desk.start()
-    desk.clock.reboot()
     desk.restart()
-    assert not any(isinstance(effect, Launch) for effect in desk.keeper())
+    assert not any(isinstance(effect, Launch) for effect in desk.keeper(incarnation="k2"))
     desk.attach()
     assert desk.updates(order)[-1].evidence == {"lost": "1"}

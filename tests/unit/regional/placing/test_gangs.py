@@ -214,7 +214,7 @@ def test_a_gang_has_its_turn_for_a_time_only(pool: Any, ask: Any) -> None:
     later, _ = pool.assign(small)
     pool.ends(*running[0])
     assert not pool.run(later).node
+    pool.renew(2 * pool.core.timing.gang_hold_ms)
     pool.pass_ms(pool.core.timing.gang_hold_ms + 1)
-    pool.renew()
     pool.beat(running[1][0])
     assert pool.run(later).node
