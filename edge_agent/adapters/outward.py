@@ -148,7 +148,7 @@ class Outward:
             )
             self._tell(refused)
             return
-        self._parts.keeping.launch(effect.key, self._spec(effect, folders))
+        self._parts.keeping.launch(effect.key, self._spec(effect, folders), effect.keeper)
 
     def _spec(self, effect: Launch, folders: RunFolders) -> StartSpec:
         order, settings = effect.order, self._settings

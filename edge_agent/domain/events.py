@@ -212,6 +212,8 @@ class Launch(Value, frozen=True):
     order: StartRun
     slot: int
     deadline_ns: int | None
+    keeper: str
+    """The life that it is for. A later one must not get it: the run is lost by then."""
 
 
 class Halt(Value, frozen=True, kw_only=True):

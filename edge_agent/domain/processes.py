@@ -96,9 +96,11 @@ class Processes:
 
     def _absent(self, run: NodeRun) -> None:
         """The keeper has nothing of this run."""
-        is_meant = run.keeper == self._keeper or run.key in self._for_next
+        if run.key in self._for_next:
+            run = changed(run, keeper=self._keeper)
+            self._core.put(run)
         match run.phase:
-            case Phase.STAGING | Phase.STARTING if not is_meant:
+            case Phase.STAGING | Phase.STARTING if run.keeper != self._keeper:
                 self._gone(run)  # while the node was dead, somebody may have vouched for its death
             case Phase.STAGING:
                 self._core.order_book.stage(run)
@@ -184,7 +186,7 @@ class Processes:
         deadline = core.lease.stop_at_ns if run.is_move else None
         assert deadline is None or deadline > core.now.boot_ns, f"{run.key}: no lease"
         self._launched.add(run.key)
-        core.emit(Launch(run.key, core.orders[run.key], run.slot, deadline))
+        core.emit(Launch(run.key, core.orders[run.key], run.slot, deadline, self._keeper))
 
     def launch_refused(self, event: LaunchRefused) -> None:
         """The keeper did not take it."""

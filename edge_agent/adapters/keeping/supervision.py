@@ -181,9 +181,10 @@ class Supervision:
 
     # --- orders ----------------------------------------------------------------------------------
 
-    def launch(self, key: RunKey, spec: StartSpec) -> None:
-        """Start a run."""
-        self._order(self._launch, key, spec)
+    def launch(self, key: RunKey, spec: StartSpec, keeper: str) -> None:
+        """Start a run, under this life of the keeper or not at all."""
+        if keeper == self.incarnation:
+            self._order(self._launch, key, spec)
 
     async def _launch(self, client: KeeperClient, key: RunKey, spec: StartSpec) -> None:
         try:

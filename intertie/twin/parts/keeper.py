@@ -163,7 +163,7 @@ class Keeper:
         if connection != self._connection or not self.is_up:
             return
         match effect:
-            case Launch():
+            case Launch(keeper=self.incarnation):
                 self._launch(effect)
             case Halt():
                 self._halt(effect)

@@ -46,7 +46,7 @@ def test_the_phases_of_a_node_are_moves_that_a_region_knows() -> None:
 def test_a_run_without_files_is_launched_at_once_under_its_own_row(desk: Any) -> None:
     order = desk.start()
     launch = desk.outward[-1]
-    assert launch == Launch(key_of(order), order, 0, None)
+    assert launch == Launch(key_of(order), order, 0, None, "k1")
     assert desk.rows["order", str(key_of(order))] == order
     assert [u.state for u in desk.updates(order)] == [RunState.STARTING]
 
@@ -54,7 +54,7 @@ def test_a_run_without_files_is_launched_at_once_under_its_own_row(desk: Any) ->
 def test_a_repeated_order_starts_nothing_twice(desk: Any) -> None:
     order = desk.start()
     desk.start()
-    assert desk.outward == [Launch(key_of(order), order, 0, None)]
+    assert desk.outward == [Launch(key_of(order), order, 0, None, "k1")]
     assert len([u for u in desk.updates(order) if u.state is RunState.STARTING]) == 2
 
 
@@ -168,7 +168,7 @@ def test_an_end_is_told_after_collecting_and_forgotten_after_the_answer(desk: An
     process = desk.runs(order)
     desk.clock.advance(2.5)
     desk.exits(process, log_bytes=10)
-    assert desk.outward[-1] == Collect(key_of(order), order, 0, None)
+    assert desk.outward[-1] == Collect(key_of(order), order, 0, None, "k1")
     assert all(u.state is not RunState.ENDED for u in desk.updates(order))
     desk.tell(Collected(key=key_of(order), outputs=(FILE,), logs=()))
     end = desk.end(order)
@@ -290,7 +290,7 @@ def test_nothing_is_launched_before_a_keeper_answers(bare_desk: Any) -> None:
     order = bare_desk.start()
     assert bare_desk.outward == []
     bare_desk.keeper()
-    assert bare_desk.outward == [Launch(key_of(order), order, 0, None)]
+    assert bare_desk.outward == [Launch(key_of(order), order, 0, None, "k1")]
 
 
 def test_a_restarted_link_adopts_what_its_keeper_runs(desk: Any) -> None:

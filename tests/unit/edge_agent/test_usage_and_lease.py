@@ -222,6 +222,6 @@ def test_move_runs_wait_for_a_lease_and_live_by_it(desk: Any) -> None:
 
 def test_stay_runs_need_no_lease_and_move_nobodys_deadline(desk: Any) -> None:
     order = desk.start()
-    assert desk.outward == [Launch(key_of(order), order, 0, None)]
+    assert desk.outward == [Launch(key_of(order), order, 0, None, "k1")]
     desk.tell(BeatSent(seq=1, sent_ns=desk.clock.now().boot_ns))
     assert desk.lease(1, 6_000) == []
