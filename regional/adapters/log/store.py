@@ -30,7 +30,7 @@ from intertie.metering.log.tiles import (
 )
 from intertie.metering.rids import stands_once
 from intertie.metering.sequence import Batch, LogState
-from intertie.ports import Change, Claim, Delete, Put, ShardCommit, ShardHead, Store
+from intertie.ports import Change, Claim, Delete, FencedError, Put, ShardCommit, ShardHead, Store
 from regional.domain.core import PENDING, SHARD
 
 LOG_SHARD = 1
@@ -99,8 +99,7 @@ class LogStore:
 
     async def load(self) -> LogState:
         """The log as committed."""
-        body = await self._store.get(LOG_SHARD, HEAD, HEAD)
-        head = json.loads(body) if body is not None else {"size": 0}
+        head = await self._head()
         size = head["size"]
         edge = await self._with_tiles(lambda tiles: load_edge(tiles, size))
         return LogState(
@@ -110,6 +109,10 @@ class LogStore:
             heartbeats=head.get("heartbeats", 0),
             key_rotations=head.get("key_rotations", 0),
         )
+
+    async def _head(self) -> Mapping[str, int]:
+        body = await self._store.get(LOG_SHARD, HEAD, HEAD)
+        return dict(json.loads(body)) if body is not None else {"size": 0}
 
     async def proof(self, old: int, new: int) -> list[bytes]:
         """The consistency proof between two sizes of the log."""
@@ -208,6 +211,9 @@ class LogStore:
             taken: the rows, by the positions that the batch names.
             spans: what changes in the rows of spans; None removes one.
             utc_ms: the instant, for claims.
+
+        Raises:
+            FencedError: also if another owner has appended since the batch's state was read.
         """
         changes: list[Change] = []
         for start in range(0, len(batch.leaves), WIDTH):
@@ -234,6 +240,9 @@ class LogStore:
         commits = [self._commit(LOG_SHARD, changes)]
         if taken:
             commits.insert(0, self._commit(SHARD, [Delete(PENDING, row.key) for row in taken]))
+        # After the epochs were taken into the commits: whoever appends later than this fences them.
+        if (await self._head())["size"] != batch.state.size - len(batch.leaves):
+            raise FencedError("the log has grown under another owner")
         await self._store.commit(commits)
 
     async def keep_cosigned(self, note: bytes) -> None:

@@ -129,6 +129,19 @@ async def test_another_owner_of_the_shards_is_followed(log: Log) -> None:
     await log.drained(3)
 
 
+async def test_what_another_owner_appended_in_between_is_not_overwritten(log: Log) -> None:
+    await log.sequencer.step()
+    other = Log(log.store, {shard: await log.store.acquire(shard) for shard in log.heads})
+    await other.pend(_usage(1))
+    await other.sequencer.step()
+    (theirs,) = await other.leaves()
+    log.heads.update({shard: await log.store.acquire(shard) for shard in log.heads})
+    await log.pend(_usage(2))
+    log.sequencer.begin()
+    await log.drained(2)
+    assert (await log.leaves())[0] == theirs
+
+
 async def test_a_replay_is_dropped_and_a_conflict_is_kept_apart_with_an_alarm(log: Log) -> None:
     await log.pend(_usage(1), _usage(2))
     log.sequencer.begin()
