@@ -136,10 +136,10 @@ class FederationLink:
 
     async def stop(self) -> None:
         """Hang up; idempotent."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-            self._task = None
+        task, self._task = self._task, None
+        if task is not None:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
 
     def send(self, number: int, message: FromRegion) -> None:
         """Queue a message on this very stream; lost if it is over."""
@@ -162,7 +162,8 @@ class FederationLink:
 
     async def _run(self) -> None:
         backoff_s = FIRST_BACKOFF_S
-        while True:
+        # Not by the cancellation alone: a TaskGroup drops it for a fault of the same moment.
+        while self._task is asyncio.current_task():
             attached_ns = self._peers.clock.now().boot_ns
             try:
                 await self._attach()
