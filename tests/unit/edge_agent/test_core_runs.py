@@ -168,7 +168,7 @@ def test_an_end_is_told_after_collecting_and_forgotten_after_the_answer(desk: An
     process = desk.runs(order)
     desk.clock.advance(2.5)
     desk.exits(process, log_bytes=10)
-    assert desk.outward[-1] == Collect(key_of(order), order, 0, None, "k1")
+    assert desk.outward[-1] == Collect(key_of(order), order, 0, None)
     assert all(u.state is not RunState.ENDED for u in desk.updates(order))
     desk.tell(Collected(key=key_of(order), outputs=(FILE,), logs=()))
     end = desk.end(order)
