@@ -257,7 +257,7 @@ class Downward:
             elif not run.has_begun and run.stop is None:
                 self._start_again(run)
             elif not run.has_begun:
-                self._core.ends.lost(run, "it had not started")
+                self._send_stop(run)  # its order may still wait for the node's disk
             elif run.life != life_of(node.hello) and is_dead(run, node.hello):
                 self._core.ends.lost(run, "its node began anew without it")
             elif run.unkillable:

@@ -6,7 +6,7 @@ import pytest
 
 from intertie.drive.effects import Tick
 from intertie.model.agentlink import AckRun, AgentLease, AgentRunUpdate, StartRun, StopRun
-from intertie.model.link import LeaseGrant, RunUpdate
+from intertie.model.link import CancelRun, LeaseGrant, RunUpdate
 from intertie.model.states import Outcome, Reachability, RunState
 from intertie.values import changed
 from regional.domain.events import RenewalSent, TurnAway
@@ -391,3 +391,13 @@ def test_an_order_that_a_restart_lost_is_sent_again_when_there_is_a_lease(
     linked.restart()
     assert not ask.sent(linked.attach("n1"), StartRun)
     assert ask.sent(linked.attach_upward(), StartRun) == [order]
+
+
+def test_a_hello_without_a_run_that_is_being_stopped_does_not_prove_that_it_never_begins(
+    linked: Any, ask: Any, spec: Any
+) -> None:
+    (order,) = ask.sent(linked.assign(spec)[1], StartRun)
+    linked.detach("n1")
+    linked.said(CancelRun(task=order.task, epoch=order.token.epoch, reason="enough"))
+    assert [stop.token for stop in ask.sent(linked.attach("n1"), StopRun)] == [order.token]
+    assert linked.run(order.task).is_live
