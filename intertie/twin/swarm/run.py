@@ -20,8 +20,9 @@ from intertie.twin.swarm.taken import Row, Taken
 TAIL = 60
 LOOK_MS = 2_000
 STUCK_MS = 75_000
-QUIET_MS = 8_000
-"""How long it goes on when nothing is left to do: views converge, and nothing flaps."""
+QUIET_MS = 14_000
+"""How long it goes on when nothing is left to do: views converge, and nothing flaps. Longer than
+the notice and the kill of a run that lost against the last result."""
 
 
 @dataclass(frozen=True, slots=True)
