@@ -170,7 +170,9 @@ class Downward:
         unsent, self._unsent = self._unsent, {}
         for key, token in unsent.items():
             run = self._core.runs.get(key)
-            if run and run.token == token and run.state is RunState.STAGING:
+            if run is None or run.token != token or run.has_begun:
+                continue
+            if run.node and run.is_live and run.stop is None:
                 self._start_again(run)
 
     def _send_stop(self, run: RegionRun) -> None:

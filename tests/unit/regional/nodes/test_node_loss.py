@@ -384,10 +384,12 @@ def test_a_run_that_its_node_may_not_run_for_residency_goes_back_as_rejected(
     assert linked.run(task).state is RunState.ENDED
 
 
+@pytest.mark.parametrize("told", [RunState.STAGING, RunState.STARTING])
 def test_an_order_that_a_restart_lost_is_sent_again_when_there_is_a_lease(
-    linked: Any, ask: Any, spec: Any
+    linked: Any, ask: Any, spec: Any, told: RunState
 ) -> None:
     (order,) = ask.sent(linked.assign(spec)[1], StartRun)
+    linked.says("n1", AgentRunUpdate(task=order.task, token=order.token, state=told))
     linked.restart()
     assert not ask.sent(linked.attach("n1"), StartRun)
     assert ask.sent(linked.attach_upward(), StartRun) == [order]
