@@ -40,7 +40,7 @@ class Disk:
     def __init__(self, wrote: Callable[[Rows, Sequence[object]], None]) -> None:
         self.rows: dict[str, dict[str, object]] = {}
         self.claimed: dict[tuple[str, str], Claim] = {}
-        self._heads: dict[int, ShardHead] = {}
+        self.heads: dict[int, ShardHead] = {}
         self._wrote = wrote
 
     def acquire(self, shard: int, held: int = 0) -> ShardHead:
@@ -49,15 +49,33 @@ class Disk:
         Raises FencedError if `held` is given and the shard is not at that epoch any more.
         """
         self.check_held(shard, held)
-        before = self._heads.get(shard, ShardHead(shard, 0, 0))
-        head = self._heads[shard] = ShardHead(shard, before.epoch + 1, before.last_seq)
+        before = self.heads.get(shard, ShardHead(shard, 0, 0))
+        head = self.heads[shard] = ShardHead(shard, before.epoch + 1, before.last_seq)
         return head
 
     def check_held(self, shard: int, held: int) -> None:
         """Raise FencedError unless the shard is at this epoch; 0 = at any."""
-        epoch = self._heads[shard].epoch if shard in self._heads else 0
+        epoch = self.heads[shard].epoch if shard in self.heads else 0
         if held not in (0, epoch):
             raise FencedError(f"shard {shard} is at epoch {epoch}, not {held}")
+
+    def copy(self) -> "Disk":
+        """A backup."""
+        copy = Disk(self._wrote)
+        copy.put_back(self)
+        return copy
+
+    def put_back(self, copy: "Disk") -> Rows:
+        """Become what a backup holds; returns the rows that differ, None = it lacks them."""
+        rows = [
+            (kind, key, copy.get(kind, key))
+            for kind in {**self.rows, **copy.rows}
+            for key in {**self.rows.get(kind, {}), **copy.rows.get(kind, {})}
+            if self.get(kind, key) is not copy.get(kind, key)
+        ]
+        self.rows = {kind: dict(values) for kind, values in copy.rows.items()}
+        self.claimed, self.heads = dict(copy.claimed), dict(copy.heads)
+        return rows
 
     def load(self, kinds: Sequence[str]) -> list[Loaded]:
         """All rows of these kinds, in the order of their keys."""
@@ -104,7 +122,7 @@ class Disk:
 
     def _check_fence(self, commit: ShardCommit, last: dict[int, int]) -> None:
         """`last`: the numbers that shards will have after the commits before this one."""
-        head = self._heads.get(commit.shard)
+        head = self.heads.get(commit.shard)
         if head is None or head.epoch != commit.epoch:
             epoch = head.epoch if head is not None else 0
             raise FencedError(f"shard {commit.shard} is at epoch {epoch}, not {commit.epoch}")
@@ -141,6 +159,6 @@ class Disk:
         for event in commit.events:
             assert isinstance(event.body, Body), "bodies are made by `keep`"
             events.append(event.body.value)
-        head = self._heads[commit.shard]
+        head = self.heads[commit.shard]
         last_seq = head.last_seq + len(commit.events)
-        self._heads[commit.shard] = ShardHead(head.shard, head.epoch, last_seq)
+        self.heads[commit.shard] = ShardHead(head.shard, head.epoch, last_seq)

@@ -40,6 +40,14 @@ class Committed(Value, frozen=True):
     events: Sequence[object]
 
 
+class PutBack(Value, frozen=True):
+    """A host's store is an older copy now; `rows`: those that differ, as in `Committed`."""
+
+    at_ms: int
+    host: str
+    rows: Sequence[tuple[str, str, object]]
+
+
 class Owned(Value, frozen=True):
     """What became of a shard that several processes share.
 
@@ -117,4 +125,16 @@ class Broke(Value, frozen=True):
     fault: str
 
 
-Entry = Joined | Promised | Committed | Owned | Sent | Lived | Faulted | Healed | Guarded | Broke
+Entry = (
+    Joined
+    | Promised
+    | Committed
+    | PutBack
+    | Owned
+    | Sent
+    | Lived
+    | Faulted
+    | Healed
+    | Guarded
+    | Broke
+)

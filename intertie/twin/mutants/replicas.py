@@ -34,7 +34,7 @@ MUTANTS = (
         (
             Cut(
                 f"{_DISK}._check_fence",
-                "head = self._heads.get(commit.shard)",
+                "head = self.heads.get(commit.shard)",
                 "return",
             ),
         ),

@@ -206,7 +206,7 @@ class FederationPart:
             deadline_ms=effect.deadline_ms,
         )
         grant = parse_grant(effect.grant)
-        handed = Handed(assignment, task.spec, grant.maximum, grant.sha256)
+        handed = Handed(assignment, task.spec, grant.maximum, grant.sha256, effect.grant)
         self._send(run.region, effect.link, handed)
 
     def _read_grant(self, effect: ReadGrant) -> None:

@@ -15,3 +15,4 @@ class Handed:
     spec: TaskSpec
     caps: Mapping[str, int]
     grant_sha256: str
+    grant: bytes

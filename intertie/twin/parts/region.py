@@ -10,9 +10,20 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from intertie.drive.drive import Core, Loaded
+from intertie.metering.grant import SignedGrant
 from intertie.model.agentlink import AgentHello, FromRegionToAgent
 from intertie.model.guard import GuardChanged
-from intertie.model.link import FederationHello, FromRegion, LeaseGrant, LeaseRenew, RegionHello
+from intertie.model.link import (
+    RESTORES,
+    FederationHello,
+    FromRegion,
+    LeaseGrant,
+    LeaseRenew,
+    Recall,
+    Recalled,
+    RecalledRun,
+    RegionHello,
+)
 from intertie.model.pool import Summary
 from intertie.ports import Now
 from intertie.twin.engine.history import Guarded, Sent
@@ -21,7 +32,7 @@ from intertie.twin.engine.network import End, Network, Stream
 from intertie.twin.parts.federation import FederationPart
 from intertie.twin.parts.messages import Handed
 from intertie.twin.parts.record import Recorder
-from regional.domain.core import DONE, PENDING, RUN, SHARD, RegionCore
+from regional.domain.core import DONE, GRANT, PENDING, RUN, SHARD, RegionCore
 from regional.domain.events import (
     Alarm,
     Assigned,
@@ -46,12 +57,16 @@ from regional.domain.nodes.leases import LEASED
 from regional.domain.nodes.pool import METERED
 from regional.domain.nodes.removal import REMOVED
 from regional.domain.residence import POLICY
+from regional.domain.runs.gangs import update_of
+from regional.domain.runs.run import RegionRun, key_of
 from regional.domain.settings import Site, Timing
 from regional.domain.upward import HIGH_WATER
 
 FIRST_DIAL_MS, MOST_DIAL_MS = 200, 1_000
 RENEWALS = 6
 SILENT_BEATS = 3
+RECALLED_RUNS = 3
+"""Of a page: so few that much happens between pages."""
 
 
 class Replica(Protocol):
@@ -99,7 +114,7 @@ class RegionPart:
         RESTORED,
     )
     shards: Sequence[int] = (SHARD,)
-    unseen = frozenset({DONE, PENDING})
+    unseen = frozenset({DONE, PENDING, GRANT})
 
     def __init__(
         self,
@@ -203,6 +218,7 @@ class RegionPart:
             software="1",
             protocol_min=1,
             protocol_max=1,
+            features=(RESTORES,),
             high_water=core.upward.high_water,
         )
         self._network.loop.after(
@@ -235,6 +251,7 @@ class RegionPart:
                         replica=message.replica,
                         generation=message.generation,
                         shard_epoch=message.shard_epoch,
+                        reminds=True,
                     )
                 )
             case _ if not self._number:
@@ -247,14 +264,32 @@ class RegionPart:
                         spec=message.spec,
                         caps=message.caps,
                         grant_sha256=message.grant_sha256,
+                        signed=SignedGrant(message.grant, 0, (), b""),
                     )
                 )
+            case Recall():
+                self._send_up(self._recalled(message.page))
             case _:
                 if isinstance(message, LeaseGrant) and message.lease_ms > 0:
                     self._renew_ms = max(100.0, message.lease_ms / RENEWALS)
                 host.push(
                     FederationSaid(link=self._number, message=message)  # type: ignore[arg-type] # the federation sends only those
                 )
+
+    def _recalled(self, page: str) -> Recalled:
+        """A page of the guests' runs that are kept, open or closed; named by the key before it."""
+        disk = self.host.disk
+        kept = {r.key: r.value for r in disk.load((DONE, RUN)) if isinstance(r.value, RegionRun)}
+        grants = [row for row in disk.load((GRANT,)) if row.key > page][:RECALLED_RUNS]
+        runs = []
+        for row in grants:
+            assert isinstance(row.value, SignedGrant), "the row is of its kind"
+            head = kept[row.key]
+            ranks = [kept[key_of(head.task, head.token.epoch, n)] for n in range(head.shape.nodes)]
+            runs.append(
+                RecalledRun(update=update_of(ranks), variant=head.variant, grant=row.value.grant)
+            )
+        return Recalled(page=page, runs=tuple(runs), next=grants[-1].key if grants else "")
 
     def _renew(self, number: int) -> None:
         if number != self._number or self._stream is None:

@@ -14,6 +14,7 @@ from intertie.twin.engine.history import (
     Lived,
     Owned,
     Promised,
+    PutBack,
     Sent,
 )
 
@@ -55,7 +56,7 @@ def _text(entry: Entry) -> str:
             return f"** {entry.host} broke: {entry.fault.splitlines()[0]}"
         case Owned(what="taken" | "refused to", shard=0):
             return f"the shards are {entry.what} {entry.process}, epoch {entry.epoch}"
-        case Joined() | Owned():
+        case Joined() | Owned() | PutBack():
             return ""
 
 
