@@ -2,10 +2,12 @@
 
 import pytest
 
+from intertie.clock import SystemClock
+from intertie.ports import Now
 from intertie.store.etcd.claims import claim, claim_session, session_value
 from intertie.store.etcd.faults import EtcdUnavailableError, LeaseGoneError, OutcomeUnknownError
 from intertie.store.etcd.model.memory import MemoryEtcd
-from intertie.store.etcd.port import Absent, Write
+from intertie.store.etcd.port import Absent, Delete, Write
 from intertie.testing.clock import FakeClock
 from intertie.testing.watched import Watched
 
@@ -70,3 +72,19 @@ async def test_lost_history_makes_a_watch_start_over(etcd: MemoryEtcd) -> None:
         etcd.lose_history()
         await told.until(lambda told: told.resyncs == 2)
     assert told.rows == {"a": b"1"}
+
+
+async def test_a_lease_ends_by_itself_though_the_process_stalled_while_it_was_granted() -> None:
+    class Stalling(SystemClock):
+        def now(self) -> Now:
+            until_ns = super().now().boot_ns + stall_ns
+            while (now := super().now()).boot_ns < until_ns:
+                pass
+            return now
+
+    etcd, stall_ns = MemoryEtcd(Stalling()), 20_000_000
+    async with Watched(etcd, "a") as told:
+        lease = await etcd.grant(1)
+        stall_ns = 0
+        await etcd.txn((), (Write("a", b"1", lease.lease),))
+        await told.until(lambda told: isinstance(told.events[-1], Delete))

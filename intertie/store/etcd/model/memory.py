@@ -78,8 +78,9 @@ class MemoryEtcd:
     async def grant(self, ttl_s: int) -> Lease:
         """Make a lease."""
         self._answer("grant a lease")
-        self._look_after(ttl_s)
-        return self._keys.grant(ttl_s, self._clock.now().boot_ns)
+        granted = self._keys.grant(ttl_s, self._clock.now().boot_ns)
+        self._look_after(granted.ttl_s)
+        return granted
 
     async def renew(self, lease: int, *, timeout_s: float) -> Lease:
         """Renew a lease once."""
@@ -131,6 +132,7 @@ class MemoryEtcd:
         self.expire()
 
     def _look_after(self, ttl_s: int) -> None:
+        """Only once the lease has its end: a timer that is set before may ring before."""
         asyncio.get_running_loop().call_later(ttl_s + 0.001, self.expire)
 
     def _resync(self, prefix: str) -> Resync:
