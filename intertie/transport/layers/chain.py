@@ -106,6 +106,7 @@ class Chain:
                 layer.enter(call)
                 entered += 1
             if call.streaming:
+                await _send_headers(call.context)
                 self._streams.add(call)
             response = await body(call, behaviour, request)
             code = _code_set(call.context)
@@ -186,6 +187,18 @@ class _Checked:
         for layer in self._layers:
             layer.message(self._call)
         return request
+
+
+async def _send_headers(context: Context) -> None:
+    """Before a stream can be cut.
+
+    grpc.aio would send them with the first response, and not note that if the write is cancelled:
+    it then sends them again with the status, which fails, and the peer waits for ever.
+    """
+    try:
+        await context.send_initial_metadata(())
+    except grpc.aio.InternalError:
+        raise asyncio.CancelledError from None  # the peer is gone
 
 
 def _code_set(context: Context) -> str:

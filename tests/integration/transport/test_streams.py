@@ -1,7 +1,7 @@
 """Streams: cut by a ban or an expiry, cancelled by the client, checked in both directions."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
 import grpc.aio
@@ -53,6 +53,18 @@ async def test_a_ban_cuts_an_idle_stream(bench: Any, method: str, by: str) -> No
         bench.pki.bans.ban(ids=[NODE])
     assert await cut_reason(reading) is Reason.BANNED
     await eventually(lambda: len(bench.servers[0].streams) == 0)
+
+
+async def test_a_ban_cuts_a_stream_whose_first_response_is_being_written(bench: Any) -> None:
+    async def count(*_: object) -> AsyncIterator[bytes]:
+        asyncio.get_running_loop().call_soon(lambda: bench.pki.bans.ban(ids=[NODE]))
+        yield b"one"
+
+    bench.echo.count = count
+    channel = bench.channel(await bench.serve(), "eu:node/n1")
+    stream = channel.unary_stream("/test.Echo/Count")(b"")
+    assert await stream.read() == b"one"
+    assert await cut_reason(stream.read()) is Reason.BANNED
 
 
 async def test_a_ban_cuts_a_stream_of_responses_and_its_handler_cleans_up(bench: Any) -> None:
