@@ -36,6 +36,7 @@ from federation.domain.payers import ProjectRecord, project_refusal
 from federation.domain.plans import Plans
 from federation.domain.queue import Queue, SentBack
 from federation.domain.recovery.fence import FenceRun
+from federation.domain.recovery.generation import GENERATION
 from federation.domain.recovery.recovery import Recovery
 from federation.domain.recovery.retries import RetryTask
 from federation.domain.region_record import RegionRecord, attached
@@ -152,11 +153,12 @@ class FederationCore:
 
     def _load(self, loaded: Sequence[Loaded]) -> None:
         specs = {row.key: row.value for row in loaded if row.kind == SPEC}
-        for row in sorted(loaded, key=lambda row: row.kind == LIVE):  # tasks depend on the rest
+        # All depend on the generation, and tasks on the rest.
+        for row in sorted(loaded, key=lambda row: (row.kind == LIVE, row.kind != GENERATION)):
             if isinstance(row.value, RegionRecord):
-                self.records[row.key] = row.value
-                self.router.places[row.key] = row.value.jurisdiction
-                self.fleet.granted_before(row.key, row.value.lease_ms)
+                record = self.records[row.key] = self.recovery.recall.with_lost_leases(row.value)
+                self.router.places[row.key] = record.jurisdiction
+                self.fleet.granted_before(row.key, record.lease_ms)
             self.states.load(row.value)
             self.learning.load(row.value)
             self.recovery.generations.load(row.value)

@@ -170,8 +170,18 @@ class Regions:
             core.emit(Hold(0))
         core.recovery.stopping.renewed(region, seq)
         core.fleet.granted(region, core.now)
-        mark = core.recovery.generations.mark()
-        self._send(region, LeaseGrant(seq=seq, lease_ms=lease_ms, high_water=mark))
+        self.send_lease(region, seq, lease_ms)
+
+    def send_lease(self, region: str, seq: int, lease_ms: int) -> None:
+        """Answer a renewal with a lease that has been counted as granted."""
+        recovery = self._core.recovery
+        grant = LeaseGrant(
+            seq=seq,
+            lease_ms=lease_ms,
+            high_water=recovery.generations.mark(),
+            min_generation=recovery.recall.min_generation,
+        )
+        self._send(region, grant)
 
     def _summary(self, member: Member, summary: Summary) -> None:
         core = self._core

@@ -220,11 +220,15 @@ class FederationHello(Value, frozen=True, kw_only=True):
 
 
 class LeaseGrant(Value, frozen=True, kw_only=True):
-    """A lease of `lease_ms` from when renewal `seq` was sent, for all `move` runs of the region."""
+    """A lease of `lease_ms` from when renewal `seq` was sent, for all `move` runs of the region.
+
+    Runs of a generation before `min_generation` get no new process under it (ADR 10).
+    """
 
     seq: int
     lease_ms: int
     high_water: HighWater | None = None
+    min_generation: int = 0
 
 
 class OfferRequest(Value, frozen=True, kw_only=True):

@@ -26,6 +26,7 @@ class Demand(Value, frozen=True):
     excluded: tuple[str, ...]
     is_move: bool
     project: str
+    generation: int
 
     @property
     def is_native(self) -> bool:
@@ -51,7 +52,8 @@ class Queue:
         assert run.key not in self._places, "a run waits once"
         assert run.state is RunState.QUEUED, "only what is queued waits"
         assert not run.node, "what waits is on no node"
-        demand = Demand(run.precedence, run.shape, excluded, run.is_move, run.project)
+        generation = run.token.epoch.generation
+        demand = Demand(run.precedence, run.shape, excluded, run.is_move, run.project, generation)
         place = (run.queued_ms, run.key)
         self._places[run.key] = (demand, place)
         bisect.insort(self._lines.setdefault(demand, []), place)

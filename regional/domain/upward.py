@@ -54,6 +54,8 @@ class Upward:
         self._revision = 0
         self._summary_due_ns = 0
         self.reminds = False
+        self.min_generation = 0
+        """Of the guests that may begin, by the newest lease."""
         self.high_water: HighWater | None = None
 
     @property
@@ -69,9 +71,11 @@ class Upward:
     def may_begin(self, run: RegionRun) -> bool:
         """Whether a run may get a process: a guest's only under a lease, even if it lives without.
 
-        While we were away somebody may have vouched, and truly, that it had none.
+        While we were away somebody may have vouched, and truly, that it had none. A federation that
+        was restored may have forgotten that.
         """
-        return run.native or self.lease_left_ms() > 0
+        is_known = run.token.epoch.generation >= self.min_generation
+        return run.native or (is_known and self.lease_left_ms() > 0)
 
     def lease_left_ms(self) -> int:
         """What is left of the federation's lease, counted from when its renewal was sent."""
@@ -154,9 +158,10 @@ class Upward:
         self._sent_ns = {seq: at for seq, at in self._sent_ns.items() if seq >= grant.seq}
         assert sent_ns <= self._core.now.boot_ns, "a renewal was sent before its answer came"
         until = sent_ns + grant.lease_ms * MS
-        if until > self._lease_until_ns:
+        if until > self._lease_until_ns or grant.min_generation != self.min_generation:
             self._away_ns = self._away_now() or self._away_ns
-            self._lease_until_ns = until
+            self._lease_until_ns = max(until, self._lease_until_ns)
+            self.min_generation = grant.min_generation
             self._core.scheduling.freed()
             self._core.downward.send_unsent()
         if not self.reminds:

@@ -13,15 +13,19 @@ from pathlib import Path
 
 from federation.adapters.restoring.evidence import KEY, mark_of
 from federation.config import Config
+from federation.domain.core import REGION
 from federation.domain.recovery.generation import GENERATION, ONLY, Generation, next_generation
+from federation.domain.region_record import RegionRecord
 from intertie.audit.entry import AuditEntry, Kind
 from intertie.clock import SystemClock
 from intertie.config import load
 from intertie.errors import IntertieError
 from intertie.model.link import HighWater
+from intertie.pki.join.requests import JoinRequest, JoinState
 from intertie.ports import Clock, Put, ShardCommit, Store
 from intertie.store.auditing.log import AuditLog
 from intertie.store.codec import decoder, encode
+from intertie.store.enrollment.registry import Registry
 from intertie.store.etcd.channels import read_tls
 from intertie.store.etcd.client import EtcdClient
 from intertie.store.open import open_store
@@ -30,18 +34,28 @@ _decode = decoder(Generation)
 
 
 async def begin_generation(
-    store: Store, clock: Clock, by: str, reason: str, kept: HighWater | None = None
+    store: Store,
+    clock: Clock,
+    by: str,
+    reason: str,
+    kept: HighWater | None = None,
+    joined: Sequence[JoinRequest] = (),
 ) -> Generation:
     """Make the next generation durable; whoever owns the shard is fenced.
 
     It is beyond `kept`, a mark from outside of the store: a copy may be older than a generation.
+    Regions that have `joined` since the copy are known again, so that tasks wait for their word.
     """
     head = await store.acquire(0)
     body = await store.get(0, GENERATION, ONLY)
     before = _decode(body) if body is not None else None
     after = next_generation(before, clock.now().utc_ms, by, reason, kept)
-    put = Put(GENERATION, ONLY, encode(after))
-    await store.commit([ShardCommit(0, head.epoch, head.last_seq + 1, (put,))])
+    puts = [Put(GENERATION, ONLY, encode(after))]
+    for region, place in {each.region: each.jurisdiction for each in joined}.items():
+        if await store.get(0, REGION, region) is None:
+            record = RegionRecord(id=region, jurisdiction=place, joined_ms=after.since_ms)
+            puts.append(Put(REGION, region, encode(record)))
+    await store.commit([ShardCommit(0, head.epoch, head.last_seq + 1, tuple(puts))])
     return after
 
 
@@ -53,7 +67,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     try:
         config = load(Config, file=options.config, flags=[])
-        made = asyncio.run(_begin(config, options.reason))
+        made = asyncio.run(restore(config, options.reason))
     except IntertieError as problem:
         sys.stderr.write(f"{problem}\n")
         return problem.entry.exit
@@ -61,28 +75,30 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return 0
 
 
-async def kept_mark(config: Config) -> HighWater | None:
-    """The mark that etcd has of the store, if there is an etcd. Raises if it does not answer."""
+async def _in_etcd(config: Config, clock: Clock) -> tuple[HighWater | None, list[JoinRequest]]:
+    """The mark of the store and who has joined, if there is an etcd. Raises if it is silent."""
     etcd = config.etcd
     if not etcd.endpoints:
-        return None
+        return None, []
     client = EtcdClient(etcd.endpoints, tls=read_tls(etcd.ca, etcd.cert, etcd.key))
     try:
-        return mark_of(await client.get(KEY))
+        asked = await Registry(client, clock).requests()
+        return mark_of(await client.get(KEY)), [a for a in asked if a.state is JoinState.APPROVED]
     finally:
         await client.close()
 
 
-async def _begin(config: Config, reason: str) -> Generation:
+async def restore(config: Config, reason: str) -> Generation:
+    """Begin it in the configured store, with what etcd knows, and record who did."""
     store = open_store(config.store_url, shared=config.is_shared)
     clock, by, log = SystemClock(), getpass.getuser(), AuditLog(store)
     act = AuditEntry(
         kind=Kind.ACT, at_ms=clock.now().utc_ms, actor=by, act="federation restore", reason=reason
     )
     try:
-        kept = await kept_mark(config)
+        kept, joined = await _in_etcd(config, clock)
         number = await log.append(act)
-        made = await begin_generation(store, clock, by, reason, kept)
+        made = await begin_generation(store, clock, by, reason, kept, joined)
         outcome = AuditEntry(
             kind=Kind.OUTCOME,
             at_ms=clock.now().utc_ms,

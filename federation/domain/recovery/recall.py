@@ -4,7 +4,7 @@ Once in a generation each region is asked for all runs that it keeps, before its
 grant that we signed proves an assignment: it is stored again, and a run that is newer than what the
 copy knows of its task becomes the task's run. Until all have told, a task of the copy may live or
 have ended anywhere, so it is not given out; one that may move by silence waits no longer than a
-lease (ADR 10). Must not verify signatures: the shell has.
+lease. No run of before begins meanwhile (ADR 10). Must not verify signatures: the shell has.
 """
 
 from typing import TYPE_CHECKING
@@ -13,6 +13,8 @@ from federation.domain import lifecycle
 from federation.domain.events import Send
 from federation.domain.grants import MAX_RUN_MS, stored
 from federation.domain.queue import NEVER, SentBack
+from federation.domain.recovery.stopping import TIMES
+from federation.domain.region_record import RegionRecord
 from federation.domain.routing.demand import Demand
 from federation.domain.states import gone
 from intertie.metering.grant import grant_sha256, parse_grant
@@ -40,6 +42,12 @@ class Recalling:
         """The page that each region which is telling was last asked for."""
         self._held: set[str] = set()
         self._awaited: list[str] | None = None
+
+    def with_lost_leases(self, record: RegionRecord) -> RegionRecord:
+        """A stored record, with the lease that a planned stop may have granted since the copy."""
+        if not self._is_earlier(record.recalled):
+            return record
+        return changed(record, lease_ms=max(record.lease_ms, TIMES * self._core.timing.lease_ms))
 
     # --- asking ----------------------------------------------------------------------------------
 
@@ -81,6 +89,11 @@ class Recalling:
         return generation < self._core.recovery.generations.current.number
 
     # --- runs ------------------------------------------------------------------------------------
+
+    @property
+    def min_generation(self) -> int:
+        """Of the runs that may begin: an earlier one may have a successor that nobody told of."""
+        return self._core.recovery.generations.current.number if self._who() else 0
 
     def may_count(self, region: str, name: str, epoch: Epoch) -> bool:
         """Whether a run that we do not know may yet turn out to be that of its task."""

@@ -8,9 +8,7 @@ of touch get nothing.
 
 from typing import TYPE_CHECKING
 
-from federation.domain.events import Send
 from intertie.drive.effects import Hold, Reply
-from intertie.model.link import LeaseGrant
 from intertie.values import Value, changed
 
 if TYPE_CHECKING:
@@ -52,9 +50,7 @@ class Stopping:
             if record.lease_ms < lease_ms:
                 core.write_region(changed(record, lease_ms=lease_ms))
             core.fleet.extended(region, core.now, lease_ms)
-            mark = core.recovery.generations.mark()
-            grant = LeaseGrant(seq=seq, lease_ms=lease_ms, high_water=mark)
-            core.emit(Send(region=region, message=grant))
+            core.regions.send_lease(region, seq, lease_ms)
             extended += 1
         assert extended <= len(core.fleet.members), "a region has one lease"
         core.emit(Reply(event.ticket, extended))

@@ -8,8 +8,9 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from federation.domain.recovery.election import AGAIN_MS
+from federation.domain.recovery.generation import GENERATION
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Owned
+from intertie.twin.engine.history import Owned, PutBack
 
 DRIFT_MS = 10
 """What clocks may make of that while."""
@@ -28,7 +29,12 @@ class Owners(Checker):
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
         """Who took shards, who wrote to them, and who was refused."""
-        return {Owned: self._owned}
+        return {Owned: self._owned, PutBack: self._put_back}
+
+    def _put_back(self, entry: PutBack) -> None:
+        """In a new generation epochs go on from those of the copy."""
+        if any(kind == GENERATION for kind, _, _ in entry.rows):
+            self._newest.clear()
 
     def _owned(self, entry: Owned) -> None:
         newest = self._newest.get(entry.shard)

@@ -20,7 +20,7 @@ from intertie.model.validate import shapes
 from intertie.model.validate.limits import MAX_GANG
 from intertie.residency.paths import allowed
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Committed, Guarded, Healed, Joined, Lived
+from intertie.twin.engine.history import Committed, Guarded, Healed, Joined, Lived, PutBack
 from regional.domain.runs.gangs import state_of
 from regional.domain.runs.run import RegionRun, key_of
 
@@ -55,6 +55,7 @@ class Settled(Checker):
         """Everything that is left over."""
         return {
             Committed: self._commit,
+            PutBack: lambda entry: self._commit(entry.as_commit),
             Joined: self._joined,
             Lived: self._lived,
             Healed: self._heal,

@@ -9,6 +9,7 @@ of whoever records there.
 from collections.abc import Mapping, Sequence
 
 from intertie.model.pool import NodeCapability
+from intertie.model.task import Task
 from intertie.model.token import Token
 from intertie.values import Value, field
 
@@ -46,6 +47,16 @@ class PutBack(Value, frozen=True):
     at_ms: int
     host: str
     rows: Sequence[tuple[str, str, object]]
+
+    @property
+    def as_commit(self) -> Committed:
+        """The commit that would leave the same rows."""
+        return Committed(self.at_ms, self.host, self.rows, ())
+
+    @property
+    def tasks(self) -> list[Task]:
+        """The tasks that are as they were before."""
+        return [value for _, _, value in self.rows if isinstance(value, Task)]
 
 
 class Owned(Value, frozen=True):

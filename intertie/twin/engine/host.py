@@ -177,6 +177,11 @@ class Host:
             act(*arguments)
 
     @property
+    def is_writing(self) -> bool:
+        """Whether it waits for a commit."""
+        return self.is_up and self._busy
+
+    @property
     def heads(self) -> Iterable[ShardHead]:
         """The shards as they were when they were taken last."""
         return self._holding.heads.values()

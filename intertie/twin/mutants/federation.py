@@ -275,6 +275,18 @@ MUTANTS = (
         ),
     ),
     Mutant(
+        "gives_out_what_may_have_run",
+        "a task of a restored copy is given out only when the regions have told what they had",
+        ("I2a",),
+        (Cut(f"{_CORE}.seek", "self.recovery.recall.holds(task)", "False"),),
+    ),
+    Mutant(
+        "begins_what_may_have_a_successor",
+        "after a restore no run of before begins until all regions have told what they had",
+        ("I2a",),
+        (Cut(f"{_REGIONS}:Regions.send_lease", "recovery.recall.min_generation", "0"),),
+    ),
+    Mutant(
         "freezes_for_good",
         "the guard against mass expiry lets go when half of the silent are back",
         ("L5", "L2"),

@@ -27,13 +27,14 @@ _UNKNOWN = "a_commit_of_unknown_outcome"
 _CUT_REGION = "a_cut_region_stops_its_move_run_first"
 _TWICE = "an_end_is_told_twice"
 _NEXT_OWNER = "the_next_owner_finds_what_the_last_one_acknowledged"
+_FORGOTTEN = "a_restored_federation_has_forgotten_a_fence"
 _SHUNNED = "the_only_node_is_shunned"
 
 RECORDED: Mapping[str, Recorded] = {
     "acks_without_a_commit": Recorded("seed 0", "I13"),
     "keeps_a_core_after_a_failed_commit": Recorded(_UNKNOWN, "I14"),
     "looks_up_no_request_id": Recorded(_UNKNOWN, "OWN"),
-    "forgets_names_that_are_being_written": Recorded("seed 72", "OWN"),
+    "forgets_names_that_are_being_written": Recorded("seed 80", "OWN"),
     "reserves_no_request_id": Recorded(_UNKNOWN, "I1"),
     "forgets_to_record_a_change": Recorded("seed 0", "I14"),
     "loses_what_is_final": Recorded("seed 0", "I1"),
@@ -87,6 +88,9 @@ RECORDED: Mapping[str, Recorded] = {
     "tries_the_same_over_and_over": Recorded(_SHUNNED, "L4"),
     "renews_over_what_was_given_up": Recorded("what_was_given_up_never_begins", "I2a"),
     "asks_nobody_for_their_class": Recorded("the_higher_class_goes_first", "I11"),
+    "gives_out_what_may_have_run": Recorded(_FORGOTTEN, "I2a"),
+    "begins_what_may_have_a_successor": Recorded(_FORGOTTEN, "I2a"),
+    "begins_what_was_vouched_dead": Recorded("what_was_vouched_dead_does_not_begin_again", "I2a"),
     "closes_no_run": Recorded("a_short_cut_starts_nothing", "L3"),
     "answers_every_order_in_vain": Recorded("what_cannot_be_killed_keeps_its_node", "L4"),
 }
@@ -95,7 +99,7 @@ SEARCHED: Mapping[str, int] = {
     "acks_without_a_commit": 0,
     "keeps_a_core_after_a_failed_commit": 7,
     "looks_up_no_request_id": 4,
-    "forgets_names_that_are_being_written": 72,
+    "forgets_names_that_are_being_written": 80,
     "reserves_no_request_id": 4,
     "forgets_to_record_a_change": 0,
     "loses_what_is_final": 0,
@@ -147,6 +151,9 @@ SEARCHED: Mapping[str, int] = {
     "compares_no_shard_epoch": 7,
     "compares_without_a_lock": 36,
     "grants_a_lease_without_its_shard": 0,
+    "gives_out_what_may_have_run": 90,
+    "begins_what_may_have_a_successor": 296,
+    "begins_what_was_vouched_dead": 296,
 }
 """A seed of the first 500 under which a search noticed each, when it was last looked for.
 

@@ -12,6 +12,12 @@ MUTANTS = (
         (Cut("regional.domain.nodes.downward:Downward._renew", "if not left:", "if True:"),),
     ),
     Mutant(
+        "begins_what_was_vouched_dead",
+        "a guest's run begins only under a lease, which follows the word of what was replaced",
+        ("I2a",),
+        (Cut("regional.domain.upward:Upward.may_begin", "self.lease_left_ms() > 0", "True"),),
+    ),
+    Mutant(
         "listens_to_an_old_owner",
         "a region takes no word of a federation owner that another one followed",
         ("L2",),

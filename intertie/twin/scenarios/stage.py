@@ -46,6 +46,7 @@ from intertie.model.task import Task
 from intertie.model.token import Token
 from intertie.twin.checkers.all import all_checkers
 from intertie.twin.checkers.base import Judge, Violation
+from intertie.twin.checkers.taken import Taken
 from intertie.twin.engine.history import Committed, Entry, Healed, Lived, Owned, Promised
 from intertie.twin.engine.loop import MS
 from intertie.twin.parts.federation import FEDERATION
@@ -56,7 +57,6 @@ from intertie.twin.swarm.cluster import KILL_MS, Cluster
 from intertie.twin.swarm.draw import PLACES
 from intertie.twin.swarm.faults import ALL_KINDS
 from intertie.twin.swarm.plan import Ask, Fault, NodePlan, Plan, RegionPlan
-from intertie.twin.swarm.taken import Taken
 from regional.domain.runs.run import RegionRun
 
 Words = dict[str, str]

@@ -4,11 +4,13 @@ A retry carries the request_id of the first try, as the SDK does: whatever happe
 one request makes one thing.
 """
 
+from functools import partial
 from itertools import count
 
-from federation.domain.core import REQUESTS
+from federation.domain.core import LIVE, REQUESTS
 from federation.domain.drains import CreateDrain
 from federation.domain.events import CancelTask, CreateTask
+from federation.domain.recovery.fence import FenceRun as FenceTask
 from federation.domain.recovery.retries import RetryTask
 from federation.domain.states import ChangeRegion
 from intertie.drive.effects import Replayed
@@ -23,7 +25,14 @@ from intertie.twin.parts.federation import FEDERATION
 from intertie.twin.swarm.cluster import Cluster
 from intertie.twin.swarm.plan import Ask, number_of
 from regional.domain.core import REQUESTS as REGION_REQUESTS
-from regional.domain.events import CreateNative, CreateReclaim, Evict, QuarantineNode, RemoveNode
+from regional.domain.events import (
+    CreateNative,
+    CreateReclaim,
+    Evict,
+    FenceRun,
+    QuarantineNode,
+    RemoveNode,
+)
 
 PROJECT = "vision"
 PATIENCE_MS = 4_000
@@ -50,10 +59,9 @@ class Clients:
         match ask.kind:
             case "submit":
                 self._submit(number, ask)
-            case "cancel" if self.tasks:
-                self._of_task(CancelTask, name, self.tasks[ask.n % len(self.tasks)])
-            case "retry" if self.tasks:
-                self._of_task(RetryTask, name, self.tasks[ask.n % len(self.tasks)])
+            case "cancel" | "retry" if self.tasks:
+                kind = CancelTask if ask.kind == "cancel" else RetryTask
+                self._of_task(kind, name, self.tasks[ask.n % len(self.tasks)])
             case "end":
                 self._end(number, ask)
             case "native":
@@ -67,6 +75,8 @@ class Clients:
                 self._operator(ask.region, name, lambda t: _suspect(t, name, ask))
             case "remove":
                 self._remove(name, ask)
+            case "fence":
+                self._fence(name, ask.region)
             case "drain":
                 self._try(FEDERATION, lambda t: _drain(t, name, ask), _done, None)
             case "cordon":
@@ -165,6 +175,16 @@ class Clients:
         )
         self._operator(machine.region, name, make)
 
+    def _fence(self, name: str, region: str) -> None:
+        """People vouch only for what is true, and only once: later it may be true no more."""
+        cluster = self._cluster
+        if not all(m.is_off for m in cluster.machines.values() if m.region == region):
+            return
+        host, fence = (region, _fence_run) if cluster.hosts[region].is_up else (FEDERATION, _fence)
+        for task in cluster.hosts[FEDERATION].disk.rows.get(LIVE, {}).values():
+            if isinstance(task, Task) and task.region == region:
+                cluster.ask(host, 0, partial(fence, task, f"{name}/{task.id}"), _done, None)
+
     def _cordon(self, ask: Ask) -> None:
         def change(to: RegionState) -> Make:
             return lambda t: ChangeRegion(
@@ -218,6 +238,30 @@ def _name_of(answer: object) -> str:
 
 def _evict(ticket: int, task: str, name: str) -> Evict:
     return Evict(ticket=ticket, task=task, reason="asked", request_id=name, request_digest=name)
+
+
+def _fence(task: Task, name: str, ticket: int) -> FenceTask:
+    return FenceTask(
+        ticket=ticket,
+        id=task.id,
+        project=PROJECT,
+        reason="no power",
+        actor="op",
+        request_id=name,
+        request_digest=name,
+        etag=str(task.version),
+    )
+
+
+def _fence_run(task: Task, name: str, ticket: int) -> FenceRun:
+    return FenceRun(
+        ticket=ticket,
+        task=str(task.name),
+        reason="no power",
+        actor="op",
+        request_id=name,
+        request_digest=name,
+    )
 
 
 def _suspect(ticket: int, name: str, ask: Ask) -> QuarantineNode:

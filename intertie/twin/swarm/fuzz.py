@@ -7,11 +7,11 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 
+from intertie.twin.checkers.taken import Row, told
 from intertie.twin.swarm.draw import draw
 from intertie.twin.swarm.plan import Plan
 from intertie.twin.swarm.run import Result, simulate
 from intertie.twin.swarm.shrink import shrink
-from intertie.twin.swarm.taken import Row, told
 from intertie.twin.swarm.trace import line_of
 
 Say = Callable[[str], None]

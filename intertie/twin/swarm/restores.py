@@ -23,7 +23,7 @@ def federation_restored(cluster: Cluster, _: Fault) -> Callable[[], None]:
 
     def restore() -> None:
         if copy.rows.get(REGION, {}).keys() != cluster.regions.keys():
-            return  # nobody waits for a region that the copy does not know (ADR 10)
+            return  # regions do not join here, so etcd would not tell of the others (ADR 10)
         for host in hosts:
             host.crash()
         if cluster.shared is not None:
@@ -41,9 +41,18 @@ def federation_restored(cluster: Cluster, _: Fault) -> Callable[[], None]:
 
 
 def of_the_federation(rng: random.Random, plan: Plan) -> Plan:
-    """No region is away for good then: tasks would wait for it until somebody removes it."""
+    """One region is late to tell. None is away for good: tasks would wait until it is removed."""
     at_ms = rng.randint(1_000, plan.safety_ms // 3)
-    for_ms = rng.randint(1_000, plan.safety_ms)
+    for_ms = rng.randint(1_000, plan.safety_ms * 2 // 3)
+    fences = [ask.at_ms for ask in plan.asks if ask.kind == "fence"]
+    if fences and rng.random() < 0.5:  # the copy lacks them, and what was begun upon them
+        at_ms, for_ms = fences[0] - 1_000, rng.randint(2_000, 5_000)
     restore = Fault(kind="federation_restored", at_ms=at_ms, for_ms=for_ms, target=FEDERATION)
+    late = Fault(
+        kind=rng.choice(("crash", "pause")),
+        at_ms=at_ms + for_ms - 500,
+        for_ms=rng.randint(1_000, 25_000),
+        target=rng.choice(plan.regions).id,
+    )
     faults = (f if f.kind == "power" else replace(f, is_permanent=False) for f in plan.faults)
-    return replace(plan, faults=(*faults, restore))
+    return replace(plan, faults=(*faults, restore, late))

@@ -8,6 +8,7 @@ from intertie.model.task import Task
 from intertie.process.collector import seldom
 from intertie.twin.checkers.all import all_checkers
 from intertie.twin.checkers.base import Judge, Violation
+from intertie.twin.checkers.taken import Row, Taken
 from intertie.twin.engine.history import Entry, Healed
 from intertie.twin.engine.loop import MS
 from intertie.twin.parts.federation import FEDERATION
@@ -15,7 +16,6 @@ from intertie.twin.swarm.clients import Clients
 from intertie.twin.swarm.cluster import KILL_MS, Cluster
 from intertie.twin.swarm.faults import KINDS, Injector
 from intertie.twin.swarm.plan import Fault, Plan
-from intertie.twin.swarm.taken import Row, Taken
 
 TAIL = 60
 LOOK_MS = 2_000
@@ -127,7 +127,8 @@ def _live(cluster: Cluster, clients: Clients) -> None:
         if versions != before:
             before, since_ms = versions, loop.now_ms
         is_done = not versions and not clients.unanswered and loop.now_ms > last_ask_ms
-        if is_done or loop.now_ms - since_ms > STUCK_MS:
+        hangs = any(host.is_writing for host in cluster.hosts.values())  # a sync outlasts its fault
+        if (is_done and not hangs) or loop.now_ms - since_ms > STUCK_MS:
             loop.run_until(min(end_ns, loop.now_ns + QUIET_MS * MS))
             return
 

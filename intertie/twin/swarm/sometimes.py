@@ -10,8 +10,17 @@ import random
 from collections.abc import Callable
 from dataclasses import replace
 
+from intertie.twin.swarm import restores
 from intertie.twin.swarm.plan import Ask, Fault, Plan
-from intertie.twin.swarm.together import followed, hung, parted, rolling, strained, written_off
+from intertie.twin.swarm.together import (
+    blacked_out,
+    followed,
+    hung,
+    parted,
+    rolling,
+    strained,
+    written_off,
+)
 
 Add = Callable[[random.Random, Plan], Plan]
 
@@ -112,5 +121,7 @@ _PARTS: dict[str, tuple[float, *tuple[Add, ...]]] = {
     "hung": (0.15, _crowd, _services, hung),
     "followed": (0.1, followed),
     "strained": (0.4, strained),
+    "blacked out": (0.06, blacked_out),
+    "federation restored": (0.08, blacked_out, _services, restores.of_the_federation),
 }
 """How many of the plans have each, and how it is drawn."""

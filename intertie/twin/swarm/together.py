@@ -69,6 +69,26 @@ def written_off(rng: random.Random, plan: Plan) -> Plan:
     return _with(replace(plan, asks=(*plan.asks, bound, *asks)), outages)
 
 
+def blacked_out(rng: random.Random, plan: Plan) -> Plan:
+    """All nodes of a region lose their power, and mostly its scheduler. People vouch
+    for the runs there; then the power is back, maybe before the way to the federation.
+    """
+    region = rng.choice(plan.regions)
+    at_ms, for_ms = rng.randint(4_000, plan.safety_ms // 3), rng.randint(10_000, 15_000)
+    faults = [Fault(kind="power", at_ms=at_ms, for_ms=for_ms, target=n.id) for n in region.nodes]
+    if rng.random() < 0.7:
+        cut_ms = for_ms + rng.choice((0, 4_000, 15_000))
+        faults.append(Fault(kind="crash", at_ms=at_ms, for_ms=for_ms, target=region.id))
+        faults += [
+            Fault(kind="cut", at_ms=at_ms, for_ms=cut_ms, target=region.id, other=replica)
+            for replica in plan.federations
+        ]
+    ask = Ask(kind="fence", at_ms=at_ms + rng.randint(7_000, for_ms), region=region.id)
+    submitted = [each for each in plan.asks if each.kind == "submit"]
+    busy = (replace(rng.choice(submitted), at_ms=at_ms - 1_500) for _ in range(4))
+    return _with(replace(plan, asks=(*plan.asks, *busy, ask)), faults)
+
+
 def hung(rng: random.Random, plan: Plan) -> Plan:
     """The kernel of a node hangs: it is out of reach, and what runs there cannot be killed."""
     region = rng.choice(plan.regions)

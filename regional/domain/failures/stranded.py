@@ -5,7 +5,8 @@ task and are shunned by it. Where every attached node that could run it is shunn
 help, unless the region began just now and others may still attach: the run ends REJECTED, and the
 region is out for its task. Where no attached node could run
 it, they have the time of an agent's lease to come back; then it ends EVICTED, and the federation
-decides anew. What never started is nowhere, so nothing needs proof of death. Native runs wait.
+decides anew. So does one that a restored federation lets begin on no node (ADR 10). What never
+started is nowhere, so nothing needs proof of death. Native runs wait.
 """
 
 from typing import TYPE_CHECKING
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
     from regional.domain.core import RegionCore
 
 MS = 1_000_000
+_NO_NODE = "no node that could run it is attached"
+_DOUBTED = "the federation was restored, and does not know yet whether it was replaced"
 
 
 class Stranded:
@@ -49,7 +52,8 @@ class Stranded:
         for line, keys in waiting.items():
             if line.is_native:
                 continue
-            able = self._able(line.shape)
+            is_doubted = line.generation < self._core.upward.min_generation
+            able = set() if is_doubted else self._able(line.shape)
             if len(able - set(line.excluded)) >= line.shape.nodes:
                 self._since.pop(line, None)
                 continue
@@ -61,7 +65,7 @@ class Stranded:
                 why = f"too few nodes that could run it are not shunned; these are: {shunned}"
                 self._send_back(keys, Outcome.REJECTED, why)
             elif is_over and not are_enough:
-                self._send_back(keys, Outcome.EVICTED, "no node that could run it is attached")
+                self._send_back(keys, Outcome.EVICTED, _DOUBTED if is_doubted else _NO_NODE)
             else:
                 continue
             del self._since[line]

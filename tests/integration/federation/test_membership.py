@@ -8,16 +8,17 @@ from typing import Any
 
 import pytest
 
-from federation.adapters.restoring.__main__ import begin_generation, kept_mark
+from federation.adapters.restoring.__main__ import restore
 from federation.adapters.restoring.evidence import KEY
 from intertie.api.federation.v1 import region_service_pb2 as region_pb
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
-from intertie.clock import SystemClock
 from intertie.errors import Reason
+from intertie.pki.join.requests import JoinRequest, JoinState
+from intertie.store.codec import encode
+from intertie.store.enrollment.registry import JOINS
 from intertie.store.etcd.client import EtcdClient
 from intertie.store.etcd.port import Entry, Write
-from intertie.store.open import open_store
 from intertie.testing.etcd import EtcdNode, EtcdServers, etcd_binary, running_etcd
 from intertie.testing.waiting import PATIENCE_S, eventually
 
@@ -133,14 +134,29 @@ async def test_a_restored_store_is_noticed_at_its_start_though_no_region_is_atta
     assert refused.reason is Reason.STORE_BEHIND
     assert "etcd was given the mark 1/" in refused.message
     await replica.stop()
-    mark = await kept_mark(replica.config)
-    store = open_store(replica.config.store_url)
-    begun = await begin_generation(store, SystemClock(), "olga", "the disk died", mark)
-    await store.close()
+    begun = await restore(replica.config, "the disk died")
     assert begun.number == 2
     replica = await place.start()
     assert (await place.tasks(replica.address).CreateTask(create(2))).name
     await client.close()
+
+
+async def test_tasks_of_a_restored_copy_wait_for_a_region_that_joined_since(
+    place: Any, etcd: EtcdServers, create: Any
+) -> None:
+    replica = await over(place, etcd.endpoints[0]).start()
+    made = await place.tasks(replica.address).CreateTask(create())
+    await replica.stop()
+    client = EtcdClient(etcd.endpoints)
+    keys: Any = dict.fromkeys(("subject", "key_sha256", "key_pem", "secret_sha256"), "")
+    for region, state in (("late", JoinState.APPROVED), ("refused", JoinState.REJECTED)):
+        asked = JoinRequest(id=region, region=region, jurisdiction="DE", state=state, **keys)
+        await client.txn((), (Write(JOINS + region, encode(asked)),))
+    await client.close()
+    await restore(replica.config, "the disk died")
+    replica = await place.start()
+    task = await place.tasks(replica.address).GetTask(pb.GetTaskRequest(name=made.name))
+    assert task.wait.detail.endswith("it may have run since at late")
 
 
 async def test_while_etcd_is_away_the_guard_holds_back_what_would_move(

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from intertie.twin.checkers.taken import ROWS, Row, told
 from intertie.twin.scenarios.stage import Stage
 from intertie.twin.scenarios.transcript import played
-from intertie.twin.swarm.taken import ROWS, Row, told
 
 FILES = sorted(Path(__file__).parent.glob("*.txt"))
 

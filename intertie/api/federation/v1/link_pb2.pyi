@@ -261,14 +261,16 @@ class FederationHello(_message.Message):
     def __init__(self, replica: _Optional[str] = ..., software: _Optional[str] = ..., protocol: _Optional[int] = ..., generation: _Optional[int] = ..., features: _Optional[_Iterable[str]] = ..., shard_epoch: _Optional[int] = ...) -> None: ...
 
 class LeaseGrant(_message.Message):
-    __slots__ = ("seq", "lease_ms", "high_water")
+    __slots__ = ("seq", "lease_ms", "high_water", "min_generation")
     SEQ_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     HIGH_WATER_FIELD_NUMBER: _ClassVar[int]
+    MIN_GENERATION_FIELD_NUMBER: _ClassVar[int]
     seq: int
     lease_ms: int
     high_water: HighWater
-    def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ..., high_water: _Optional[_Union[HighWater, _Mapping]] = ...) -> None: ...
+    min_generation: int
+    def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ..., high_water: _Optional[_Union[HighWater, _Mapping]] = ..., min_generation: _Optional[int] = ...) -> None: ...
 
 class OfferRequest(_message.Message):
     __slots__ = ("id", "shapes", "count", "hold_ms", "within", "not_within", "excluded")

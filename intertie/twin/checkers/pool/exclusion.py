@@ -9,7 +9,7 @@ from typing import Any
 from intertie.model.states import TaskState
 from intertie.model.task import Task, TaskEvent
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Committed
+from intertie.twin.engine.history import Committed, PutBack
 from regional.domain.runs.run import RegionRun
 
 
@@ -28,7 +28,10 @@ class Exclusion(Checker):
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
         """Commits."""
-        return {Committed: self._commit}
+        return {Committed: self._commit, PutBack: self._put_back}
+
+    def _put_back(self, entry: PutBack) -> None:
+        self._tasks.update((task.id, task) for task in entry.tasks)
 
     def _commit(self, entry: Committed) -> None:
         for event in entry.events:

@@ -60,6 +60,8 @@ def _passes(run: RegionRun, other: RegionRun) -> bool:
         return False
     if other.is_move and not run.is_move:  # it may wait for a lease to live on
         return False
+    if not other.native and other.token.epoch.generation < run.token.epoch.generation:
+        return False  # it may wait for a restored federation to know of its successors
     if not other.native and other.project != run.project:  # projects have shares of a pool
         return False
     wants, got = other.shape, run.shape

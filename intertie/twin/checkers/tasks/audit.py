@@ -6,7 +6,7 @@ from typing import Any
 from intertie.model.states import RunState, TaskState
 from intertie.model.task import Task, TaskEvent
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Committed
+from intertie.twin.engine.history import Committed, PutBack
 from regional.domain.runs.run import RegionRun
 
 
@@ -23,7 +23,10 @@ class Audit(Checker):
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
         """Commits."""
-        return {Committed: self._commit}
+        return {Committed: self._commit, PutBack: self._put_back}
+
+    def _put_back(self, entry: PutBack) -> None:
+        self._told.update((str(task.name), task.state) for task in entry.tasks)
 
     def _commit(self, entry: Committed) -> None:
         facts: set[tuple[str, str]] = set()

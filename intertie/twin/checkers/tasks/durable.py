@@ -16,7 +16,7 @@ from intertie.model.states import RunState
 from intertie.model.task import Task
 from intertie.model.token import Epoch
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Committed, Sent
+from intertie.twin.engine.history import Committed, PutBack, Sent
 from intertie.twin.parts.messages import Handed
 from regional.domain.runs.run import RegionRun, key_of
 
@@ -49,7 +49,11 @@ class Durable(Checker):
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
         """Commits, and what is sent."""
-        return {Committed: self._commit, **dict.fromkeys(self._rests_on, self._sent)}
+        return {
+            Committed: self._commit,
+            PutBack: lambda entry: self._commit(entry.as_commit),
+            **dict.fromkeys(self._rests_on, self._sent),
+        }
 
     def _commit(self, entry: Committed) -> None:
         for kind, key, value in entry.rows:

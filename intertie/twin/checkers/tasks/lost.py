@@ -6,7 +6,7 @@ from typing import Any
 
 from intertie.model.task import Task
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Committed, Promised
+from intertie.twin.engine.history import Committed, Promised, PutBack
 
 
 class Lost(Checker):
@@ -27,7 +27,17 @@ class Lost(Checker):
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
         """Answers to clients, and commits."""
-        return {Promised: self._promise, Committed: self._commit}
+        return {Promised: self._promise, Committed: self._commit, PutBack: self._put_back}
+
+    def _put_back(self, entry: PutBack) -> None:
+        """Tasks of the copy end once more; who asks again for a later one gets a new one."""
+        if entry.host != self._federation:
+            return
+        for task in entry.tasks:
+            self._done.pop(task.id, None)
+            self._live.add(task.id)
+        lacking = {key for _, key, _ in entry.rows} - {task.id for task in entry.tasks}
+        self._requests = {r: made for r, made in self._requests.items() if made not in lacking}
 
     def _once(self, at_ms: int, value: object) -> None:
         """One request makes one task, or one array."""

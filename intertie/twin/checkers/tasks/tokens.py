@@ -6,7 +6,7 @@ from typing import Any
 from intertie.model.task import CheckpointRef, Task
 from intertie.model.token import Epoch, Token
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Committed, Lived
+from intertie.twin.engine.history import Committed, Lived, PutBack
 from regional.domain.runs.run import RegionRun
 
 
@@ -28,7 +28,13 @@ class Tokens(Checker):
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
         """Commits, and processes."""
-        return {Committed: self._commit, Lived: self._lived}
+        return {Committed: self._commit, Lived: self._lived, PutBack: self._put_back}
+
+    def _put_back(self, entry: PutBack) -> None:
+        """Which region had an epoch is not forgotten: none is given a second time."""
+        for task in entry.tasks:
+            self._epochs[str(task.name)] = task.epoch
+            self._checkpoints.pop((entry.host, str(task.name)), None)
 
     def _commit(self, entry: Committed) -> None:
         for kind, key, value in entry.rows:

@@ -104,10 +104,12 @@ def test_a_task_of_the_copy_waits_until_each_region_has_told_or_is_gone(
     assert [str(sent.task.epoch) for sent in room.place("us")] == ["2-1"]
 
 
-def test_a_task_that_may_move_waits_no_longer_than_a_lease(room: Any) -> None:
+def test_a_task_that_may_move_waits_as_long_as_a_lease_of_a_planned_stop(room: Any) -> None:
     _assigned_since(room, _spec(on_disconnect=OnDisconnect.MOVE))
+    room.wait(2 * room.timing.lease_ms / 1000 - 1)
+    room.summarise("us")
+    room.wait(1)
     assert not room.place("us")
-    room.wait(room.timing.lease_ms / 1000)
     assert room.place_again("us")
 
 
