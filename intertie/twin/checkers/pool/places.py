@@ -1,13 +1,16 @@
-"""I7: what is bound to a place runs nowhere else, and its checkpoint goes nowhere else."""
+"""I7: what is bound to a place runs nowhere else, and no other node is sent its order, which has
+its spec and names its data and its checkpoint.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from intertie.model.agentlink import StartRun
 from intertie.model.spec import Residency, TaskSpec
 from intertie.model.task import Task
 from intertie.residency.paths import allowed
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Committed, Joined, Lived
+from intertie.twin.engine.history import Committed, Joined, Lived, Sent
 
 
 class Places(Checker):
@@ -25,8 +28,13 @@ class Places(Checker):
 
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        """Nodes, specs, processes."""
-        return {Joined: self._joined, Committed: self._commit, Lived: self._lived}
+        """Nodes, specs, orders, processes."""
+        return {
+            Joined: self._joined,
+            Committed: self._commit,
+            StartRun: self._ordered,
+            Lived: self._lived,
+        }
 
     def _joined(self, entry: Joined) -> None:
         self._sites[entry.node] = entry.site
@@ -42,14 +50,20 @@ class Places(Checker):
                     self._refs[str(value.name)] = value.spec_ref
 
     def _lived(self, entry: Lived) -> None:
-        if entry.what != "begin":
-            return
-        bound = self._bound.get(entry.task)
-        if bound is None and entry.task in self._refs:
-            bound = self._shared[self._refs[entry.task]].residency
+        if entry.what == "begin":
+            self._reached(entry.at_ms, entry.task, entry.node)
+
+    def _ordered(self, entry: Sent) -> None:
+        assert isinstance(entry.message, StartRun), "it watches those"
+        self._reached(entry.at_ms, entry.message.task, entry.target)
+
+    def _reached(self, at_ms: int, task: str, node: str) -> None:
+        bound = self._bound.get(task)
+        if bound is None and task in self._refs:
+            bound = self._shared[self._refs[task]].residency
         if bound is None:
             return  # native: the owner's own
-        site = self._sites[entry.node]
+        site = self._sites[node]
         if not allowed(site, bound.within, bound.not_within).allowed:
-            text = f"{entry.task} is bound to {bound.within} without {bound.not_within}"
-            self.fail("I7", entry.at_ms, f"{text} and runs in {site}")
+            text = f"{task} is bound to {bound.within} without {bound.not_within}"
+            self.fail("I7", at_ms, f"{text} and came to {site}")
