@@ -13,7 +13,7 @@ import random
 import sys
 import tempfile
 import uuid
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -100,31 +100,36 @@ class Cluster:
 
     def tasks(self) -> Any:
         """The task service of all replicas."""
+        return TaskServiceStub(self.channel(random.Random(0).sample(REPLICAS, len(REPLICAS))))
+
+    def channel(self, order: Sequence[str]) -> grpc.aio.Channel:
+        """A submitter's, to the first of these replicas that answers."""
         path = self.pki.directory("project/bench/ann")
-        order = random.Random(0).sample(REPLICAS, len(REPLICAS))
         target = "ipv4:" + ",".join(f"127.0.0.1:{self.ports[name]}" for name in order)
         credentials = channel_credentials(IdentityDirectory(path, self.pki.trust_domain).current)
         name = federation_dns_name(self.pki.trust_domain)
-        return TaskServiceStub(open_channel(target, name, credentials, SystemClock()))
+        return open_channel(target, name, credentials, SystemClock())
 
 
 @asynccontextmanager
-async def cluster() -> AsyncIterator[Cluster]:
-    """Three replicas that serve."""
+async def cluster(replicas: Sequence[str] = REPLICAS) -> AsyncIterator[Cluster]:
+    """Replicas that serve."""
     with (
         tempfile.TemporaryDirectory(prefix="intertie-bench-") as name,
         running_postgres(fsync=True) as postgres,
         running_etcd(Path(name) / "etcd") as etcd,
     ):
         root = Path(name)
-        ports = dict(zip(REPLICAS, free_ports(len(REPLICAS)), strict=True))
+        ports = dict(zip(replicas, free_ports(len(replicas)), strict=True))
         pki = federation_pki(root / "pki", regions=["eu"])
         client = EtcdClient(etcd.endpoints)
         made = Cluster(root, pki, postgres.url(), client, list(etcd.endpoints), ports)
         try:
-            for replica in REPLICAS:
+            for replica in replicas:
                 await made.spawn(replica)
             await eventually(made.owner, 20.0, what="an owner")
+            stub: Any = TaskServiceStub(made.channel(replicas[-1:]))
+            await _answer(stub.ListTasks, pb.ListTasksRequest(parent=PARENT))
             yield made
         finally:
             await client.close()

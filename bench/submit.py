@@ -12,6 +12,7 @@ from contextlib import contextmanager, nullcontext
 from hashlib import sha256
 from typing import Any
 
+import grpc.aio
 import uvloop
 
 from bench.harness import Figure, Replica, Report, at_concurrency, quantile, replica, report
@@ -75,9 +76,9 @@ def _file(path: str, number: int) -> FileRef:
     return FileRef(path=path, sha256=sha256(data).hexdigest(), size=len(data))
 
 
-async def _upload(server: Replica) -> None:
+async def upload(channel: grpc.aio.Channel) -> None:
     """Everything that tasks name: a project may name only what it has uploaded."""
-    stub: Any = BlobServiceStub(server.channel("project/bench/ann"))
+    stub: Any = BlobServiceStub(channel)
     for number in range(CONTENTS):
         data = _content(number)
         chunk = UploadBlobRequest(
@@ -86,7 +87,8 @@ async def _upload(server: Replica) -> None:
         await stub.UploadBlob(iter([chunk]), timeout=60)
 
 
-def _batches(first: int, count: int) -> list[pb.BatchCreateTasksRequest]:
+def batches(first: int, count: int) -> list[pb.BatchCreateTasksRequest]:
+    """Requests for tasks that are numbered from `first`."""
     return [
         pb.BatchCreateTasksRequest(
             parent=PARENT, requests=[make_item(first + i * BATCH + j) for j in range(BATCH)]
@@ -123,14 +125,16 @@ async def _measure(to: Report, settings: Sequence[str]) -> None:
         stubs: list[Any] = [
             TaskServiceStub(server.channel("project/bench/ann")) for _ in range(CONNECTIONS)
         ]
-        await _upload(server)
-        await _send_batches(stubs, _batches(0, WARM_UP))
+        await upload(server.channel("project/bench/ann"))
+        await send_batches(stubs, batches(0, WARM_UP))
         await _measure_batches(to, server, stubs)
         await _measure_singles(to, server, stubs)
         await _measure_alone(to, stubs)
 
 
-async def _send_batches(stubs: Sequence[Any], requests: list[pb.BatchCreateTasksRequest]) -> None:
+async def send_batches(stubs: Sequence[Any], requests: list[pb.BatchCreateTasksRequest]) -> None:
+    """Several at once, to each stub in turn; all tasks must be accepted."""
+
     async def call(number: int) -> None:
         stub = stubs[number % len(stubs)]
         response = await stub.BatchCreateTasks(requests[number], timeout=60)
@@ -141,10 +145,10 @@ async def _send_batches(stubs: Sequence[Any], requests: list[pb.BatchCreateTasks
 
 
 async def _measure_batches(to: Report, server: Replica, stubs: Sequence[Any]) -> None:
-    requests = _batches(100_000, BATCHES)
+    requests = batches(100_000, BATCHES)
     clock, used = asyncio.get_running_loop().time, server.cpu_seconds()
     started = clock()
-    await _send_batches(stubs, requests)
+    await send_batches(stubs, requests)
     took, used = clock() - started, server.cpu_seconds() - used
     count = BATCH * BATCHES
     to.add(
