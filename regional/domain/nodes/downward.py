@@ -160,10 +160,11 @@ class Downward:
 
     def _start_again(self, run: RegionRun) -> None:
         """Its node has not got the order: now, or when the federation has granted a lease."""
-        if self._core.upward.may_begin(run):
-            self._send_start(run)
-        else:
+        node = self._core.nodes.get(run.node)
+        if not self._core.upward.may_begin(run):
             self._unsent[run.key] = run.token
+        elif node is not None and node.link:
+            self._send_start(self._core.fencing.entrust(run, node.hello))
 
     def send_unsent(self) -> None:
         """A lease has come, and before it word of all that was replaced."""
@@ -248,8 +249,8 @@ class Downward:
         listed = {(r.task, r.token): r.state for r in node.hello.runs}
         lacking = {(r.task, r.token) for r in node.hello.runs if r.lacks_order}
         for run in list(node.held.runs.values()):
-            if listed.pop((run.task, run.token), None) is not None:
-                self._core.fencing.locate(run, node.hello)
+            if (state := listed.pop((run.task, run.token), None)) is not None:
+                self._core.fencing.locate(run, node.hello, state)
                 if (run.task, run.token) in lacking:
                     self._send_start(run)  # it has the process: that goes on, or its end is told
                 if run.stop is not None:

@@ -77,11 +77,21 @@ class Fencing:
             if _is_elsewhere(run, hello) or (run.placement not in listed and _is_hidden(run, hello))
         ]
 
-    def locate(self, run: RegionRun, hello: AgentHello) -> None:
-        """A node lists a run whose machine was renamed, or is not known since a restore."""
-        if run.machine != hello.machine:
-            life = run.life or life_of(hello)
-            self._core.change(run, moved(run, run.state, machine=hello.machine, life=life))
+    def entrust(self, run: RegionRun, hello: AgentHello) -> RegionRun:
+        """A run may live under this keeper: the end of an earlier one proves nothing any longer."""
+        return self._note(run, hello.machine, life_of(hello))
+
+    def locate(self, run: RegionRun, hello: AgentHello, state: RunState) -> None:
+        """A node lists a run: its machine may be renamed, its keeper a later one than we know."""
+        is_inherited = state is RunState.ENDED or run.unkillable or _is_hidden(run, hello)
+        self._note(run, hello.machine, run.life if run.life and is_inherited else life_of(hello))
+
+    def _note(self, run: RegionRun, machine: str, life: str) -> RegionRun:
+        if (run.machine, run.life) == (machine, life):
+            return run
+        after = moved(run, run.state, machine=machine, life=life)
+        self._core.change(run, after)
+        return after
 
     def _drop(self, run: RegionRun) -> None:
         self._held(run.node).let_go(run.placement)

@@ -403,3 +403,31 @@ def test_a_hello_without_a_run_that_is_being_stopped_does_not_prove_that_it_neve
     linked.said(CancelRun(task=order.task, epoch=order.token.epoch, reason="enough"))
     assert [stop.token for stop in ask.sent(linked.attach("n1"), StopRun)] == [order.token]
     assert linked.run(order.task).is_live
+
+
+@pytest.mark.parametrize("deferred", [False, True])
+def test_the_boot_before_an_order_was_sent_again_proves_no_death(
+    linked: Any, ask: Any, spec: Any, deferred: bool
+) -> None:
+    (order,) = ask.sent(linked.assign(spec)[1], StartRun)
+    linked.restart()
+    steps = [linked.attach_upward, lambda: linked.attach(keeper="j1/2", boot="b2")]
+    first, second = reversed(steps) if deferred else steps
+    first()
+    assert ask.sent(second(), StartRun) == [order]
+    linked.runs_on("n1", order)
+    linked.restart()
+    linked.attach_upward()
+    assert not ask.sent(linked.attach(keeper="j2/1", boot="b2"), StartRun)
+    assert linked.run(order.task).token == order.token
+
+
+def test_a_keeper_that_has_listed_a_run_as_living_is_no_proof_of_its_death(
+    linked: Any, ask: Any, spec: Any
+) -> None:
+    (order,) = ask.sent(linked.assign(spec)[1], StartRun)
+    linked.detach()
+    linked.attach(keeper="k2", runs=[order])
+    linked.runs_on("n1", order)
+    linked.detach()
+    assert not ask.sent(linked.attach(keeper="k2"), StartRun)
