@@ -207,6 +207,15 @@ def test_tests_wait_for_conditions_and_never_sleep() -> None:
     complain(offences, "use intertie.testing.waiting: eventually, consistently, let_pass")
 
 
+def test_production_code_waits_in_no_way_that_swallows_a_cancellation() -> None:
+    offences = [
+        name
+        for name, text in python_files(*PRODUCTION)
+        if re.search(r"asyncio(\.| import .*)wait_for\b", text)
+    ]
+    complain(offences, "use asyncio.timeout: in Python 3.11 wait_for may lose a cancellation")
+
+
 def test_the_protocol_folder_holds_no_python() -> None:
     offences = [name for name in tracked() if name.startswith("proto/") and name.endswith(".py")]
     complain(offences, "an __init__.py in proto/ would hide Google's proto-plus")

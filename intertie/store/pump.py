@@ -282,7 +282,8 @@ class Pump:
 
     async def _woken(self, within_s: float) -> None:
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._wake.wait(), within_s)
+            async with asyncio.timeout(within_s):
+                await self._wake.wait()
 
     async def _reload(self) -> None:
         """Try to load."""

@@ -57,13 +57,15 @@ class TelemetryServer:
         with suppress(ConnectionError, TimeoutError):
             try:
                 writer.write(await self._answer(reader))
-                await asyncio.wait_for(writer.drain(), READ_TIMEOUT_S)
+                async with asyncio.timeout(READ_TIMEOUT_S):
+                    await writer.drain()
             finally:
                 writer.close()
 
     async def _answer(self, reader: asyncio.StreamReader) -> bytes:
         try:
-            head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), READ_TIMEOUT_S)
+            async with asyncio.timeout(READ_TIMEOUT_S):
+                head = await reader.readuntil(b"\r\n\r\n")
         except asyncio.LimitOverrunError:
             return _response("431 Request Header Fields Too Large", b"too large\n")
         except asyncio.IncompleteReadError:

@@ -136,7 +136,8 @@ class FakeRegion:
         call = told_why(LinkServiceStub(self.channel).Attach(metadata=metadata))
         self._call = call
         await self._write(self._hello())
-        first = await asyncio.wait_for(call.read(), WITHIN_S)
+        async with asyncio.timeout(WITHIN_S):
+            first = await call.read()
         if not isinstance(first, pb.AttachResponse):
             await call  # raises the status
             raise AssertionError("the federation ended the stream without a word")
@@ -165,7 +166,8 @@ class FakeRegion:
         """Wait for the federation to end the link; how it did."""
         assert self._reader is not None, "not attached"
         try:
-            await asyncio.wait_for(asyncio.shield(self._reader), WITHIN_S)
+            async with asyncio.timeout(WITHIN_S):
+                await asyncio.shield(self._reader)
         except grpc.aio.AioRpcError as failure:
             return failure
         return None

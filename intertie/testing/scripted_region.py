@@ -206,7 +206,8 @@ class ScriptedRegion(pb_grpc.AgentLinkServiceServicer):
         self.send(
             node, AgentRead(id=number, task=order.task, run=order.run, stream=stream, **bounds)
         )
-        return await asyncio.wait_for(future, WITHIN_S)
+        async with asyncio.timeout(WITHIN_S):
+            return await future
 
     # --- what tests ask --------------------------------------------------------------------------
 

@@ -141,11 +141,11 @@ class Supervision:
 
     async def _serve(self) -> None:
         """One connection, from hello to its end."""
-        client, hello = await asyncio.wait_for(
-            KeeperClient.connect(self._process.socket_path, self._noted), self._pings.within_s
-        )
+        async with asyncio.timeout(self._pings.within_s):
+            client, hello = await KeeperClient.connect(self._process.socket_path, self._noted)
         try:
-            body = await asyncio.wait_for(client.ask("list"), self._pings.within_s)
+            async with asyncio.timeout(self._pings.within_s):
+                body = await client.ask("list")
             views = [RunView.from_body(each) for each in body["runs"]]
             processes = [reading.process_of(view) for view in views]
             self._client, self.hello = client, hello
@@ -174,7 +174,8 @@ class Supervision:
         while not client.closed.done():
             await asyncio.wait({client.closed}, timeout=self._pings.every_s)
             if not client.closed.done():
-                await asyncio.wait_for(client.ask("status"), self._pings.within_s)
+                async with asyncio.timeout(self._pings.within_s):
+                    await client.ask("status")
 
     def _noted(self, _note: str, view: RunView) -> None:
         self._tell(ProcessSeen(reading.process_of(view)))

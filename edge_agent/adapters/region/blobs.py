@@ -132,7 +132,9 @@ class RegionBlobs:
         chunks = aiter(call)
         try:
             while True:
-                yield (await asyncio.wait_for(anext(chunks), IDLE_S)).data
+                async with asyncio.timeout(IDLE_S):
+                    chunk = await anext(chunks)
+                yield chunk.data
         except StopAsyncIteration:
             return
         finally:
@@ -187,7 +189,8 @@ class RegionBlobs:
                     async for request in _requests(source, offset):
                         await call.write(request)
                     await call.done_writing()
-                await asyncio.wait_for(call, IDLE_S)
+                async with asyncio.timeout(IDLE_S):
+                    await call
             finally:
                 call.cancel()
 

@@ -168,9 +168,11 @@ class RegionLink:
         stream: Stream = told_why(self._stub().Attach(metadata=clock_metadata(self._clock)))
         try:
             hello = agent_message_to_pb(self._hello())
-            await asyncio.wait_for(stream.write(pb.AttachRequest(messages=[hello])), HELLO_S)
+            async with asyncio.timeout(HELLO_S):
+                await stream.write(pb.AttachRequest(messages=[hello]))
             responses: Responses = aiter(stream)
-            first = await asyncio.wait_for(_next(responses), HELLO_S)
+            async with asyncio.timeout(HELLO_S):
+                first = await _next(responses)
             welcome = scheduler_message_from_pb(first.messages[0]) if first.messages else None
             if not isinstance(welcome, AgentWelcome):
                 raise PeerError(Reason.INVALID_FIELD, "The region's first message is no welcome.")

@@ -57,7 +57,8 @@ class EtcdEvidence:
             return
         self._task = asyncio.create_task(self._run(ledger), name="evidence of etcd")
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._asked.wait(), FIRST_S)
+            async with asyncio.timeout(FIRST_S):
+                await self._asked.wait()
 
     async def stop(self) -> None:
         """Ask no more; idempotent."""

@@ -100,7 +100,8 @@ class Session:
 
     async def _is_anothers(self) -> bool:
         try:
-            entry = await asyncio.wait_for(self._client.get(self._key), SLACK_S)
+            async with asyncio.timeout(SLACK_S):
+                entry = await self._client.get(self._key)
         except (WorldError, TimeoutError):
             return False
         return entry is not None and incarnation_of(entry.value) not in self._earlier

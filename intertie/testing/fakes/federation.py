@@ -161,7 +161,8 @@ class FakeFederation(pb_grpc.LinkServiceServicer):
         future: asyncio.Future[Bytes] = asyncio.get_running_loop().create_future()
         self._reads[self._count] = future
         self.send(region, changed(question, id=self._count))
-        return await asyncio.wait_for(future, 20)
+        async with asyncio.timeout(20):
+            return await future
 
     # --- what tests ask --------------------------------------------------------------------------
 

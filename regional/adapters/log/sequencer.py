@@ -189,5 +189,6 @@ class Sequencer:
         """
         due_s = (self._written_ns + self._heartbeat_ns - self._clock.now().boot_ns) / 1e9
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._wake.wait(), max(0.0, due_s))
+            async with asyncio.timeout(max(0.0, due_s)):
+                await self._wake.wait()
             await asyncio.sleep(self._group_s)

@@ -71,7 +71,8 @@ class Connections:
             pool, self._pool = self._pool, None
         if pool is not None:
             with suppress(TimeoutError):
-                await asyncio.wait_for(pool.close(), CONNECT_S)
+                async with asyncio.timeout(CONNECT_S):
+                    await pool.close()
             pool.terminate()
 
     async def _run(self, job: Job[T]) -> T:

@@ -1,5 +1,6 @@
 """The only writer of the log against a store that fails, and bodies that are no records."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -187,3 +188,14 @@ async def test_where_usage_stands_survives_a_restart_until_the_run_ends(log: Log
     last = records.parse_record((await again.leaves())[-1])
     assert (last["kind"], last["first_seq"], last["last_seq"]) == ("run_end", 0, 2)
     assert await again.log.spans() == {}
+
+
+async def test_a_sequencer_that_is_cancelled_as_it_is_woken_ends(log: Log) -> None:
+    await log.sequencer.step()
+    resting = asyncio.create_task(log.sequencer._gather())
+    await asyncio.sleep(0)
+    log.sequencer.wake()
+    await asyncio.sleep(0)
+    resting.cancel()
+    await asyncio.wait([resting])
+    assert resting.cancelled()
