@@ -133,6 +133,7 @@ class AgentCore:
     def _region_up(self, event: RegionUp) -> None:
         self.jurisdiction = event.jurisdiction
         self.lease.agree(event.reserve)
+        self.lease.link_began(event.beat_ms)
         self.telling.attached(event.link)
 
     def _region_down(self, event: RegionDown) -> None:
@@ -147,6 +148,8 @@ class AgentCore:
             case AgentLease(seq=seq, lease_ms=lease_ms):
                 if self.lease.granted(seq, lease_ms):
                     self.lease_grew()
+                for run in self.runs.values():
+                    self.processes.launch(run)
             case StartRun() as order:
                 self.order_book.start(order)
             case StopRun() as order:

@@ -34,6 +34,7 @@ class RegionUp(Value, frozen=True, kw_only=True):
     link: int
     jurisdiction: str
     reserve: Reserve
+    beat_ms: int
 
 
 class RegionDown(Value, frozen=True, kw_only=True):

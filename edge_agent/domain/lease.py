@@ -12,6 +12,8 @@ from intertie.errors import Reason, error
 from intertie.values import Value
 
 MAX_UNANSWERED = 64
+RECENT_BEATS = 3
+"""For so many beats from its sending, an answered one lets runs begin."""
 MS = 1_000_000
 
 
@@ -54,11 +56,18 @@ class Lease:
         self._reserve = reserve
         self._sent: dict[int, int] = {}
         self._answered_ns = 0
+        self._recent_ns = 0
+        self._in_touch_until_ns = 0
         self.stop_at_ns = 0
 
     def agree(self, reserve: Reserve) -> None:
         """From now on the region counts with these; what was granted before stands."""
         self._reserve = reserve
+
+    def link_began(self, beat_ms: int) -> None:
+        """Answers on an earlier link say nothing of what was given up since."""
+        self._recent_ns = RECENT_BEATS * beat_ms * MS
+        self._in_touch_until_ns = 0
 
     def sent(self, seq: int, sent_ns: int) -> None:
         """A beat leaves."""
@@ -77,6 +86,7 @@ class Lease:
             del self._sent[old]
         assert sent_ns >= self._answered_ns, "beats are answered in the order they were sent"
         self._answered_ns = sent_ns
+        self._in_touch_until_ns = sent_ns + self._recent_ns
         return self._reach(lease_ms)
 
     def started_with(self, lease_ms: int) -> bool:
@@ -86,6 +96,11 @@ class Lease:
     def link_broke(self) -> None:
         """Beats that were not answered never will be; what was granted stands."""
         self._sent.clear()
+        self._in_touch_until_ns = 0
+
+    def is_in_touch(self, now_ns: int) -> bool:
+        """Whether a recent beat was answered on the present link, be it with a lease of 0 ms."""
+        return now_ns < self._in_touch_until_ns
 
     def holds(self, now_ns: int) -> bool:
         """Whether a `move` run may start."""

@@ -160,9 +160,6 @@ class Orders:
         core = self._core
         if not run.is_live:
             return
-        if run.phase is Phase.STAGING:
-            self._staging.discard(run.key)
-            core.emit(Abandon(run.key))
         if run.phase is Phase.STAGING or not core.processes.may_exist(run):
             self.end_unstarted(run, evidence_of(stop))
             return
@@ -187,6 +184,9 @@ class Orders:
         now_ms = core.now.utc_ms
         assert not run.sampled_ms, f"{run.key} has samples"
         assert run.end is None, f"{run.key} ends twice"
+        if run.key in self._staging:
+            self._staging.remove(run.key)
+            core.emit(Abandon(run.key))
         closed = core.cut(
             moved(run, Phase.ENDED, started_ms=now_ms),
             run_ms=0,

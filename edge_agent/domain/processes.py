@@ -178,8 +178,10 @@ class Processes:
     # --- starting --------------------------------------------------------------------------------
 
     def launch(self, run: NodeRun) -> None:
-        """Start a staged run; a `move` run only under a lease, else when there is one."""
+        """Start a staged run; a `move` run only under a lease. Each answered beat tries again."""
         core = self._core
+        if not core.lease.is_in_touch(core.now.boot_ns):
+            return  # somebody may have seen no process, and vouched for its death (safety.md)
         ready = run.phase is Phase.STARTING and run.key not in self._launched and self._is_up
         if not ready or (run.is_move and not core.lease.holds(core.now.boot_ns)):
             return

@@ -199,7 +199,11 @@ class RegionLink:
         self._outbox = outbox
         self._was_up = True
         place = welcome.jurisdiction
-        self._tell(RegionUp(link=self._number, jurisdiction=place, reserve=reserve))
+        self._tell(
+            RegionUp(
+                link=self._number, jurisdiction=place, reserve=reserve, beat_ms=welcome.beat_ms
+            )
+        )
         self._hear(first, start=1)
         self.is_up.set()
         _log.info("attached", region=welcome.region, incarnation=welcome.incarnation)

@@ -173,7 +173,12 @@ class AgentPart:
             self._number = self._numbers
             reserve = self._reserve.agreed(message.kill_ms, message.delta_ms)
             self.host.push(
-                RegionUp(link=self._number, jurisdiction=message.jurisdiction, reserve=reserve)
+                RegionUp(
+                    link=self._number,
+                    jurisdiction=message.jurisdiction,
+                    reserve=reserve,
+                    beat_ms=message.beat_ms,
+                )
             )
             assert self._stream is not None, "a welcome came by it"
             self._stream.ends[0].silence_ms = SILENT_BEATS * message.beat_ms

@@ -311,7 +311,7 @@ class Downward:
                 raise AssertionError(f"a {type(event.message).__name__} is not for the core")
 
     def _renew(self, node: Node, seq: int) -> None:
-        """Renew a node's lease, but not over what was given up when the last one ended.
+        """Renew a node's lease, but not over what was given up while it was away.
 
         A lease would let it live again, or begin. So it is stopped once more, until the node says
         that it is dead: the first order may be lost, or come after the lease.
@@ -319,7 +319,7 @@ class Downward:
         left = [
             run
             for run in self._core.held_by(node.id).unfenced.values()
-            if run.is_move and not run.unkillable
+            if (run.is_move or not run.has_begun) and not run.unkillable
         ]
         for run in left:
             self._not_ours(node.id, run.task, run.token, run.state)

@@ -8,6 +8,7 @@ import pytest
 
 from edge_agent.domain.core import AgentCore, Node
 from edge_agent.domain.events import (
+    BeatSent,
     KeeperUp,
     Process,
     ProcessEnd,
@@ -77,9 +78,20 @@ class Desk:
         return fresh
 
     def attach(self) -> list[object]:
+        """The region welcomes us, and answers the first beat."""
+        return self.welcome() + self.beat()
+
+    def beat(self) -> list[object]:
+        """A beat is answered, without a lease."""
+        self.tell(BeatSent(seq=0, sent_ns=self.clock.now().boot_ns))
+        return self.lease(0, 0)
+
+    def welcome(self) -> list[object]:
         """The region welcomes us on a new link."""
         self.link += 1
-        return self.tell(RegionUp(link=self.link, jurisdiction="DE/DE-HE/fra1", reserve=RESERVE))
+        return self.tell(
+            RegionUp(link=self.link, jurisdiction="DE/DE-HE/fra1", reserve=RESERVE, beat_ms=2_000)
+        )
 
     def keeper(self, *processes: Process, incarnation: str = BOOT_KEEPER) -> list[object]:
         """A keeper answers."""

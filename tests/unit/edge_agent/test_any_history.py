@@ -202,6 +202,7 @@ class World:
         for kind in ("keeper_back", "back"):
             self.step(kind, 0)
         for _ in range(200):
+            self.desk.beat()
             for kind in ("staged", "launched_step", "exit", "collected", "ack", "time"):
                 self.step(kind, 3)
             if not self.desk.core.runs:

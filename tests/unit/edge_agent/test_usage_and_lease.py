@@ -206,7 +206,7 @@ def test_many_unanswered_beats_are_not_kept_for_ever() -> None:
 
 
 def test_move_runs_wait_for_a_lease_and_live_by_it(desk: Any) -> None:
-    order = desk.start(is_move=True, lease_ms=6_000)
+    order = desk.start(is_move=True, lease_ms=0)
     assert not any(isinstance(e, Launch) for e in desk.outward)
     sent_ns = desk.clock.now().boot_ns
     desk.tell(BeatSent(seq=1, sent_ns=sent_ns))

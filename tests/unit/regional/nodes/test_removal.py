@@ -6,7 +6,7 @@ import pytest
 
 from intertie.drive.effects import Fail, Reply, Tick
 from intertie.errors import Reason
-from intertie.model.agentlink import AckRun, AgentWelcome, StartRun, StopRun
+from intertie.model.agentlink import AckRun, AgentLease, AgentWelcome, StartRun, StopRun
 from intertie.model.pool import NodeCapability
 from intertie.model.states import RunState
 from intertie.store.codec import decoder, encode
@@ -192,3 +192,15 @@ def test_a_node_that_is_attached_or_unknown_is_not_declared_dead(linked: Any) ->
         if isinstance(effect, Fail)
     ]
     assert reasons == [Reason.WRONG_STATE, Reason.NOT_FOUND]
+
+
+def test_no_beat_is_answered_while_a_run_that_was_vouched_dead_could_begin(
+    linked: Any, ask: Any, spec: Any
+) -> None:
+    (order,) = ask.sent(linked.assign(spec)[1], StartRun)
+    linked.detach("n1")
+    remove(linked)
+    linked.attach("n1", runs=[order], state=RunState.STARTING)
+    assert not ask.sent(linked.beat("n1"), AgentLease)
+    linked.ends("n1", order, exit_code=None, evidence={"superseded": "1"})
+    assert ask.sent(linked.beat("n1"), AgentLease)

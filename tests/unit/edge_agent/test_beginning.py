@@ -1,0 +1,46 @@
+"""A run begins only while its region would have said that it was given up (safety.md)."""
+
+from typing import Any
+
+import pytest
+
+from edge_agent.domain.events import Abandon, BeatSent, Launch, RegionDown, RunKey, Staged
+from intertie.model.task import StoredFile
+
+
+@pytest.fixture
+def staged(desk: Any) -> Staged:
+    """What will end the staging of a `stay` run."""
+    order = desk.start(files=(StoredFile(path="a", sha256="a" * 64, size=1),), modes=(0o644,))
+    return Staged(key=RunKey(order.task, order.token), resumed_step=0)
+
+
+def _launches(effects: list[object]) -> int:
+    return sum(isinstance(effect, Launch) for effect in effects)
+
+
+def test_a_restarted_link_begins_nothing_before_a_beat_is_answered(desk: Any) -> None:
+    desk.start()
+    desk.restart()
+    assert _launches(desk.keeper() + desk.welcome()) == 0
+    assert _launches(desk.beat() + desk.beat()) == 1
+
+
+def test_a_run_that_was_given_up_behind_a_cut_never_begins(desk: Any, staged: Staged) -> None:
+    desk.tell(RegionDown(link=desk.link))
+    desk.tell(staged)
+    desk.welcome()
+    desk.stop(desk.core.orders[staged.key])
+    desk.beat()
+    assert _launches(desk.outward) == 0
+
+
+def test_an_answer_that_waited_for_a_frozen_link_begins_nothing(desk: Any, staged: Staged) -> None:
+    desk.tell(BeatSent(seq=1, sent_ns=desk.clock.now().boot_ns))
+    desk.clock.advance(6)
+    assert _launches(desk.tell(staged) + desk.lease(1, 30_000)) == 0
+    assert _launches(desk.beat()) == 1
+
+
+def test_staging_is_abandoned_when_another_keeper_answers(desk: Any, staged: Staged) -> None:
+    assert Abandon(staged.key) in desk.keeper(incarnation="k2")
