@@ -5,6 +5,7 @@ It passes bytes and knows no protocol. For tests only.
 
 import asyncio
 import socket
+from contextlib import closing
 
 
 class CutProxy:
@@ -18,6 +19,7 @@ class CutProxy:
         self._server: asyncio.Server | None = None
         self._pumps: set[asyncio.Task[None]] = set()
         self._port = 0
+        self._is_cut = False
         self.muted = False
 
     @property
@@ -27,6 +29,7 @@ class CutProxy:
 
     async def open(self, listener: socket.socket | None = None) -> None:
         """Take connections, for the first time or again; on loopback, or where a socket listens."""
+        self._is_cut = False
         if listener is None:
             self._server = await asyncio.start_server(self._serve, "127.0.0.1", self._port)
         else:
@@ -36,6 +39,11 @@ class CutProxy:
     async def cut(self) -> None:
         """Drop all connections and refuse new ones."""
         assert self._server is not None
+        self._is_cut = True
+        # asyncio leaks a socket that it has accepted if the server closes before the next turn.
+        for listener in self._server.sockets:
+            asyncio.get_running_loop().remove_reader(listener.fileno())
+        await asyncio.sleep(0)
         self._server.close()
         pumps = list(self._pumps)
         for pump in pumps:
@@ -44,25 +52,24 @@ class CutProxy:
         await self._server.wait_closed()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if self._is_cut:  # accepted before the cut, which could not see it yet
+            writer.close()
+            return
         task = asyncio.current_task()
         assert task is not None
         self._pumps.add(task)
         host, port = self._target.split(":")
         try:
             there, back = await asyncio.open_connection(host, int(port))
-        except OSError:
-            writer.close()
-            return
-        try:
-            async with asyncio.TaskGroup() as pumps:
-                pumps.create_task(self._pump(reader, back, answers=False))
-                pumps.create_task(self._pump(there, writer, answers=True))
+            with closing(back):
+                async with asyncio.TaskGroup() as pumps:
+                    pumps.create_task(self._pump(reader, back, answers=False))
+                    pumps.create_task(self._pump(there, writer, answers=True))
         except* OSError:
             pass
         finally:
             self._pumps.discard(task)
             writer.close()
-            back.close()
 
     async def _pump(
         self, source: asyncio.StreamReader, sink: asyncio.StreamWriter, *, answers: bool

@@ -51,7 +51,7 @@ from intertie.pki.spiffe import Role
 from intertie.store.blobs import BlobStore
 from intertie.telemetry.registry import Metrics
 from intertie.testing.pki import FederationPki
-from intertie.testing.waiting import eventually
+from intertie.testing.waiting import PATIENCE_S, eventually
 from intertie.transport.blobs import BlobServicer, SharedBlobs
 from intertie.transport.call import Context
 from intertie.transport.methods import METHODS
@@ -60,7 +60,6 @@ from intertie.transport.server import Server
 from intertie.wire.agent import agent_message_from_pb, scheduler_message_to_pb
 
 _BLOBS = "/intertie.api.federation.v1.BlobService/"
-WITHIN_S = 20.0
 
 
 @dataclass(slots=True)
@@ -206,7 +205,7 @@ class ScriptedRegion(pb_grpc.AgentLinkServiceServicer):
         self.send(
             node, AgentRead(id=number, task=order.task, run=order.run, stream=stream, **bounds)
         )
-        async with asyncio.timeout(WITHIN_S):
+        async with asyncio.timeout(PATIENCE_S):
             return await future
 
     # --- what tests ask --------------------------------------------------------------------------
@@ -218,11 +217,11 @@ class ScriptedRegion(pb_grpc.AgentLinkServiceServicer):
 
     async def attached(self, node: str) -> None:
         """Wait for a node."""
-        await eventually(lambda: self.is_attached(node), WITHIN_S, what=f"{node} attaches")
+        await eventually(lambda: self.is_attached(node), PATIENCE_S, what=f"{node} attaches")
 
     async def detached(self, node: str) -> None:
         """Wait until a node is gone."""
-        await eventually(lambda: not self.is_attached(node), WITHIN_S, what=f"{node} detaches")
+        await eventually(lambda: not self.is_attached(node), PATIENCE_S, what=f"{node} detaches")
 
     def book(self, order: StartRun) -> Books:
         """The books of a run."""
@@ -235,11 +234,11 @@ class ScriptedRegion(pb_grpc.AgentLinkServiceServicer):
             updates = self.book(order).updates
             return next((update for update in updates if update.state is state), None)
 
-        update = await eventually(found, WITHIN_S, what=f"{order.task} is told {state}")
+        update = await eventually(found, PATIENCE_S, what=f"{order.task} is told {state}")
         assert update is not None, "eventually returns something true"
         return update
 
-    async def ended(self, order: StartRun, within_s: float = WITHIN_S) -> AgentRunUpdate:
+    async def ended(self, order: StartRun, within_s: float = PATIENCE_S) -> AgentRunUpdate:
         """Wait for the end of a run."""
         book = self.book(order)
         end = await eventually(lambda: book.end, within_s, what=f"{order.task} ends")
@@ -252,7 +251,7 @@ class ScriptedRegion(pb_grpc.AgentLinkServiceServicer):
         book = self.book(order)
         await eventually(
             lambda: book.checkpoint is not None and book.checkpoint.step >= step,
-            WITHIN_S,
+            PATIENCE_S,
             what=f"{order.task} commits step {step}",
         )
         assert book.checkpoint is not None, "just seen"

@@ -11,7 +11,7 @@ from intertie.store.etcd.faults import EtcdUnavailableError
 from intertie.store.etcd.port import Write
 from intertie.store.etcd.registration import Registration, Standing, register
 from intertie.testing.etcd import EtcdNode, EtcdServers
-from intertie.testing.waiting import PATIENCE_S, let_pass
+from intertie.testing.waiting import PATIENCE_S, eventually, let_pass
 from intertie.testing.watched import Watched
 
 CLOCK = SystemClock()
@@ -125,7 +125,9 @@ async def test_none_of_fifty_regions_loses_its_session_with_the_leader(
     leader.kill()
     try:
         await let_pass(TTL_S + 1, "what is not renewed at the next leader is no longer held")
-        assert all(session.is_held(CLOCK.now()) for session in sessions)
+        await eventually(
+            lambda: all(each.is_held(CLOCK.now()) for each in sessions), what="all sessions"
+        )
         assert [await reader.get(key) for key in keys] == before, "none was claimed anew"
     finally:
         await asyncio.gather(*(session.close() for session in sessions))

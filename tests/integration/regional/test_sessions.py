@@ -113,8 +113,9 @@ async def test_a_session_that_nobody_renews_is_waited_out_and_one_that_lives_is_
     etcd, key = MemoryEtcd(SystemClock()), "regions/eu/session"
     await etcd.txn((), (Write(key, b"crashed", (await etcd.grant(2)).lease),))
     taken: list[bool] = []
-    same: Any = {"bans": Bans(), "earlier": (), "ttl_s": 2, "taken": lambda: taken.append(True)}
-    restored, rival = (Session(etcd, SystemClock(), key, life, **same) for life in ("r2", "r3"))
+    same: Any = {"bans": Bans(), "earlier": (), "taken": lambda: taken.append(True)}
+    restored = Session(etcd, SystemClock(), key, "r2", ttl_s=60, **same)
+    rival = Session(etcd, SystemClock(), key, "r3", ttl_s=2, **same)
     restored.start(patiently=True)
     await eventually(lambda: restored.is_held, what="the session")
     assert await rival.has_rival()

@@ -1,0 +1,23 @@
+"""A cut leaves no connection standing."""
+
+import asyncio
+import socket
+from contextlib import suppress
+
+import pytest
+
+from intertie.testing.cut_proxy import CutProxy
+from intertie.testing.waiting import PATIENCE_S
+
+
+@pytest.mark.parametrize("turns", range(9))
+async def test_a_cut_ends_a_connection_however_far_it_has_come(turns: int) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as target:
+        proxy = CutProxy(f"127.0.0.1:{target.getsockname()[1]}")
+        await proxy.open()
+        with socket.create_connection(("127.0.0.1", proxy._port), PATIENCE_S) as client:
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            await proxy.cut()
+            with suppress(ConnectionResetError):
+                assert await asyncio.to_thread(client.recv, 1) == b""
