@@ -9,6 +9,10 @@ MAX_ENV_BYTES = 256 << 10
 MAX_ENV_VARIABLE_BYTES = 128 << 10
 """One variable: Linux refuses to start a program with a longer one (MAX_ARG_STRLEN)."""
 
+MAX_ARGUMENTS = 16_000
+MAX_ENV_VARIABLES = 3_800
+"""Both below what a keeper takes: region and agent add their own."""
+
 MAX_SPEC_BYTES = 2 << 20
 """All of a spec as canonical bytes: it has to fit into a message of each link, beside others."""
 

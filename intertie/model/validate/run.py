@@ -66,6 +66,8 @@ def _command(field: str, command: Sequence[str], run: RunSpec, found: Violations
         )
     if not command[0]:
         found.add(f"{field}[0]", "must not be empty")
+    if len(command) > limits.MAX_ARGUMENTS:
+        found.too_large(field, f"{len(command)} arguments; the limit is {limits.MAX_ARGUMENTS}")
     joined = "".join(command)
     if text_fault(joined):
         for i, argument in enumerate(command):
@@ -82,6 +84,10 @@ def _command(field: str, command: Sequence[str], run: RunSpec, found: Violations
 
 
 def _env(run: RunSpec, found: Violations) -> None:
+    if len(run.env) > limits.MAX_ENV_VARIABLES:
+        found.too_large(
+            "run.env", f"{len(run.env)} variables; the limit is {limits.MAX_ENV_VARIABLES}"
+        )
     total = 0
     for name, value in run.env.items():
         if not (name.isascii() and name.isidentifier()):

@@ -292,6 +292,8 @@ def test_variants_in_order_of_preference_may_apply_to_the_same_nodes() -> None:
     [
         (running(command=("x" * 200_000,)), "run.command"),
         (running(command=("ü" * 65_536,)), "run.command"),
+        (running(command=("x",) * 16_001), "run.command"),
+        (running(env={f"A{i}": "" for i in range(3_801)}), "run.env"),
         (running(env={"A": "x" * 10_000_000}), "run.env.A"),
         (running(env={f"A{i}": "x" * 100_000 for i in range(3)}), "run.env"),
         (running(files=files(*map(str, range(10_001)))), "run.files"),
