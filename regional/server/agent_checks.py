@@ -26,6 +26,7 @@ from regional.domain.runs.usage import MAX_INSTANT_MS, sample_fault
 
 MAX_INCARNATION = 128
 MAX_DEVICES = 1_024
+MAX_LOG_PIECES = 1_000
 MAX_STEP = 1 << 53
 _HOST = re.compile(r"[A-Za-z0-9.:-]{0,253}")
 _SHA256 = re.compile(r"[0-9a-f]{64}")
@@ -109,9 +110,12 @@ def _check_update(update: AgentRunUpdate) -> None:
     instants = (update.started_ms, update.ended_ms, update.boot_ms, update.resumed_step)
     if not all(0 <= value < MAX_INSTANT_MS for value in instants):
         raise _broken("run_update: an instant or step is out of range")
-    for name, files in (("outputs", update.outputs), ("logs", update.logs)):
-        if fault := listing_fault([file.path for file in files]):
-            raise _broken(f"run_update.{name}: {fault}")
+    # Both go upward in one message, which must not be too large for the region's own link.
+    if fault := listing_fault([file.path for file in update.outputs]):
+        raise _broken(f"run_update.outputs: {fault}")
+    streams = {piece.path for piece in update.logs}
+    if len(update.logs) > MAX_LOG_PIECES or not streams <= {"stdout", "stderr"}:
+        raise _broken(f"run_update.logs: over {MAX_LOG_PIECES} pieces, or not of stdout or stderr")
     for file in (*update.outputs, *update.logs):
         _check_file(file)
 

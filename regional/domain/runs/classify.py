@@ -11,6 +11,8 @@ from intertie.model.states import FailureClass, Outcome
 from intertie.values import Value
 from regional.domain.runs.run import StopOrder
 
+MAX_EVIDENCE = 2_000
+"""Characters of a node's words that go upward. Cut, for a refused end would come for ever."""
 _CRASHES = frozenset({4, 6, 7, 8, 11, 31})
 """SIGILL, SIGABRT, SIGBUS, SIGFPE, SIGSEGV, SIGSYS: the program's own doing."""
 
@@ -40,7 +42,7 @@ def classify(update: AgentRunUpdate, stop: StopOrder | None, *, federation_was_a
         federation_was_away: whether the region had no lease of the federation to pass on when the
             run ended.
     """
-    seen = update.evidence
+    seen = {name: text[:MAX_EVIDENCE] for name, text in update.evidence.items()}
     if seen.get("unkillable") and seen.get("lost"):
         return Cause(
             Outcome.FAILED, FailureClass.HARDWARE, "region", "its processes could not be killed"
