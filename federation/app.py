@@ -398,6 +398,7 @@ class Application:
             decoders=DECODERS,
             release=released,
             anew=self._begin_anew,
+            reloaded=self._changes.wake,
             gives_way=self.config.is_shared,
         )
         return pump

@@ -55,6 +55,7 @@ class Pump:
             Replies to waiting callers are delivered by the pump itself.
         anew: called before each core is made, which is done in a thread: whoever knew the one
             before begins anew too.
+        reloaded: called when a core is in place again after a commit that was not confirmed.
         gives_way: whether a shard that somebody else has taken is left to them: the loop ends, and
             `ended` raises FencedError. Otherwise it is taken back.
 
@@ -72,6 +73,7 @@ class Pump:
         decoders: Mapping[str, Callable[[bytes], object]],
         release: Callable[[Sequence[object], Sequence[Logged]], None],
         anew: Callable[[], None] = lambda: None,
+        reloaded: Callable[[], None] = lambda: None,
         gives_way: bool = False,
     ) -> None:
         self.drive = drive
@@ -81,6 +83,7 @@ class Pump:
         self._decoders = decoders
         self._release = release
         self._anew = anew
+        self._reloaded = reloaded
         self._holding = Holding(shards, gives_way=gives_way)
         self._wake = asyncio.Event()
         self._took = asyncio.Event()
@@ -297,6 +300,7 @@ class Pump:
             self._give_way(fault)
         else:
             log.info("reloaded")
+            self._reloaded()
 
     async def _pause(self, duration_s: float) -> None:
         """Wait; meanwhile whoever asks is told at once that the store is away."""

@@ -61,6 +61,10 @@ class Changes:
                 recent.clear()  # a commit of unknown outcome lies between
             recent.append(entry)
             self._heads[entry.shard] = entry.seq
+        self.wake()
+
+    def wake(self) -> None:
+        """Heads may have moved: by a commit, or by a reload that found one."""
         waiters, self._waiters = self._waiters, set()
         for waiter in waiters:
             if not waiter.done():

@@ -225,6 +225,17 @@ async def test_a_watch_sees_an_end_that_was_committed_and_never_published(
     assert (await events_of(stream, 1))[0] == [f"{made.name}:CANCEL"]
 
 
+async def test_a_reload_wakes_watchers_before_their_heartbeat(
+    replica: Application, tasks: Any, create: Create, reason: ReasonOf
+) -> None:
+    assert replica._pump is not None
+    store = replica._pump.store = FaultyStore(replica._pump.store)
+    watcher = asyncio.create_task(replica._changes.wait(2 * PATIENCE_S))
+    store.inject(Fault.FAIL_AFTER)
+    assert await reason(tasks.CreateTask(create())) is Reason.STORE_UNAVAILABLE
+    await eventually(watcher.done, what="the watcher wakes")
+
+
 async def test_a_watch_resumes_after_a_restart_of_the_replica(
     place: Any, replica: Application, tasks: Any, create: Create
 ) -> None:
