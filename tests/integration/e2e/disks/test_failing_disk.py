@@ -46,7 +46,7 @@ async def test_a_disk_that_fails_loses_no_task_and_stops_none(
     async with person_of(place) as person:
         task = await person.submit("sleep 1000")
         run = await person.running(task)
-        person.client.connection.patience = Patience(retry_s=60.0 + HANG_S)
+        person.client.connection.patience = Patience(call_s=20.0 + HANG_S, retry_s=60.0 + HANG_S)
         if fault == "refuses":
             disk.refuse(store)
         else:
