@@ -7,6 +7,7 @@ from intertie.model.link import HighWater
 from intertie.store.codec import decoder
 from intertie.store.pump import Pump
 from regional.domain.core import DONE, GRANT, PENDING, RUN, RegionCore
+from regional.domain.failures.doubts import AWAITED, Awaited
 from regional.domain.failures.owner import OWNER, Owner
 from regional.domain.failures.quarantine import QUARANTINED, Quarantined
 from regional.domain.failures.restored import RESTORED, OlderCopy
@@ -33,6 +34,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     HIGH_WATER: decoder(HighWater),
     OWNER: decoder(Owner),
     RESTORED: decoder(OlderCopy),
+    AWAITED: decoder(Awaited),
     METERED: decoder(Metered),
     LEASED: decoder(Leased),
 }

@@ -36,6 +36,7 @@ from regional.domain.events import (
     RenewalSent,
     UsagePending,
 )
+from regional.domain.failures.doubts import AWAITED, Awaited, Doubts
 from regional.domain.failures.guard import NodeGuard
 from regional.domain.failures.owner import OWNER, KnownOwner, Owner
 from regional.domain.failures.quarantine import QUARANTINED, Quarantine, Quarantined
@@ -99,6 +100,7 @@ class RegionCore:
         self.guard = NodeGuard(self)
         self.stranded = Stranded(self)
         self.restored = Restored(self)
+        self.doubts = Doubts(self)
         self.lender = Lender(self)
         self.residence = Residence(self)
         self.operator = Operator(self)
@@ -122,13 +124,14 @@ class RegionCore:
             self.owner.newest = row.value
         if row.kind == METERED:
             assert isinstance(row.value, Metered), "until when a node was metered"
-            self.held_by(row.value.node).metered_until_ms = row.value.until_ms
+            held = self.held_by(row.value.node)
+            held.metered_until_ms, held.is_known = row.value.until_ms, True
         if row.kind == LEASED:
             assert isinstance(row.value, Leased), "how long leases were"
             self.leases.load(row.value)
-        if row.kind == RESTORED:
-            assert isinstance(row.value, OlderCopy), "the store is an older copy"
-            self.restored.copy = row.value
+        if row.kind in (RESTORED, AWAITED):
+            assert isinstance(row.value, OlderCopy | Awaited), "the store is an older copy"
+            self.restored.load(row.value)
         if row.kind == QUARANTINED:
             assert isinstance(row.value, Quarantined), "of a node that is set aside"
             self.quarantine.load(row.value)
@@ -152,6 +155,7 @@ class RegionCore:
             self.lender.deadline,
             self.deadlines.deadline,
             self.guard.deadline,
+            self.doubts.deadline,
             self.stranded.deadline,
             self.scheduling.deadline,
         )
@@ -182,6 +186,7 @@ class RegionCore:
             case Tick():
                 self.guard.tick()
                 self.upward.tick()
+                self.doubts.tick()
                 self.downward.tick()
                 self.lender.tick()
                 self.deadlines.tick()
@@ -306,6 +311,14 @@ class RegionCore:
         if held is None:
             held = self.held[node] = Held()
         return held
+
+    def know(self, node: str) -> None:
+        """Keep that there is such a node: after a restore it is waited for."""
+        held = self.held_by(node)
+        if not held.is_known:
+            held.is_known = True
+            metered = Metered(node=node, until_ms=held.metered_until_ms)
+            self.emit(Write(SHARD, METERED, node, metered))
 
     def _release(self, run: RegionRun) -> None:
         held = self.held_by(run.node)

@@ -71,11 +71,14 @@ class Scheduling:
             self._dirty = True
 
     def index(self, run: RegionRun) -> None:
-        """Keep the queue true to a run's state: it waits when all of its ranks do."""
+        """Keep the queue true to a run's state: it waits when all of its ranks do.
+
+        One that is in doubt would hold up all behind it.
+        """
         ranks = self._core.ranks(run)
         head = ranks[0]
         is_ready = len(ranks) == run.shape.nodes and all(
-            rank.state is RunState.QUEUED for rank in ranks
+            rank.state is RunState.QUEUED and not rank.in_doubt for rank in ranks
         )
         waits = head.key in self._queue
         if is_ready and not waits:

@@ -21,6 +21,7 @@ from intertie.model.link import (
     RunDigest,
 )
 from intertie.model.pool import Summary
+from intertie.model.states import Outcome
 from regional.domain.events import (
     FederationDown,
     FederationSaid,
@@ -40,6 +41,7 @@ HIGH_WATER = "high_water"
 """Kind of the row of the newest mark of the federation."""
 _DIGEST_PART = 500
 _SUMMARY_SOON_MS = 200
+_STARTS_NOTHING = frozenset({None, Outcome.SUCCEEDED, Outcome.CANCELLED})
 
 
 class Upward:
@@ -203,9 +205,13 @@ class Upward:
     # --- telling ---------------------------------------------------------------------------------
 
     def tell(self, run: RegionRun) -> None:
-        """Send the whole state of a guest run."""
-        if not run.native:
-            self.send(update_of(self._core.ranks(run)))
+        """Send the whole state of a guest run; no end that begins another while it may live."""
+        if run.native:
+            return
+        ranks = self._core.ranks(run)
+        update = update_of(ranks)
+        if update.outcome in _STARTS_NOTHING or not any(map(self._core.restored.holds, ranks)):
+            self.send(update)
 
     def _tell_all(self) -> None:
         for run in self._guests():

@@ -21,6 +21,9 @@ from regional.domain.nodes.pool import Node
 
 _MS = 1_000_000
 
+_NAMED = 10
+"""Nodes that one line names."""
+
 
 class FederationLink(Protocol):
     """See `regional.adapters.federation_link`."""
@@ -81,7 +84,8 @@ def add_status(
         return [*_links(id_, found.links), *_log(id_, found.publisher)]
 
     async def restored(_: Now) -> Iterable[Condition]:
-        return [_restored(id_, core().restored.copy)] if upward().links else []
+        awaited = sorted(core().doubts.awaited)
+        return [_restored(id_, core().restored.copy, awaited)] if upward().links else []
 
     async def nodes(now: Now) -> Iterable[Condition]:
         found = sorted(core().nodes.values(), key=lambda node: node.id)
@@ -104,14 +108,16 @@ def add_status(
     add_StatusServiceServicer_to_server(servicer, server)
 
 
-def _restored(id_: str, copy: OlderCopy | None) -> Condition:
+def _restored(id_: str, copy: OlderCopy | None, nodes: Sequence[str]) -> Condition:
     awaited = "the federation" if copy is not None and copy.is_read else "the metering log"
+    if copy is None:
+        awaited = ", ".join(nodes[:_NAMED]) + (" and more" if nodes[_NAMED:] else "")
     return Condition(
         subject=id_,
         name="runs",
         need="what became of all of them is known",
-        have="known" if copy is None else f"restored from an older copy; guests wait for {awaited}",
-        holds=copy is None,
+        have=f"restored from an older copy; guests wait for {awaited}" if awaited else "known",
+        holds=not awaited,
         runbook="A restored region",
     )
 

@@ -12,7 +12,7 @@ from intertie.model.task import Task
 from intertie.twin.world import World
 from intertie.values import changed
 from regional.domain.core import RegionCore
-from regional.domain.events import LogRead
+from regional.domain.events import Evict, LogRead, RemoveNode
 from regional.domain.failures.restored import ONLY, RESTORED, OlderCopy
 from regional.domain.nodes.removal import REMOVED, Removed
 from regional.domain.runs.relearned import Relearning
@@ -227,3 +227,71 @@ def test_a_forgotten_move_run_is_not_given_up_while_the_log_is_awaited(
     _reach_the_federation(world, since)
     _settle(world, [task])
     assert (world.task(task.id).state, len(_begun(world))) == (TaskState.SUCCEEDED, 1)
+
+
+def _begin_unheard(world: World, submit: Submit, spec: TaskSpec) -> tuple[Task, list[str]]:
+    """A task begins while the region is cut off, which is restored while its nodes are away."""
+    before = [submit(spec)]
+    world.run(300)
+    while world.where(str(before[-1].name)):
+        before.append(submit(spec))
+        world.run(300)
+    task, copy = before.pop(), dict(world.region_rows)
+    world.unlink()
+    _end_all(world, before)
+    nodes = world.where(str(task.name))
+    assert nodes, "it has begun"
+    for node in nodes:
+        world.nodes[node].is_up = False
+    since = _restore(world, copy)
+    _reach_the_federation(world, [row for row in since if task.id.encode() not in row])
+    return task, nodes
+
+
+def test_a_run_that_only_a_late_node_knows_begins_nowhere_else_and_holds_up_no_other(
+    world: World, submit: Submit, spec: TaskSpec
+) -> None:
+    task, (node,) = _begin_unheard(world, submit, spec)
+    world.restart_region()
+    later = submit(spec)
+    world.run(120_000)
+    assert world.where(str(later.name))
+    world.attach(world.nodes[node])
+    _settle(world, [task])
+    assert world.task(task.id).state is TaskState.SUCCEEDED
+    assert _begun(world).count(str(task.name)) == 1
+
+
+def test_a_run_in_doubt_is_not_given_back_before_its_forgotten_process_is_dead(
+    world: World, submit: Submit, spec: TaskSpec
+) -> None:
+    task, (node,) = _begin_unheard(world, submit, spec)
+    asked = {"reason": "", "request_id": "e", "request_digest": "d"}
+    world.order(lambda ticket: Evict(ticket=ticket, task=str(task.name), **asked))
+    world.run(60_000)
+    assert world.newest_run(task.id).n == 1
+    world.attach(world.nodes[node])
+    world.run(60_000)
+    assert world.newest_run(task.id).n == 2
+    assert len(world.where(str(task.name))) == 1
+
+
+def test_a_run_in_doubt_begins_under_an_unused_token_when_the_node_is_declared_dead(
+    world: World, submit: Submit, spec: TaskSpec
+) -> None:
+    task, (node,) = _begin_unheard(world, submit, spec)
+    forgotten = world.nodes[node].runs.pop(str(task.name))
+    asked = {"reason": "", "request_id": "r", "request_digest": "d"}
+    world.order(lambda ticket: RemoveNode(ticket=ticket, node=node, **asked))
+    assert world.where(str(task.name))
+    assert world.newest_run(task.id).token > forgotten.token
+
+
+def test_a_move_run_is_in_doubt_no_longer_than_the_lease_of_a_node(
+    world: World, submit: Submit, spec: TaskSpec
+) -> None:
+    moving = changed(spec, tolerance=Tolerance(on_disconnect=OnDisconnect.MOVE))
+    task, _ = _begin_unheard(world, submit, moving)
+    assert _begun(world).count(str(task.name)) == 1
+    world.run(60_000)
+    assert _begun(world).count(str(task.name)) == 2

@@ -11,7 +11,7 @@ from typing import Any
 from intertie.model.agentlink import AgentLease
 from intertie.model.link import LeaseGrant, LeaseRenew
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Committed, Lived, Owned, Sent
+from intertie.twin.engine.history import Committed, Lived, Owned, PutBack, Sent
 from regional.domain.runs.run import RegionRun
 
 
@@ -37,6 +37,7 @@ class Leases(Checker):
             AgentLease: self._lent,
             Owned: self._owned,
             Committed: self._commit,
+            PutBack: lambda entry: self._commit(entry.as_commit),
             Lived: self._lived,
         }
 

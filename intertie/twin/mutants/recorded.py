@@ -79,6 +79,7 @@ RECORDED: Mapping[str, Recorded] = {
         "a_replica_that_lost_its_shards_grants_no_lease", "I2a"
     ),
     "repairs_no_lost_assignment": Recorded(_UNKNOWN, "L2"),
+    "awaits_no_node_after_a_restore": Recorded("seed 1", "I6"),
     "believes_an_older_placement": Recorded("a_gang_loses_a_node", "L3"),
     "gives_work_to_what_is_set_aside": Recorded("a_node_that_is_set_aside_gets_no_work", "I12"),
     "repeats_an_epoch": Recorded(_CUT_REGION, "I5"),
@@ -121,6 +122,7 @@ SEARCHED: Mapping[str, int] = {
     "freezes_for_good": 8,
     "renews_over_what_was_given_up": 8,
     "listens_to_an_old_owner": 88,
+    "awaits_no_node_after_a_restore": 1,
     "believes_an_older_placement": 10,
     "moves_before_the_lease_is_over": 23,
     "gives_up_what_should_stay": 37,

@@ -30,6 +30,18 @@ MUTANTS = (
         ),
     ),
     Mutant(
+        "awaits_no_node_after_a_restore",
+        "a restored region begins no run of before until its nodes have said what they hold",
+        ("I2a", "I6"),
+        (
+            Cut(
+                "regional.domain.failures.restored:Restored.judged",
+                "self._core.doubts.begin()",
+                "pass",
+            ),
+        ),
+    ),
+    Mutant(
         "believes_an_older_placement",
         "what a node says of an earlier placement does not end the present one",
         ("I2a", "I3", "I8", "OWN", "L3"),
@@ -113,7 +125,7 @@ MUTANTS = (
         (
             Cut(
                 "regional.domain.nodes.pool:Node.takes_work",
-                " and not self.owes and not self.quarantined",
+                "self.owes or self.quarantined or ",
                 "",
             ),
             Cut(

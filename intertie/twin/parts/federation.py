@@ -204,6 +204,7 @@ class FederationPart:
             checkpoint=task.checkpoint,
             places=effect.places,
             deadline_ms=effect.deadline_ms,
+            last_heard=effect.last_heard,
         )
         grant = parse_grant(effect.grant)
         handed = Handed(assignment, task.spec, grant.maximum, grant.sha256, effect.grant)

@@ -5,6 +5,7 @@ renew, number links, read assignments. Usage that waits for the sequencer stays 
 it: that is what checkers read. Must not decide.
 """
 
+import json
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
@@ -36,10 +37,12 @@ from regional.domain.core import DONE, GRANT, PENDING, RUN, SHARD, RegionCore
 from regional.domain.events import (
     Alarm,
     Assigned,
+    AttachAnew,
     FederationDown,
     FederationSaid,
     FederationUp,
     HangUp,
+    LogRead,
     NodeDown,
     NodeSaid,
     NodeUp,
@@ -48,6 +51,7 @@ from regional.domain.events import (
     ToNode,
     UsagePending,
 )
+from regional.domain.failures.doubts import AWAITED
 from regional.domain.failures.owner import OWNER
 from regional.domain.failures.quarantine import QUARANTINED
 from regional.domain.failures.restored import RESTORED
@@ -58,6 +62,7 @@ from regional.domain.nodes.pool import METERED
 from regional.domain.nodes.removal import REMOVED
 from regional.domain.residence import POLICY
 from regional.domain.runs.gangs import update_of
+from regional.domain.runs.relearned import Relearning
 from regional.domain.runs.run import RegionRun, key_of
 from regional.domain.settings import Site, Timing
 from regional.domain.upward import HIGH_WATER
@@ -112,6 +117,7 @@ class RegionPart:
         METERED,
         LEASED,
         RESTORED,
+        AWAITED,
     )
     shards: Sequence[int] = (SHARD,)
     unseen = frozenset({DONE, PENDING, GRANT})
@@ -143,6 +149,11 @@ class RegionPart:
         self._dial_ms = FIRST_DIAL_MS
         self._nodes: dict[str, _NodeLink] = {}
         self._node_numbers = 0
+        self._read_for: RegionCore | None = None
+        self.mirrored = 0
+        """How many of its records the mirror has: those from before the last lease that came."""
+        self.fetched: Sequence[bytes] = ()
+        """What the mirror has beyond the copy that the store was restored from."""
 
     @property
     def incarnation(self) -> str:
@@ -173,6 +184,9 @@ class RegionPart:
     def _hang_up(self) -> None:
         if self._stream is not None:
             self._stream.close(0)
+        self._close_nodes()
+
+    def _close_nodes(self) -> None:
         for link in list(self._nodes.values()):
             link.stream.close(1)
 
@@ -272,9 +286,23 @@ class RegionPart:
             case _:
                 if isinstance(message, LeaseGrant) and message.lease_ms > 0:
                     self._renew_ms = max(100.0, message.lease_ms / RENEWALS)
+                    self._meet_the_mirror()
                 host.push(
                     FederationSaid(link=self._number, message=message)  # type: ignore[arg-type] # the federation sends only those
                 )
+
+    def _meet_the_mirror(self) -> None:
+        """The federation answers: the log is pushed, or after a restore fetched back and read."""
+        self.mirrored = len(self.host.disk.rows.get(PENDING, ()))
+        core = self.host.drive.core
+        if not isinstance(core, RegionCore) or not core.restored.waits or core.restored.is_read:
+            return
+        if self._read_for is core:
+            return
+        self._read_for, found = core, Relearning(core.runs.values())
+        for body in self.fetched:
+            found.take(json.loads(body))
+        self.host.push(LogRead(ticket=0, since=found.since(), others=found.others()))
 
     def _recalled(self, page: str) -> Recalled:
         """A page of the guests' runs that are kept, open or closed; named by the key before it."""
@@ -355,6 +383,8 @@ class RegionPart:
             case HangUp(link=number):
                 if number == self._number and self._stream is not None:
                     self._stream.close(0)
+            case AttachAnew():
+                self._close_nodes()
             case UsagePending() | Alarm():
                 pass
             case GuardChanged(frozen=frozen):

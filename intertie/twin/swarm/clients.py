@@ -181,6 +181,10 @@ class Clients:
         if not all(m.is_off for m in cluster.machines.values() if m.region == region):
             return
         host, fence = (region, _fence_run) if cluster.hosts[region].is_up else (FEDERATION, _fence)
+        unordered = [f for f in cluster.plan.faults if f.kind in ("drop", "reorder")]
+        links = [{region, replica} for replica in cluster.plan.federations]
+        if host == FEDERATION and any({f.target, f.other} in links for f in unordered):
+            return  # that rests on what a stream promises: no lease overtakes word of the fence
         for task in cluster.hosts[FEDERATION].disk.rows.get(LIVE, {}).values():
             if isinstance(task, Task) and task.region == region:
                 cluster.ask(host, 0, partial(fence, task, f"{name}/{task.id}"), _done, None)

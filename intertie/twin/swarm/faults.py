@@ -14,7 +14,7 @@ from intertie.twin.parts.old_owner import OLD, OldOwner
 from intertie.twin.replicas.faults import SHARED_KINDS
 from intertie.twin.swarm.cluster import Cluster
 from intertie.twin.swarm.plan import Fault
-from intertie.twin.swarm.restores import federation_restored
+from intertie.twin.swarm.restores import federation_restored, region_restored
 from regional.domain.failures.owner import OWNER, Owner
 
 Undo = Callable[[], None]
@@ -261,6 +261,7 @@ ALL_KINDS = {
     "owner_frozen": _owner_frozen,
     "old_owner": _old_owner,
     "federation_restored": federation_restored,
+    "region_restored": region_restored,
 }
 """With those that take several replicas, and those of `intertie.twin.swarm.sometimes`."""
 

@@ -6,10 +6,15 @@ from dataclasses import replace
 
 from federation.domain.core import REGION
 from federation.domain.recovery.generation import GENERATION, ONLY, Generation, next_generation
+from intertie.model.spec import Residency, Resources, RunSpec, TaskSpec
 from intertie.twin.engine.history import PutBack
 from intertie.twin.parts.federation import FEDERATION
 from intertie.twin.swarm.cluster import Cluster
-from intertie.twin.swarm.plan import Fault, Plan
+from intertie.twin.swarm.plan import Ask, Fault, Plan, RegionPlan
+from regional.domain.core import PENDING
+from regional.domain.failures import restored
+from regional.domain.nodes.pool import METERED
+from regional.domain.nodes.removal import REMOVED
 
 _DOWN_MS = 100
 """Of a database that is restored: what dead replicas had sent does not reach the copy."""
@@ -56,3 +61,61 @@ def of_the_federation(rng: random.Random, plan: Plan) -> Plan:
     )
     faults = (f if f.kind == "power" else replace(f, is_permanent=False) for f in plan.faults)
     return replace(plan, faults=(*faults, restore, late))
+
+
+def region_restored(cluster: Cluster, fault: Fault) -> Callable[[], None]:
+    """As `intertie backup restore` does it; of the log, what the mirror had is not lost."""
+    region = cluster.regions[fault.target]
+    host, copy = region.host, region.host.disk.copy()
+
+    def restore() -> None:
+        nodes = {name for name, m in cluster.machines.items() if m.region == region.region}
+        if nodes != copy.rows.get(METERED, {}).keys() - copy.rows.get(REMOVED, {}).keys():
+            return  # nobody waits for a node that the copy does not know as living (ADR 10)
+        was_up = host.is_up
+        host.crash()
+        log = copy.rows.setdefault(PENDING, {})
+        since = list(host.disk.rows.get(PENDING, {}).items())[len(log) : region.mirrored]
+        log.update(since)
+        region.fetched = [body for _, body in since if isinstance(body, bytes)]
+        copy.rows[restored.RESTORED] = {restored.ONLY: restored.OlderCopy()}
+        cluster.recorder.add(PutBack(cluster.loop.now_ms, host.name, host.disk.put_back(copy)))
+        if was_up:
+            host.start()
+
+    return restore
+
+
+def of_a_region(rng: random.Random, plan: Plan) -> Plan:
+    """Often it was cut off before, and a node comes late. One that never does is declared dead."""
+    if any(fault.kind == "federation_restored" for fault in plan.faults):
+        return plan  # one side at a time (ADR 10)
+    region = rng.choice(plan.regions)
+    nodes = [node.id for node in region.nodes]
+    at_ms, for_ms = rng.randint(1_000, plan.safety_ms // 3), rng.randint(1_000, plan.safety_ms // 2)
+    faults = [Fault(kind="region_restored", at_ms=at_ms, for_ms=for_ms, target=region.id)]
+    cut = Fault(kind="cut", at_ms=at_ms + for_ms, target=region.id)
+    asks: list[Ask] = []
+    if rng.random() < 0.5:
+        cut_ms = rng.randint(1_000, min(for_ms, 15_000))
+        before = replace(cut, at_ms=cut.at_ms - cut_ms, for_ms=cut_ms)
+        faults += [replace(before, other=replica) for replica in plan.federations]
+        asks.append(Ask(kind="submit", at_ms=before.at_ms - 500, spec=_too_much_for(region)))
+    if rng.random() < 0.5:
+        faults.append(replace(cut, for_ms=rng.randint(2_000, 20_000), other=rng.choice(nodes)))
+    asks += (
+        Ask(kind="remove", at_ms=plan.safety_ms + 10_000, region=region.id, node=fault.target)
+        for fault in plan.faults
+        if fault.is_permanent and fault.target in nodes
+    )
+    return replace(plan, faults=(*plan.faults, *faults), asks=(*plan.asks, *asks))
+
+
+def _too_much_for(region: RegionPlan) -> TaskSpec:
+    """Tasks of which some wait there, and so begin while nobody hears of it."""
+    return TaskSpec(
+        run=RunSpec(command=("true",)),
+        array=4 * len(region.nodes),
+        resources=Resources(cpu=1_000, memory=1 << 27, disk=1 << 20),
+        residency=Residency(within=(region.jurisdiction,)),
+    )

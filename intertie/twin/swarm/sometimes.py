@@ -123,5 +123,6 @@ _PARTS: dict[str, tuple[float, *tuple[Add, ...]]] = {
     "strained": (0.4, strained),
     "blacked out": (0.06, blacked_out),
     "federation restored": (0.08, blacked_out, _services, restores.of_the_federation),
+    "region restored": (0.09, restores.of_a_region),
 }
 """How many of the plans have each, and how it is drawn."""

@@ -16,6 +16,8 @@ from intertie.model.link import LastHeard
 from intertie.model.token import Token
 from intertie.values import Value, changed, field
 from regional.domain.events import AttachAnew, HangUp, LogBehind, LogRead, NobodyToAsk
+from regional.domain.failures.doubts import Awaited
+from regional.domain.nodes.pool import Node
 from regional.domain.runs.relearned import Since, relearned
 from regional.domain.runs.run import RegionRun, key_of, moved, ranks_of
 
@@ -46,6 +48,13 @@ class Restored:
         self._core = core
         self.copy: OlderCopy | None = None
 
+    def load(self, row: OlderCopy | Awaited) -> None:
+        """Take a row back at the start."""
+        if isinstance(row, Awaited):
+            self._core.doubts.awaited.add(row.node)
+        else:
+            self.copy = row
+
     @property
     def waits(self) -> bool:
         """Whether what became of our runs is not known yet."""
@@ -63,7 +72,7 @@ class Restored:
 
     def holds(self, run: RegionRun) -> bool:
         """Whether a run may begin nowhere for now, and is not given up either."""
-        return self.copy is not None and not run.native
+        return run.in_doubt or (self.copy is not None and not (run.native or run.is_end_logged))
 
     def told(self, event: LogBehind | LogRead | NobodyToAsk) -> None:
         """What the shell found out."""
@@ -85,6 +94,13 @@ class Restored:
         if self.is_read:
             self._ask_nodes()
             self._over()
+            self._core.doubts.begin()
+
+    def attached(self, node: Node) -> None:
+        """A node comes that may know more than log and federation have told."""
+        if not self.waits and node.id in self._core.doubts.awaited:
+            self._ask(node)
+            self._core.doubts.attached(node)
 
     def takes_back(self, run: RegionRun, heard: LastHeard | None) -> bool:
         """Have a run again that was accepted after the copy was made; False if it is a new one."""
@@ -101,7 +117,9 @@ class Restored:
         return True
 
     def _learn(self, before: RegionRun | None, after: RegionRun) -> None:
-        self._core.removal.was_back(after.node)
+        if after.node:
+            self._core.removal.was_back(after.node)
+            self._core.know(after.node)
         self._core.change(before, after)
 
     def _as_last_known(self, rank: RegionRun, since: Since | None, heard: LastHeard) -> RegionRun:
@@ -128,13 +146,19 @@ class Restored:
         """Nodes know what was placed and metered while neither log nor federation heard of it."""
         core = self._core
         for node in core.nodes.values():
-            for held in node.hello.runs:
-                run = core.runs.get(key_of(held.task, held.token.epoch))
-                if run and run.is_live and run.shape.nodes == 1 and held.token > run.token:
-                    self._learn(run, self._placed(run, held.token, node.id))
-                    core.upward.tell(run)
+            self._ask(node)
         for run in [run for run in core.runs.values() if run.is_live and run.node]:
             core.change(run, moved(run, run.state, may_skip=True))
+
+    def _ask(self, node: Node) -> None:
+        core = self._core
+        for held in node.hello.runs:
+            run = core.runs.get(key_of(held.task, held.token.epoch))
+            if run is None or not run.is_live or run.shape.nodes > 1 or held.token <= run.token:
+                continue
+            if self.waits or run.in_doubt:
+                self._learn(run, changed(self._placed(run, held.token, node.id), may_skip=True))
+                core.upward.tell(run)
 
     def _read(self, event: LogRead) -> None:
         """Take in what the log says; runs that have changed meanwhile know better."""

@@ -219,6 +219,7 @@ class Downward:
             quarantined=core.quarantine.of(hello.node) is not None,
         )
         core.nodes[hello.node] = node
+        core.know(node.id)
         core.leases.begin()
         core.lender.attached()
         unfenced = core.fencing.attached(hello)
@@ -237,6 +238,7 @@ class Downward:
                 delta_ms=core.timing.delta_ms,
             ),
         )
+        core.restored.attached(node)
         self._adopt(node)
         tell_return(core, node.id)
         self._tell_awaited(node.id)
@@ -337,6 +339,7 @@ class Downward:
 
     def _updated(self, node: Node, update: AgentRunUpdate) -> None:
         self._core.fencing.heard(node.id, update)
+        self._core.doubts.heard(node, update)
         if self._core.removal.heard(node, update):
             return
         run = self.run_of(node, update.task, update.token)

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from intertie.model.agentlink import AgentHello
 from intertie.model.pool import Device, NodeCapability, NodeClass
 from intertie.model.states import Reachability
+from intertie.model.token import Token
 from intertie.values import Value
 from regional.domain.runs.run import RegionRun
 
@@ -31,9 +32,11 @@ class Held:
     `unfenced` are placements that were given up and may still live there: they take as well.
     `metered_until_ms`: no interval of a run that has left reaches beyond it, so that one placed
     later is metered from there: what a node gives is never billed twice for one time (I8). It is
-    kept for the whole node, for the runs of one node share its clock.
+    kept for the whole node, for the runs of one node share its clock. `is_known`: it has attached
+    once, and so has a row `Metered`.
     """
 
+    is_known: bool = False
     metered_until_ms: int = 0
     runs: dict[str, RegionRun] = field(default_factory=dict)
     unfenced: dict[str, RegionRun] = field(default_factory=dict)
@@ -41,6 +44,8 @@ class Held:
     memory: int = 0
     disk: int = 0
     devices: set[int] = field(default_factory=set)
+    unnamed_devices: int = 0
+    """Taken by placements that a restored region has learned of: it may be any of them."""
 
     @property
     def is_taken(self) -> bool:
@@ -86,6 +91,7 @@ class Held:
             self.devices.update(run.devices)
         else:
             self.devices.difference_update(run.devices)
+        self.unnamed_devices += sign * (run.shape.devices - len(run.devices))
         self.cpu += sign * run.shape.cpu
         self.memory += sign * run.shape.memory
         self.disk += sign * run.shape.disk
@@ -100,7 +106,7 @@ class Node:
     `faults` times since `since_ns`; `tags` are what it can do. `owes` names placements whose end it
     has to report before it gets work, for it was declared dead and came back. `quarantined`: it is
     to blame for failures and gets no work. `unclear`: it holds what an older copy of the store does
-    not know.
+    not know; `strays`: what of that still lives though it is not taken back, by task and token.
     """
 
     hello: AgentHello
@@ -117,6 +123,7 @@ class Node:
     owes: set[str] = field(default_factory=set)
     quarantined: bool = False
     unclear: bool = False
+    strays: set[tuple[str, Token]] = field(default_factory=set)
     kind: tuple[str, ...] = field(init=False)
     """What alike nodes have in common."""
 
@@ -126,7 +133,9 @@ class Node:
     @property
     def takes_work(self) -> bool:
         """Whether runs may be placed on it."""
-        return bool(self.link) and not self.owes and not self.quarantined and not self.unclear
+        return bool(self.link) and not (
+            self.owes or self.quarantined or self.unclear or self.strays
+        )
 
     @property
     def id(self) -> str:
@@ -157,6 +166,8 @@ class Node:
 
     def free_devices(self) -> list[Device]:
         """Healthy devices that no run holds."""
+        if self.held.unnamed_devices:
+            return []
         taken = self.held.devices
         return [d for d in self.hello.capability.devices if d.healthy and d.index not in taken]
 

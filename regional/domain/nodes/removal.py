@@ -48,6 +48,10 @@ class Removal:
         """Take a row back at the start."""
         self._rows[row.node] = row
 
+    def is_gone(self, id_: str) -> bool:
+        """Whether a node was declared dead, and has not been seen since."""
+        return id_ in self._rows and id_ not in self._core.nodes
+
     def ordered(self, event: RemoveNode) -> None:
         """An operator attests that a node is dead: that is proof of death for all that it held.
 
@@ -60,7 +64,7 @@ class Removal:
             core.emit(Fail(event.ticket, error(Reason.WRONG_STATE, message, remedy=remedy)))
             return
         held = core.held_by(event.node)
-        if node is None and not held.is_taken and event.node not in self._rows:
+        if not held.is_known and not held.is_taken and event.node not in self._rows:
             message = f"There is no node {event.node[:63]}."
             core.emit(
                 Fail(
@@ -77,6 +81,7 @@ class Removal:
             core.fencing.keep(run)  # for the case that it comes back
         assert not held.runs, "a dead node runs nothing"
         core.downward.forget(event.node)
+        core.doubts.cleared(event.node)
         core.reserve(event.request_id, event.request_digest, str(runs))
         core.emit(Reply(event.ticket, runs))
         core.scheduling.freed()

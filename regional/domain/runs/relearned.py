@@ -128,7 +128,7 @@ def relearned(run: RegionRun, since: Since, now_ms: int) -> RegionRun:
     if outcome is Outcome.SUCCEEDED and run.spec.outputs:
         outcome = Outcome.LOST
     return lifecycle.ended(
-        changed(after, exit_code=0 if outcome is Outcome.SUCCEEDED else None),
+        changed(after, exit_code=0 if outcome is Outcome.SUCCEEDED else None, is_end_logged=True),
         outcome,
         now_ms,
         cause="region",

@@ -59,6 +59,8 @@ class RegionRun(Value, frozen=True, kw_only=True):
     from 0; all ranks of a run stand in equal rows but for what their nodes have said. `master` is
     host:port at which they meet. `follows`: the rank whose end ended this one, -1 = none.
     `may_skip`: the store was restored; samples before the next may be acknowledged and gone.
+    `in_doubt`: it may be on a node of which nobody knows (`failures.doubts`); `is_end_logged`: not
+    so, for the log had its end. `spent_sub`: forgotten placements may have had sub-epochs up to it.
     """
 
     task: str
@@ -122,6 +124,9 @@ class RegionRun(Value, frozen=True, kw_only=True):
     master: str = ""
     follows: int = -1
     may_skip: bool = False
+    in_doubt: bool = False
+    is_end_logged: bool = False
+    spent_sub: int = 0
 
     @property
     def placement(self) -> str:
@@ -154,6 +159,11 @@ class RegionRun(Value, frozen=True, kw_only=True):
     def has_begun(self) -> bool:
         """Whether its node has said anything that shows that the present placement ran."""
         return bool(self.started_ms or self.intervals)
+
+    @property
+    def is_relearned(self) -> bool:
+        """Whether the present placement was made before a restore, and learned of after it."""
+        return bool(self.node) and self.usage_lost and not self.placed_at
 
     @property
     def precedence(self) -> int:
@@ -231,7 +241,7 @@ def placed(
     return moved(
         run,
         RunState.STAGING,
-        token=run.token.next(),
+        token=Token(run.token.epoch, max(run.token.sub, run.spent_sub)).next(),
         node=node,
         life=life,
         machine=machine,

@@ -12,7 +12,7 @@ from typing import Any
 from intertie.model.pool import NodeCapability
 from intertie.model.token import Token
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Committed, Joined, Lived
+from intertie.twin.engine.history import Committed, Joined, Lived, PutBack
 from regional.domain.runs.run import RegionRun
 
 Taken = tuple[int, int, tuple[int, ...]]
@@ -36,13 +36,31 @@ class Capacity(Checker):
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
         """Nodes, placements, processes."""
-        return {Joined: self._joined, Committed: self._commit, Lived: self._lived}
+        return {
+            Joined: self._joined,
+            Committed: self._commit,
+            PutBack: self._put_back,
+            Lived: self._lived,
+        }
 
     def _joined(self, entry: Joined) -> None:
         self._nodes[entry.node] = entry.capability
 
     def _commit(self, entry: Committed) -> None:
-        touched: set[str] = set()
+        self._hold(entry)
+        for placement, ranks in self._new(entry).items():
+            nodes = {run.node for run in ranks}
+            if len(nodes) != ranks[0].shape.nodes:
+                text = f"{placement} holds {sorted(nodes)} of {ranks[0].shape.nodes} nodes"
+                self.fail("I6", entry.at_ms, text)
+            for node in nodes & self._placed.keys():
+                self._check(entry.at_ms, node, self._placed[node].values(), "placed on")
+
+    def _put_back(self, entry: PutBack) -> None:
+        self._hold(entry.as_commit)
+        self._new(entry.as_commit)
+
+    def _hold(self, entry: Committed) -> None:
         for kind, key, value in entry.rows:
             if kind not in ("run", "unfenced"):
                 continue
@@ -59,25 +77,17 @@ class Capacity(Checker):
                 taken = (shape.cpu, shape.memory, value.devices)
                 self._placed.setdefault(value.node, {})[slot] = taken
                 self._at[entry.store, slot] = value.node
-                touched.add(value.node)
-        for node in touched:
-            self._check(entry.at_ms, node, self._placed[node].values(), "placed on")
-        self._whole(entry)
 
-    def _whole(self, entry: Committed) -> None:
-        """What a commit places under a new token has all of its ranks there."""
+    def _new(self, entry: Committed) -> Mapping[str, list[RegionRun]]:
+        """The ranks that a commit places. What a restored region learns of, it does not place."""
         placed: dict[str, list[RegionRun]] = {}
         for kind, key, value in entry.rows:
             if kind == "run" and isinstance(value, RegionRun) and value.node:
                 before = self._tokens.get((entry.store, key))
                 self._tokens[entry.store, key] = value.token
-                if before != value.token:
+                if before != value.token and not value.is_relearned:
                     placed.setdefault(value.placement, []).append(value)
-        for placement, ranks in placed.items():
-            nodes = {run.node for run in ranks}
-            if len(nodes) != ranks[0].shape.nodes:
-                text = f"{placement} holds {sorted(nodes)} of {ranks[0].shape.nodes} nodes"
-                self.fail("I6", entry.at_ms, text)
+        return placed
 
     def _lived(self, entry: Lived) -> None:
         living = self._living.setdefault(entry.node, {})

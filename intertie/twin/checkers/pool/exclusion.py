@@ -32,16 +32,25 @@ class Exclusion(Checker):
 
     def _put_back(self, entry: PutBack) -> None:
         self._tasks.update((task.id, task) for task in entry.tasks)
+        self._set_aside(entry.as_commit)
+        for kind, key, run in entry.rows:
+            if kind in ("run", "done"):
+                self._shunned.pop((entry.host, key.partition("@")[0]), None)
+            if kind == "run" and isinstance(run, RegionRun):
+                self._tokens[key] = run.token
+
+    def _set_aside(self, entry: Committed) -> None:
+        for kind, key, value in entry.rows:
+            if kind in self._aside:
+                nodes = self._aside[kind]
+                (nodes.discard if value is None else nodes.add)(key)
 
     def _commit(self, entry: Committed) -> None:
         for event in entry.events:
             match event:
                 case TaskEvent(reason="RETRY", before=TaskState.PENDING):
                     self._lift(event.task)
-        for kind, key, value in entry.rows:
-            if kind in self._aside:
-                nodes = self._aside[kind]
-                (nodes.discard if value is None else nodes.add)(key)
+        self._set_aside(entry)
         for kind, key, value in entry.rows:
             if kind == "task" and isinstance(value, Task):
                 self._task(entry.at_ms, value)
@@ -68,7 +77,7 @@ class Exclusion(Checker):
         is_new = self._tokens.get(key) != run.token
         self._tokens[key] = run.token
         shunned = self._shunned.setdefault((region, run.task), set())
-        if run.node and run.is_live and is_new:
+        if run.node and run.is_live and is_new and not run.is_relearned:
             if run.node in shunned:
                 self.fail("I10", at_ms, f"{key} was placed on {run.node}, which it shuns")
             for why, nodes in self._aside.items():

@@ -11,7 +11,7 @@ from typing import Any
 
 from intertie.model.states import RunState
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Committed
+from intertie.twin.engine.history import Committed, PutBack
 from intertie.values import changed
 from regional.domain.runs.run import RegionRun
 
@@ -30,7 +30,11 @@ class Order(Checker):
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
         """Commits."""
-        return {Committed: self._commit}
+        return {Committed: self._commit, PutBack: self._put_back}
+
+    def _put_back(self, entry: PutBack) -> None:
+        self._waiting.pop(entry.host, None)
+        self._commit(entry.as_commit)
 
     def _commit(self, entry: Committed) -> None:
         rows = [(key, run) for kind, key, run in entry.rows if kind == "run"]
@@ -42,14 +46,14 @@ class Order(Checker):
             waiting.pop(key, None)
             if not isinstance(run, RegionRun) or run.shape.nodes > 1:
                 continue
-            if run.state is RunState.QUEUED and not run.node:
+            if run.state is RunState.QUEUED and not run.node and not run.in_doubt:
                 waiting[key] = run
             elif run.node and self._tokens.get((entry.store, key)) != run.token:
                 placed.append(run)
                 self._tokens[entry.store, key] = run.token
         for run in placed:
             for key in before.keys() & waiting.keys():
-                if _passes(run, waiting[key]):
+                if not run.is_relearned and _passes(run, waiting[key]):
                     text = f"{run.key} got {run.node} before {key}, which is of a higher class"
                     self.fail("I11", entry.at_ms, text)
 

@@ -9,10 +9,12 @@ from typing import Any
 
 import msgspec
 
+from intertie.metering.rids import stands_once
 from intertie.model.pool import NodeCapability
 from intertie.model.token import Token
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Committed, Joined
+from intertie.twin.engine.history import Committed, Joined, PutBack
+from regional.domain.failures.restored import OlderCopy
 from regional.domain.runs.run import RegionRun, key_of
 
 SLACK = 1.01
@@ -24,12 +26,14 @@ class Usage(Checker):
     """See the module's text."""
 
     invariants = ("I8",)
-    of_rows = frozenset({bytes, RegionRun})
+    of_rows = frozenset({bytes, RegionRun, OlderCopy})
 
     def __init__(self) -> None:
         super().__init__()
         self._nodes: dict[str, NodeCapability] = {}
-        self._rids: dict[str, object] = {}
+        self._rids: dict[str, Mapping[str, Any]] = {}
+        self._logged: set[str] = set()
+        """What a restored region may write again before it has read its log: it stands once."""
         self._until: dict[tuple[str, str, str], int] = {}
         self._held: dict[tuple[str, str], int] = {}
         self._ended: dict[str, int] = {}
@@ -38,7 +42,16 @@ class Usage(Checker):
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
         """Nodes, and commits."""
-        return {Joined: self._joined, Committed: self._commit}
+        return {Joined: self._joined, Committed: self._commit, PutBack: self._put_back}
+
+    def _put_back(self, entry: PutBack) -> None:
+        """Records that had not reached the mirror are on no bill: count the others anew."""
+        lost = {key for kind, key, _ in entry.rows if kind == "pending"}
+        kept = {rid: body for rid, body in self._rids.items() if rid not in lost}
+        self._rids, self._until, self._held, self._ended = {}, {}, {}, {}
+        for rid, body in kept.items():
+            self._record(entry.at_ms, rid, body)
+        self._logged = {stands_once(r) for r, body in kept.items() if body["region"] == entry.host}
 
     def _joined(self, entry: Joined) -> None:
         self._nodes[entry.node] = entry.capability
@@ -54,8 +67,12 @@ class Usage(Checker):
                 text = f"{key} has ended with {self._ended.get(key, 0)} end records"
                 self.fail("I8", entry.at_ms, text)
         self._closed.clear()
+        if any(isinstance(row, OlderCopy) and row.is_read for _, _, row in entry.rows):
+            self._logged.clear()
 
     def _record(self, at_ms: int, rid: str, body: Mapping[str, Any]) -> None:
+        if stands_once(rid) in self._logged:
+            return
         before = self._rids.setdefault(rid, body)
         if before is not body and before != body:
             self.fail("I8", at_ms, f"{rid} is written twice")

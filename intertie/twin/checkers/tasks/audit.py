@@ -27,6 +27,9 @@ class Audit(Checker):
 
     def _put_back(self, entry: PutBack) -> None:
         self._told.update((str(task.name), task.state) for task in entry.tasks)
+        for kind, key, run in entry.rows:
+            if kind == "run" and isinstance(run, RegionRun):
+                self._runs[entry.host, key] = run.state
 
     def _commit(self, entry: Committed) -> None:
         facts: set[tuple[str, str]] = set()

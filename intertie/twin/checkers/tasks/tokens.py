@@ -35,6 +35,9 @@ class Tokens(Checker):
         for task in entry.tasks:
             self._epochs[str(task.name)] = task.epoch
             self._checkpoints.pop((entry.host, str(task.name)), None)
+        for _, key, _ in entry.rows:
+            self._placed.pop((entry.host, key), None)
+            self._checkpoints.pop((entry.host, key), None)
 
     def _commit(self, entry: Committed) -> None:
         for kind, key, value in entry.rows:

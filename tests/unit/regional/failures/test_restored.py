@@ -8,6 +8,7 @@ import pytest
 from intertie.model.agentlink import AckRun, AckUsage, StartRun, StopRun
 from intertie.model.link import CancelRun, RunUpdate
 from intertie.model.states import Outcome, RunState
+from intertie.values import changed
 from regional.domain.core import RUN
 from regional.domain.events import (
     AttachAnew,
@@ -242,3 +243,33 @@ def test_a_run_that_was_placed_since_belongs_to_the_machine_that_lists_it(
     region.detach("n2")
     out = region.attach("n2", boot="b2", machine="m2")
     assert out == [TurnAway(node="n2", link=region.links["n2"], run=task)]
+
+
+def test_a_node_gives_no_device_while_a_forgotten_placement_may_have_any(
+    linked: Any, ask: Any
+) -> None:
+    capability = changed(linked.core.nodes["n1"].hello.capability, devices=ask.devices(2))
+    linked.assign(ask.on_devices(1))
+    copies = Copies(linked)
+    (order,) = ask.sent(linked.attach("n1", capability=capability), StartRun)
+    copies.read(copies.restore())
+    linked.attach_upward()
+    linked.attach("n1", capability=capability, runs=[order])
+    assert not ask.sent(linked.assign(ask.on_devices(1))[1], StartRun)
+    assert ask.sent(linked.ends("n1", order), StartRun)
+
+
+def test_a_forgotten_placement_counts_though_its_node_tells_of_it_after_its_hello(
+    region: Any, ask: Any, spec: Any
+) -> None:
+    region.attach_upward()
+    task, _ = region.assign(spec)
+    copies = Copies(region)
+    (order,) = ask.sent(region.attach("n2"), StartRun)
+    copies.restore()
+    copies.read([])
+    region.attach("n1")
+    region.attach("n2")
+    region.runs_on("n2", order)
+    assert not ask.sent(region.attach_upward(), StartRun)
+    assert region.run(task).node == "n2"
