@@ -314,6 +314,7 @@ class FederationCore:
     def _new(self, event: CreateTask, index: int, id_: str) -> Task:
         is_array = event.spec.array > 0
         return Task(
+            epoch=self.recovery.generations.first_epoch,
             project=event.project,
             id=id_,
             spec=event.spec,

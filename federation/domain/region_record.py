@@ -19,7 +19,8 @@ class RegionRecord(Value, frozen=True, kw_only=True):
     `log_vkeys` are the keys of its metering log, the newest last; none is ever taken away.
     `lease_ms` is the longest lease that it may hold: it grows before such a lease is granted, and
     shrinks when every longer one is over. `until_ms` is when a cordon ends by itself, 0 = never.
-    `recalled` is the newest generation of the store in which it has told all that it was assigned.
+    `recalled` is the newest generation of the store in which it has told all that it was assigned,
+    `admitted` the one in which it was admitted.
     """
 
     id: str
@@ -35,6 +36,7 @@ class RegionRecord(Value, frozen=True, kw_only=True):
     state_ms: int = 0
     until_ms: int = 0
     recalled: int = 1
+    admitted: int = 1
 
 
 def missing(region: str, known: Iterable[str], name: str = "") -> IntertieError:

@@ -122,7 +122,10 @@ class States:
             return
         if record is None:
             record = RegionRecord(
-                id=event.region, jurisdiction=event.jurisdiction, joined_ms=core.now.utc_ms
+                id=event.region,
+                jurisdiction=event.jurisdiction,
+                joined_ms=core.now.utc_ms,
+                admitted=core.recovery.generations.current.number,
             )
             core.write_region(changed(record, state_actor=event.actor, state_reason="approved"))
         elif record.state is RegionState.LEFT:

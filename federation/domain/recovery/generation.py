@@ -19,6 +19,8 @@ from federation.domain.states import HangUp
 from intertie.drive.effects import Fail, Hold, Write
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.link import HighWater, RegionHello
+from intertie.model.task import FIRST_EPOCH
+from intertie.model.token import Epoch
 from intertie.values import Value, changed
 
 if TYPE_CHECKING:
@@ -84,6 +86,8 @@ class Generations:
         self._core = core
         self._key = key
         self.current = Generation()
+        self.first_epoch = FIRST_EPOCH
+        """Of a task that is made now: it tells it from those of the copy, as no clock could."""
         self.behind = ""
         """Why the store only reads; empty while it is what it was."""
 
@@ -91,6 +95,8 @@ class Generations:
         """Take over the stored row, if it is ours."""
         if isinstance(value, Generation):
             self.current = value
+            if value.number > FIRST_EPOCH.generation:
+                self.first_epoch = Epoch(value.number, 0)
 
     def mark(self) -> HighWater:
         """The mark that leaves with a lease, in the commit of it."""

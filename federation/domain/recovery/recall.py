@@ -145,8 +145,7 @@ class Recalling:
 
     def holds(self, task: Task) -> bool:
         """Whether a region that has not told yet may know more of a task than we do."""
-        began_ms = self._core.recovery.generations.current.since_ms
-        if not self._is_earlier(task.epoch.generation) or task.created_ms > began_ms:
+        if not self._is_earlier(task.epoch.generation):
             return False
         return bool(self._who()) and self._core.now.boot_ns < self._until_ns(task)
 
@@ -178,14 +177,13 @@ class Recalling:
     def _who(self) -> list[str]:
         """Regions that may have been assigned something before the restore, and have not told."""
         if self._awaited is None:
-            began_ms = self._core.recovery.generations.current.since_ms
             self._awaited = sorted(
                 record.id
                 for record in self._core.records.values()
                 if self._is_earlier(record.recalled)
                 and record.state is not RegionState.REQUESTED
                 and gone(record) is None
-                and (record.joined_ms <= began_ms or record.seen_ms)
+                and (self._is_earlier(record.admitted) or record.seen_ms)
             )
         return self._awaited
 

@@ -113,6 +113,16 @@ def test_a_task_that_may_move_waits_as_long_as_a_lease_of_a_planned_stop(room: A
     assert room.place_again("us")
 
 
+def test_a_task_of_the_copy_waits_though_the_clock_was_set_back_before_the_restore(
+    room: Any,
+) -> None:
+    _assigned_since(room)
+    room.rows[GENERATION, ONLY] = next_generation(None, 1, "olga", "disk died")
+    room.restart()
+    room.attach("us")
+    assert not room.place_again("us")
+
+
 def test_a_deadline_does_not_fail_a_task_that_has_ended_in_time(room: Any) -> None:
     sent = _assigned_since(room, _spec(deadline=7_200_000))
     room.wait(7_300)
