@@ -21,6 +21,7 @@ from intertie.clock import SystemClock
 from intertie.config import load
 from intertie.errors import IntertieError
 from intertie.model.link import HighWater
+from intertie.model.states import RegionState
 from intertie.pki.join.requests import JoinRequest, JoinState
 from intertie.ports import Clock, Put, ShardCommit, Store
 from intertie.store.auditing.log import AuditLog
@@ -29,8 +30,9 @@ from intertie.store.enrollment.registry import Registry
 from intertie.store.etcd.channels import read_tls
 from intertie.store.etcd.client import EtcdClient
 from intertie.store.open import open_store
+from intertie.values import changed
 
-_decode = decoder(Generation)
+_decode, _record = decoder(Generation), decoder(RegionRecord)
 
 
 async def begin_generation(
@@ -51,12 +53,29 @@ async def begin_generation(
     before = _decode(body) if body is not None else None
     after = next_generation(before, clock.now().utc_ms, by, reason, kept)
     puts = [Put(GENERATION, ONLY, encode(after))]
-    for region, place in {each.region: each.jurisdiction for each in joined}.items():
-        if await store.get(0, REGION, region) is None:
-            record = RegionRecord(id=region, jurisdiction=place, joined_ms=after.since_ms)
-            puts.append(Put(REGION, region, encode(record)))
+    newest = {each.region: each for each in sorted(joined, key=lambda each: each.decided_ms)}
+    for region, request in newest.items():
+        record = _with_join(await store.get(0, REGION, region), request)
+        puts.append(Put(REGION, region, encode(record)))
     await store.commit([ShardCommit(0, head.epoch, head.last_seq + 1, tuple(puts))])
     return after
+
+
+def _with_join(stored: bytes | None, request: JoinRequest) -> RegionRecord:
+    """A region's record, with an approval that the copy may lack."""
+    at_ms = request.decided_ms
+    if stored is None:
+        return RegionRecord(id=request.region, jurisdiction=request.jurisdiction, joined_ms=at_ms)
+    record = _record(stored)
+    if record.state is not RegionState.LEFT or at_ms < record.state_ms:
+        return record
+    return changed(
+        record,
+        state=RegionState.ACTIVE,
+        state_reason="approved",
+        state_actor=request.decider,
+        state_ms=at_ms,
+    )
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

@@ -10,15 +10,20 @@ import pytest
 
 from federation.adapters.restoring.__main__ import restore
 from federation.adapters.restoring.evidence import KEY
+from federation.domain.core import REGION
+from federation.domain.region_record import RegionRecord
 from intertie.api.federation.v1 import region_service_pb2 as region_pb
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.errors import Reason
+from intertie.model.states import RegionState
 from intertie.pki.join.requests import JoinRequest, JoinState
+from intertie.ports import Put, ShardCommit
 from intertie.store.codec import encode
 from intertie.store.enrollment.registry import JOINS
 from intertie.store.etcd.client import EtcdClient
 from intertie.store.etcd.port import Entry, Write
+from intertie.store.open import open_store
 from intertie.testing.etcd import EtcdNode, EtcdServers, etcd_binary, running_etcd
 from intertie.testing.waiting import PATIENCE_S, eventually
 
@@ -141,22 +146,35 @@ async def test_a_restored_store_is_noticed_at_its_start_though_no_region_is_atta
     await client.close()
 
 
+async def have_left(url: str, **at_ms: int) -> None:
+    store = open_store(url)
+    head = await store.acquire(0)
+    left = (RegionRecord(id=id_, state=RegionState.LEFT, state_ms=ms) for id_, ms in at_ms.items())
+    puts = tuple(Put(REGION, record.id, encode(record)) for record in left)
+    await store.commit([ShardCommit(0, head.epoch, head.last_seq + 1, puts)])
+    await store.close()
+
+
 async def test_tasks_of_a_restored_copy_wait_for_a_region_that_joined_since(
     place: Any, etcd: EtcdServers, create: Any
 ) -> None:
     replica = await over(place, etcd.endpoints[0]).start()
     made = await place.tasks(replica.address).CreateTask(create())
     await replica.stop()
+    await have_left(replica.config.store_url, back=1, gone=3)
     client = EtcdClient(etcd.endpoints)
     keys: Any = dict.fromkeys(("subject", "key_sha256", "key_pem", "secret_sha256"), "")
-    for region, state in (("late", JoinState.APPROVED), ("refused", JoinState.REJECTED)):
-        asked = JoinRequest(id=region, region=region, jurisdiction="DE", state=state, **keys)
+    for region in ("back", "gone", "late", "refused"):
+        state = JoinState.REJECTED if region == "refused" else JoinState.APPROVED
+        asked = JoinRequest(
+            id=region, region=region, jurisdiction="DE", state=state, decided_ms=2, **keys
+        )
         await client.txn((), (Write(JOINS + region, encode(asked)),))
     await client.close()
     await restore(replica.config, "the disk died")
     replica = await place.start()
     task = await place.tasks(replica.address).GetTask(pb.GetTaskRequest(name=made.name))
-    assert task.wait.detail.endswith("it may have run since at late")
+    assert task.wait.detail.endswith("it may have run since at back, late")
 
 
 async def test_while_etcd_is_away_the_guard_holds_back_what_would_move(
