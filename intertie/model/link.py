@@ -222,7 +222,7 @@ class FederationHello(Value, frozen=True, kw_only=True):
 class LeaseGrant(Value, frozen=True, kw_only=True):
     """A lease of `lease_ms` from when renewal `seq` was sent, for all `move` runs of the region.
 
-    Runs of a generation before `min_generation` get no new process under it (ADR 10).
+    Runs of a generation before `min_generation` are given to no node under it (ADR 10).
     """
 
     seq: int

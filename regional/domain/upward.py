@@ -41,7 +41,6 @@ HIGH_WATER = "high_water"
 """Kind of the row of the newest mark of the federation."""
 _DIGEST_PART = 500
 _SUMMARY_SOON_MS = 200
-_STARTS_NOTHING = frozenset({None, Outcome.SUCCEEDED, Outcome.CANCELLED})
 
 
 class Upward:
@@ -205,12 +204,13 @@ class Upward:
     # --- telling ---------------------------------------------------------------------------------
 
     def tell(self, run: RegionRun) -> None:
-        """Send the whole state of a guest run; no end that begins another while it may live."""
+        """Send the whole state of a guest run; while it may live, no end but a success."""
         if run.native:
             return
         ranks = self._core.ranks(run)
         update = update_of(ranks)
-        if update.outcome in _STARTS_NOTHING or not any(map(self._core.restored.holds, ranks)):
+        may_live = any(map(self._core.restored.holds, ranks))
+        if not may_live or update.outcome in (None, Outcome.SUCCEEDED):
             self.send(update)
 
     def _tell_all(self) -> None:

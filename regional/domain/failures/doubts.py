@@ -1,8 +1,8 @@
 """After a restore, a guest's run may be on any node that has not said what it holds.
 
 Neither log nor federation knows what the region placed while it was cut off. So the runs that it
-has when both have told are in doubt: they begin nowhere, and the federation hears of no end after
-which it would try again. That lasts until each node that the region knows has attached and holds
+has when both have told are in doubt: they begin nowhere, and the federation hears of no end of them
+but a success. That lasts until each node that the region knows has attached and holds
 nothing living but what it should, or was declared dead; for a `move` run no longer than the leases
 of those nodes. Runs that come later do not wait (ADR 10).
 """
@@ -14,6 +14,7 @@ from intertie.model.agentlink import AgentRun, AgentRunUpdate
 from intertie.model.states import RunState
 from intertie.values import Value, changed
 from regional.domain.events import AttachAnew
+from regional.domain.nodes.fencing import gave_up
 from regional.domain.nodes.pool import Node
 from regional.domain.runs.run import RegionRun
 
@@ -78,7 +79,7 @@ class Doubts:
             told = AgentRun(task=update.task, token=update.token, state=update.state)
             others = (r for r in node.hello.runs if (r.task, r.token) != (told.task, told.token))
             node.hello = changed(node.hello, runs=(*others, told))
-        if node.strays and update.state is RunState.ENDED:
+        if node.strays and update.state is RunState.ENDED and not gave_up(update):
             node.strays.discard((update.task, update.token))
             if not node.strays:
                 self.cleared(node.id)

@@ -273,3 +273,23 @@ def test_a_forgotten_placement_counts_though_its_node_tells_of_it_after_its_hell
     region.runs_on("n2", order)
     assert not ask.sent(region.attach_upward(), StartRun)
     assert region.run(task).node == "n2"
+
+
+@pytest.mark.parametrize(
+    ("evidence", "told"), [({}, [Outcome.CANCELLED]), ({"unkillable": "1", "lost": "1"}, [])]
+)
+def test_a_forgotten_placement_is_cancelled_only_when_its_node_has_killed_it(
+    linked: Any, ask: Any, spec: Any, evidence: dict[str, str], told: list[Outcome]
+) -> None:
+    linked.detach()
+    task, _ = linked.assign(spec)
+    copies = Copies(linked)
+    (order,) = ask.sent(linked.attach(), StartRun)
+    linked.runs_on("n1", order)
+    copies.restore()
+    copies.read([])
+    linked.attach_upward()
+    out = linked.said(CancelRun(task=task, epoch=order.token.epoch, reason="enough"))
+    assert not ask.sent(out + linked.attach(runs=[order]), RunUpdate)
+    out = linked.ends("n1", order, exit_code=None, evidence=evidence)
+    assert [update.outcome for update in ask.sent(out, RunUpdate)] == told
