@@ -46,21 +46,19 @@ def federation_restored(cluster: Cluster, _: Fault) -> Callable[[], None]:
 
 
 def of_the_federation(rng: random.Random, plan: Plan) -> Plan:
-    """One region is late to tell. None is away for good: tasks would wait until it is removed."""
+    """Regions are late to tell. None is away for good: tasks would wait until it is removed."""
     at_ms = rng.randint(1_000, plan.safety_ms // 3)
     for_ms = rng.randint(1_000, plan.safety_ms * 2 // 3)
-    fences = [ask.at_ms for ask in plan.asks if ask.kind == "fence"]
-    if fences and rng.random() < 0.5:  # the copy lacks them, and what was begun upon them
-        at_ms, for_ms = fences[0] - 1_000, rng.randint(2_000, 5_000)
+    late, late_ms = [rng.choice(plan.regions).id], rng.randint(1_000, 25_000)
+    fence = next((ask for ask in plan.asks if ask.kind == "fence"), None)
+    if fence is not None and rng.random() < 0.5:  # it is forgotten, and its region tells first
+        at_ms, for_ms = fence.at_ms - 1_000, rng.randint(2_000, 5_000)
+        late, late_ms = [each.id for each in plan.regions if each.id != fence.region], 25_000
     restore = Fault(kind="federation_restored", at_ms=at_ms, for_ms=for_ms, target=FEDERATION)
-    late = Fault(
-        kind=rng.choice(("crash", "pause")),
-        at_ms=at_ms + for_ms - 500,
-        for_ms=rng.randint(1_000, 25_000),
-        target=rng.choice(plan.regions).id,
-    )
+    silence = Fault(kind=rng.choice(("crash", "pause")), at_ms=at_ms + for_ms - 500, for_ms=late_ms)
+    silences = (replace(silence, target=region) for region in late)
     faults = (f if f.kind == "power" else replace(f, is_permanent=False) for f in plan.faults)
-    return replace(plan, faults=(*faults, restore, late))
+    return replace(plan, faults=(*faults, restore, *silences))
 
 
 def region_restored(cluster: Cluster, fault: Fault) -> Callable[[], None]:
