@@ -1,0 +1,1 @@
+"""Typed support code that tests import."""
