@@ -5,12 +5,13 @@
 PYTHON ?= python3
 VENV   := .venv/bin
 CHECK  ?=
+SUITE  ?= test
 MINUTES ?= 3
 AGENTS  ?= 4
 SEED    ?= 1
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test check chaos lint fmt stubs docs figures baseline pins environment environment-test clean
+.PHONY: help demo test test-all explore check chaos lint fmt stubs docs figures baseline pins environment environment-test clean
 
 help:  ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
@@ -21,15 +22,22 @@ demo: environment  ## run real tasks through a federation on this machine, and v
 test: environment-test  ## run everything that CI checks
 	@$(VENV)/python -m tools.check
 
+test-all: environment-test  ## also coverage, long chaos, PyTorch and grpcurl (needs micromamba and several GB)
+	@$(PYTHON) tools/environment.py heavy
+	@$(VENV)/python -m tools.check --suite all
+
+explore: environment-test  ## look for new bugs with random examples and seeds; each run differs
+	@$(VENV)/python -m tools.check --suite explore
+
 check: environment-test  ## run single checks: make check CHECK="mypy ruff"; without CHECK: list them
-	@$(VENV)/python -m tools.check $(if $(CHECK),$(CHECK),--list)
+	@$(VENV)/python -m tools.check --suite $(SUITE) $(if $(CHECK),$(CHECK),--list)
 
 chaos: environment-test  ## break a federation of real processes, then check every promise: make chaos MINUTES=10 AGENTS=4 SEED=7
 	@INTERTIE_CHAOS_S=$$(($(MINUTES) * 60)) INTERTIE_CHAOS_AGENTS=$(AGENTS) INTERTIE_TEST_SEED=$(SEED) \
 	    $(VENV)/python -m pytest -q -s -n 0 tests/integration/e2e/chaos/test_chaos.py
 
 lint: environment-test  ## run the checks that take seconds: style, types, layers, protocol
-	@$(VENV)/python -m tools.check --fast
+	@$(VENV)/python -m tools.check --suite lint
 
 fmt: environment-test  ## format the code and apply safe fixes
 	@$(VENV)/ruff check --fix-only --quiet .

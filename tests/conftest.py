@@ -1,20 +1,36 @@
-"""What holds for all tests: property tests judge answers, not speed, and CI repeats its examples.
-
-Two tests run at a time, so a time limit for a single example would fail by chance.
-"""
+"""Settings that make a test run give the same result on every machine."""
 
 import asyncio
 import os
+import re
 import signal
 from pathlib import Path
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
+# Every setting that Hypothesis would change when it detects CI is fixed here. Tests share the
+# machine, so a time limit for one example would fail at random.
 settings.register_profile(
-    "intertie", deadline=None, print_blob=True, derandomize="CI" in os.environ
+    "repeatable",
+    derandomize=True,
+    database=None,
+    deadline=None,
+    print_blob=True,
+    suppress_health_check=[HealthCheck.too_slow],
 )
-settings.load_profile("intertie")
+settings.register_profile("explore", settings.get_profile("repeatable"), derandomize=False)
+settings.load_profile("explore" if "INTERTIE_TEST_EXPLORE" in os.environ else "repeatable")
+
+# The developer's own shell must not configure the programs under test. For example, the README
+# has readers export INTERTIE_CONFIG, and Typer prints colours when GITHUB_ACTIONS is set.
+SHELL_SETTINGS = re.compile(
+    r"INTERTIE_(?!TEST_|CHAOS_).*|ETCD_.*|PG[A-Z]+|\w+_VISIBLE_DEVICES"
+    r"|COLUMNS|LINES|FORCE_COLOR|PY_COLORS|GITHUB_ACTIONS"
+)
+for variable in list(filter(SHELL_SETTINGS.fullmatch, os.environ)):
+    del os.environ[variable]
+os.umask(0o022)
 
 # Without this pytest-asyncio asks for the present event loop before its first test, which makes one
 # that nobody closes; a later asyncio.run drops it, and the warning fails whatever test runs then.

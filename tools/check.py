@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import dataclass
 from pathlib import Path
 
-from tools.checklist import CHECKS, Check
+from tools.checklist import SUITES, Check
 from tools.environment import ROOT
 
 LOGS = ROOT / ".tools" / "logs"
@@ -25,7 +25,6 @@ SHOWN_LINES = 150
 SHOWN_COLUMNS = 300
 LANES = 2
 ESCAPES = re.compile(r"\x1b\[[0-9;]*m")
-NO_TESTS_COLLECTED = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,24 +44,21 @@ def main(arguments: Sequence[str]) -> int:
     """Run the checks named by `arguments` (default: all) and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m tools.check", description=__doc__)
     parser.add_argument("names", nargs="*", metavar="CHECK", help="run these checks only")
-    parser.add_argument("--fast", action="store_true", help="run the static checks only")
+    parser.add_argument("--suite", choices=SUITES, default="test", help="the suite to run")
     parser.add_argument("--list", action="store_true", help="list the checks and stop")
     options = parser.parse_args(arguments)
+    checks = SUITES[options.suite]
     if options.list:
-        print("\n".join(f"{check.name:16} {check.title}" for check in CHECKS))
+        print("\n".join(f"{check.name:16} {check.title}" for check in checks))
         return 0
-    unknown = set(options.names) - {check.name for check in CHECKS}
+    unknown = set(options.names) - {check.name for check in checks}
     if unknown:
         parser.error(f"no check named {', '.join(sorted(unknown))}; --list shows them")
-    chosen = [
-        check
-        for check in CHECKS
-        if (not options.names or check.name in options.names) and (check.fast or not options.fast)
-    ]
+    chosen = [check for check in checks if not options.names or check.name in options.names]
     started = time.perf_counter()
     results = run_all(chosen)
     print(f"{len(results)} checks in {time.perf_counter() - started:.0f} s")
-    return summarise(results)
+    return summarise(results, options.suite)
 
 
 def run_all(checks: Iterable[Check]) -> list[Result]:
@@ -107,9 +103,7 @@ def run_one(check: Check) -> Result:
     seconds = time.perf_counter() - started
     output = ESCAPES.sub("", output)
     write_log(check.name, output)
-    ok = process.returncode == 0 or (
-        check.may_be_empty and process.returncode == NO_TESTS_COLLECTED
-    )
+    ok = process.returncode == 0
     passed, failed, skipped = counts(check, output, ok=ok)
     return Result(check, ok, seconds, output, passed, failed, skipped)
 
@@ -156,11 +150,12 @@ def write_log(name: str, output: str) -> Path:
     return path
 
 
-def summarise(results: Sequence[Result]) -> int:
+def summarise(results: Sequence[Result], suite: str = "test") -> int:
     """Print what failed and the closing count; return the exit status."""
     failures = [result.check.name for result in results if not result.ok]
     if failures:
-        print(f"failed: {', '.join(failures)}; repeat with: make check CHECK={failures[0]}")
+        repeat = f"make check SUITE={suite} CHECK={failures[0]}"
+        print(f"failed: {', '.join(failures)}; repeat with: {repeat}")
     passed, failed, skipped = (
         sum(getattr(result, kind) for result in results) for kind in ("passed", "failed", "skipped")
     )

@@ -17,6 +17,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 VENV = ROOT / ".venv"
 TOOLS = ROOT / ".tools"
+ML_VENV = TOOLS / "ml"
+CONDA_PREFIX = TOOLS / "conda"
 PIP = "pip==26.3"
 PIP_INSTALL = (
     *(str(VENV / "bin" / "python"), "-m", "pip"),
@@ -60,14 +62,33 @@ done
 
 
 def main(purpose: str) -> int:
-    """Bring the environment up to date for `purpose`: `demo`, `test` or `figures`."""
+    """Bring the environment up to date for `purpose`: `demo`, `test`, `heavy` or `figures`."""
     install_debian_packages(missing_packages(purpose))
     install_python_packages()
     if purpose == "figures":
         pip_install(["--group", "figures"])
     if purpose == "test":
         install_buf()
+    if purpose == "heavy":
+        install_heavy_software()
     return 0
+
+
+def install_heavy_software() -> None:
+    """Install the third-party software of `make test-all` into `.tools/`."""
+    if not (CONDA_PREFIX / "bin" / "grpcurl").exists():
+        if shutil.which("micromamba") is None:
+            sys.exit("make test-all needs micromamba on PATH: see https://mamba.readthedocs.io")
+        say("installing grpcurl into .tools/")
+        create = ["micromamba", "create", "-qy", "-p", str(CONDA_PREFIX), "-c", "conda-forge"]
+        subprocess.run([*create, "grpcurl"], check=True)
+    if not ML_VENV.exists():
+        say("installing PyTorch, Transformers and Lightning into .tools/")
+        # Tasks run under their own user IDs, which cannot reach a Python in a home directory.
+        python = shutil.which("python3", path=os.defpath) or sys.executable
+        subprocess.run([python, "-m", "venv", "--without-pip", str(ML_VENV)], check=True)
+    pip = [str(VENV / "bin" / "python"), "-m", "pip", "--python", str(ML_VENV)]
+    subprocess.run([*pip, "install", "-qq", "--group", "ml"], check=True, cwd=ROOT)
 
 
 def missing_packages(purpose: str) -> list[str]:

@@ -108,7 +108,9 @@ async def test_a_history_leaves_sqlite_as_it_leaves_the_reference(steps: list[St
 
 
 @settings(
-    max_examples=25, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
+    max_examples=25,
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(steps=_STEPS)
 @example(steps=_TWO_EVENTS)

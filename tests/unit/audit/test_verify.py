@@ -25,7 +25,9 @@ async def test_logs_as_they_were_written_are_right(past: Past) -> None:
 
 
 @settings(
-    max_examples=300, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
+    max_examples=300,
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(what=_CHANGES, place=st.floats(0, 1, exclude_max=True), is_cut=st.booleans())
 async def test_any_single_change_of_an_export_is_named(

@@ -5,7 +5,7 @@ import sys
 import pytest
 
 from tools.check import counts, run_one, summarise, summary_line
-from tools.checklist import CHECKS, Check
+from tools.checklist import SUITES, Check
 
 
 def python_check(program: str, **settings: bool | int) -> Check:
@@ -41,12 +41,6 @@ def test_a_check_beyond_its_limit_is_stopped_and_says_so() -> None:
     assert "ran longer than 1 s" in result.output
 
 
-def test_no_collected_test_is_a_failure_unless_the_check_may_be_empty() -> None:
-    program = "raise SystemExit(5)"
-    assert not run_one(python_check(program)).ok
-    assert run_one(python_check(program, may_be_empty=True)).ok
-
-
 def test_the_closing_line_is_a_plain_count(capsys: pytest.CaptureFixture[str]) -> None:
     good, bad = run_one(python_check("")), run_one(python_check("raise SystemExit(1)"))
     assert summarise([good, good]) == 0
@@ -56,4 +50,5 @@ def test_the_closing_line_is_a_plain_count(capsys: pytest.CaptureFixture[str]) -
 
 
 def test_every_check_has_a_name_of_its_own() -> None:
-    assert len({check.name for check in CHECKS}) == len(CHECKS)
+    for checks in SUITES.values():
+        assert len({check.name for check in checks}) == len(checks)

@@ -64,7 +64,10 @@ def _run(region: Any, log: Log, order: StartRun, draw: Any) -> int:
     return ran_ms
 
 
-@settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(
+    max_examples=100,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+)
 @given(data=st.data())
 def test_an_honest_log_holds_whatever_the_clocks_and_nothing_is_metered_twice(
     make_region: Any, ask: Any, data: Any

@@ -172,7 +172,9 @@ class History:
 
 # The fixtures hand out makers; nothing of one history is left for the next.
 @settings(
-    max_examples=300, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None
+    max_examples=300,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+    deadline=None,
 )
 @given(steps=STEPS)
 def test_no_order_of_decisions_gives_work_to_a_closed_region_or_ends_a_drain_early(

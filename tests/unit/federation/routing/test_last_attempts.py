@@ -45,7 +45,10 @@ def two(make_room: Any) -> Any:
     return room
 
 
-@settings(max_examples=200, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(
+    max_examples=200,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+)
 @given(
     pasts=st.lists(
         st.tuples(st.integers(0, 300), st.integers(0, 40), st.floats(0, 5_000)),

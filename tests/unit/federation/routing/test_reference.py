@@ -204,7 +204,10 @@ def build(dumb: Any, drawn: Any, where: Any, known: Any, list_: PriceList) -> tu
     return dumb.World(told, rtt, {"us": 1e9}, list_), router
 
 
-@settings(max_examples=300, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(
+    max_examples=300,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+)
 @given(
     spec=specs,
     drawn=st.lists(regions, min_size=4, max_size=4),
@@ -234,7 +237,10 @@ def test_columns_and_verdicts_agree_with_a_dumb_router(
             assert abs(float(found.weight[row]) - expected) <= 1e-9 * max(1, expected)
 
 
-@settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(
+    max_examples=100,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+)
 @given(
     specs_=st.lists(specs, min_size=1, max_size=3),
     drawn=st.lists(regions, min_size=4, max_size=4),
