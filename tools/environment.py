@@ -6,6 +6,7 @@ It must never leave a system service running: Debian's etcd and PostgreSQL are i
 programs only.
 """
 
+import compileall
 import hashlib
 import importlib.util
 import os
@@ -65,6 +66,7 @@ def main(purpose: str) -> int:
     """Bring the environment up to date for `purpose`: `demo`, `test`, `heavy` or `figures`."""
     install_debian_packages(missing_packages(purpose))
     install_python_packages()
+    compile_sources()
     if purpose == "figures":
         pip_install(["--group", "figures"])
     if purpose == "test":
@@ -140,6 +142,15 @@ def install_python_packages() -> None:
     subprocess.run([*PIP_INSTALL, PIP], check=True, cwd=ROOT)
     pip_install(["--editable", ".[examples,postgres]", "--group", "dev"])
     stamp.write_text(wanted, encoding="ascii")
+
+
+def compile_sources() -> None:
+    """Write our bytecode, which pip skips for an editable install.
+
+    Many container images set PYTHONDONTWRITEBYTECODE, and every process would compile it again.
+    """
+    for package in ("intertie", "federation", "regional", "edge_agent"):
+        compileall.compile_dir(ROOT / package, quiet=1)
 
 
 def pip_install(what: list[str]) -> None:

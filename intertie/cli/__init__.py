@@ -7,6 +7,12 @@ user could not: what a command does is in `intertie.sdk`.
 
 def main() -> None:
     """Run the command line and exit."""
-    from intertie.cli.app import run
+    import rich  # noqa: F401 - first: `intertie.process` blocks it unless it is loaded
 
-    run()
+    from intertie.process.collector import seldom
+    from intertie.process.leaving import leave
+
+    with seldom():  # imports create many objects and no garbage
+        from intertie.cli.app import run
+
+        leave(run())

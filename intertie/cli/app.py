@@ -138,8 +138,14 @@ def root(
     ctx.obj = Globals(context=context, traceback=traceback, patience=patience)
 
 
-def run() -> None:
-    """Run with the arguments of the process."""
+def run() -> int:
+    """Run the command in `sys.argv` and return its exit code."""
     if "--traceback" not in sys.argv:
         sys.excepthook = tell_fault
-    get_command(app)()
+    try:
+        get_command(app)()
+    except SystemExit as stop:
+        if not isinstance(stop.code, int):
+            raise
+        return stop.code
+    return 0

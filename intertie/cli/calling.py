@@ -5,7 +5,7 @@ Must not know any command.
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import typer
 
@@ -13,14 +13,16 @@ from intertie.cli.options import Globals
 from intertie.cli.printing import notice
 from intertie.errors import IntertieError
 from intertie.model.units import parse_millis
-from intertie.sdk.audit.client import AuditClient
-from intertie.sdk.client import Client
 from intertie.sdk.connection import OnRetry, Patience
 from intertie.sdk.contexts import load_contexts
-from intertie.sdk.membership.admin import AdminClient
-from intertie.sdk.membership.operator import OperatorClient
-from intertie.sdk.policy.client import PolicyClient
-from intertie.sdk.pool import PoolClient
+
+if TYPE_CHECKING:  # a command imports only the client that it opens
+    from intertie.sdk.audit.client import AuditClient
+    from intertie.sdk.client import Client
+    from intertie.sdk.membership.admin import AdminClient
+    from intertie.sdk.membership.operator import OperatorClient
+    from intertie.sdk.policy.client import PolicyClient
+    from intertie.sdk.pool import PoolClient
 
 T = TypeVar("T")
 
@@ -29,15 +31,19 @@ RETRY_S = 3.0
 """How long a call is tried again when nothing answers."""
 
 
-def open_client(ctx: typer.Context, project: str = "") -> Client:
+def open_client(ctx: typer.Context, project: str = "") -> "Client":
     """The client of the chosen context."""
+    from intertie.sdk.client import Client
+
     return Client.from_context(
         _context(ctx), project=project, patience=_patience(ctx), on_retry=_tell_once()
     )
 
 
-def open_pool(ctx: typer.Context) -> PoolClient:
+def open_pool(ctx: typer.Context) -> "PoolClient":
     """The client of the chosen context's region."""
+    from intertie.sdk.pool import PoolClient
+
     return PoolClient.from_context(_context(ctx), patience=_patience(ctx), on_retry=_tell_once())
 
 
@@ -47,25 +53,33 @@ def region_of(ctx: typer.Context) -> str:
     return region.id if region is not None else ""
 
 
-def open_admin(ctx: typer.Context) -> AdminClient:
+def open_admin(ctx: typer.Context) -> "AdminClient":
     """The client of the chosen context for tokens, identities and regions."""
+    from intertie.sdk.membership.admin import AdminClient
+
     return AdminClient.from_context(_context(ctx), patience=_patience(ctx), on_retry=_tell_once())
 
 
-def open_audit(ctx: typer.Context, *, region: bool) -> AuditClient:
+def open_audit(ctx: typer.Context, *, region: bool) -> "AuditClient":
     """The client of the chosen context for the audit log, of the federation or of its region."""
+    from intertie.sdk.audit.client import AuditClient
+
     context = load_contexts().get(_context(ctx))
     endpoint = context.pool() if region else context.federation()
     return AuditClient(endpoint, patience=_patience(ctx), on_retry=_tell_once())
 
 
-def open_policy(ctx: typer.Context) -> PolicyClient:
+def open_policy(ctx: typer.Context) -> "PolicyClient":
     """The client of the chosen context for the residency policy."""
+    from intertie.sdk.policy.client import PolicyClient
+
     return PolicyClient.from_context(_context(ctx), patience=_patience(ctx), on_retry=_tell_once())
 
 
-def open_operator(ctx: typer.Context) -> OperatorClient:
+def open_operator(ctx: typer.Context) -> "OperatorClient":
     """The client of the chosen context's region for node tokens."""
+    from intertie.sdk.membership.operator import OperatorClient
+
     return OperatorClient.from_context(
         _context(ctx), patience=_patience(ctx), on_retry=_tell_once()
     )

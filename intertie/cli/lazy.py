@@ -25,7 +25,7 @@ class Entry:
     module: str
     attribute: str
     help: str
-    panel: str
+    panel: str = ""
 
     def load(self, name: str) -> Any:  # noqa: ANN401 - typer's own copy of click has no public name
         """Import the command."""
@@ -48,16 +48,14 @@ class LazyGroup(TyperGroup):
     _listing = False
 
     def list_commands(self, ctx: Any) -> list[str]:  # noqa: ANN401 - as in typer
-        """All names, in the order of the table."""
-        del ctx
-        return list(self.entries)
+        """Names of the group's own commands, then those of `entries`."""
+        return [*super().list_commands(ctx), *self.entries]
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:  # noqa: ANN401 - as in typer
         """The command; while names are listed only its name and help."""
-        del ctx
         entry = self.entries.get(cmd_name)
         if entry is None:
-            return None
+            return super().get_command(ctx, cmd_name)
         if self._listing:
             return TyperCommand(cmd_name, help=entry.help)
         return entry.load(cmd_name)
@@ -69,7 +67,9 @@ class LazyGroup(TyperGroup):
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401 - as in typer
         """Write the names under the headings of the table."""
-        del ctx
+        if self.commands:
+            super().format_commands(ctx, formatter)
+            return
         panels: dict[str, list[tuple[str, str]]] = {}
         for name, entry in self.entries.items():
             panels.setdefault(entry.panel, []).append((name, entry.help))

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 import typer
-import yaml
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
@@ -87,6 +86,8 @@ class View(Generic[T]):
 def structured(value: object, output: Format) -> None:
     """Print JSON or YAML."""
     if output is Format.YAML:
+        import yaml  # slow to import
+
         text = yaml.safe_dump(value, sort_keys=False, allow_unicode=True).rstrip("\n")
     else:
         text = json.dumps(value, indent=2, ensure_ascii=False)
@@ -112,7 +113,7 @@ def table(titles: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     """Print aligned columns under their titles."""
     grid = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
     for title in titles:
-        grid.add_column(title, no_wrap=not sys.stdout.isatty(), overflow="fold")
+        grid.add_column(Text(title), no_wrap=not sys.stdout.isatty(), overflow="fold")
     for row in rows:
         grid.add_row(*(Text(cell, style=_STYLES.get(cell, "")) for cell in row))
     _render(grid)
@@ -125,7 +126,7 @@ def facts(pairs: Sequence[tuple[str, str]]) -> None:
     grid.add_column(overflow="fold")
     for name, value in pairs:
         if value:
-            grid.add_row(name.lower(), Text(value, style=_STYLES.get(value, "")))
+            grid.add_row(Text(name.lower()), Text(value, style=_STYLES.get(value, "")))
     _render(grid)
 
 

@@ -1,11 +1,12 @@
-"""How a service's process ends once its application has stopped.
+"""Exit a service or the CLI without finalizing the interpreter.
 
-gRPC's threads hold the interpreter's own end up for two seconds, when nothing is left to do: every
-call is answered or cancelled, the store is closed. So a process leaves without it. Must be called
-last, from a program's `__main__` only.
+At exit, gRPC's core waits up to two seconds for all its objects to be released
+(https://github.com/grpc/grpc/pull/39297). One call that a traceback still references is enough.
+Call `leave` last, from a program's entry point only, when all files are closed.
 """
 
 import atexit
+import gc
 import logging
 import os
 import sys
@@ -14,9 +15,10 @@ from typing import NoReturn
 
 def leave(code: int) -> NoReturn:
     """End this process: what libraries registered for the end runs, all output is flushed."""
+    gc.freeze()  # makes the collection that the SDK runs at exit free
     atexit._run_exitfuncs()  # noqa: SLF001 - the only way to run them before leaving
     logging.shutdown()
-    for stream in (sys.stdout, sys.stderr):
+    for stream in filter(None, (sys.stdout, sys.stderr)):
         try:
             stream.flush()
         except OSError:  # whoever read it is gone

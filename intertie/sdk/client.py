@@ -12,8 +12,9 @@ request_id. For one event loop; `intertie.SyncClient` is the same without one.
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import aclosing
+from functools import cached_property
 from pathlib import Path
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from intertie.api.federation.v1 import region_service_pb2, region_service_pb2_grpc
 from intertie.api.federation.v1 import task_service_pb2 as pb
@@ -37,7 +38,6 @@ from intertie.sdk.calls.uploading import OnProgress, Uploader
 from intertie.sdk.calls.watching import OnTask, wait_all, watch
 from intertie.sdk.connection import Endpoint, OnRetry, Patience
 from intertie.sdk.contexts import Context, load_contexts
-from intertie.sdk.metering.client import MeteringClient
 from intertie.sdk.resources import (
     REGION,
     RTT,
@@ -59,6 +59,9 @@ from intertie.wire.tasks import (
     spec_to_pb,
     task_from_pb,
 )
+
+if TYPE_CHECKING:
+    from intertie.sdk.metering.client import MeteringClient
 
 PAGE = 200
 
@@ -86,7 +89,6 @@ class Client(ServiceClient):
         beacons: Mapping[str, str] | None = None,
     ) -> None:
         super().__init__(endpoint, ids=ids, patience=patience, on_retry=on_retry)
-        self.metering = MeteringClient(self.connection)
         self._project = project
         self._beacons = dict(beacons or {})
 
@@ -109,6 +111,13 @@ class Client(ServiceClient):
             on_retry=on_retry,
             beacons=context.beacons,
         )
+
+    @cached_property
+    def metering(self) -> "MeteringClient":
+        """The client for metering logs, prices and statements, on the same connection."""
+        from intertie.sdk.metering.client import MeteringClient  # slow to import
+
+        return MeteringClient(self.connection)
 
     @property
     def project(self) -> str:

@@ -5,6 +5,8 @@ not know what any method means.
 """
 
 import asyncio
+import atexit
+import gc
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass
@@ -26,7 +28,6 @@ from intertie.pki.join.again import ended
 from intertie.pki.load import IdentityDirectory
 from intertie.ports import Clock
 from intertie.sdk.membership.renewing import OwnRenewal
-from intertie.telemetry.registry import Metrics
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
 from intertie.transport.failure import error_from_rpc, told_why, unanswered
@@ -38,6 +39,10 @@ OnRetry = Callable[[IntertieError], None]
 
 _UNTRUSTED = ("CERTIFICATE_VERIFY_FAILED", "Hostname Verification")
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.1, 2.0
+
+# Finished grpc.aio calls sit in reference cycles. Unless they are collected before the interpreter
+# finalizes, gRPC delays the exit of the user's program by two seconds (see process/leaving.py).
+atexit.register(gc.collect)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,7 +108,7 @@ class Connection:
         self.clock = clock or SystemClock()
         self.patience = patience
         self.identity = IdentityDirectory(endpoint.identity, endpoint.trust_domain)
-        self._channels = Channels(self.identity, self.clock, Metrics())
+        self._channels = Channels(self.identity, self.clock)
         self._renewal = OwnRenewal(
             self.identity, self._channels, endpoint.target, endpoint.server_name, self.clock
         )

@@ -7,6 +7,7 @@ Coroutines return their result, async iterators become iterators. Must not add a
 """
 
 import asyncio
+import atexit
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from functools import wraps
@@ -61,6 +62,7 @@ class SyncClient:
         except BaseException:
             self._stop()
             raise
+        atexit.register(self.close)  # an open channel delays the exit by two seconds
 
     def __getattr__(self, name: str) -> Any:  # noqa: ANN401 - the method of Client, made synchronous
         """A method of `Client`."""
@@ -89,6 +91,7 @@ class SyncClient:
 
     def close(self) -> None:
         """Close the connection and end the thread; idempotent."""
+        atexit.unregister(self.close)
         if self._thread.is_alive():
             self._run(self._client.close())
             self._stop()

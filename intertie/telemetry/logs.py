@@ -4,16 +4,18 @@ The fields that code may bind are in `Field`. Secrets are struck out whatever th
 of libraries that use `logging` come out in the same form. Must be set up once, by a `__main__`.
 """
 
+from __future__ import annotations
+
 import logging
 import sys
 from datetime import UTC, datetime
 from enum import StrEnum
-from typing import TextIO, cast
-
-import structlog
-from structlog.typing import EventDict, FilteringBoundLogger, Processor, WrappedLogger
+from typing import TYPE_CHECKING, TextIO, cast
 
 from intertie.ports import Clock
+
+if TYPE_CHECKING:
+    from structlog.typing import EventDict, FilteringBoundLogger, Processor, WrappedLogger
 
 
 class Field(StrEnum):
@@ -52,6 +54,8 @@ def set_up(
         stream: where to; stderr if absent.
         human: lines for people instead of JSON; by whether `stream` is a terminal if absent.
     """
+    import structlog
+
     stream = stream or sys.stderr
     human = stream.isatty() if human is None else human
     shared: list[Processor] = [
@@ -83,7 +87,19 @@ def set_up(
 
 def logger(name: str) -> FilteringBoundLogger:
     """A logger for one module."""
-    return cast(FilteringBoundLogger, structlog.get_logger(name))
+    return cast("FilteringBoundLogger", _LazyLogger(name))
+
+
+class _LazyLogger:
+    """Imports structlog on first use: that takes 60 ms, and most CLI commands log nothing."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __getattr__(self, method: str) -> object:
+        import structlog
+
+        return getattr(structlog.get_logger(self._name), method)
 
 
 def strike_secrets(_logger: WrappedLogger, _name: str, event: EventDict) -> EventDict:

@@ -8,7 +8,7 @@ channel afterwards gets one with the new leaf, and calls on the old one have `GR
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import grpc.aio
 
@@ -18,10 +18,12 @@ from intertie.pki.load import IdentityDirectory
 from intertie.ports import Clock
 from intertie.telemetry.logs import logger
 from intertie.telemetry.metrics import CERTIFICATE_END, CHANNELS_REBUILT
-from intertie.telemetry.registry import Metrics
 from intertie.transport.channel import ChannelOptions, open_channel
 from intertie.transport.credentials import channel_credentials
 from intertie.transport.failure import error_from_rpc
+
+if TYPE_CHECKING:  # clients do not load prometheus_client
+    from intertie.telemetry.registry import Metrics
 
 LOOK_S = 10.0
 GRACE_S = 30.0
@@ -43,7 +45,7 @@ class Channels:
     Args:
         identity: our own identity; whoever renews it writes into the directory.
         clock: told to servers with each call.
-        metrics: where rebuilding is counted.
+        metrics: where rebuilding is counted; clients have none.
         options: bounds and timings of the channels.
         grace_s: how long calls on a replaced channel may last.
     """
@@ -52,7 +54,7 @@ class Channels:
         self,
         identity: IdentityDirectory,
         clock: Clock,
-        metrics: Metrics,
+        metrics: "Metrics | None" = None,
         *,
         options: ChannelOptions = ChannelOptions(),
         grace_s: float = GRACE_S,
@@ -105,7 +107,8 @@ class Channels:
         self._tell_end()
         replaced, self._open = self._open, {}
         for entry in replaced.values():
-            self._metrics.counter(CHANNELS_REBUILT).inc()
+            if self._metrics is not None:
+                self._metrics.counter(CHANNELS_REBUILT).inc()
             task = asyncio.create_task(entry.channel.close(self._grace_s))
             self._closing.add(task)
             task.add_done_callback(self._closing.discard)
@@ -125,7 +128,8 @@ class Channels:
 
     def _tell_end(self) -> None:
         end_s = self._credentials.identity.not_after_ms / 1000
-        self._metrics.gauge(CERTIFICATE_END).set(end_s)
+        if self._metrics is not None:
+            self._metrics.gauge(CERTIFICATE_END).set(end_s)
 
     def _entry(self, target: str, server_name: str) -> _Open:
         key = (target, server_name)

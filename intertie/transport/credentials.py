@@ -4,19 +4,23 @@ Servers follow a rotation by themselves: gRPC asks at each handshake. Channels c
 builds new ones.
 """
 
+from typing import TYPE_CHECKING
+
 import grpc
 
 from intertie.errors import IntertieError
 from intertie.pki.load import Credentials, IdentityDirectory
 from intertie.telemetry.logs import logger
 from intertie.telemetry.metrics import CERTIFICATE_END, CERTIFICATE_ROTATIONS
-from intertie.telemetry.registry import Metrics
+
+if TYPE_CHECKING:  # clients do not load prometheus_client
+    from intertie.telemetry.registry import Metrics
 
 _log = logger(__name__)
 
 
 def server_credentials(
-    identity: IdentityDirectory, metrics: Metrics, *, anonymous: bool = False
+    identity: IdentityDirectory, metrics: "Metrics", *, anonymous: bool = False
 ) -> grpc.ServerCredentials:
     """Mutual TLS with the leaf of `identity`, taken anew when its files change.
 

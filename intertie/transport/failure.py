@@ -17,8 +17,7 @@ from google.rpc import status_pb2
 from grpc._cython import cygrpc  # type: ignore[attr-defined] # made by Cython, without types
 
 from intertie.errors import IntertieError, Reason, error
-from intertie.transport.layers.errors import DETAILS_KEY
-from intertie.transport.status import error_of
+from intertie.transport.status import DETAILS_KEY, error_of
 
 C = TypeVar("C")
 Pairs = Iterable[tuple[str, str | bytes]]

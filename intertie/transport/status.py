@@ -13,6 +13,8 @@ from grpc import StatusCode
 
 from intertie.errors import DOMAIN, FieldViolation, IntertieError, Reason, error
 
+DETAILS_KEY = "grpc-status-details-bin"
+
 REMEDY = "remedy"
 MOST_BYTES = 5_000
 """Of a status: it travels as a header in base64, and gRPC loses headers of more than 8 KiB."""

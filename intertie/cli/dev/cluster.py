@@ -361,4 +361,6 @@ def etcd_argv(layout: Layout, description: Description, name: str) -> list[str]:
         "log-level": "warn",
         "logger": "zap",
     }
+    if len(members) == 1:  # it waits up to one election timeout before it elects itself
+        flags |= {"heartbeat-interval": "50", "election-timeout": "250"}
     return ["etcd", *(f"--{flag}={value}" for flag, value in flags.items())]

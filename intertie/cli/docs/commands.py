@@ -1,6 +1,6 @@
 """docs/cli.md: every command with its options, as its own help says them."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Any
 
 from typer.main import get_command
@@ -43,11 +43,10 @@ def _global_options(root: Any) -> Iterator[str]:  # noqa: ANN401 - typer's own c
 
 
 def _command(command: Any, path: str) -> Iterator[str]:  # noqa: ANN401 - typer's own copy of click
-    inside: Mapping[str, Any] = getattr(command, "commands", {})
-    if inside:
+    if hasattr(command, "commands"):
         yield f"## {path}\n\n{_text(command)}\n"
-        for name, below in inside.items():
-            yield from _command(below, f"{path} {name}")
+        for name in command.list_commands(None):
+            yield from _command(command.get_command(None, name), f"{path} {name}")
         return
     arguments = [_argument(p) for p in command.params if p.param_type_name == "argument"]
     level = "##" if path.count(" ") == 1 else "###"

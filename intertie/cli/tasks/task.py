@@ -1,16 +1,16 @@
 """`intertie task ...`: what there is, what happens to it, and why."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import aclosing
 from typing import Annotated, TypeVar
 
 import typer
 
 from intertie.cli.calling import open_client, run
+from intertie.cli.lazy import Entry, LazyGroup
 from intertie.cli.options import Format, Output, Project, TaskId
-from intertie.cli.policy.where import residency
 from intertie.cli.printing import json_line, lines
-from intertie.cli.tasks import after_failure, files
+from intertie.cli.tasks import after_failure
 from intertie.cli.tasks.ending import goes_on, wait_for, worst
 from intertie.cli.tasks.plan_view import show_plan
 from intertie.cli.tasks.resolve import resolve
@@ -21,10 +21,18 @@ from intertie.sdk.calls.watching import is_settled
 from intertie.sdk.client import Client
 from intertie.sdk.protojson import json_of
 
-app = typer.Typer(no_args_is_help=True, help="See, watch, explain and end tasks.")
-app.command("logs")(files.logs)
-app.command("outputs")(files.outputs)
-app.command("residency")(residency)
+
+class _Commands(LazyGroup):
+    """The commands that are slow to import, which `task list` should not pay for."""
+
+    entries: Mapping[str, Entry] = {
+        "logs": Entry("intertie.cli.tasks.files", "logs", "Print the logs of a task."),
+        "outputs": Entry("intertie.cli.tasks.files", "outputs", "List or download outputs."),
+        "residency": Entry("intertie.cli.policy.where", "residency", "Prove where a task ran."),
+    }
+
+
+app = typer.Typer(cls=_Commands, no_args_is_help=True, help="See, watch, explain and end tasks.")
 app.command("retry")(after_failure.retry)
 app.command("fence")(after_failure.fence)
 

@@ -23,7 +23,6 @@ from intertie.ports import Clock
 from intertie.transport.channels import Channels
 from intertie.transport.failure import error_from_rpc
 from intertie.transport.joining.renewal import Renewal
-from intertie.wire.join import issued_from_pb
 
 LOOK_S = 1.0
 AGAIN_S = 60.0
@@ -98,6 +97,8 @@ class OwnRenewal:
         return own.role is Role.OPERATOR if regional else own.role in _AT_FEDERATION
 
     async def _ask(self, csr_pem: bytes) -> Issued:
+        from intertie.wire.join import issued_from_pb  # slow to import, rarely needed
+
         channels, where = self._channels, (self._target, self._server_name)
         try:
             if self._identity.current.identity.role is Role.OPERATOR:

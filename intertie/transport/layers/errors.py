@@ -15,9 +15,8 @@ from intertie.telemetry.metrics import RPC_REFUSED
 from intertie.telemetry.registry import Metrics
 from intertie.transport.auditing.trail import Trail
 from intertie.transport.call import Call
-from intertie.transport.status import status_of
+from intertie.transport.status import DETAILS_KEY, status_of
 
-DETAILS_KEY = "grpc-status-details-bin"
 """Where gRPC carries a google.rpc.Status (its "richer error model")."""
 
 _log = logger(__name__)

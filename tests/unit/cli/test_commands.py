@@ -18,11 +18,8 @@ from intertie.errors import CATALOGUE, Exit, Reason
 QUICK = """
 import sys
 sys.argv = ["intertie", {argument!r}]
-from intertie.cli import main
-try:
-    main()
-except SystemExit as end:
-    assert not end.code, end.code
+from intertie.cli.app import run
+assert run() == 0
 loaded = {{name.split(".")[0] for name in sys.modules}}
 print(*sorted(loaded & {{"grpc", "google", "cryptography", "sqlalchemy", "rich"}}))
 """
@@ -49,6 +46,13 @@ def test_version_and_help_load_nothing_heavy(argument: str) -> None:
     )
     assert done.returncode == 0, done.stderr
     assert done.stdout.splitlines()[-1] == ""
+
+
+def test_task_list_does_not_import_what_only_other_commands_need() -> None:
+    program = "import sys, intertie.cli.tasks.task; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    slow = {"structlog", "prometheus_client", "yaml", "numpy", "intertie.metering.verify"}
+    assert not slow.intersection(loaded)
 
 
 def test_the_help_names_every_command_with_its_line() -> None:
