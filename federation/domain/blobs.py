@@ -50,14 +50,15 @@ def blobs_of(spec: TaskSpec) -> Iterator[tuple[str, str, int]]:
     if spec.run.function:
         yield "run.function", spec.run.function, 0
     for number, ref in enumerate(spec.run.files):
-        yield f"run.files[{number}].sha256", ref.sha256, ref.size
+        if ref.is_file:
+            yield f"run.files[{number}].sha256", ref.sha256, ref.size
     for field, item in items_of(spec):
         yield f"{field}.uri", digest_of(item), item.size
 
 
 def digests_of(spec: TaskSpec) -> set[str]:
     """The digests of the blobs that a spec names."""
-    digests = {ref.sha256 for ref in spec.run.files}
+    digests = {ref.sha256 for ref in spec.run.files if ref.is_file}
     digests.update(digest_of(item) for _, item in items_of(spec))
     if spec.run.function:
         digests.add(spec.run.function)

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 
 from intertie.model.pool import NodeCapability
+from intertie.model.spec import FileRef
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.task import CheckpointRef, StoredFile
 from intertie.model.token import Token
@@ -179,8 +180,7 @@ class StartRun(Value, frozen=True, kw_only=True):
     command: tuple[str, ...]
     shell: bool
     env: Mapping[str, str]
-    files: tuple[StoredFile, ...]
-    modes: tuple[int, ...]
+    files: tuple[FileRef, ...]
     outputs: tuple[str, ...]
     cpu: int
     memory: int

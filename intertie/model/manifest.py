@@ -9,20 +9,24 @@ An agent reads manifests that another machine wrote: every path is checked befor
 
 import json
 import re
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
+
+import msgspec
 
 from intertie.errors import invalid
 from intertie.model.spec import FileRef
-from intertie.model.texts import clashes, relative_path_fault
+from intertie.model.texts import clashes, relative_path_fault, text_fault
 from intertie.values import Value
 
 VERSION = 1
-MAX_FILES = 10_000
-MAX_BYTES = 16 << 20
+MAX_FILES = 100_000
+MAX_BYTES = 32 << 20
 """Size of the manifest itself."""
 
 _SHA256 = re.compile(r"[0-9a-f]{64}")
-_KEYS = frozenset({"mode", "path", "sha256", "size"})
+_KEYS = frozenset(FileRef.__struct_fields__)
+_MAX_LINK_BYTES = 4095
 
 
 class Manifest(Value, frozen=True, kw_only=True):
@@ -34,13 +38,13 @@ class Manifest(Value, frozen=True, kw_only=True):
     @property
     def size(self) -> int:
         """Bytes of all files."""
-        return sum(ref.size for ref in self.files)
+        return tree_size(self.files)
 
 
 def encode_manifest(manifest: Manifest) -> bytes:
     """The bytes of the blob."""
     files = [
-        {"mode": ref.mode, "path": ref.path, "sha256": ref.sha256, "size": ref.size}
+        {"mode": ref.mode, **msgspec.to_builtins(ref)}
         for ref in sorted(manifest.files, key=lambda ref: ref.path)
     ]
     body = {"files": files, "step": manifest.step, "version": VERSION}
@@ -64,25 +68,53 @@ def decode_manifest(data: bytes) -> Manifest:
     if len(body["files"]) > MAX_FILES:
         raise invalid("manifest.files", f"{len(body['files'])}; the limit is {MAX_FILES}")
     files = tuple(_file(f"manifest.files[{i}]", entry) for i, entry in enumerate(body["files"]))
-    for i, why in clashes(ref.path for ref in files):
-        raise invalid(f"manifest.files[{i}].path", why)
+    for field, problem in tree_errors(files):
+        raise invalid(f"manifest.files{field}", problem)
     return Manifest(step=body["step"], files=files)
 
 
 def _file(field: str, entry: Any) -> FileRef:  # noqa: ANN401 - anything that JSON can hold
-    if not isinstance(entry, dict) or set(entry) != _KEYS:
-        raise invalid(field, "must have mode, path, sha256 and size")
-    path, sha256, size, mode = (entry[key] for key in ("path", "sha256", "size", "mode"))
-    fault = relative_path_fault(path) if isinstance(path, str) else "must be text"
-    if fault:
-        raise invalid(f"{field}.path", fault)
-    if not isinstance(sha256, str) or not _SHA256.fullmatch(sha256):
-        raise invalid(f"{field}.sha256", "is not 64 lower-case hexadecimal digits")
-    if not _is_count(size):
-        raise invalid(f"{field}.size", "is not a size")
-    if not _is_count(mode) or mode > 0o777:
-        raise invalid(f"{field}.mode", "is not a mode of a file")
-    return FileRef(path=path, sha256=sha256, size=size, mode=mode)
+    if not isinstance(entry, dict) or not set(entry) <= _KEYS:
+        raise invalid(field, f"must be an object with keys from {', '.join(sorted(_KEYS))}")
+    try:
+        return msgspec.convert(entry, FileRef)
+    except msgspec.ValidationError as problem:
+        raise invalid(field, str(problem)) from None
+
+
+def tree_size(entries: Iterable[FileRef]) -> int:
+    """Return the bytes of all files of a tree, counting hard-linked files once."""
+    return sum({(ref.hardlink or ref.path, ref.sha256): ref.size for ref in entries}.values())
+
+
+def tree_errors(entries: Sequence[FileRef]) -> Iterator[tuple[str, str]]:
+    """Yield a field, such as `[3].path`, and a problem for each defect of an untrusted tree."""
+    for i, ref in enumerate(entries):
+        for field, problem in entry_errors(ref):
+            yield f"[{i}].{field}", problem
+    for i, problem in clashes(ref.path for ref in entries):
+        yield f"[{i}].path", problem
+
+
+def entry_errors(ref: FileRef, *, hashed: bool = True) -> Iterator[tuple[str, str]]:
+    """Yield a field and a problem for each defect of an entry. `hashed`: files need a digest."""
+    if problem := relative_path_fault(ref.path):
+        yield "path", problem
+    if not ref.is_file:
+        if ref.sha256 or ref.size or ref.hardlink or (ref.directory and ref.symlink):
+            yield "path", "must be only one of a file, a directory and a symbolic link"
+        if text_fault(ref.symlink) or len(ref.symlink) > _MAX_LINK_BYTES:
+            yield "symlink", "is not a valid link target"
+    elif (hashed or ref.sha256) and not _SHA256.fullmatch(ref.sha256):
+        yield "sha256", "is not 64 lower-case hexadecimal digits"
+    if ref.hardlink and (problem := relative_path_fault(ref.hardlink)):
+        yield "hardlink", problem
+    if not 0 <= ref.size < 2**63:
+        yield "size", f"{ref.size} is out of range"
+    if not 0 <= ref.mtime_ns < 2**63:
+        yield "mtime_ns", f"{ref.mtime_ns} is out of range"
+    if not 0 < ref.mode <= 0o777:
+        yield "mode", f"{ref.mode:#o} is not between 0o1 and 0o777"
 
 
 def _is_count(value: object) -> bool:

@@ -63,12 +63,25 @@ class Isolation(StrEnum):
 
 
 class FileRef(Value, frozen=True, kw_only=True):
-    """A file or folder of the task: a path below the work directory and the blob that fills it."""
+    """An entry of a directory tree: a regular file, a symbolic link or an empty directory.
+
+    `symlink` is the target of a link. `hardlink` is the path of another file of the tree with the
+    same inode; both have the digest and size. `mtime_ns` is 0 if unknown.
+    """
 
     path: str
     sha256: str = ""
     size: Bytes = 0
     mode: int = 0o644
+    mtime_ns: int = 0
+    directory: bool = False
+    symlink: str = ""
+    hardlink: str = ""
+
+    @property
+    def is_file(self) -> bool:
+        """Whether this is a regular file. Other entries have no blob and an empty `sha256`."""
+        return not (self.directory or self.symlink)
 
 
 class When(Value, frozen=True, kw_only=True):

@@ -47,6 +47,12 @@ def relative_path_fault(path: str) -> str:
     return ""
 
 
+def abbreviated(items: Sequence[str], limit: int = 8) -> str:
+    """Join the first `limit` items for a message and say how many more there are."""
+    more = f" and {len(items) - limit} more" if len(items) > limit else ""
+    return ", ".join(items[:limit]) + more
+
+
 def clashes(paths: Iterable[str]) -> Sequence[tuple[int, str]]:
     """The index of each path that is given before, or lies below one that is given, and why."""
     listed = tuple(paths)

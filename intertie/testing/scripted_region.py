@@ -416,7 +416,6 @@ def start_order(
             "INTERTIE_NODE_RANK": "0",
         },
         "files": (),
-        "modes": (),
         "outputs": (),
         "cpu": 500,
         "memory": 256 << 20,

@@ -223,7 +223,9 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
             raise invalid("spec.project", f"native tasks belong to {self._region} itself")
         if spec.array:
             raise invalid("spec.array", "native tasks are submitted one by one")
-        named = [(f"run.files[{i}].sha256", f.sha256) for i, f in enumerate(spec.run.files)]
+        named = [
+            (f"run.files[{i}].sha256", f.sha256) for i, f in enumerate(spec.run.files) if f.is_file
+        ]
         named += [(f"{field}.uri", digest_of(item)) for field, item in items_of(spec)]
         digests = [digest for _, digest in named]
         for (field, _), stat in zip(named, await self._blobs.stat(digests), strict=True):

@@ -11,7 +11,6 @@ torn (a crash of the machine, a task of the same user) is dropped and fetched ag
 import asyncio
 import hashlib
 import os
-import shutil
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -129,35 +128,3 @@ class BlobCache:
 
 def _state(status: os.stat_result) -> tuple[int, int]:
     return status.st_size, status.st_mtime_ns
-
-
-def place(blob: Path, target: Path, mode: int, uid: int | None) -> None:
-    """Put a blob at a path of a run that has no process yet. Blocks.
-
-    A file that nobody may write is a link into the cache, owned by us; any other is the run's own.
-    """
-    target.unlink(missing_ok=True)
-    if mode & 0o333 == 0:
-        try:
-            os.link(blob, target)
-        except OSError:  # another file system, or too many links
-            pass
-        else:
-            return
-    shutil.copyfile(blob, target)
-    target.chmod(mode & 0o777)
-    if uid is not None:
-        os.chown(target, uid, uid, follow_symlinks=False)
-
-
-def make_parents(root: Path, path: str, uid: int | None) -> Path:
-    """The folders above a relative path below `root`, owned by the run; returns the path."""
-    folder = root
-    *parents, name = path.split("/")
-    for part in parents:
-        folder = folder / part
-        with suppress(FileExistsError):
-            folder.mkdir(0o700)
-            if uid is not None:
-                os.chown(folder, uid, uid, follow_symlinks=False)
-    return folder / name

@@ -9,16 +9,15 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from edge_agent.adapters.files.confined import Confined, RefusedError
 from edge_agent.adapters.files.folders import Folders
 from edge_agent.adapters.region.blobs import RegionBlobs
-from edge_agent.adapters.work.sources import Bytes, task_files
+from edge_agent.adapters.work.sources import Bytes, hash_tree, task_files
 from edge_agent.domain.events import RunKey, SavedCheckpoint
 from intertie.errors import IntertieError
 from intertie.model.manifest import Manifest, encode_manifest
-from intertie.model.spec import FileRef
 from intertie.ports import Clock
 from intertie.telemetry.logs import logger
+from intertie.tree.reader import RefusedError, TreeReader
 
 MAX_STEP = 1 << 43
 TRIES = 3
@@ -44,7 +43,7 @@ class Checkpoints:
         self, key: RunKey, slot: int, above_step: int, disk: int
     ) -> SavedCheckpoint | None:
         """Upload the newest entry above a step; None unless it can be read and fits on `disk`."""
-        place = Confined(Path(self._folders.of(key).checkpoint), self._folders.uid(slot))
+        place = TreeReader(Path(self._folders.of(key).checkpoint), self._folders.uid(slot))
         for _ in range(TRIES):
             entry = await asyncio.to_thread(_newest, place, above_step)
             if entry is None:
@@ -58,19 +57,14 @@ class Checkpoints:
                 return None
         return None
 
-    async def _save(self, place: Confined, entry: _Entry, disk: int) -> SavedCheckpoint:
-        files = await asyncio.to_thread(task_files, place, str(entry.step), disk)
+    async def _save(self, place: TreeReader, entry: _Entry, disk: int) -> SavedCheckpoint:
+        tree = TreeReader(place.root / str(entry.step), place.uid)
+        listing = await asyncio.to_thread(tree.scan)
+        files = await asyncio.to_thread(hash_tree, tree, listing.entries, disk)
         if not files:
             raise RefusedError("it is empty")
-        await self._blobs.upload(files)
-        prefix = len(f"{entry.step}/")
-        manifest = Manifest(
-            step=entry.step,
-            files=tuple(
-                FileRef(path=f.path[prefix:], sha256=f.sha256, size=f.size, mode=f.mode)
-                for f in files
-            ),
-        )
+        await self._blobs.upload(task_files(tree, files))
+        manifest = Manifest(step=entry.step, files=files)
         blob = Bytes(encode_manifest(manifest))
         await self._blobs.upload([blob])
         now = self._clock.now()
@@ -83,11 +77,11 @@ class Checkpoints:
         )
 
 
-def _newest(place: Confined, above_step: int) -> _Entry | None:
+def _newest(place: TreeReader, above_step: int) -> _Entry | None:
     """The highest step; its change time is when it got its name."""
     best: _Entry | None = None
     try:
-        entries = os.scandir(place.folder)
+        entries = os.scandir(place.root)
     except FileNotFoundError:
         return None
     with entries:

@@ -8,11 +8,10 @@ import asyncio
 from collections.abc import Sequence
 from pathlib import Path
 
-from edge_agent.adapters.files.confined import Confined, RefusedError
 from edge_agent.adapters.files.folders import Folders, RunFolders
 from edge_agent.adapters.region.blobs import RegionBlobs
 from edge_agent.adapters.work.checkpoints import Checkpoints
-from edge_agent.adapters.work.sources import TaskFile, log_pieces, task_files
+from edge_agent.adapters.work.sources import TaskFile, hash_tree, log_pieces, task_files
 from edge_agent.domain.events import Collect, Collected
 from edge_agent.keeper.logs import LogReader
 from intertie.errors import IntertieError
@@ -21,6 +20,7 @@ from intertie.model.agentlink import listing_fault
 from intertie.model.task import StoredFile
 from intertie.model.texts import relative_path_fault
 from intertie.telemetry.logs import logger
+from intertie.tree.reader import RefusedError, TreeReader
 
 STREAMS = ("stdout", "stderr")
 MAX_FAULT = 2_000
@@ -40,7 +40,7 @@ class Collector:
     async def collect(self, order: Collect) -> Collected:
         """Upload everything; the event that says what there is."""
         folders = self._folders.of(order.key)
-        place = Confined(Path(folders.out), self._folders.uid(order.slot))
+        place = TreeReader(Path(folders.out), self._folders.uid(order.slot))
         outputs, fault = await self._outputs(place, order.order.outputs, order.order.disk)
         # It quotes names that the task chose, which need not be text.
         fault = fault.encode(errors="backslashreplace").decode()[:MAX_FAULT]
@@ -56,7 +56,7 @@ class Collector:
         )
 
     async def _outputs(
-        self, place: Confined, paths: Sequence[str], disk: int
+        self, place: TreeReader, paths: Sequence[str], disk: int
     ) -> tuple[tuple[StoredFile, ...], str]:
         found: list[TaskFile] = []
         faults: list[str] = []
@@ -68,13 +68,13 @@ class Collector:
                 faults.append(f"the output {path} was not written")
             except (RefusedError, OSError) as fault:
                 faults.append(f"the output {path} cannot be kept: {fault}")
-            if too_many := listing_fault([file.path for file in found]):
+            if too_many := listing_fault([file.entry.path for file in found]):
                 return (), f"the outputs cannot be kept: {too_many}; pack them into an archive"
         try:
             await self._blobs.upload(found)
         except (IntertieError, RefusedError, OSError) as fault:
             return (), "; ".join([*faults, f"the outputs cannot be kept: {fault}"])
-        return tuple(_stored(file, file.path) for file in found), "; ".join(faults)
+        return tuple(_stored(file, file.entry.path) for file in found), "; ".join(faults)
 
     async def _logs(self, folders: RunFolders) -> tuple[StoredFile, ...]:
         kept: list[StoredFile] = []
@@ -91,11 +91,14 @@ class Collector:
         return tuple(kept)
 
 
-def _output(place: Confined, path: str, most_bytes: int) -> list[TaskFile]:
+def _output(place: TreeReader, path: str, most_bytes: int) -> list[TaskFile]:
     fault = relative_path_fault(path)
     if fault:
         raise RefusedError(fault)
-    return task_files(place, path, most_bytes)
+    entries = [e for e in place.scan().entries if f"{e.path}/".startswith(f"{path}/")]
+    if not entries:
+        raise FileNotFoundError(path)
+    return task_files(place, hash_tree(place, entries, most_bytes))
 
 
 def _last_words(folders: RunFolders) -> str:

@@ -5,11 +5,13 @@ the region, by its digest.
 """
 
 import hashlib
-import os
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from edge_agent.adapters.files.confined import Confined, RefusedError
 from edge_agent.keeper.logs import LogReader
+from intertie.model.manifest import tree_size
+from intertie.model.spec import FileRef
+from intertie.tree.reader import RefusedError, TreeReader
 
 _STEP_BYTES = 256 << 10
 
@@ -38,45 +40,32 @@ class Bytes:
 class TaskFile:
     """A plain file of a run, opened anew for each piece: many of them hold no descriptors."""
 
-    place: Confined
-    path: str
+    tree: TreeReader
+    entry: FileRef
     sha256: str
     size: int
-    mode: int
-
-    @classmethod
-    def of(cls, place: Confined, path: str) -> "TaskFile":
-        """Hash it. Blocks. Raises FileNotFoundError, RefusedError."""
-        fd = place.open(path)
-        try:
-            digest, size = hashlib.sha256(), 0
-            while data := os.read(fd, _STEP_BYTES):
-                digest.update(data)
-                size += len(data)
-            mode = os.fstat(fd).st_mode & 0o777
-        finally:
-            os.close(fd)
-        return cls(place, path, digest.hexdigest(), size, mode)
 
     def read(self, offset: int, limit: int) -> bytes:
         """Some bytes of it."""
-        fd = self.place.open(self.path)
-        try:
-            return os.pread(fd, limit, offset)
-        finally:
-            os.close(fd)
+        return self.tree.read(self.entry, offset, limit)
 
 
-def task_files(place: Confined, path: str, most_bytes: int) -> list[TaskFile]:
-    """The files at a path; none is read if they have more than `most_bytes` together.
+def hash_tree(tree: TreeReader, entries: Sequence[FileRef], max_bytes: int) -> tuple[FileRef, ...]:
+    """Return scanned entries with their digests. Blocks.
 
-    Blocks. Raises FileNotFoundError, RefusedError.
+    Raises:
+        RefusedError: they exceed `max_bytes` (sparse files count in full), or a file has shrunk.
+        OSError: a file is missing or unreadable.
     """
-    paths = place.files(path)
-    size = sum(map(place.size, paths))
-    if size > most_bytes:
-        raise RefusedError(f"it has {size} bytes, and resources.disk leaves {most_bytes}")
-    return [TaskFile.of(place, each) for each in paths]
+    size = tree_size(entries)
+    if size > max_bytes:
+        raise RefusedError(f"the files have {size} bytes, and resources.disk allows {max_bytes}")
+    return tree.with_digests(entries)
+
+
+def task_files(tree: TreeReader, entries: Sequence[FileRef]) -> list[TaskFile]:
+    """Return the blobs to upload for hashed entries."""
+    return [TaskFile(tree, entry, entry.sha256, entry.size) for entry in entries if entry.is_file]
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,21 +5,22 @@ a region that is away, since a run is accepted for good.
 """
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
-from edge_agent.adapters.files.cache import BlobCache, make_parents, place
+from edge_agent.adapters.files.cache import BlobCache
 from edge_agent.adapters.files.folders import Folders
 from edge_agent.adapters.files.trees import Trees
 from edge_agent.adapters.region.blobs import RegionBlobs
 from edge_agent.domain.events import Stage, Staged, StagingFailed
-from intertie.errors import IntertieError, Reason, invalid
+from intertie.errors import IntertieError, Reason
 from intertie.model.manifest import MAX_BYTES, decode_manifest
 from intertie.model.spec import FileRef
 from intertie.model.task import CheckpointRef
-from intertie.model.texts import clashes, relative_path_fault
 from intertie.telemetry.logs import logger
+from intertie.tree.writer import TreeWriter
+from intertie.values import changed
 
 _log = logger(__name__)
 
@@ -48,12 +49,7 @@ class Stager:
         folders = self._trees.make(order.key, order.slot)
         uid = self._folders.uid(order.slot)
         start = order.order
-        modes = (*start.modes, *(0o644 for _ in start.files[len(start.modes) :]))
-        files = [
-            FileRef(path=f.path, sha256=f.sha256, size=f.size, mode=mode)
-            for f, mode in zip(start.files, modes, strict=False)
-        ]
-        await self._fill(Path(folders.work), files, uid)
+        await self._fill(Path(folders.work), start.files, uid)
         resumed = await self._restore(start.checkpoint, Path(folders.checkpoint), uid)
         return Staged(key=order.key, resumed_step=resumed)
 
@@ -67,8 +63,8 @@ class Stager:
             return 0
         try:
             manifest = decode_manifest(await self._blobs.get(ref.manifest, MAX_BYTES))
-            entry = make_parents(folder, str(manifest.step), uid)
-            await self._fill(folder, [_below(entry.name, file) for file in manifest.files], uid)
+            files = [changed(f, path=f"{manifest.step}/{f.path}") for f in manifest.files]
+            await self._fill(folder, files, uid)
         except IntertieError as fault:
             if fault.reason is not Reason.NOT_FOUND:
                 raise
@@ -76,30 +72,15 @@ class Stager:
             return 0
         return manifest.step
 
-    async def _fill(self, root: Path, files: list[FileRef], uid: int | None) -> None:
-        _check(files)
-        with self._cache.holding(ref.sha256 for ref in files):
-            for ref in files:
+    async def _fill(self, root: Path, entries: Sequence[FileRef], uid: int | None) -> None:
+        writer = TreeWriter(root, entries, uid)
+        with self._cache.holding(ref.sha256 for ref in writer.files):
+            for ref in writer.files:
                 fetch = partial(self._blobs.download, ref.sha256, ref.size)
                 await self._cache.need(ref.sha256, ref.size, fetch)
-            await asyncio.to_thread(self._place_all, root, files, uid)
+            await asyncio.to_thread(self._write, writer)
 
-    def _place_all(self, root: Path, files: Iterable[FileRef], uid: int | None) -> None:
-        for ref in files:
-            target = make_parents(root, ref.path, uid)
-            place(self._cache.path(ref.sha256), target, ref.mode, uid)
-
-
-def _below(folder: str, ref: FileRef) -> FileRef:
-    return FileRef(path=f"{folder}/{ref.path}", sha256=ref.sha256, size=ref.size, mode=ref.mode)
-
-
-def _check(files: list[FileRef]) -> None:
-    for index, ref in enumerate(files):
-        fault = relative_path_fault(ref.path)
-        if fault:
-            raise invalid(f"files[{index}].path", fault)
-        if len(ref.sha256) != 64 or not set(ref.sha256) <= set("0123456789abcdef"):
-            raise invalid(f"files[{index}].sha256", "is not 64 lower-case hexadecimal digits")
-    for index, why in clashes(ref.path for ref in files):
-        raise invalid(f"files[{index}].path", why)
+    def _write(self, writer: TreeWriter) -> None:
+        for ref in writer.files:
+            writer.copy(ref, self._cache.path(ref.sha256))
+        writer.finish()

@@ -2,13 +2,13 @@
 
 from collections.abc import Sequence
 
+from intertie.model.manifest import entry_errors
 from intertie.model.spec import FileRef, RunSpec, TaskSpec
 from intertie.model.texts import clashes, relative_path_fault, text_fault
 from intertie.model.validate import limits
 from intertie.model.validate.task import check_duration
 from intertie.model.validate.violations import Violations
 
-_HEX = "0123456789abcdef"
 RESERVED_ENV = "INTERTIE_"
 """Variables that the agent sets; a task may not."""
 
@@ -123,13 +123,9 @@ def _files(files: Sequence[FileRef], found: Violations, *, packed: bool) -> None
         )
         return
     for i, ref in enumerate(files):
-        if fault := relative_path_fault(ref.path):
-            found.add(f"run.files[{i}].path", fault)
-        if (packed or ref.sha256) and (len(ref.sha256) != 64 or ref.sha256.strip(_HEX)):
-            found.add(f"run.files[{i}].sha256", "is not 64 lower-case hexadecimal digits")
-        if not 0 <= ref.size <= limits.MAX_FILES_BYTES:
+        for field, problem in entry_errors(ref, hashed=packed):
+            found.add(f"run.files[{i}].{field}", problem)
+        if ref.size > limits.MAX_FILES_BYTES:
             found.add(f"run.files[{i}].size", f"{ref.size} is not between 0 and 64 GiB")
-        if not 0 < ref.mode <= 0o777:
-            found.add(f"run.files[{i}].mode", f"{ref.mode:#o} is not between 0o1 and 0o777")
     for i, why in clashes([ref.path for ref in files]):
         found.contradiction(f"run.files[{i}].path", why)

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from intertie.model.agentlink import StartRun, StopRun
 from intertie.model.inputs import items_of, path_of, staged_files, variable_of
 from intertie.model.states import Outcome
-from intertie.model.task import StoredFile
 from regional.domain.runs.run import RegionRun
 
 MAX_NOTICE_MS = 600_000
@@ -36,8 +35,7 @@ def start_order(run: RegionRun, lease_ms: int, paths: Areas) -> StartRun:
         command=command,
         shell=spec.run.shell,
         env=environment(run),
-        files=tuple(StoredFile(path=f.path, sha256=f.sha256, size=f.size) for f in files),
-        modes=tuple(f.mode for f in files),
+        files=files,
         outputs=tuple(output.path for output in spec.outputs) if keeps else (),
         cpu=run.shape.cpu,
         memory=run.shape.memory,

@@ -27,7 +27,7 @@ from intertie.config import load
 from intertie.model.agentlink import StartRun
 from intertie.model.names import task_id
 from intertie.model.pool import NodeCapability
-from intertie.model.task import StoredFile
+from intertie.model.spec import FileRef
 from intertie.testing.pki import FederationPki, federation_pki
 from intertie.testing.scripted_region import ScriptedRegion, start_order
 from intertie.testing.waiting import PATIENCE_S, eventually, eventually_sync
@@ -185,8 +185,7 @@ class Site:
     def files(self, *files: tuple[str, str, int, int]) -> dict[str, Any]:
         """Fields of an order: (path, digest, size, mode) each."""
         return {
-            "files": tuple(StoredFile(path=f[0], sha256=f[1], size=f[2]) for f in files),
-            "modes": tuple(f[3] for f in files),
+            "files": tuple(FileRef(path=f[0], sha256=f[1], size=f[2], mode=f[3]) for f in files),
         }
 
     def hold_blobs(self, held_back: str) -> None:

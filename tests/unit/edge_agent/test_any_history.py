@@ -28,6 +28,7 @@ from edge_agent.domain.events import (
     Staged,
 )
 from intertie.model.agentlink import AckRun, AckUsage, StartRun, UsageSample
+from intertie.model.spec import FileRef
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import StoredFile
 from intertie.values import changed
@@ -101,7 +102,7 @@ class World:
         task = f"projects/p1/tasks/07-01a22e89-65ab-704c-b12f-be4a9bae32c{pick % 3}"
         sub = self.newest.get(task, 0) + 1
         self.newest[task] = sub
-        files = {"files": (FILE,), "modes": (0o644,)} if pick % 2 else {}
+        files = {"files": (FileRef(path="a", sha256="a" * 64, size=1),)} if pick % 2 else {}
         outputs = ("out",) if pick % 5 == 0 else ()
         order = self.desk.order(task=task, sub=sub, outputs=outputs, **files)
         self.orders[RunKey(order.task, order.token)] = order

@@ -5,13 +5,13 @@ from typing import Any
 import pytest
 
 from edge_agent.domain.events import Abandon, BeatSent, Launch, RegionDown, RunKey, Staged
-from intertie.model.task import StoredFile
+from intertie.model.spec import FileRef
 
 
 @pytest.fixture
 def staged(desk: Any) -> Staged:
     """What will end the staging of a `stay` run."""
-    order = desk.start(files=(StoredFile(path="a", sha256="a" * 64, size=1),), modes=(0o644,))
+    order = desk.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
     return Staged(key=RunKey(order.task, order.token), resumed_step=0)
 
 

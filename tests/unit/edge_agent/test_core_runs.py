@@ -25,6 +25,7 @@ from edge_agent.domain.events import (
 from edge_agent.domain.run import NEXT, PUBLIC
 from intertie.drive.effects import Tick
 from intertie.model.agentlink import AckRun, CheckpointOffer, StartRun, UsageSample
+from intertie.model.spec import FileRef
 from intertie.model.states import RUN_TRANSITIONS, Outcome, RunState
 from intertie.model.task import StoredFile
 from intertie.values import changed
@@ -59,7 +60,7 @@ def test_a_repeated_order_starts_nothing_twice(desk: Any) -> None:
 
 
 def test_files_are_staged_before_a_run_is_launched(desk: Any) -> None:
-    order = desk.start(files=(FILE,), modes=(0o644,))
+    order = desk.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
     assert desk.outward == [Stage(key_of(order), order, 0)]
     desk.tell(Staged(key=key_of(order), resumed_step=9))
     assert isinstance(desk.outward[-1], Launch)
@@ -69,14 +70,14 @@ def test_files_are_staged_before_a_run_is_launched(desk: Any) -> None:
 
 
 def test_a_failed_staging_ends_the_run_with_closed_books(desk: Any) -> None:
-    order = desk.start(files=(FILE,), modes=(0o644,))
+    order = desk.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
     desk.tell(StagingFailed(key=key_of(order), message="no such blob"))
     assert desk.end(order).evidence == {"staging": "no such blob"}
     assert [(s.boot_ms, s.final) for s in desk.samples(order)] == [(0, True)]
 
 
 def test_a_stop_while_staging_abandons_it_and_ends_the_run(desk: Any) -> None:
-    order = desk.start(files=(FILE,), modes=(0o644,))
+    order = desk.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
     assert Abandon(key_of(order)) in desk.stop(order)
     assert desk.end(order).evidence == {"stopped": "asked"}
     assert desk.tell(Staged(key=key_of(order), resumed_step=0)) == []
@@ -317,7 +318,7 @@ def test_a_restarted_link_stops_again_what_it_was_told_to_stop(desk: Any) -> Non
 
 
 def test_a_restarted_link_stages_and_collects_anew(desk: Any) -> None:
-    staging = desk.start(files=(FILE,), modes=(0o644,))
+    staging = desk.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
     collecting = desk.start(task=staging.task[:-1] + "4", sub=2, outputs=("a",))
     desk.exits(desk.runs(collecting))
     desk.restart()

@@ -9,8 +9,7 @@ from typing import Any
 
 import pytest
 
-from edge_agent.adapters.files.cache import BlobCache, make_parents, place
-from edge_agent.adapters.files.confined import Confined, RefusedError
+from edge_agent.adapters.files.cache import BlobCache
 from edge_agent.adapters.files.folders import TASK_FOLDERS, Folders
 from edge_agent.adapters.files.trees import Trees, remove_tree
 from edge_agent.domain.events import RunKey
@@ -139,51 +138,6 @@ def test_a_tree_deeper_than_a_recursion_is_removed(tmp_path: Path) -> None:
     os.close(here)
     remove_tree(str(root))
     assert not root.exists()
-
-
-# --- files of tasks ----------------------------------------------------------------------------
-
-
-def test_plain_files_are_found_in_order_and_read(tmp_path: Path) -> None:
-    (tmp_path / "d").mkdir()
-    for name in ("b", "d/c", "a"):
-        (tmp_path / name).write_text(name)
-    confined = Confined(tmp_path, None)
-    assert confined.files("") == ["a", "b", "d/c"]
-    assert confined.files("d") == ["d/c"]
-    assert confined.files("a") == ["a"]
-    fd = confined.open("d/c")
-    assert os.read(fd, 10) == b"d/c"
-    os.close(fd)
-
-
-@pytest.mark.parametrize("where", ["link", "folder/secret", "pipe", "folder"])
-def test_what_is_no_plain_file_inside_is_refused(tmp_path: Path, where: str) -> None:
-    outside = tmp_path / "outside"
-    outside.mkdir()
-    (outside / "secret").write_text("s")
-    inside = tmp_path / "inside"
-    inside.mkdir()
-    (inside / "link").symlink_to(outside / "secret")
-    (inside / "folder").symlink_to(outside)
-    os.mkfifo(inside / "pipe")
-    confined = Confined(inside, None)
-    with pytest.raises(RefusedError):
-        confined.open(where)
-    assert confined.files("") == []
-
-
-def test_a_file_of_another_user_is_not_the_tasks_to_give_away(tmp_path: Path) -> None:
-    (tmp_path / "mine").write_text("x")
-    with pytest.raises(RefusedError, match="own file"):
-        Confined(tmp_path, os.geteuid() + 1).open("mine")
-
-
-def test_a_missing_file_is_told_apart_from_a_refused_one(tmp_path: Path) -> None:
-    with pytest.raises(FileNotFoundError):
-        Confined(tmp_path, None).open("a/b")
-    with pytest.raises(FileNotFoundError):
-        Confined(tmp_path, None).files("a")
 
 
 # --- the cache ---------------------------------------------------------------------------------
@@ -337,20 +291,3 @@ async def test_a_blob_is_synced_before_it_gets_its_name(
     monkeypatch.setattr("os.fsync", synced)
     await use(cache)
     assert named == [False]
-
-
-def test_a_writable_file_is_a_copy_and_a_read_only_one_a_link(tmp_path: Path) -> None:
-    blob = tmp_path / "blob"
-    blob.write_bytes(b"data")
-    blob.chmod(0o444)
-    place(blob, tmp_path / "copy", 0o755, None)
-    place(blob, tmp_path / "link", 0o444, None)
-    assert (tmp_path / "copy").stat().st_mode & 0o777 == 0o755
-    assert (tmp_path / "copy").stat().st_ino != blob.stat().st_ino
-    assert (tmp_path / "link").stat().st_ino == blob.stat().st_ino
-
-
-def test_parents_are_made_private(tmp_path: Path) -> None:
-    target = make_parents(tmp_path, "a/b/c", None)
-    assert target == tmp_path / "a/b/c"
-    assert (tmp_path / "a/b").stat().st_mode & 0o777 == 0o700

@@ -28,7 +28,7 @@ def test_the_node_gets_data_as_files_and_the_program_its_place(linked: Any, ask:
     _, out = linked.assign(with_data(TaskSpec(run=run)))
     (order,) = ask.sent(out, StartRun)
     assert [(f.path, f.size) for f in order.files] == [("a.py", 3), ("data/corpus", 9)]
-    assert order.modes == (0o644, 0o444)
+    assert [file.mode for file in order.files] == [0o644, 0o444]
     assert order.env["INTERTIE_DATA_CORPUS"] == "data/corpus"
 
 

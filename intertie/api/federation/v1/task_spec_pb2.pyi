@@ -143,16 +143,24 @@ class RunSpec(_message.Message):
     def __init__(self, command: _Optional[_Iterable[str]] = ..., shell: bool = ..., image: _Optional[str] = ..., function: _Optional[str] = ..., variants: _Optional[_Iterable[_Union[Variant, _Mapping]]] = ..., workdir: _Optional[str] = ..., files: _Optional[_Iterable[_Union[FileRef, _Mapping]]] = ..., env: _Optional[_Mapping[str, str]] = ..., timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class FileRef(_message.Message):
-    __slots__ = ("path", "sha256", "size_bytes", "mode")
+    __slots__ = ("path", "sha256", "size_bytes", "mode", "mtime_ns", "directory", "symlink", "hardlink")
     PATH_FIELD_NUMBER: _ClassVar[int]
     SHA256_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
+    MTIME_NS_FIELD_NUMBER: _ClassVar[int]
+    DIRECTORY_FIELD_NUMBER: _ClassVar[int]
+    SYMLINK_FIELD_NUMBER: _ClassVar[int]
+    HARDLINK_FIELD_NUMBER: _ClassVar[int]
     path: str
     sha256: str
     size_bytes: int
     mode: int
-    def __init__(self, path: _Optional[str] = ..., sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., mode: _Optional[int] = ...) -> None: ...
+    mtime_ns: int
+    directory: bool
+    symlink: str
+    hardlink: str
+    def __init__(self, path: _Optional[str] = ..., sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., mode: _Optional[int] = ..., mtime_ns: _Optional[int] = ..., directory: bool = ..., symlink: _Optional[str] = ..., hardlink: _Optional[str] = ...) -> None: ...
 
 class Variant(_message.Message):
     __slots__ = ("when", "command", "image", "resources")

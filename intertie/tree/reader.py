@@ -1,0 +1,137 @@
+"""List and read a directory tree that a less privileged process may control. All calls block."""
+
+import hashlib
+import os
+import stat
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+from intertie.model.manifest import MAX_FILES
+from intertie.model.spec import FileRef
+from intertie.model.texts import relative_path_fault
+from intertie.tree.paths import open_parent, portable_name
+from intertie.values import changed
+
+_CHUNK_BYTES = 1 << 20
+_SPECIAL = {stat.S_IFSOCK: "socket", stat.S_IFIFO: "named pipe"}
+
+Select = Callable[[str, bool], bool]
+"""Takes a path and whether it is a directory. False leaves it out, with everything below it."""
+
+
+class RefusedError(Exception):
+    """A tree or file must not be read; the message says why."""
+
+
+@dataclass(frozen=True, slots=True)
+class Listing:
+    """The result of a scan.
+
+    Attributes:
+        entries: sorted by path, without digests.
+        skipped: one message per path that cannot be transferred. Show these to the user.
+    """
+
+    entries: tuple[FileRef, ...]
+    skipped: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class TreeReader:
+    """Reads below `root` and never follows a symbolic link.
+
+    With a `uid`, only files of that user are read: a task must not obtain another user's file by
+    making a hard link to it.
+    """
+
+    root: Path
+    uid: int | None = None
+
+    def scan(self, select: Select | None = None, max_entries: int = MAX_FILES) -> Listing:
+        """List the tree without reading file contents.
+
+        Raises:
+            RefusedError: there are more than `max_entries` entries.
+            OSError: a directory is unreadable, or changed during the scan.
+        """
+        entries: list[FileRef] = []
+        skipped: list[str] = []
+        inodes: dict[tuple[int, int], str] = {}
+        pending = [""]
+        while pending:
+            prefix = pending.pop()
+            is_empty = True
+            with open_parent(self.root, prefix) as (fd, _):
+                for name in sorted(os.listdir(fd)):  # noqa: PTH208 - a descriptor, not a path
+                    path = prefix + portable_name(name)
+                    status = os.stat(name, dir_fd=fd, follow_symlinks=False)
+                    if select is not None and not select(path, stat.S_ISDIR(status.st_mode)):
+                        pass
+                    elif problem := self._problem(path, status):
+                        skipped.append(problem)
+                        continue
+                    elif stat.S_ISDIR(status.st_mode):
+                        pending.append(f"{path}/")
+                    elif stat.S_ISLNK(status.st_mode):
+                        target = portable_name(os.readlink(name, dir_fd=fd))
+                        entries.append(FileRef(path=path, symlink=target))
+                    else:
+                        entries.append(_file_entry(path, status, inodes))
+                    is_empty = False
+            if prefix and is_empty:
+                entries.append(FileRef(path=prefix[:-1], directory=True))
+            if len(entries) + len(skipped) > max_entries:
+                raise RefusedError(f"there are more than {max_entries} files")
+        return Listing(tuple(sorted(entries, key=lambda entry: entry.path)), tuple(skipped))
+
+    def with_digests(self, entries: Iterable[FileRef]) -> tuple[FileRef, ...]:
+        """Return the entries of a scan with the SHA-256 of each file. Raises as `read` does."""
+        digests: dict[str, str] = {}
+        result = []
+        for entry in entries:
+            key = entry.hardlink or entry.path
+            if entry.is_file and key not in digests:
+                digest = hashlib.sha256()
+                for offset in range(0, entry.size, _CHUNK_BYTES):
+                    digest.update(self.read(entry, offset, _CHUNK_BYTES))
+                digests[key] = digest.hexdigest()
+            result.append(changed(entry, sha256=digests.get(key, "")))
+        return tuple(result)
+
+    def read(self, entry: FileRef, offset: int, limit: int) -> bytes:
+        """Return up to `limit` bytes of a file, within the size that it had at the scan.
+
+        Raises:
+            RefusedError: it has shrunk, or is no longer a regular file of the user.
+            OSError: it is missing or unreadable, or its path now contains a link.
+        """
+        with open_parent(self.root, entry.path) as (parent, name):
+            # O_NONBLOCK: opening a named pipe would wait for a writer.
+            fd = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent)
+        try:
+            status = os.fstat(fd)
+            if self._problem(entry.path, status) or status.st_size < entry.size:
+                raise RefusedError(f"{entry.path!r} changed while it was read")
+            return os.pread(fd, min(limit, entry.size - offset), offset)
+        finally:
+            os.close(fd)
+
+    def _problem(self, path: str, status: os.stat_result) -> str:
+        kind = stat.S_IFMT(status.st_mode)
+        if kind not in (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK):
+            return f"{path!r} is a {_SPECIAL.get(kind, 'device')}"
+        if kind == stat.S_IFREG and self.uid not in (None, status.st_uid):
+            return f"{path!r} is not the task's own file"
+        return relative_path_fault(path)
+
+
+def _file_entry(path: str, status: os.stat_result, inodes: dict[tuple[int, int], str]) -> FileRef:
+    first = inodes.setdefault((status.st_dev, status.st_ino), path) if status.st_nlink > 1 else path
+    return FileRef(
+        path=path,
+        size=status.st_size,
+        mode=status.st_mode & 0o777 | stat.S_IRUSR,
+        mtime_ns=min(max(status.st_mtime_ns, 1), 2**63 - 1),
+        hardlink="" if first == path else first,
+    )

@@ -1,0 +1,95 @@
+"""Recreate a tree from entries that another machine listed. All calls block."""
+
+import os
+import secrets
+import shutil
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import BinaryIO
+
+from intertie.errors import invalid
+from intertie.model.manifest import tree_errors
+from intertie.model.spec import FileRef
+from intertie.tree.paths import local_name, open_parent
+
+
+class TreeWriter:
+    """Writes entries below `root`, never outside it and never through a symbolic link.
+
+    Call `create` or `copy` for each of `files`, then `finish`. An entry appears under its name only
+    when it is complete, and replaces a file or link of that name. For a user's directory use
+    `download_tree`, which checks first. The methods raise OSError.
+
+    Args:
+        root: an existing directory.
+        entries: the tree, or any subset of it.
+        uid: owner of everything created; None for the current user.
+
+    Raises:
+        IntertieError: INVALID_FIELD if an entry is malformed or two entries conflict.
+    """
+
+    def __init__(self, root: Path, entries: Sequence[FileRef], uid: int | None = None) -> None:
+        for field, problem in tree_errors(entries):
+            raise invalid(f"files{field}", problem)
+        self._root = root
+        self._uid = uid
+        # A hard link is made only to a file that this writer creates; otherwise it is a copy.
+        originals = {(e.path, e.sha256) for e in entries if e.is_file and not e.hardlink}
+        self.files: list[FileRef] = []
+        self._others: list[FileRef] = []
+        for entry in entries:
+            needs_content = entry.is_file and (entry.hardlink, entry.sha256) not in originals
+            (self.files if needs_content else self._others).append(entry)
+
+    @contextmanager
+    def create(self, entry: FileRef) -> Iterator[BinaryIO]:
+        """Yield a file to write the content to. It is discarded if the block raises."""
+        with self._replacing(entry) as (parent, name):
+            fd = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent)
+            with os.fdopen(fd, "wb") as file:
+                yield file
+                file.flush()
+                with suppress(PermissionError):  # FAT and SMB mounts have no permission bits.
+                    os.fchmod(fd, entry.mode)
+                if entry.mtime_ns:
+                    os.utime(fd, ns=(entry.mtime_ns, entry.mtime_ns))
+                if self._uid is not None:
+                    os.fchown(fd, self._uid, self._uid)
+
+    def copy(self, entry: FileRef, source: Path) -> None:
+        """Create a file from a cached blob. Read-only input data is hard-linked if possible."""
+        if entry.mode & 0o333 == 0 and not entry.mtime_ns:
+            with suppress(OSError), self._replacing(entry) as (parent, name):
+                os.link(source, name, dst_dir_fd=parent)
+                return
+        with source.open("rb") as content, self.create(entry) as file:
+            shutil.copyfileobj(content, file, 1 << 20)
+
+    def finish(self) -> None:
+        """Create the empty directories, symbolic links and hard links."""
+        for entry in self._others:
+            if entry.directory:
+                with open_parent(self._root, f"{entry.path}/", create=True, uid=self._uid):
+                    continue
+            with self._replacing(entry) as (parent, name):
+                if entry.symlink:
+                    os.symlink(local_name(entry.symlink), name, dir_fd=parent)
+                    if self._uid is not None:
+                        os.chown(name, self._uid, self._uid, dir_fd=parent, follow_symlinks=False)
+                    continue
+                with open_parent(self._root, entry.hardlink) as (fd, original):
+                    os.link(original, name, src_dir_fd=fd, dst_dir_fd=parent, follow_symlinks=False)
+
+    @contextmanager
+    def _replacing(self, entry: FileRef) -> Iterator[tuple[int, str]]:
+        """Yield a directory and a temporary name in it, then rename that to the entry's name."""
+        temporary = f".intertie-{secrets.token_hex(8)}.part"
+        with open_parent(self._root, entry.path, create=True, uid=self._uid) as (parent, name):
+            try:
+                yield parent, temporary
+                os.replace(temporary, name, src_dir_fd=parent, dst_dir_fd=parent)
+            finally:
+                with suppress(FileNotFoundError):
+                    os.unlink(temporary, dir_fd=parent)

@@ -1,0 +1,107 @@
+"""Trees are copied faithfully, and neither reading nor writing can be led outside."""
+
+import hashlib
+import os
+from collections.abc import AsyncGenerator
+from pathlib import Path
+
+import pytest
+
+from intertie.errors import IntertieError
+from intertie.model.manifest import Manifest, decode_manifest, encode_manifest
+from intertie.model.spec import FileRef
+from intertie.tree.download import download_tree
+from intertie.tree.reader import RefusedError, TreeReader
+from intertie.tree.writer import TreeWriter
+from tests.support.trees import describe, make_tree
+
+
+def file(path: str, hardlink: str = "") -> FileRef:
+    return FileRef(path=path, size=4, sha256=hashlib.sha256(b"peer").hexdigest(), hardlink=hardlink)
+
+
+async def peer(_: FileRef) -> AsyncGenerator[bytes, None]:
+    yield b"peer"
+
+
+@pytest.fixture
+def checkout(tmp_path: Path) -> Path:
+    root = tmp_path / "checkout"
+    for directory in (root / ".git/hooks", root / "src", tmp_path / "outside"):
+        directory.mkdir(parents=True)
+    for name in (".git/config", "src/main.py", "../outside/secret"):
+        (root / name).write_text("mine")
+    (root / "away").symlink_to("../outside")
+    (root / "secret").symlink_to("../outside/secret")
+    return root
+
+
+async def test_a_tree_arrives_as_it_left_and_can_be_downloaded_again(tmp_path: Path) -> None:
+    tree = TreeReader(make_tree(tmp_path / "from"))
+    manifest = encode_manifest(Manifest(step=1, files=tree.with_digests(tree.scan().entries)))
+
+    async def read(entry: FileRef) -> AsyncGenerator[bytes, None]:
+        yield tree.read(entry, 0, entry.size)
+
+    for _ in range(2):
+        warnings = await download_tree(tmp_path / "to", decode_manifest(manifest).files, read)
+        assert describe(tmp_path / "to") == describe(tree.root)
+        assert warnings == ["symbolic links point outside the download: 'etc' -> '/etc'"]
+
+
+def test_special_and_foreign_files_are_reported(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "pipe")
+    (tmp_path / "other").touch()
+    listing = TreeReader(tmp_path, os.geteuid() + 1).scan()
+    assert listing.entries == ()
+    assert listing.skipped == ("'other' is not the task's own file", "'pipe' is a named pipe")
+
+
+@pytest.mark.parametrize("path", ["secret", "away/secret", "pipe", "src"])
+def test_a_file_replaced_after_the_scan_is_not_read(checkout: Path, path: str) -> None:
+    os.mkfifo(checkout / "pipe")
+    with pytest.raises((OSError, RefusedError)):
+        TreeReader(checkout).read(file(path), 0, 4)
+
+
+def test_the_writer_does_not_follow_a_link(checkout: Path) -> None:
+    with pytest.raises(NotADirectoryError):
+        TreeWriter(checkout, [FileRef(path="away/x", directory=True)]).finish()
+
+
+@pytest.mark.parametrize(
+    "path",
+    ["../x", "/x", "away/x", "planted/x", ".git/config", ".git/hooks/x", "src/.GIT/config", "src"],
+)
+async def test_force_does_not_allow_a_dangerous_path(checkout: Path, path: str) -> None:
+    before = describe(checkout.parent)
+    entries = [file("fine"), FileRef(path="planted", symlink="../outside"), file(path)]
+    with pytest.raises(IntertieError):
+        await download_tree(checkout, entries, peer, force=True)
+    assert describe(checkout.parent) == before
+
+
+@pytest.mark.parametrize("path", ["src/main.py", "secret", ".envrc", ".vscode/tasks.json"])
+async def test_overwriting_and_hidden_paths_need_force(checkout: Path, path: str) -> None:
+    before = describe(checkout)
+    with pytest.raises(IntertieError, match="Nothing was written"):
+        await download_tree(checkout, [file("fine"), file(path)], peer)
+    assert describe(checkout) == before
+    await download_tree(checkout, [file(path)], peer, force=True)
+    assert (checkout / path).read_text() == "peer"
+    assert (checkout / "away/secret").read_text() == "mine"
+
+
+async def test_a_hard_link_never_reaches_a_file_of_the_user(checkout: Path) -> None:
+    await download_tree(checkout, [file("copy", hardlink=".git/config")], peer)
+    assert (checkout / "copy").read_text() == "peer"
+
+
+async def test_an_endless_file_is_cut_off_and_leaves_nothing(tmp_path: Path) -> None:
+    async def endless(_: FileRef) -> AsyncGenerator[bytes, None]:
+        while True:
+            yield b"peer"
+
+    with pytest.raises(IntertieError, match="does not match"):
+        await download_tree(tmp_path, [file("a")], endless)
+    assert describe(tmp_path) == {}
