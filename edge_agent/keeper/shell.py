@@ -26,6 +26,7 @@ from edge_agent.keeper.domain.events import (
     Key,
     Note,
     Notice,
+    Poll,
     Refuse,
     Release,
     Reply,
@@ -198,6 +199,8 @@ class Shell:
         """What kills is done at once, the rest after the commit."""
         if isinstance(effect, Sweep):
             self._events.append(self._children.sweep(effect.key))
+        elif isinstance(effect, Poll):
+            self._events.append(self._children.poll(effect.key))
         elif isinstance(effect, Notice):
             self._children.notice(effect)
         elif isinstance(effect, Terminate):

@@ -135,6 +135,13 @@ class Swept(NamedTuple):
     final: Final | None
 
 
+class Polled(NamedTuple):
+    """The answer to Poll: whether any process still uses the grace period."""
+
+    key: Key
+    busy: bool
+
+
 class DiskUsed(NamedTuple):
     """A measurement of the run's directory."""
 
@@ -158,6 +165,7 @@ Event = (
     | ExecFailed
     | Exited
     | Swept
+    | Polled
     | DiskUsed
     | Tick
 )
@@ -190,7 +198,13 @@ class Notice(NamedTuple):
 
 
 class Terminate(NamedTuple):
-    """SIGTERM to the run's process group."""
+    """Send SIGTERM to the run's processes."""
+
+    key: Key
+
+
+class Poll(NamedTuple):
+    """Check for processes that outlive the first one, without signalling; answered by Polled."""
 
     key: Key
 
@@ -235,6 +249,4 @@ class Refuse(NamedTuple):
     fault: ProtocolFault
 
 
-Effect = Save | Drop | Notice | Terminate | Sweep | Spawn | Release | Note | Reply | Refuse
-URGENT = (Notice, Terminate, Sweep, Release)
-"""Done at once: killing must never wait for a disk."""
+Effect = Save | Drop | Notice | Terminate | Poll | Sweep | Spawn | Release | Note | Reply | Refuse

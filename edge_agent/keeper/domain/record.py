@@ -8,7 +8,8 @@
 
 STOPPING lasts until the first process is reaped *and* a sweep has found nothing of the run alive:
 only then is an end reported, so an end is always a verified death. A first process that exits
-while children of it live is in STOPPING too; what it left behind is killed.
+while children of it live is in STOPPING too; what it left behind is killed. If the run was already
+being stopped, those children first get the rest of the grace period.
 """
 
 from typing import Any, Final, NamedTuple
@@ -65,6 +66,7 @@ class Run(NamedTuple):
     reason: str = ""
     term_at: int | None = None
     kill_at: int | None = None
+    poll_at: int | None = None
     killing_since: int | None = None
     sweep_at: int | None = None
     sweeps: int = 0
@@ -128,7 +130,7 @@ class Run(NamedTuple):
             return None
         instants = [self.next_deadline]
         if self.state == STOPPING:
-            instants += [self.term_at, self.kill_at, self.sweep_at]
+            instants += [self.term_at, self.kill_at, self.poll_at, self.sweep_at]
             if not self.unkillable:
                 instants.append(self.proof_due_at(t_kill_ns))
         else:

@@ -30,6 +30,8 @@ from edge_agent.keeper.domain.events import (
     Key,
     Note,
     Notice,
+    Poll,
+    Polled,
     Refuse,
     Release,
     Reply,
@@ -70,6 +72,7 @@ FENCES_KEPT: Final = 4096
 fence as well: this is the last of three."""
 SWEEP_FIRST_NS: Final = 2 * MS
 SWEEP_LONGEST_NS: Final = 200 * MS
+POLL_INTERVAL_NS: Final = 100 * MS
 
 
 class Table:
@@ -103,6 +106,7 @@ class Table:
             ExecFailed: self._exec_failed,
             Exited: self._exited,
             Swept: self._swept,
+            Polled: self._polled,
             DiskUsed: self._disk_used,
             Tick: self._tick,
         }
@@ -280,7 +284,21 @@ class Table:
         )
         if run.state != STOPPING:
             run = run.moved(STOPPING)
-        self._kill(run, now)
+        if run.kill_at is not None and now < run.kill_at:
+            # A shell dies of SIGTERM at once, while the program that it started is still saving.
+            self._put(run)
+            self._emit(Poll(run.key))
+        else:
+            self._kill(run, now)
+
+    def _polled(self, event: Polled, now: int) -> None:
+        run = self.runs[event.key]
+        if run.killing_since is not None:
+            return
+        if event.busy:
+            self._put(run._replace(poll_at=now + POLL_INTERVAL_NS))
+        else:
+            self._kill(run, now)
 
     def _swept(self, event: Swept, now: int) -> None:
         run = self.runs[event.key]
@@ -324,6 +342,10 @@ class Table:
             run = run._replace(term_at=None)
             self._put(run)
             self._emit(Terminate(run.key))
+        if run.poll_at is not None and run.poll_at <= now:
+            run = run._replace(poll_at=None)
+            self._put(run)
+            self._emit(Poll(run.key))
         if run.killing_since is None:
             return
         proof_due_at = run.proof_due_at(self.t_kill_ns)
@@ -370,7 +392,8 @@ class Table:
 
     def _kill(self, run: Run, now: int) -> None:
         since = now if run.killing_since is None else run.killing_since
-        self._put(run._replace(term_at=None, kill_at=None, killing_since=since, sweep_at=None))
+        run = run._replace(term_at=None, kill_at=None, poll_at=None, sweep_at=None)
+        self._put(run._replace(killing_since=since))
         self._emit(Sweep(run.key))
 
     def _end_unstarted(self, run: Run, by: str, reason: str, now: int) -> None:

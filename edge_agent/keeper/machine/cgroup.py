@@ -112,6 +112,10 @@ class Group(Protocol):
         """The files that a process writes `0` into to enter."""
         ...
 
+    def pids(self) -> list[int]:
+        """The processes in the cgroup and in those below it."""
+        ...
+
     def kill(self) -> list[int]:
         """Kill everything inside once; returns who was there. Call again until it is empty."""
         ...

@@ -48,6 +48,10 @@ class GroupV1:
         """One file per hierarchy (controllers may share one)."""
         return tuple(f"{path}/cgroup.procs" for path in dict.fromkeys(self._paths.values()))
 
+    def pids(self) -> list[int]:
+        """The processes in the cgroup and in those below it."""
+        return self._members(self._anchor)
+
     def kill(self) -> list[int]:
         """Stop forks, kill."""
         seen = self._members(self._anchor)

@@ -27,6 +27,10 @@ class GroupV2:
         """One file: there is one hierarchy."""
         return (f"{self._path}/cgroup.procs",)
 
+    def pids(self) -> list[int]:
+        """The processes in the cgroup and in those below it."""
+        return self._members(self._path)
+
     def kill(self) -> list[int]:
         """Kill the group and every group that the task made below it."""
         seen = self._members(self._path)

@@ -17,6 +17,7 @@ from edge_agent.keeper.domain.events import (
     Exited,
     Key,
     Notice,
+    Polled,
     Spawned,
     SpawnFailed,
     Swept,
@@ -34,6 +35,10 @@ _READ_BYTES: Final = 1 << 16
 _READS_PER_TURN: Final = 16
 _DRAIN_READS: Final = 256
 """At the end: more than any pipe holds."""
+_DATA_LOADER: Final = "pt_data_worker"
+_HELPERS: Final = (_DATA_LOADER, "tee")
+"""Names of processes that get no SIGTERM, because their death would abort the program that is
+saving its state: PyTorch raises when a DataLoader worker is killed, and `| tee` breaks the pipe."""
 
 
 class Resident:
@@ -260,10 +265,29 @@ class Children:
             os.kill(resident.pid, signal.Signals[spec.notice_signal])
 
     def terminate(self, key: Key) -> None:
-        """SIGTERM to the process group of the run's first process, and to that process itself."""
+        """Send SIGTERM once to each process of the run, whatever its session, except helpers."""
         resident = self._residents[key]
+        found = self._processes(resident)
+        grouped = {proc.name for proc in found if proc.pgid == resident.pid}
+        if grouped and grouped.isdisjoint(_HELPERS):
+            procfs.send_group(resident.pid, signal.SIGTERM)  # also reaches a child forked just now
+            found = [proc for proc in found if proc.pgid != resident.pid]
+        for proc in found:
+            if proc.name not in _HELPERS or proc.pid == resident.pid:
+                procfs.send(proc, signal.SIGTERM)
+
+    def poll(self, key: Key) -> Polled:
+        """Check whether a process is left that may still have something to write."""
+        found = self._processes(self._residents[key])
+        return Polled(key, busy=any(proc.name != _DATA_LOADER for proc in found))
+
+    def _processes(self, resident: Resident) -> list[procfs.Proc]:
+        if resident.group is None:
+            return members.members(resident.home, self._others(resident))
+        pids = set(resident.group.pids())
         if not resident.reaped:
-            procfs.send_group(resident.pid, signal.SIGTERM)
+            pids.add(resident.pid)  # it may not have entered its cgroup yet
+        return [proc for proc in map(procfs.read_proc, sorted(pids)) if proc is not None]
 
     def sweep(self, key: Key) -> Swept:
         """Kill everything of a run once and count what was there."""

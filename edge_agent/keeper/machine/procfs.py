@@ -33,6 +33,8 @@ class Proc(NamedTuple):
     cpu_ticks: int
     """Of the process and of the children that it waited for."""
     rss_pages: int
+    pgid: int
+    name: str
 
     @property
     def dead(self) -> bool:
@@ -59,7 +61,8 @@ def read_proc(pid: int) -> Proc | None:
     text = read(f"/proc/{pid}/stat").decode("ascii", "replace")
     if not text:
         return None
-    fields = text.rpartition(")")[2].split()
+    head, _, tail = text.rpartition(")")
+    fields = tail.split()
     return Proc(
         pid=pid,
         ppid=int(fields[1]),
@@ -68,6 +71,8 @@ def read_proc(pid: int) -> Proc | None:
         ticks=int(fields[19]),
         cpu_ticks=int(fields[11]) + int(fields[12]) + int(fields[13]) + int(fields[14]),
         rss_pages=int(fields[21]),
+        pgid=int(fields[2]),
+        name=head.partition("(")[2],
     )
 
 

@@ -55,7 +55,7 @@ SIGTERM, and SIGKILL when the notice is over that the owner gives: save what you
 first rank's node that the region chose; `PET_*` tell torchrun the same, so that `[torchrun,
 train.py]` needs no options. Outputs and checkpoints are those of rank 0, and each rank finds the
 newest checkpoint when it starts anew. When one rank fails or loses its node the others get SIGTERM
-and a second to end; the task ends as that rank did, or starts anew with all of its ranks. `intertie
+and the grace period; the task ends as that rank did, or starts anew with all its ranks. `intertie
 task logs --rank 1` prints what a rank wrote.
 """
 

@@ -17,8 +17,6 @@ from regional.domain.runs.run import RegionRun, StopOrder
 if TYPE_CHECKING:
     from regional.domain.core import RegionCore
 
-NOTICE_MS = 1_000
-"""What the other ranks get to end in: without one of them they have nothing left to save."""
 _OF_PROGRAMS = frozenset({FailureClass.USER, FailureClass.UNKNOWN})
 """How a program ends that has lost touch with another: by an exit code or a signal of its own."""
 _ADVANCES = (RunState.QUEUED, RunState.STAGING, RunState.STARTING, RunState.RUNNING)
@@ -33,7 +31,6 @@ def gather(core: "RegionCore", run: RegionRun, cause: Cause, *, again: bool) -> 
         outcome=Outcome.LOST if again else cause.outcome,
         reason=f"rank {run.rank} on {run.node or 'no node'}: {cause.message}",
         cause=cause.cause,
-        notice_ms=NOTICE_MS,
         follows=run.rank,
         again=again,
     )

@@ -18,6 +18,8 @@ from edge_agent.keeper.domain.events import (
     Forget,
     Key,
     Note,
+    Poll,
+    Polled,
     Reply,
     Shutdown,
     Spawn,
@@ -85,6 +87,8 @@ class Node(RuleBasedStateMachine):
             self.spawn(effect.key)
         elif isinstance(effect, Sweep):
             self.sweep(effect.key)
+        elif isinstance(effect, Poll):
+            self.queue.append(Polled(effect.key, busy=self.processes[effect.key].alive > 0))
         elif isinstance(effect, Note) and effect.note == "ended":
             process = self.processes.get(effect.key)
             assert effect.key not in self.ended, "an end is told once"

@@ -127,7 +127,7 @@ def test_when_one_rank_fails_the_others_are_stopped_and_it_is_to_blame(pool: Any
     out = pool.ends(failing, orders.pop(failing), exit_code=7)
     assert told(ask, out).state is RunState.STOPPING
     assert {effect.node for effect in out if hasattr(effect, "node")} >= set(orders)
-    assert all(stop.notice_ms <= SECOND for stop in ask.sent(out, StopRun))
+    assert {stop.notice_ms for stop in ask.sent(out, StopRun)} == {pool.core.timing.notice_ms}
     for node, order in orders.items():
         out = pool.ends(node, order, exit_code=None, signal=15, evidence={"stopped": "1"})
     end = told(ask, out)
