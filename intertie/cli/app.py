@@ -11,7 +11,7 @@ from typing import Annotated, Any
 import typer
 from typer.main import get_command
 
-from intertie.cli.failures import tell, tell_fault
+from intertie.cli.failures import print_traceback, tell, tell_fault
 from intertie.cli.lazy import Entry, LazyGroup
 from intertie.cli.options import Globals
 from intertie.errors import IntertieError
@@ -140,8 +140,7 @@ def root(
 
 def run() -> int:
     """Run the command in `sys.argv` and return its exit code."""
-    if "--traceback" not in sys.argv:
-        sys.excepthook = tell_fault
+    sys.excepthook = print_traceback if "--traceback" in sys.argv else tell_fault
     try:
         get_command(app)()
     except SystemExit as stop:

@@ -1,9 +1,9 @@
 """How an error is told on the terminal, and which exit code it gives."""
 
+import traceback
 from types import TracebackType
 
-import typer
-
+from intertie.cli.printing import notice
 from intertie.errors import IntertieError, Reason
 
 
@@ -14,7 +14,7 @@ def tell(problem: IntertieError, context: str = "") -> int:
         problem: the error.
         context: the context in use; who is denied is told which, and how to use another.
     """
-    lines = [f"error: {problem.message}"]
+    notice(f"error: {problem.message}")
     remedy = problem.remedy
     if context and problem.reason is Reason.PERMISSION_DENIED:
         remedy += (
@@ -22,15 +22,18 @@ def tell(problem: IntertieError, context: str = "") -> int:
             " (intertie context list)."
         )
     if remedy:
-        lines.append(f"remedy: {remedy.strip()}")
-    typer.echo("\n".join(lines), err=True)
+        notice(f"remedy: {remedy.strip()}")
     return problem.entry.exit
 
 
 def tell_fault(kind: type[BaseException], problem: BaseException, _: TracebackType | None) -> None:
     """Print a fault of our own in one line, for `sys.excepthook`."""
-    typer.echo(
-        f"error: a fault of intertie itself: {kind.__name__}: {problem}\n"
-        "remedy: Run it again as `intertie --traceback ...` and report what it prints.",
-        err=True,
-    )
+    notice(f"error: a fault of intertie itself: {kind.__name__}: {problem}")
+    notice("remedy: Run it again as `intertie --traceback ...` and report what it prints.")
+
+
+def print_traceback(
+    kind: type[BaseException], problem: BaseException, stack: TracebackType | None
+) -> None:
+    """Print a traceback with its messages escaped, for `sys.excepthook`."""
+    notice("".join(traceback.format_exception(kind, problem, stack)).rstrip())

@@ -1,33 +1,38 @@
-"""How results are written to stdout: aligned columns, JSON, YAML, or one name a line.
+"""All output of the CLI: aligned columns, JSON, YAML, lines, notices on stderr, and task logs.
 
-Columns are cut to the width of a terminal and to nothing when piped, where there is no colour
-either; NO_COLOR is honoured. What people should know beside the result goes to stderr (`notice`).
+Every function here escapes its text (`intertie.terminal`), so commands pass untrusted text as it
+is and never write to stdout or stderr themselves. Piped output has no colour and is not
+shortened; NO_COLOR is honoured.
 """
 
-import io
+import atexit
 import json
+import os
+import shutil
 import sys
+import textwrap
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TextIO, TypeVar
 
 import typer
-from rich.console import Console
-from rich.table import Table
-from rich.text import Text
 
 from intertie.cli.options import Format
+from intertie.terminal import LogFilter, escape, escape_json, escape_message
 
 T = TypeVar("T")
 
-_PIPED_WIDTH = 100_000
+_GAP = 2
+_BRIEF_WIDTH = 60
+_MIN_WRAP_WIDTH = 24
+_log_filters: dict[TextIO, LogFilter] = {}
 _STYLES = {
     "SUCCEEDED": "green",
     "RUNNING": "cyan",
     "FAILED": "red",
     "PARKED": "yellow",
     "UNKNOWN": "yellow",
-    "CANCELLED": "dim",
+    "CANCELLED": "bright_black",
     "REACHABLE": "green",
     "OUT_OF_TOUCH": "red",
     "yes": "green",
@@ -37,11 +42,22 @@ _STYLES = {
 
 @dataclass(frozen=True, slots=True)
 class Column(Generic[T]):
-    """One column: its title, what it shows of a value, and whether only `-o wide` shows it."""
+    """One column: its title, what it shows of a value, and whether only `-o wide` shows it.
+
+    A `brief` column holds free text, which the default table on a terminal shortens with "...".
+    """
 
     title: str
     text: Callable[[T], str]
     wide: bool = False
+    brief: bool = False
+
+    def cell(self, value: T, *, shorten: bool) -> str:
+        """The text for one row of a table."""
+        text = self.text(value)
+        if shorten and self.brief and len(text) > _BRIEF_WIDTH:
+            return text[: _BRIEF_WIDTH - 3] + "..."
+        return text
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +85,8 @@ class View(Generic[T]):
                 lines(self.name(value) for value in values)
             case _:
                 shown = [c for c in self.columns if output is Format.WIDE or not c.wide]
-                rows = [[column.text(value) for column in shown] for value in values]
+                shorten = output is Format.TABLE and sys.stdout.isatty()
+                rows = [[c.cell(value, shorten=shorten) for c in shown] for value in values]
                 table([column.title for column in shown], rows)
 
     def one(self, value: T, output: Format) -> None:
@@ -88,15 +105,17 @@ def structured(value: object, output: Format) -> None:
     if output is Format.YAML:
         import yaml  # slow to import
 
-        text = yaml.safe_dump(value, sort_keys=False, allow_unicode=True).rstrip("\n")
+        text = yaml.safe_dump(value, sort_keys=False, allow_unicode=True)
+        if escape(text, keep="\n") != text:
+            text = yaml.safe_dump(value, sort_keys=False)
     else:
-        text = json.dumps(value, indent=2, ensure_ascii=False)
-    typer.echo(text)
+        text = escape_json(json.dumps(value, indent=2, ensure_ascii=False))
+    _write(text.rstrip("\n"))
 
 
 def json_line(value: object) -> None:
     """Print one JSON object on a line of its own: an element of a stream."""
-    typer.echo(json.dumps(value, ensure_ascii=False))
+    _write(escape_json(json.dumps(value, ensure_ascii=False)))
 
 
 Tell = Callable[[Iterable[str]], None]
@@ -104,35 +123,45 @@ Tell = Callable[[Iterable[str]], None]
 
 
 def lines(texts: Iterable[str]) -> None:
-    """Print lines."""
+    """Print each text as exactly one line."""
     for text in texts:
-        typer.echo(text)
+        _write(escape(text))
+
+
+def document(text: str) -> None:
+    """Print a file's content: unchanged when piped, since it may be signed; else escaped."""
+    sys.stdout.write(escape(text, keep="\n\t") if sys.stdout.isatty() else text)
+    sys.stdout.flush()
 
 
 def table(titles: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     """Print aligned columns under their titles."""
-    grid = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
-    for title in titles:
-        grid.add_column(Text(title), no_wrap=not sys.stdout.isatty(), overflow="fold")
-    for row in rows:
-        grid.add_row(*(Text(cell, style=_STYLES.get(cell, "")) for cell in row))
-    _render(grid)
+    _print_grid([titles, *rows], is_title=lambda row, _: row == 0)
 
 
 def facts(pairs: Sequence[tuple[str, str]]) -> None:
     """Print `name  value` lines; those without a value are left out."""
-    grid = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), show_header=False)
-    grid.add_column(no_wrap=True, style="bold")
-    grid.add_column(overflow="fold")
-    for name, value in pairs:
-        if value:
-            grid.add_row(Text(name.lower()), Text(value, style=_STYLES.get(value, "")))
-    _render(grid)
+    rows = [
+        ("" if number else name.lower(), line.expandtabs())
+        for name, value in pairs
+        if value
+        for number, line in enumerate(value.rstrip("\n").split("\n"))
+    ]
+    _print_grid(rows, is_title=lambda _, column: column == 0)
 
 
 def notice(text: str) -> None:
-    """Tell something beside the result, on stderr."""
-    typer.echo(text, err=True)
+    """Print one message on stderr. Its further lines are indented."""
+    _write(escape_message(text), err=True)
+
+
+def write_log(data: bytes, *, err: bool = False) -> None:
+    """Write a task's output to stdout or stderr: byte for byte when piped, else filtered."""
+    stream = sys.stderr if err else sys.stdout
+    if stream.isatty():
+        data = _log_filters.setdefault(stream, LogFilter()).feed(data).encode()
+    stream.buffer.write(data)
+    stream.buffer.flush()
 
 
 def progress_is_shown() -> bool:
@@ -140,11 +169,48 @@ def progress_is_shown() -> bool:
     return sys.stderr.isatty()
 
 
-def _render(grid: Table) -> None:
-    if sys.stdout.isatty():
-        Console().print(grid)
-        return
-    console = Console(file=io.StringIO(), width=_PIPED_WIDTH, no_color=True, legacy_windows=False)
-    with console.capture() as captured:
-        console.print(grid)
-    lines(line.rstrip() for line in captured.get().splitlines())
+def _write(text: str, *, err: bool = False) -> None:
+    for stream, log in _log_filters.items():
+        stream.write(log.interrupt())
+        stream.flush()
+    typer.echo(text, err=err)  # noqa: TID251 - the callers have escaped it
+
+
+@atexit.register
+def _finish_logs() -> None:
+    for stream, log in _log_filters.items():
+        stream.write(log.feed(b"", final=True) + log.interrupt())
+
+
+def _print_grid(rows: Sequence[Sequence[str]], is_title: Callable[[int, int], bool]) -> None:
+    """Align cells, and wrap the last column on a terminal.
+
+    Rich's tables are not used: on a narrow terminal they split IDs and drop columns.
+    """
+    cells = [[escape(cell) for cell in row] for row in rows]
+    widths = [max(map(_width, column)) + _GAP for column in zip(*cells, strict=True)]
+    is_terminal = sys.stdout.isatty()
+    has_colour = is_terminal and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
+    indent = sum(widths[:-1])
+    available = shutil.get_terminal_size().columns - indent if is_terminal else 0
+    for number, row in enumerate(cells):
+        if _MIN_WRAP_WIDTH <= available < len(row[-1]):
+            parts = textwrap.wrap(
+                row[-1], available, break_long_words=False, break_on_hyphens=False
+            )
+            row[-1] = ("\n" + " " * indent).join(parts)
+        line = ""
+        for column, cell in enumerate(row):
+            bold, colour = is_title(number, column), _STYLES.get(cell)
+            is_styled = has_colour and (bold or colour)
+            line += typer.style(cell, fg=colour, bold=bold or None) if is_styled else cell
+            line += " " * (widths[column] - _width(cell))
+        _write(line.rstrip())
+
+
+def _width(text: str) -> int:
+    if text.isascii():
+        return len(text)
+    from rich.cells import cell_len
+
+    return cell_len(text)

@@ -1,6 +1,5 @@
 """Values as people read them in a cell: instants, durations, sizes, shares."""
 
-import sys
 from datetime import UTC, datetime
 
 from intertie.clock import SystemClock
@@ -61,11 +60,3 @@ def percent(part: float) -> str:
 def number(value: int | None) -> str:
     """A number; empty for none."""
     return "" if value is None else str(value)
-
-
-def short(text: str, width: int = 60) -> str:
-    """The first line of a text, cut to a width on a terminal; scripts get all of the line."""
-    first = text.partition("\n")[0]
-    if not sys.stdout.isatty():
-        return first
-    return first if len(first) <= width else first[: width - 3] + "..."

@@ -13,6 +13,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, TextIO, cast
 
 from intertie.ports import Clock
+from intertie.terminal import escape_message
 
 if TYPE_CHECKING:
     from structlog.typing import EventDict, FilteringBoundLogger, Processor, WrappedLogger
@@ -65,7 +66,11 @@ def set_up(
         strike_secrets,
     ]
     end: list[Processor] = (
-        [structlog.dev.ConsoleRenderer()]
+        [
+            structlog.processors.format_exc_info,
+            _escape,
+            structlog.dev.ConsoleRenderer(exception_formatter=structlog.dev.plain_traceback),
+        ]
         if human
         else [structlog.processors.format_exc_info, structlog.processors.JSONRenderer(default=str)]
     )
@@ -109,6 +114,11 @@ def strike_secrets(_logger: WrappedLogger, _name: str, event: EventDict) -> Even
         if named or (isinstance(value, str) and _looks_secret(value)):
             event[key] = STRUCK
     return event
+
+
+def _escape(_logger: WrappedLogger, _name: str, event: EventDict) -> EventDict:
+    """The console renderer prints strings as they are, and other values with `repr`."""
+    return {k: escape_message(v) if isinstance(v, str) else v for k, v in event.items()}
 
 
 def _looks_secret(value: str) -> bool:

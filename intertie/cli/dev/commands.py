@@ -1,6 +1,5 @@
 """The commands of `intertie dev`: up, status, kill, start, down."""
 
-import json
 from pathlib import Path
 from typing import Annotated
 
@@ -11,7 +10,8 @@ from intertie.cli.dev.cluster import AGENTS, Cluster, Store
 from intertie.cli.dev.configs import isolation
 from intertie.cli.dev.delays import tell_delays
 from intertie.cli.dev.plan import read_plan
-from intertie.cli.printing import table
+from intertie.cli.options import Format, Output
+from intertie.cli.printing import lines, structured, table
 from intertie.errors import Reason, error
 
 app = typer.Typer(
@@ -70,18 +70,18 @@ def up(
         cluster = Cluster(state, lambda text: status.update(text))
         cluster.up(agents, plan, shared)
     context = cluster.layout.context_file
-    typer.echo(f"The federation runs: {len(cluster.names)} processes below {cluster.layout.root}.")
+    lines([f"The federation runs: {len(cluster.names)} processes below {cluster.layout.root}."])
     if note := isolation():
-        typer.echo(f"Note:     {note}")
-    typer.echo(f"Use it:   export INTERTIE_CONFIG={context}")
-    typer.echo("Try:      intertie plan examples/numerical/task.yaml")
-    typer.echo(f"Stop it:  intertie dev down --state {state}")
+        lines([f"Note:     {note}"])
+    lines([f"Use it:   export INTERTIE_CONFIG={context}"])
+    lines(["Try:      intertie plan examples/numerical/task.yaml"])
+    lines([f"Stop it:  intertie dev down --state {state}"])
 
 
 @app.command()
 def status(
     state: State = DEFAULT_STATE,
-    output: Annotated[str, typer.Option("-o", help="table or json")] = "table",
+    output: Output = Format.TABLE,
 ) -> None:
     """Say which processes run."""
     cluster = Cluster(state)
@@ -95,8 +95,11 @@ def status(
         }
         for name in cluster.names
     ]
-    if output == "json":
-        typer.echo(json.dumps({"processes": rows}, indent=2))
+    if output in (Format.JSON, Format.YAML):
+        structured({"processes": rows}, output)
+        return
+    if output is Format.NAME:
+        lines(cluster.names)
         return
     cells = [["" if value is None else str(value) for value in row.values()] for row in rows]
     table(["NAME", "STATE", "PID", "LOG"], cells)
@@ -117,11 +120,11 @@ def join(
         cluster.approve_region(region, "intertie dev join --approve")
         joined = cluster.join_region(region)
     if not joined:
-        typer.echo(f"Approve:  intertie --context dev-admin region approve {region}")
-        typer.echo(f"Then:     intertie dev join {region} --state {state}")
+        lines([f"Approve:  intertie --context dev-admin region approve {region}"])
+        lines([f"Then:     intertie dev join {region} --state {state}"])
         return
     cluster.start_region(region)
-    typer.echo(f"{region} runs.")
+    lines([f"{region} runs."])
 
 
 @app.command()
@@ -136,11 +139,11 @@ def kill(
     cluster = Cluster(state)
     if whole:
         cluster.stop_region(name, kill=True)
-        typer.echo(f"{name} is dead, with all its agents.")
+        lines([f"{name} is dead, with all its agents."])
         return
     _check(cluster, name)
     cluster.kill(name)
-    typer.echo(f"{name} is dead.")
+    lines([f"{name} is dead."])
 
 
 @app.command()
@@ -153,11 +156,11 @@ def start(
     cluster = Cluster(state)
     if whole:
         cluster.start_region(name)
-        typer.echo(f"{name} runs, with all its agents.")
+        lines([f"{name} runs, with all its agents."])
         return
     _check(cluster, name)
     process = cluster.start(name)
-    typer.echo(f"{name} runs as {process.pid}.")
+    lines([f"{name} runs as {process.pid}."])
 
 
 @app.command()
@@ -166,7 +169,7 @@ def rtt(
     second: Annotated[str | None, typer.Argument(help="Another region.")] = None,
     ms: Annotated[float | None, typer.Argument(help="The round trip from now on.")] = None,
     state: State = DEFAULT_STATE,
-    output: Annotated[str, typer.Option("-o", help="table or json")] = "table",
+    output: Output = Format.TABLE,
 ) -> None:
     """Show how long the delay proxy takes between regions, or change one round trip.
 
@@ -183,8 +186,11 @@ def rtt(
                 remedy="intertie dev rtt REGION REGION MILLISECONDS",
             )
         paths = cluster.change_delay(_region(cluster, first), _region(cluster, second), ms)
-    if output == "json":
-        typer.echo(json.dumps({"paths": paths}, indent=2))
+    if output in (Format.JSON, Format.YAML):
+        structured({"paths": paths}, output)
+        return
+    if output is Format.NAME:
+        lines(f"{path['from']}/{path['to']}" for path in paths)
         return
     cells = [[str(value) for value in path.values()] for path in paths]
     table(["FROM", "TO", "DELAY ms", "JITTER ms", "CUT"], cells)
@@ -195,7 +201,7 @@ def down(state: State = DEFAULT_STATE) -> None:
     """Stop everything in good order; the state stays."""
     with _err.status("stopping") as status:
         Cluster(state, lambda text: status.update(text)).down()
-    typer.echo("All processes are stopped; their state is kept.")
+    lines(["All processes are stopped; their state is kept."])
 
 
 def _store(replicas: int | None, kind: str | None) -> Store | None:

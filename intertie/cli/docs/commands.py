@@ -18,6 +18,9 @@ contexts are in `~/.config/intertie/config.toml`, or in the file that `INTERTIE_
 - Results go to stdout, everything else to stderr. `-o json` prints proto JSON with the field
   names of the protocol; `-o name` prints one name a line. Piped output has no colour and no
   truncated column.
+- Control characters in names, paths and messages are shown as escapes (`\\x1b`, `\\n`,
+  `\\u202e`); JSON and YAML keep the exact value. Piped task logs are unchanged. On a terminal they
+  keep colours and progress bars, and other control sequences are shown as escapes.
 - A task is meant by its full name, its id, its display name, or a unique beginning of one of
   them; everything else by its id or its full name: `eu` or `regions/eu`.
 - An error is one line `error: ...`, mostly with a line `remedy: ...`; exit codes are in

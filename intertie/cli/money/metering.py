@@ -1,6 +1,5 @@
 """`intertie metering ...`: pull logs, verify them, get and check receipts, correct usage."""
 
-import json
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated
@@ -10,7 +9,7 @@ import typer
 from intertie.cli.calling import open_client, open_pool, run
 from intertie.cli.money.verify import check_receipt, verify
 from intertie.cli.options import Format, Output
-from intertie.cli.printing import lines, notice, progress_is_shown, structured, table
+from intertie.cli.printing import document, lines, notice, progress_is_shown, structured, table
 from intertie.errors import IntertieError, Reason, error
 from intertie.metering.log.checkpoint import Checkpoint
 from intertie.metering.log.note import Note
@@ -149,7 +148,7 @@ def receipt(
 
     data = run(ask())
     if out is None:
-        typer.echo(data.decode(), nl=False)
+        document(data.decode())
     else:
         out.write_bytes(data)
         lines([f"wrote {out}"])
@@ -181,7 +180,7 @@ def trust(
                 return await client.metering.grant_keys()
             return await client.metering.trust_file()
 
-    typer.echo(run(ask()).decode(), nl=False)
+    document(run(ask()).decode())
 
 
 @app.command()
@@ -201,7 +200,7 @@ def adjust(
             return await client.create_adjustment(seq, quantity, reason)
 
     rid = run(ask())
-    if output is Format.JSON:
-        typer.echo(json.dumps({"rid": rid}))
+    if output in (Format.JSON, Format.YAML):
+        structured({"rid": rid}, output)
     else:
         lines([rid])

@@ -7,7 +7,7 @@ import typer
 
 from intertie.cli.calling import open_policy, run
 from intertie.cli.options import Format, Output
-from intertie.cli.printing import Column, View, lines, notice, structured
+from intertie.cli.printing import Column, View, document, lines, notice, structured
 from intertie.cli.shown import instant
 from intertie.clock import SystemClock
 from intertie.residency import OnDeny, day_of
@@ -115,7 +115,7 @@ def get(
         lines([version.sha256])
     else:
         notice(f"revision {version.revision}, sha256 {version.sha256}")
-        typer.echo(dump_policy(version.policy).rstrip("\n"))
+        document(dump_policy(version.policy))
 
 
 @app.command("set")

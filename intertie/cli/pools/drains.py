@@ -130,8 +130,9 @@ def cancel_drain(
         DRAINS.one(ended, output)
         notice(
             f"{ended.region} stays cordoned: it gets no new tasks, and what still runs there goes"
-            f" on.\nnext: intertie region uncordon {ended.region} --reason WHY"
+            " on."
         )
+        notice(f"next: intertie region uncordon {ended.region} --reason WHY")
 
 
 async def _meant(client: AdminClient, text: str) -> list[Drain]:
@@ -144,9 +145,9 @@ async def _meant(client: AdminClient, text: str) -> list[Drain]:
 async def _followed(client: AdminClient, drain: Drain) -> Drain:
     """The drain once it has ended; shows how far it is."""
     console = Console(stderr=True)
-    columns = (TextColumn("{task.description}"), BarColumn(), TextColumn("{task.fields[told]}"))
+    columns = (TextColumn("draining"), BarColumn(), TextColumn("{task.fields[told]}"))
     with Progress(*columns, console=console, disable=not console.is_terminal) as progress:
-        bar = progress.add_task(f"draining {drain.region}", total=max(1, drain.guests), told="")
+        bar = progress.add_task("", total=max(1, drain.guests), told="")
         told = ""
         while drain.state is DrainState.RUNNING:
             text = _told(drain)

@@ -1,7 +1,7 @@
 """Regions, nodes and runs of a pool as columns."""
 
 from intertie.cli.printing import Column, View
-from intertie.cli.shown import age, cores, instant, left, number, short, size
+from intertie.cli.shown import age, cores, instant, left, number, size
 from intertie.model.pool import NodeClass
 from intertie.model.units import format_millis
 from intertie.sdk.protojson import json_of
@@ -169,7 +169,7 @@ RUNS: View[PoolRun] = View(
         Column("RANK", lambda run: str(run.rank), wide=True),
         Column("EXIT", lambda run: number(run.exit_code)),
         Column("AGE", lambda run: age(run.queued_ms)),
-        Column("WHY", lambda run: short(_why(run))),
+        Column("WHY", _why, brief=True),
         Column("STARTED", lambda run: instant(run.started_ms), wide=True),
         Column("ENDED", lambda run: instant(run.ended_ms), wide=True),
     ),

@@ -1,19 +1,16 @@
 """`intertie version`: what is installed."""
 
-import json
 import platform
 from importlib import metadata
 
-import typer
-
 from intertie.cli.options import Format, Output
+from intertie.cli.printing import lines, structured
 
 
 def version(output: Output = Format.TABLE) -> None:
     """Print the version of this program."""
     installed = metadata.version("intertie")
-    if output is Format.JSON:
-        told = {"version": installed, "python": platform.python_version()}
-        typer.echo(json.dumps(told, indent=2))
+    if output in (Format.JSON, Format.YAML):
+        structured({"version": installed, "python": platform.python_version()}, output)
     else:
-        typer.echo(installed if output is Format.NAME else f"intertie {installed}")
+        lines([installed if output is Format.NAME else f"intertie {installed}"])

@@ -1,6 +1,5 @@
 """`intertie task logs` and `task outputs`: what a task wrote."""
 
-import sys
 from collections.abc import AsyncGenerator, Callable
 from contextlib import ExitStack, aclosing
 from functools import partial
@@ -13,7 +12,7 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn
 
 from intertie.cli.calling import open_client, run
 from intertie.cli.options import Format, Output, Project, TaskId
-from intertie.cli.printing import lines, progress_is_shown
+from intertie.cli.printing import lines, progress_is_shown, write_log
 from intertie.cli.tasks.resolve import resolve
 from intertie.cli.tasks.views import OUTPUTS
 from intertie.errors import IntertieError, Reason, error
@@ -21,6 +20,7 @@ from intertie.sdk.calls.reading import STREAMS
 from intertie.sdk.calls.uploading import Progress as Received
 from intertie.sdk.client import Client
 from intertie.sdk.resources import LogChunk, TaskOutput
+from intertie.terminal import escape
 
 Chunks = Callable[..., AsyncGenerator[LogChunk, None]]
 """`Client.log_chunks` of one log."""
@@ -29,10 +29,8 @@ _BYTES_OF_A_LINE = 200
 
 
 def write_chunk(chunk: LogChunk) -> None:
-    """Write bytes of a log as they are: stderr to stderr, the rest to stdout."""
-    target = sys.stderr if chunk.stream == "stderr" else sys.stdout
-    target.buffer.write(chunk.data)
-    target.buffer.flush()
+    """Write a piece of a log: stderr to stderr, the rest to stdout."""
+    write_log(chunk.data, err=chunk.stream == "stderr")
 
 
 def logs(
@@ -58,7 +56,7 @@ def logs(
             if follow and not number and not tail and not rank:
                 async with aclosing(client.follow_logs(name, [stream])) as chunks:
                     async for chunk in chunks:
-                        _out(chunk.data)
+                        write_log(chunk.data)
                 return
             read_on = partial(client.log_chunks, name, run=number, stream=stream, rank=rank)
             await _read(read_on, tail, follow=follow)
@@ -70,12 +68,12 @@ async def _read(chunks_of: Chunks, tail: int, *, follow: bool) -> None:
     offset = 0
     if tail:
         lines, offset = await _tail(chunks_of, tail, may_wait=follow)
-        _out(lines)
+        write_log(lines)
         if not follow:
             return
     async with aclosing(chunks_of(offset=offset, follow=follow)) as opened:
         async for chunk in opened:
-            _out(chunk.data)
+            write_log(chunk.data)
 
 
 async def _tail(chunks_of: Chunks, count: int, *, may_wait: bool) -> tuple[bytes, int]:
@@ -93,11 +91,6 @@ async def _tail(chunks_of: Chunks, count: int, *, may_wait: bool) -> tuple[bytes
         if not may_wait or fault.reason is not Reason.NOT_FOUND:
             raise
     return b"".join(held.splitlines(keepends=True)[-count:]), offset
-
-
-def _out(data: bytes) -> None:
-    sys.stdout.buffer.write(data)
-    sys.stdout.buffer.flush()
 
 
 def outputs(
@@ -149,11 +142,15 @@ async def _download(
     with ExitStack() as stack:
         bar: Progress | None = None
         if progress_is_shown():
-            columns = (TextColumn("{task.description}"), BarColumn(), DownloadColumn())
+            columns = (
+                TextColumn("{task.description}", markup=False),
+                BarColumn(),
+                DownloadColumn(),
+            )
             bar = Progress(*columns, console=Console(stderr=True), transient=True)
             stack.enter_context(bar)
         for item in chosen:
-            row = bar.add_task(item.path, total=item.size) if bar is not None else None
+            row = bar.add_task(escape(item.path), total=item.size) if bar is not None else None
 
             def shown(got: Received, bar: Progress | None = bar, row: object = row) -> None:
                 if bar is not None and row is not None:

@@ -1,7 +1,7 @@
 """Tasks, runs, events and outputs as columns."""
 
 from intertie.cli.printing import Column, View
-from intertie.cli.shown import age, duration, instant, left, number, short, size
+from intertie.cli.shown import age, duration, instant, left, number, size
 from intertie.model.states import TaskState
 from intertie.model.task import Run, Task, TaskEvent
 from intertie.sdk.protojson import json_of
@@ -59,7 +59,7 @@ TASKS: View[Task] = View(
         Column("REGION", lambda task: task.region),
         Column("AGE", lambda task: age(task.created_ms)),
         Column("EXIT", lambda task: number(task.exit_code)),
-        Column("WHY", lambda task: short(why(task))),
+        Column("WHY", why, brief=True),
         Column("NODE", _node, wide=True),
         Column("ATTEMPTS", lambda task: str(task.attempts), wide=True),
         Column("CHECKPOINT", _checkpoint, wide=True),
@@ -119,7 +119,7 @@ RUNS: View[Run] = View(
         Column("USEFUL", lambda run: duration(run.useful_ms)),
         Column("LOST", lambda run: duration(run.lost_ms)),
         Column("RESUMED", lambda run: f"step {run.resumed_step}" if run.resumed_step else ""),
-        Column("WHY", lambda run: short(_run_why(run))),
+        Column("WHY", lambda run: _run_why(run), brief=True),
         Column("TOKEN", lambda run: str(run.token), wide=True),
         Column("PLACEMENTS", lambda run: str(run.placements), wide=True),
         Column("JURISDICTION", lambda run: run.jurisdiction, wide=True),
@@ -147,7 +147,7 @@ EVENTS: View[TaskEvent] = View(
         Column("RUN", lambda event: number(event.run or None)),
         Column("RUN STATE", lambda event: event.run_state.value if event.run_state else ""),
         Column("REASON", lambda event: event.reason),
-        Column("MESSAGE", lambda event: short(event.message)),
+        Column("MESSAGE", lambda event: event.message, brief=True),
         Column("ACTOR", lambda event: event.actor, wide=True),
     ),
     lambda event: event.after.value,
@@ -171,6 +171,6 @@ def event_line(event: TaskEvent) -> str:
     """One change as a line of a stream."""
     run = f" run {event.run}" if event.run else ""
     inner = f" ({event.run_state.lower()})" if event.run_state else ""
-    rest = " ".join(part for part in (event.reason, short(event.message, 100)) if part)
+    rest = " ".join(part for part in (event.reason, event.message) if part)
     task = event.task.rpartition("/")[2]
     return f"{instant(event.at_ms)}  {task}  {event.after}{run}{inner}  {rest}".rstrip()

@@ -2,7 +2,9 @@
 
 import pytest
 
-from intertie.cli.shown import age, coarse, instant, short, size
+from intertie.cli.options import Format
+from intertie.cli.printing import Column, View
+from intertie.cli.shown import age, coarse, instant, size
 from intertie.cli.tasks.ending import StateLines, exit_code, goes_on, state_line, worst
 from intertie.cli.tasks.views import why
 from intertie.model.spec import RunSpec, TaskSpec
@@ -95,12 +97,17 @@ def test_values_look_the_same_for_everybody() -> None:
         "2d",
     ]
     assert [size(n) for n in (0, 1023, 1536, 3 << 30)] == ["0B", "1023B", "1.5KiB", "3.0GiB"]
-    assert short("one\ntwo") == "one"
 
 
 @pytest.mark.parametrize(("is_terminal", "shown"), [(True, "a" * 57 + "..."), (False, "a" * 100)])
 def test_a_long_line_is_cut_on_a_terminal_and_whole_for_scripts(
-    monkeypatch: pytest.MonkeyPatch, is_terminal: bool, shown: str
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    is_terminal: bool,
+    shown: str,
 ) -> None:
     monkeypatch.setattr("sys.stdout.isatty", lambda: is_terminal)
-    assert short("a" * 100) == shown
+    view: View[str] = View("items", [Column("WHY", str, brief=True)], str, lambda _: {})
+    for output, expected in ((Format.TABLE, shown), (Format.WIDE, "a" * 100)):
+        view.many(["a" * 100], output)
+        assert capsys.readouterr().out.splitlines()[-1] == expected
