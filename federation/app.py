@@ -19,6 +19,7 @@ from federation.adapters.owning import ended, extend_leases
 from federation.adapters.prices import adopt_prices, read_prices
 from federation.adapters.relay import Relay
 from federation.adapters.release import Release
+from federation.adapters.replica_locations import read_locations
 from federation.adapters.restoring.evidence import EtcdEvidence
 from federation.adapters.session import seek_session
 from federation.adapters.sweeping import sweepers
@@ -46,6 +47,7 @@ from federation.server.metering.logs import Origins
 from federation.server.opening import open_server
 from federation.server.policy.book import PolicyBook
 from federation.server.policy.egress import Egress
+from federation.server.policy.ingress import Ingress
 from federation.server.region.banning import BanNews
 from federation.server.region.checks import POLICY
 from federation.server.region.distances import FIT_EVERY_S, Distances
@@ -491,6 +493,13 @@ class Application:
             generation=FIRST_EPOCH.generation,
             book=book,
             egress=egress,
+            ingress=Ingress(
+                replicas=partial(read_locations, pump.store, self.config),
+                submitters=self.config.readers,
+                regions=lambda: tasks.core.router.places,
+                policy=lambda: book.policy,
+                clock=self._clock,
+            ),
             trust_domain=self.config.trust_domain,
             silence_s=self.config.timing.unknown_after / 1000,
             distances=self._distances,

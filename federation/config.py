@@ -207,6 +207,11 @@ class ReplicasSection(Section):
         "one of several: they share `store` (PostgreSQL), `blobs`, `keys_dir` and etcd, and take "
         "over from each other. Empty: it stands alone.",
     )
+    retired: tuple[str, ...] = Field(
+        default=(),
+        description="IDs of replicas that were removed for good and have lost access to the store. "
+        "Every other replica that ever started must satisfy a task's residency.",
+    )
     store_away: Millis = Field(
         default=of_text("30s"),
         gt=0,
@@ -255,12 +260,13 @@ class Config(Settings):
     )
     jurisdiction: str = Field(
         default="",
-        description="Where this replica is, as a path like DE/DE-HE/fra1. It relays logs and "
-        "outputs: without a place, none of tasks with a residency.",
+        description="Where this replica is, as a path like DE/DE-HE/fra1. It stores payloads and "
+        "relays results, so a task whose residency excludes this path is refused. If it is empty, "
+        "every task with a residency is refused, unless it sets `residency.allow_relay`.",
     )
     readers: dict[str, str] = Field(
         default={},
-        description="Where those who read logs and outputs are: a path by project, or by "
+        description="Where users upload data and read results: a path by project, or by "
         "admin/NAME. Who is not here gets none of tasks with a residency.",
     )
     store: str = Field(

@@ -18,6 +18,7 @@ from typing import Any
 from federation.adapters.enrollment import read_authority
 from federation.adapters.keys import load_keys
 from federation.adapters.ownership import Ownership
+from federation.adapters.replica_locations import register_location
 from federation.adapters.session import seek_session
 from federation.app import Application
 from federation.config import Config
@@ -146,6 +147,7 @@ class Replica:
         """
         self._store = await asyncio.to_thread(open_store, self.config.store_url, shared=True)
         load_keys(self.config.keys, self.config.trust_domain, self._ids)
+        await register_location(self._store, self.config)
 
     def _seek(self) -> None:
         config, etcd = self.config, self.config.etcd

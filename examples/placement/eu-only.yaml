@@ -1,4 +1,5 @@
-# Personal data of the EU: it may run in the EU and nowhere else.
+# It stays in the EU, with its code and environment. The replica of regions.toml is in China, so
+# `submit` refuses it there. To send it anyway: --set residency.allow_relay=true
 name: eu-only
 kind: generic
 run:

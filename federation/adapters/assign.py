@@ -78,6 +78,7 @@ def _assign(effect: SendAssignment, signed: SignedGrant, specs: SpecForms) -> As
         excluded=_excluded(task, run),
         checkpoint=task.checkpoint,
         places=effect.places,
+        relays=task.relays,
         deadline_ms=effect.deadline_ms,
         last_heard=effect.last_heard,
     )

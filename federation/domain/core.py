@@ -322,6 +322,7 @@ class FederationCore:
             group=event.ids[0] if is_array else "",
             index=index,
             principal=event.principal,
+            relays=event.relays,
             request_id=event.request_id,
             created_ms=self.now.utc_ms,
             updated_ms=self.now.utc_ms,

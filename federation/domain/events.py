@@ -39,6 +39,7 @@ class CreateTask(Value, frozen=True, kw_only=True):
     request_id: str
     request_digest: str
     fail_if_unmatched: bool = False
+    relays: tuple[str, ...] = ()
 
 
 class CancelTask(Value, frozen=True, kw_only=True):

@@ -12,6 +12,7 @@ from federation.server.metering.service import MeteringServicer
 from federation.server.metering.statements import Statements
 from federation.server.policy.book import PolicyBook
 from federation.server.policy.egress import Egress
+from federation.server.policy.ingress import Ingress
 from federation.server.policy.service import PolicyServicer
 from federation.server.region.banning import BanNews
 from federation.server.region.distances import Distances
@@ -37,7 +38,6 @@ from intertie.metering.log.note import Key
 from intertie.model.link import Bytes
 from intertie.pki.identity import Identity
 from intertie.ports import Clock, IdSource
-from intertie.residency import Policy
 from intertie.store.blobs import BlobStore
 from intertie.store.pump import Pump
 from intertie.transport.blobs import BlobServicer
@@ -75,6 +75,7 @@ class Needs:
     trust_domain: str
     book: PolicyBook
     egress: Egress
+    ingress: Ingress
     silence_s: float
     distances: Distances
     bans: BanNews
@@ -121,14 +122,14 @@ def _metering(needs: Needs) -> MeteringServicer:
 
 
 def _tasks(needs: Needs, tasks: Tasks) -> TaskServicer:
-    def policy() -> Policy:
-        return needs.book.policy
-
     return TaskServicer(
         needs.pump,
         needs.clock,
         tasks=tasks,
-        submissions=Submissions(needs.pump, tasks, needs.rights, needs.clock, needs.ids, policy),
+        submissions=Submissions(
+            needs.pump, tasks, needs.rights, needs.clock, needs.ids, needs.ingress
+        ),
+        ingress=needs.ingress,
         lists=Lists(tasks, needs.pump.store, needs.tokens),
         watches=Watches(needs.changes, tasks, needs.tokens, needs.clock),
         files=Files(tasks, needs.changes, needs.relay, needs.egress),

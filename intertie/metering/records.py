@@ -110,9 +110,18 @@ def run_end(
 
 
 def placement(
-    key: RunKey, *, start_ms: int, jurisdiction: str, policy_sha256: str, verdict: str
+    key: RunKey,
+    *,
+    start_ms: int,
+    jurisdiction: str,
+    policy_sha256: str,
+    verdict: str,
+    relay: str = "",
 ) -> Body:
-    """Where a rank was placed, under which policy, with which verdict."""
+    """Where a rank was placed, under which policy, with which verdict.
+
+    `relay` lists the jurisdictions outside the task's residency that its payload passed through.
+    """
     rid = run_rid(key.task, key.run, key.rank, "placement")
     facts = {
         "start_ms": start_ms,
@@ -120,7 +129,7 @@ def placement(
         "policy_sha256": policy_sha256,
         "verdict": verdict,
     }
-    return _checked(_head("placement", key, rid) | facts)
+    return _checked(_head("placement", key, rid) | facts | _present({"relay": relay}))
 
 
 def adjustment(original: bytes, *, n: int, quantity: int, reason: str) -> Body:

@@ -56,6 +56,7 @@ PATTERNS: Mapping[str, re.Pattern[str]] = {
     "checkpoint": TEXT,
     "jurisdiction": TEXT,
     "verdict": TEXT,
+    "relay": re.compile(r".+"),
     "reason": TEXT,
     "month": MONTH,
     "old_vkey": TEXT,
@@ -103,7 +104,7 @@ REQUIRED: Mapping[str, frozenset[str]] = {
 OPTIONAL: Mapping[str, frozenset[str]] = {
     "usage": _USAGE_EXTRA,
     "run_end": frozenset({"failure_class", "checkpoint", "grant_sha256", "evidence_sha256", *SPAN}),
-    "placement": frozenset({"grant_sha256", "evidence_sha256"}),
+    "placement": frozenset({"grant_sha256", "evidence_sha256", "relay"}),
     "adjustment": _USAGE_EXTRA,
     "void": _USAGE_EXTRA,
     "period_close": frozenset(SPAN),

@@ -289,6 +289,7 @@ class Assignment(Value, frozen=True, kw_only=True):
     places: Mapping[str, str] = field(default_factory=dict)
     deadline_ms: int = 0
     last_heard: LastHeard | None = None
+    relays: tuple[str, ...] = ()
 
 
 class Assign(Value, frozen=True, kw_only=True):

@@ -231,6 +231,7 @@ class Residency(Value, frozen=True, kw_only=True):
     not_within: tuple[str, ...] = ()
     data_class: str = ""
     transfer_basis: TransferBasis = TransferBasis()
+    allow_relay: bool = False
 
 
 class Tolerance(Value, frozen=True, kw_only=True):

@@ -115,6 +115,7 @@ class Task(Value, frozen=True, kw_only=True):
 
     Either `spec` is set, or `spec_ref` names a spec row that the tasks of an array share.
     `retried_run`: failures of runs up to this one count no more, for a person had it tried again.
+    `relays`: jurisdictions of the replicas that have its payload only because of `allow_relay`.
     """
 
     project: str
@@ -143,6 +144,7 @@ class Task(Value, frozen=True, kw_only=True):
     cancel_reason: str = ""
     parked: Parked | None = None
     retried_run: int = 0
+    relays: tuple[str, ...] = ()
     version: int = 0
 
     @property
@@ -244,6 +246,7 @@ class Plan(Value, frozen=True, kw_only=True):
 
     With a past `decision`: that one as it was kept, and in `differences` what is not the same when
     it is made again; empty = the same. `since_then` tells which inputs have changed.
+    `refusal` says why the task could not be submitted, whatever the verdicts are.
     """
 
     verdicts: tuple[Verdict, ...]
@@ -254,3 +257,4 @@ class Plan(Value, frozen=True, kw_only=True):
     decision: Decision | None = None
     differences: tuple[str, ...] = ()
     since_then: tuple[str, ...] = ()
+    refusal: str = ""

@@ -27,12 +27,15 @@ def may_leave(policy: Policy, want: Want, source: str, stops: Iterable[Stop], on
     """Whether bytes of a task at a place may go all this way; the first stop that forbids decides.
 
     The result of a task is of the strictest kind: its own class and those of all of its inputs.
+    `allow_relay` exempts the relays, never the destination.
     """
     if not want.is_restricted:
         return _FREE
     table, ruling = compiled(policy), _FREE
     classes = {want.data_class, *(item.data_class for item in want.sources)} - {""}
     for stop in stops:
+        if want.allow_relay and stop.who == "relay":
+            continue
         if not stop.path:
             reason = f"the {stop.who} has declared no jurisdiction"
             return Ruling(False, f"undeclared {stop.who}", reason)

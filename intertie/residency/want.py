@@ -32,6 +32,7 @@ class Want(Value, frozen=True):
     data_class: str = ""
     basis: TransferBasis = _NO_BASIS
     sources: tuple[Source, ...] = ()
+    allow_relay: bool = False
 
     @property
     def is_restricted(self) -> bool:
@@ -83,4 +84,5 @@ def _want(residency: Residency, sources: tuple[Source, ...]) -> Want:
         residency.data_class,
         residency.transfer_basis,
         sources,
+        residency.allow_relay,
     )

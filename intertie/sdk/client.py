@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Self
 from intertie.api.federation.v1 import region_service_pb2, region_service_pb2_grpc
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
-from intertie.errors import Reason, error
+from intertie.errors import IntertieError, Reason, error
 from intertie.latency import Stats
 from intertie.model.condition import ServiceStatus
 from intertie.model.lending import WhatIfReclaim
@@ -27,6 +27,8 @@ from intertie.model.names import TaskName, full_name
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.ports import IdSource
+from intertie.residency import want_of
+from intertie.residency.payload import without_payload
 from intertie.sdk.calls.batches import Batches
 from intertie.sdk.calls.client import ServiceClient
 from intertie.sdk.calls.following import follow
@@ -142,8 +144,21 @@ class Client(ServiceClient):
     # --- submit ----------------------------------------------------------------------------------
 
     async def upload(self, packed: Packed, on_progress: OnProgress | None = None) -> int:
-        """Upload what the federation lacks of a packed spec's files; the bytes that were sent."""
+        """Upload what the federation lacks of a packed spec's files; the bytes that were sent.
+
+        Raises:
+            IntertieError: RESIDENCY_VIOLATION, before anything is sent, if a federation replica
+                may not have the task's payload.
+        """
+        await self._check_residency(packed.spec)
         return await Uploader(self.connection, on_progress).upload(packed.blobs)
+
+    async def _check_residency(self, spec: TaskSpec) -> None:
+        """Ask, with routing metadata only, whether a packed spec's payload may be sent."""
+        if want_of(spec).is_restricted:
+            metadata = spec_to_pb(without_payload(spec))
+            request = pb.CheckResidencyRequest(parent=self._parent, spec=metadata)
+            await self.connection.unary(TaskServiceStub, "CheckResidency", request)
 
     async def located(self, spec: TaskSpec) -> TaskSpec:
         """A spec that is bound to `here` with what this client measures; others as they are."""
@@ -183,11 +198,14 @@ class Client(ServiceClient):
 
     async def validate_task(self, spec: TaskSpec, *, base: Path | None = None) -> TaskSpec:
         """Have everything checked and create nothing; the spec as it would be accepted."""
+        packed = pack(await self.located(spec), base or Path())
+        await self._check_residency(packed.spec)
         request = pb.CreateTaskRequest(
             parent=self._parent,
-            canonical_spec=encode_spec(pack(await self.located(spec), base or Path()).spec),
+            canonical_spec=encode_spec(packed.spec),
             request_id=self._ids.uuid7(),
             validate_only=True,
+            pending_uploads=[ref.sha256 for ref in packed.blobs],
         )
         answer = await self.connection.unary(TaskServiceStub, "CreateTask", request)
         return spec_from_pb(answer.spec)
@@ -197,12 +215,36 @@ class Client(ServiceClient):
     ) -> list[Created]:
         """Submit many tasks in batches, several in flight; one result for each, in order.
 
-        The specs must be packed and their files uploaded (`pack`, `upload`).
+        The specs must be packed and their files uploaded (`pack`, `upload`). A spec whose payload
+        the federation may not have is not sent; its result is RESIDENCY_VIOLATION.
         """
         listed = list(specs)
         ids = list(request_ids) or [self._ids.uuid7() for _ in listed]
-        batches = Batches(self.connection, self._parent)
-        return await batches.create([encode_spec(spec) for spec in listed], ids)
+        refused = await self._residency_errors(listed)
+        encoded = [encode_spec(spec) for i, spec in enumerate(listed) if i not in refused]
+        ids = [id_ for i, id_ in enumerate(ids) if i not in refused]
+        sent = iter(await Batches(self.connection, self._parent).create(encoded, ids))
+        return [
+            Created(error=refused[i]) if i in refused else next(sent) for i in range(len(listed))
+        ]
+
+    async def _residency_errors(self, specs: Sequence[TaskSpec]) -> dict[int, IntertieError]:
+        """Return, by index, why specs must not be sent. What has passed is not checked again."""
+        passed: set[object] = set()
+        errors: dict[int, IntertieError] = {}
+        for i, spec in enumerate(specs):
+            want = want_of(spec)
+            if want in passed:
+                continue
+            try:
+                await self._check_residency(spec)
+            except IntertieError as problem:
+                if problem.entry.code not in ("INVALID_ARGUMENT", "FAILED_PRECONDITION"):
+                    raise
+                errors[i] = problem
+            else:
+                passed.add(want)
+        return errors
 
     # --- tasks -----------------------------------------------------------------------------------
 
@@ -251,7 +293,7 @@ class Client(ServiceClient):
         reclaims: Sequence[WhatIfReclaim] = (),
         policy: bytes = b"",
     ) -> Plan:
-        """What would happen to a spec, region by region. Nothing is uploaded.
+        """What would happen to a spec, region by region. Only routing metadata is sent.
 
         Args:
             spec: what would be asked for.
@@ -267,7 +309,7 @@ class Client(ServiceClient):
             policy=policy,
         )
         request = pb.PlanTaskRequest(
-            parent=self._parent, spec=spec_to_pb(packed.spec), what_if=what_if
+            parent=self._parent, spec=spec_to_pb(without_payload(packed.spec)), what_if=what_if
         )
         return plan_from_pb(await self.connection.unary(TaskServiceStub, "PlanTask", request))
 

@@ -103,6 +103,8 @@ FIELDS: Mapping[str, str] = {
     "Residency.within": "Jurisdiction paths: CN, CN/CN-JS, DE/DE-HE/fra1. It stays in one of them.",
     "Residency.not_within": "Jurisdiction paths that it stays out of.",
     "Residency.data_class": "Class of the data, for transfer rules.",
+    "Residency.allow_relay": "Let federation replicas outside these bounds store the command,"
+    " environment and files, and relay logs and outputs.",
     "Residency.transfer_basis": "Legal basis on which the data may be moved.",
     "TransferBasis.basis": "Which basis.",
     "TransferBasis.reference": "Its document.",

@@ -98,6 +98,7 @@ class Assignments:
             checkpoint=assignment.checkpoint,
             excluded=assignment.excluded,
             places=assignment.places,
+            relays=assignment.relays,
             until_ms=self._until_ms(assignment),
         )
 

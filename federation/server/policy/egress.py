@@ -77,7 +77,8 @@ class Egress:
         spec = task.spec
         assert spec is not None, "a live task holds its spec"
         basis, day = want_of(spec).basis, day_of(self.clock.now().utc_ms)
-        stops = (*self.relays()[1:], Stop("region", self.place_of(region)))
+        relays = () if spec.residency.allow_relay else self.relays()[1:]
+        stops = (*relays, Stop("region", self.place_of(region)))
         named = [item for _, item in items_of(spec) if digest_of(item) == sha256]
         wants = [Want(data_class=class_of(spec, item), basis=basis) for item in named]
         return all(may_leave(self.policy(), want, self.relay, stops, day).allowed for want in wants)

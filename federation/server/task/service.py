@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Callable
 
 from federation.domain import answers
 from federation.domain.events import AskPlan
+from federation.server.policy.ingress import Ingress
 from federation.server.task.after_failure import AfterFailure
 from federation.server.task.files import Files
 from federation.server.task.lists import Lists
@@ -14,6 +15,7 @@ from federation.server.task.watch import Watches
 from intertie.api.federation.v1 import task_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1 import task_service_pb2_grpc as pb_grpc
+from intertie.errors import IntertieError, Reason
 from intertie.model.names import TaskName
 from intertie.model.task import Plan
 from intertie.model.validate import validate, with_defaults
@@ -21,6 +23,7 @@ from intertie.pki.identity import Identity
 from intertie.ports import Clock
 from intertie.store.pump import Pump
 from intertie.transport.call import Context, caller
+from intertie.values import changed
 from intertie.wire.tasks import plan_to_pb, run_to_pb, spec_from_pb, task_to_pb
 
 
@@ -38,6 +41,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         *,
         tasks: Tasks,
         submissions: Submissions,
+        ingress: Ingress,
         lists: Lists,
         watches: Watches,
         files: Files,
@@ -48,6 +52,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         self._tasks = tasks
         self._submissions = submissions
         self._after_failure = AfterFailure(pump, tasks)
+        self._ingress = ingress
         self._lists = lists
         self._watches = watches
         self._files = files
@@ -66,6 +71,15 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
     ) -> pb.BatchCreateTasksResponse:
         who = caller()
         return await self._submissions.create_batch(request, who, self._principal_of(who))
+
+    async def CheckResidency(
+        self, request: pb.CheckResidencyRequest, context: Context
+    ) -> pb.CheckResidencyResponse:
+        spec = spec_from_pb(request.spec)
+        validate(spec)
+        self._submissions.check_areas(spec)
+        await self._ingress.check(parse_project(request.parent), spec)
+        return pb.CheckResidencyResponse()
 
     async def GetTask(self, request: pb.GetTaskRequest, context: Context) -> task_pb2.Task:
         task = await self._tasks.get(TaskName.parse(request.name))
@@ -100,6 +114,12 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
             lambda ticket: AskPlan(ticket=ticket, spec=spec, project=project, what_if=what_if)
         )
         assert isinstance(plan, Plan), "a plan is answered with a plan"
+        try:
+            await self._ingress.check(project, spec, what_if.policy)
+        except IntertieError as problem:
+            if problem.reason is not Reason.RESIDENCY_VIOLATION:
+                raise
+            plan = changed(plan, refusal=f"{problem.message} {problem.remedy}")
         return plan_to_pb(plan)
 
     async def ExplainTask(self, request: pb.ExplainTaskRequest, context: Context) -> task_pb2.Plan:

@@ -12,6 +12,7 @@ from typing import Protocol, TypeVar
 from federation.domain.blobs import blobs_of, digests_of
 from federation.domain.core import REQUESTS
 from federation.domain.events import CancelTask, CreateTask
+from federation.server.policy.ingress import Ingress
 from federation.server.task.reads import Tasks, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.drive.effects import Replayed
@@ -23,7 +24,6 @@ from intertie.model.task import Task
 from intertie.model.validate import validate, with_defaults
 from intertie.pki.identity import Identity
 from intertie.ports import Clock, IdSource
-from intertie.residency import NONE, Policy
 from intertie.residency.areas import check_against
 from intertie.store.pump import Make, Named, Pump
 from intertie.transport.status import status_of
@@ -60,7 +60,7 @@ class Submissions:
         uploads: a task names only what its project has uploaded.
         clock: the time, for tasks that are checked and not created.
         ids: makes the ids of tasks.
-        policy: the residency policy that holds.
+        ingress: decides whether the replicas may store a payload.
     """
 
     def __init__(
@@ -70,19 +70,19 @@ class Submissions:
         uploads: Uploads,
         clock: Clock,
         ids: IdSource,
-        policy: Callable[[], Policy] = lambda: NONE,
+        ingress: Ingress,
     ) -> None:
         self._pump = pump
         self._tasks = tasks
         self._uploads = uploads
         self._clock = clock
         self._ids = ids
-        self._policy = policy
+        self._ingress = ingress
         self._reading = asyncio.Lock()
 
     def check_areas(self, spec: TaskSpec) -> None:
         """Refuse zones and data classes that the policy does not know."""
-        check_against(self._policy(), spec)
+        check_against(self._ingress.policy(), spec)
 
     async def create(self, request: pb.CreateTaskRequest, caller: Identity, principal: str) -> Task:
         """Create one task or array; durable when it returns. The first task of an array."""
@@ -90,7 +90,11 @@ class Submissions:
         if request.order:
             raise invalid("order", _UNSERVED_ORDER, remedy="Leave it out.")
         asked = self._allowed(_valid(_read(request)), project)
-        (spec,) = await self._uploaded(project, [request.request_id], [asked])
+        if request.pending_uploads and not request.validate_only:
+            raise invalid("pending_uploads", "needs validate_only", remedy="Upload them first.")
+        relays = await self._ingress.check(project, asked)
+        pending = request.pending_uploads
+        (spec,) = await self._uploaded(project, [request.request_id], [asked], pending)
         if isinstance(spec, IntertieError):
             raise spec
         if request.validate_only:
@@ -98,7 +102,7 @@ class Submissions:
         digest = request_digest(request)
         must_match = request.fail_if_unmatched
         make, claim = self._question(
-            project, request.request_id, digest, spec, str(caller), principal, must_match
+            project, request.request_id, digest, spec, str(caller), principal, relays, must_match
         )
         return await self._made(await self._pump.ask(make, claim))
 
@@ -120,7 +124,7 @@ class Submissions:
         specs = await self._specs(items, project)
         specs = await self._uploaded(project, [item.request_id for item in items], specs)
         read = [
-            self._item(item, spec, project, actor, principal)
+            await self._item(item, spec, project, actor, principal)
             for item, spec in zip(items, specs, strict=True)
         ]
         asked = [question for question in read if not isinstance(question, IntertieError)]
@@ -173,6 +177,7 @@ class Submissions:
         project: str,
         request_ids: Sequence[str],
         specs: Sequence[TaskSpec | IntertieError],
+        pending: Iterable[str] = (),
     ) -> Sequence[TaskSpec | IntertieError]:
         """The specs; in the place of each that names what the project has not uploaded, an error.
 
@@ -182,6 +187,7 @@ class Submissions:
         for spec in specs:
             if isinstance(spec, TaskSpec):
                 named |= digests_of(spec)
+        named.difference_update(pending)
         missing = await self._uploads.missing(project, named) if named else frozenset[str]()
         if not missing:
             return specs
@@ -211,7 +217,7 @@ class Submissions:
                 await asyncio.sleep(0)
         return specs
 
-    def _item(
+    async def _item(
         self,
         item: pb.BatchCreateTasksItem,
         spec: TaskSpec | IntertieError,
@@ -222,8 +228,9 @@ class Submissions:
         if isinstance(spec, IntertieError):
             return spec
         try:
+            relays = await self._ingress.check(project, spec)
             digest = request_digest(item)
-            return self._question(project, item.request_id, digest, spec, actor, principal)
+            return self._question(project, item.request_id, digest, spec, actor, principal, relays)
         except IntertieError as problem:
             return problem
 
@@ -235,6 +242,7 @@ class Submissions:
         spec: TaskSpec,
         actor: str,
         principal: str,
+        relays: tuple[str, ...],
         must_match: bool = False,
     ) -> Question:
         check_request_id(request_id)
@@ -258,6 +266,7 @@ class Submissions:
                 request_id=request_id,
                 request_digest=digest,
                 fail_if_unmatched=must_match,
+                relays=relays,
             )
 
         return make, (REQUESTS, f"{project}/{request_id}", digest)

@@ -3,7 +3,7 @@
 Every wait is for a condition and has a bound. Must not tell a story of its own.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar
@@ -68,10 +68,12 @@ class Scene:
         """What would happen to it now."""
         return await self.client.plan_task(self.spec(name), base=self.file(name).parent)
 
-    async def submit(self, name: str) -> str:
-        """Submit it; the full name of the task."""
-        self.tell.command(f"intertie submit {self.file(name)}")
-        task = await self.client.create_task(self.spec(name), base=self.file(name).parent)
+    async def submit(self, name: str, changes: Mapping[str, str] | None = None) -> str:
+        """Submit it, with fields changed as by `--set`; the full name of the task."""
+        options = "".join(f" --set {key}={value}" for key, value in (changes or {}).items())
+        self.tell.command(f"intertie submit {self.file(name)}{options}")
+        spec = load_spec(self.file(name), changes)
+        task = await self.client.create_task(spec, base=self.file(name).parent)
         self.names.setdefault(name, []).append(str(task.name))
         return str(task.name)
 

@@ -52,6 +52,7 @@ _PLACED: View[Placed] = View(
         Column("NODE", lambda placed: str(placed.record["node"])),
         Column("JURISDICTION", lambda placed: str(placed.record["jurisdiction"])),
         Column("VERDICT", lambda placed: str(placed.record["verdict"])),
+        Column("RELAY", lambda placed: str(placed.record.get("relay", ""))),
         Column("POLICY", lambda placed: placed.policy),
         Column("PROOF", lambda placed: placed.proof),
     ),
@@ -107,7 +108,15 @@ def residency(
     if not is_sound or unproved or not placed:
         raise typer.Exit(Exit.ERROR)
     places = sorted({str(each.record["jurisdiction"]) for each in placed})
-    notice(f"OK: {len(placed)} placements, all in {', '.join(places)}.")
+    summary = f"{len(placed)} placements, all in {', '.join(places)}"
+    relays = sorted({str(each.record["relay"]) for each in placed if "relay" in each.record})
+    if relays:
+        notice(
+            f"RELAYED: {summary}, but the command, environment and files were stored by the"
+            f" federation in {', '.join(relays)}, as residency.allow_relay permits."
+        )
+    else:
+        notice(f"OK: {summary}.")
 
 
 def _fault(log: LogDirectory, trust: Trust) -> str:

@@ -31,6 +31,8 @@ def show_plan(plan: Plan, output: Format) -> None:
     if plan.decision is not None:
         _show_decision(plan, plan.decision)
         return
+    if plan.refusal:
+        lines([f"Submission would be refused. {plan.refusal}", "", "If it were accepted:"])
     if plan.state is not None:
         _show_state(plan)
     elif plan.verdicts:

@@ -81,6 +81,7 @@ TASK: View[Task] = View(
         Column("next", _next),
         Column("region", lambda task: task.region),
         Column("node", _node),
+        Column("relayed through", lambda task: ", ".join(task.relays)),
         Column("exit code", lambda task: number(task.exit_code)),
         Column("attempts", lambda task: str(task.attempts)),
         Column("excluded", lambda task: ", ".join(task.excluded)),

@@ -115,6 +115,7 @@ class RegionRun(Value, frozen=True, kw_only=True):
     logs: tuple[StoredFile, ...] = ()
     unkillable: bool = False
     places: Mapping[str, str] = field(default_factory=dict)
+    relays: tuple[str, ...] = ()
     until_ms: int = 0
     failures: tuple[Failure, ...] = ()
     attestation: Attestation | None = None

@@ -175,6 +175,7 @@ def placement_body(
         jurisdiction=jurisdiction,
         policy_sha256=policy_sha256,
         verdict=f"allowed: {ruling.rule}",
+        relay=", ".join(run.relays),
     )
 
 

@@ -165,6 +165,7 @@ class Place:
             f"identity_dir={self.path / 'identity-r1'}",
             f"listen={self.port}",
             f"prices_file={self.path / 'prices.json'}",
+            "jurisdiction=DE/DE-HE",
             "timing.beat=500ms",
             "timing.lease=10s",
             "timing.delta=100ms",

@@ -100,7 +100,7 @@ def within(*areas: str, seconds: str = "0") -> TaskSpec:
     return TaskSpec(
         run=RunSpec(command=("sleep", seconds)),
         resources=SMALL,
-        residency=Residency(within=areas),
+        residency=Residency(within=areas, allow_relay=True),
     )
 
 

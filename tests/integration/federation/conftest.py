@@ -43,6 +43,7 @@ class Place:
     state: Path
     overrides: dict[str, Any] = field(
         default_factory=lambda: {
+            "jurisdiction": "DE/DE-HE",
             "timing.beat": "300ms",
             "timing.lease": "3s",
             "timing.delta": "100ms",

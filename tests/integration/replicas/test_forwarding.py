@@ -147,25 +147,25 @@ async def test_a_region_linked_through_a_replica_that_stands_by_gets_work(both: 
 async def test_bytes_of_a_restricted_task_go_by_no_replica_that_may_not_have_them(
     both: Any,
 ) -> None:
-    """One of the two is in France, and both are on the way, whichever owns the shards."""
-    replicas, _, other = both
+    """One of the two is in France, and both count, whichever leads and whichever is called."""
+    replicas, owner, other = both
     if not replicas.regions:
         await replicas.region(replicas.address(other)).attach()
     region = replicas.regions[-1]
-    german = await replicas.tasks(other).CreateTask(replicas.create(41, ("DE",)))
+    for name in (owner, other):
+        wrong = await refused(replicas.tasks(name).CreateTask(replicas.create(41, ("DE",))))
+        assert wrong.reason is Reason.RESIDENCY_VIOLATION
+        assert "replica r2: FR is not within DE" in wrong.message
+        wrong = await refused(replicas.tasks(name).CreateTask(replicas.create(41, ("FR",))))
+        assert "replica r1: DE/DE-HE is not within FR" in wrong.message
     european = await replicas.tasks(other).CreateTask(replicas.create(42, ("DE", "FR")))
-    for task in (german, european):
-        run = await region.run_of(task.name)
-        region.logs[task.name, "stdout"] = b"words"
-        await region.end(run.task, Outcome.SUCCEEDED)
+    run = await region.run_of(european.name)
+    region.logs[european.name, "stdout"] = b"words"
+    await region.end(run.task, Outcome.SUCCEEDED)
 
     async def read(name: str) -> bytes:
         chunks = replicas.tasks(other).ReadTaskLogs(pb.ReadTaskLogsRequest(name=name))
         return b"".join([chunk.data async for chunk in chunks])
-
-    wrong = await refused(read(german.name))
-    assert wrong.reason is Reason.RESIDENCY_VIOLATION
-    assert "the relay: FR is not within DE" in wrong.message
 
     async def is_read() -> bool:
         try:

@@ -8,7 +8,7 @@ from google.protobuf.descriptor import MethodDescriptor
 import intertie.api
 from intertie.transport.auditing.acts import ACTS
 
-READS = ("Get", "List", "Read", "Stat", "Plan", "Explain", "Rehearse", "WhoAmI", "Export")
+READS = ("Get", "List", "Read", "Stat", "Plan", "Check", "Explain", "Rehearse", "WhoAmI", "Export")
 NO_ACTS = {
     "TaskService/CreateTask": "in the log of changes, with who did it",
     "TaskService/BatchCreateTasks": "likewise",

@@ -297,7 +297,7 @@ class OfferRelease(_message.Message):
     def __init__(self, id: _Optional[str] = ...) -> None: ...
 
 class Assignment(_message.Message):
-    __slots__ = ("task", "epoch", "shard", "shard_epoch", "offer", "variant", "local_retries", "attempts_left", "index", "spec", "principal", "payer", "excluded", "checkpoint", "places", "deadline_ms", "last_heard")
+    __slots__ = ("task", "epoch", "shard", "shard_epoch", "offer", "variant", "local_retries", "attempts_left", "index", "spec", "principal", "payer", "excluded", "checkpoint", "places", "deadline_ms", "last_heard", "relays")
     class PlacesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -322,6 +322,7 @@ class Assignment(_message.Message):
     PLACES_FIELD_NUMBER: _ClassVar[int]
     DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
     LAST_HEARD_FIELD_NUMBER: _ClassVar[int]
+    RELAYS_FIELD_NUMBER: _ClassVar[int]
     task: str
     epoch: _token_pb2.Epoch
     shard: int
@@ -339,7 +340,8 @@ class Assignment(_message.Message):
     places: _containers.ScalarMap[str, str]
     deadline_ms: int
     last_heard: LastHeard
-    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., shard: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., offer: _Optional[str] = ..., variant: _Optional[int] = ..., local_retries: _Optional[int] = ..., attempts_left: _Optional[int] = ..., index: _Optional[int] = ..., spec: _Optional[bytes] = ..., principal: _Optional[str] = ..., payer: _Optional[str] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., places: _Optional[_Mapping[str, str]] = ..., deadline_ms: _Optional[int] = ..., last_heard: _Optional[_Union[LastHeard, _Mapping]] = ...) -> None: ...
+    relays: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., shard: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., offer: _Optional[str] = ..., variant: _Optional[int] = ..., local_retries: _Optional[int] = ..., attempts_left: _Optional[int] = ..., index: _Optional[int] = ..., spec: _Optional[bytes] = ..., principal: _Optional[str] = ..., payer: _Optional[str] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., places: _Optional[_Mapping[str, str]] = ..., deadline_ms: _Optional[int] = ..., last_heard: _Optional[_Union[LastHeard, _Mapping]] = ..., relays: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Assign(_message.Message):
     __slots__ = ("assignment", "grant", "grant_index", "proof", "envelope")

@@ -17,7 +17,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Task(_message.Message):
-    __slots__ = ("name", "etag", "spec", "spec_ref", "group", "index", "principal", "request_id", "state", "wait", "region", "epoch", "attempts", "backoff", "excluded", "checkpoint", "runs", "create_time", "update_time", "end_time", "exit_code", "failure_class", "message", "cancel_reason", "parked", "retried_run")
+    __slots__ = ("name", "etag", "spec", "spec_ref", "group", "index", "principal", "request_id", "state", "wait", "region", "epoch", "attempts", "backoff", "excluded", "checkpoint", "runs", "create_time", "update_time", "end_time", "exit_code", "failure_class", "message", "cancel_reason", "parked", "retried_run", "relays")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ETAG_FIELD_NUMBER: _ClassVar[int]
     SPEC_FIELD_NUMBER: _ClassVar[int]
@@ -44,6 +44,7 @@ class Task(_message.Message):
     CANCEL_REASON_FIELD_NUMBER: _ClassVar[int]
     PARKED_FIELD_NUMBER: _ClassVar[int]
     RETRIED_RUN_FIELD_NUMBER: _ClassVar[int]
+    RELAYS_FIELD_NUMBER: _ClassVar[int]
     name: str
     etag: str
     spec: _task_spec_pb2.TaskSpec
@@ -70,7 +71,8 @@ class Task(_message.Message):
     cancel_reason: str
     parked: _failure_pb2.Parked
     retried_run: int
-    def __init__(self, name: _Optional[str] = ..., etag: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., spec_ref: _Optional[str] = ..., group: _Optional[str] = ..., index: _Optional[int] = ..., principal: _Optional[str] = ..., request_id: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., region: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., attempts: _Optional[int] = ..., backoff: _Optional[int] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., message: _Optional[str] = ..., cancel_reason: _Optional[str] = ..., parked: _Optional[_Union[_failure_pb2.Parked, _Mapping]] = ..., retried_run: _Optional[int] = ...) -> None: ...
+    relays: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., etag: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., spec_ref: _Optional[str] = ..., group: _Optional[str] = ..., index: _Optional[int] = ..., principal: _Optional[str] = ..., request_id: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., region: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., attempts: _Optional[int] = ..., backoff: _Optional[int] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., message: _Optional[str] = ..., cancel_reason: _Optional[str] = ..., parked: _Optional[_Union[_failure_pb2.Parked, _Mapping]] = ..., retried_run: _Optional[int] = ..., relays: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Wait(_message.Message):
     __slots__ = ("reason", "detail", "since_time", "next", "next_time")
@@ -175,7 +177,7 @@ class TaskEvent(_message.Message):
     def __init__(self, task: _Optional[str] = ..., event_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., before: _Optional[_Union[_states_pb2.TaskState, str]] = ..., after: _Optional[_Union[_states_pb2.TaskState, str]] = ..., reason: _Optional[str] = ..., actor: _Optional[str] = ..., run: _Optional[int] = ..., message: _Optional[str] = ..., run_state: _Optional[_Union[_states_pb2.RunState, str]] = ...) -> None: ...
 
 class Plan(_message.Message):
-    __slots__ = ("verdicts", "chosen", "remedy", "state", "wait", "decision", "differences", "since_then")
+    __slots__ = ("verdicts", "chosen", "remedy", "state", "wait", "decision", "differences", "since_then", "refusal")
     VERDICTS_FIELD_NUMBER: _ClassVar[int]
     CHOSEN_FIELD_NUMBER: _ClassVar[int]
     REMEDY_FIELD_NUMBER: _ClassVar[int]
@@ -184,6 +186,7 @@ class Plan(_message.Message):
     DECISION_FIELD_NUMBER: _ClassVar[int]
     DIFFERENCES_FIELD_NUMBER: _ClassVar[int]
     SINCE_THEN_FIELD_NUMBER: _ClassVar[int]
+    REFUSAL_FIELD_NUMBER: _ClassVar[int]
     verdicts: _containers.RepeatedCompositeFieldContainer[Verdict]
     chosen: str
     remedy: str
@@ -192,7 +195,8 @@ class Plan(_message.Message):
     decision: Decision
     differences: _containers.RepeatedScalarFieldContainer[str]
     since_then: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, verdicts: _Optional[_Iterable[_Union[Verdict, _Mapping]]] = ..., chosen: _Optional[str] = ..., remedy: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., decision: _Optional[_Union[Decision, _Mapping]] = ..., differences: _Optional[_Iterable[str]] = ..., since_then: _Optional[_Iterable[str]] = ...) -> None: ...
+    refusal: str
+    def __init__(self, verdicts: _Optional[_Iterable[_Union[Verdict, _Mapping]]] = ..., chosen: _Optional[str] = ..., remedy: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., decision: _Optional[_Union[Decision, _Mapping]] = ..., differences: _Optional[_Iterable[str]] = ..., since_then: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ...) -> None: ...
 
 class Decision(_message.Message):
     __slots__ = ("id", "event_time", "seed", "count", "objective", "work", "inputs", "candidates", "drawn", "lots", "units")

@@ -10,7 +10,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class CreateTaskRequest(_message.Message):
-    __slots__ = ("parent", "spec", "request_id", "validate_only", "fail_if_unmatched", "order", "canonical_spec")
+    __slots__ = ("parent", "spec", "request_id", "validate_only", "fail_if_unmatched", "order", "canonical_spec", "pending_uploads")
     PARENT_FIELD_NUMBER: _ClassVar[int]
     SPEC_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
@@ -18,6 +18,7 @@ class CreateTaskRequest(_message.Message):
     FAIL_IF_UNMATCHED_FIELD_NUMBER: _ClassVar[int]
     ORDER_FIELD_NUMBER: _ClassVar[int]
     CANONICAL_SPEC_FIELD_NUMBER: _ClassVar[int]
+    PENDING_UPLOADS_FIELD_NUMBER: _ClassVar[int]
     parent: str
     spec: _task_spec_pb2.TaskSpec
     request_id: str
@@ -25,7 +26,20 @@ class CreateTaskRequest(_message.Message):
     fail_if_unmatched: bool
     order: bytes
     canonical_spec: bytes
-    def __init__(self, parent: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., request_id: _Optional[str] = ..., validate_only: bool = ..., fail_if_unmatched: bool = ..., order: _Optional[bytes] = ..., canonical_spec: _Optional[bytes] = ...) -> None: ...
+    pending_uploads: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, parent: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., request_id: _Optional[str] = ..., validate_only: bool = ..., fail_if_unmatched: bool = ..., order: _Optional[bytes] = ..., canonical_spec: _Optional[bytes] = ..., pending_uploads: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class CheckResidencyRequest(_message.Message):
+    __slots__ = ("parent", "spec")
+    PARENT_FIELD_NUMBER: _ClassVar[int]
+    SPEC_FIELD_NUMBER: _ClassVar[int]
+    parent: str
+    spec: _task_spec_pb2.TaskSpec
+    def __init__(self, parent: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ...) -> None: ...
+
+class CheckResidencyResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
 
 class BatchCreateTasksItem(_message.Message):
     __slots__ = ("spec", "request_id", "canonical_spec")

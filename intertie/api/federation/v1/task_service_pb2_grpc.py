@@ -46,6 +46,11 @@ class TaskServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.BatchCreateTasksRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.BatchCreateTasksResponse.FromString,
                 _registered_method=True)
+        self.CheckResidency = channel.unary_unary(
+                '/intertie.api.federation.v1.TaskService/CheckResidency',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckResidencyRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckResidencyResponse.FromString,
+                _registered_method=True)
         self.GetTask = channel.unary_unary(
                 '/intertie.api.federation.v1.TaskService/GetTask',
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.GetTaskRequest.SerializeToString,
@@ -131,6 +136,14 @@ class TaskServiceServicer(object):
 
     def BatchCreateTasks(self, request, context):
         """Submits many tasks; each item succeeds or fails by itself.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CheckResidency(self, request, context):
+        """Fails with RESIDENCY_VIOLATION if a replica may not have the payload of a task. For a task with
+        residency bounds or a data class, call it before UploadBlob and CreateTask.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -247,6 +260,11 @@ def add_TaskServiceServicer_to_server(servicer, server):
                     servicer.BatchCreateTasks,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.BatchCreateTasksRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.BatchCreateTasksResponse.SerializeToString,
+            ),
+            'CheckResidency': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckResidency,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckResidencyRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckResidencyResponse.SerializeToString,
             ),
             'GetTask': grpc.unary_unary_rpc_method_handler(
                     servicer.GetTask,
@@ -374,6 +392,33 @@ class TaskService(object):
             '/intertie.api.federation.v1.TaskService/BatchCreateTasks',
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.BatchCreateTasksRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.BatchCreateTasksResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CheckResidency(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.TaskService/CheckResidency',
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckResidencyRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckResidencyResponse.FromString,
             options,
             channel_credentials,
             insecure,

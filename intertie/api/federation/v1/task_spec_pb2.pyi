@@ -305,16 +305,18 @@ class OutputSpec(_message.Message):
     def __init__(self, path: _Optional[str] = ..., uri: _Optional[str] = ...) -> None: ...
 
 class Residency(_message.Message):
-    __slots__ = ("within", "not_within", "data_class", "transfer_basis")
+    __slots__ = ("within", "not_within", "data_class", "transfer_basis", "allow_relay")
     WITHIN_FIELD_NUMBER: _ClassVar[int]
     NOT_WITHIN_FIELD_NUMBER: _ClassVar[int]
     DATA_CLASS_FIELD_NUMBER: _ClassVar[int]
     TRANSFER_BASIS_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_RELAY_FIELD_NUMBER: _ClassVar[int]
     within: _containers.RepeatedScalarFieldContainer[str]
     not_within: _containers.RepeatedScalarFieldContainer[str]
     data_class: str
     transfer_basis: TransferBasis
-    def __init__(self, within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., data_class: _Optional[str] = ..., transfer_basis: _Optional[_Union[TransferBasis, _Mapping]] = ...) -> None: ...
+    allow_relay: bool
+    def __init__(self, within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., data_class: _Optional[str] = ..., transfer_basis: _Optional[_Union[TransferBasis, _Mapping]] = ..., allow_relay: bool = ...) -> None: ...
 
 class TransferBasis(_message.Message):
     __slots__ = ("basis", "reference", "expires")

@@ -40,12 +40,15 @@ async def law(scene: Scene) -> None:
     tell = scene.tell
     tell.heading("The law: where may a task run, and who may read what it says?")
     await _plan(scene)
-    west, east = await scene.submit("eu-only"), await scene.submit("cn-only")
+    await _submit_without_relay(scene)
+    west = await scene.submit("eu-only", {"residency.allow_relay": "true"})
+    east = await scene.submit("cn-only")
     task = await scene.ended(west)
     tell.check(
         (task.state, task.region) == (TaskState.SUCCEEDED, EUROPE),
         f"eu-only has {task.state} in {task.region}",
     )
+    tell.check(task.relays, f"the relay through {', '.join(task.relays)} is on record")
     await _read_from_suzhou(scene, west)
     task = await scene.ended(east)
     tell.check(
@@ -67,6 +70,17 @@ async def _plan(scene: Scene) -> None:
     big = changed(scene.spec("eu-only"), resources=Resources(memory=GREAT_MEMORY))
     refused = await scene.client.plan_task(big, base=file.parent)
     tell.check(not refused.chosen, f"with 1 TiB of memory: {refused.remedy}")
+
+
+async def _submit_without_relay(scene: Scene) -> None:
+    """The replica is in Suzhou, so it may not have the payload of a task bound to the EU."""
+    try:
+        await scene.submit("eu-only")
+    except IntertieError as problem:
+        refused = problem.reason is Reason.RESIDENCY_VIOLATION
+        scene.tell.check(refused, f"refused before the upload: {problem.message}")
+    else:
+        scene.tell.check(holds=False, text="its payload is not sent to Suzhou")
 
 
 async def _read_from_suzhou(scene: Scene, name: str) -> None:

@@ -200,8 +200,9 @@ async def test_who_is_said_to_have_a_copy_gets_classed_data_only_where_a_rule_le
     other = DataItem(name="others", uri=uri(free), size=len(free))
     if whose == "item":
         asked: dict[str, Any] = {"data": (changed(item, data_class="personal"), other)}
+        asked["residency"] = Residency(allow_relay=True)
     else:
-        asked = {"data": (item,), "residency": Residency(data_class="personal")}
+        asked = {"data": (item,), "residency": Residency(data_class="personal", allow_relay=True)}
     made = await tasks.CreateTask(create(1, **asked))
     await eu.run_of(made.name)
     stats = await at_eu.StatBlobs(StatBlobsRequest(sha256=[sha(classed), sha(free)]))

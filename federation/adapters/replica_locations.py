@@ -1,0 +1,43 @@
+"""The jurisdictions of all replicas that share a store.
+
+They are kept in the store, not in etcd sessions: a replica that is down now can return, become the
+leader and load every task.
+"""
+
+from federation.config import Config
+from intertie.audit.entry import AUDIT
+from intertie.ports import FencedError, Put, ShardCommit, Store, StoreUnavailableError
+
+_KIND = "replica"
+_MAX_TRIES = 10
+
+
+async def register_location(store: Store, config: Config) -> None:
+    """Record this replica's jurisdiction. Call it before serving.
+
+    Raises:
+        StoreUnavailableError: the record could not be written.
+    """
+    body = config.jurisdiction.encode()
+    if await store.get(AUDIT, _KIND, config.replica) == body:
+        return
+    row = Put(_KIND, config.replica, body)
+    for _ in range(_MAX_TRIES):
+        # The audit shard is the only one that a standby may take without deposing the leader.
+        head = await store.acquire(AUDIT)
+        try:
+            await store.commit([ShardCommit(AUDIT, head.epoch, head.last_seq + 1, [row], ())])
+        except FencedError:
+            continue
+        return
+    raise StoreUnavailableError("could not record the jurisdiction of this replica")
+
+
+async def read_locations(store: Store, config: Config) -> dict[str, str]:
+    """Return the jurisdiction path by replica ID; empty for a replica that declares none."""
+    own = {config.replica: config.jurisdiction}
+    if not config.is_shared:
+        return own
+    rows = store.scan(AUDIT, _KIND)
+    retired = config.replicas.retired
+    return {row.key: row.body.decode() async for row in rows if row.key not in retired} | own
