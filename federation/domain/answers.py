@@ -6,14 +6,17 @@ Reads the core and changes nothing.
 from typing import TYPE_CHECKING
 
 from federation.domain.fleet import MS
+from federation.domain.origins import unknown_regions
 from federation.domain.regions import is_move
 from federation.domain.routing.decisions import differences, since_then
 from federation.domain.routing.remedies import remedy_for
 from federation.domain.states import gone
 from intertie.model.decision import Decision
-from intertie.model.states import TaskState, WaitReason
+from intertie.model.states import RunState, TaskState, WaitReason
 from intertie.model.task import Plan, Run, Task, Wait
+from intertie.model.units import format_millis
 from intertie.ports import Now
+from intertie.values import changed
 
 if TYPE_CHECKING:
     from federation.domain.core import FederationCore
@@ -31,12 +34,10 @@ def wait_of(core: "FederationCore", task: Task, now: Now) -> Wait | None:
         return _doubled(core, task, run)
     if run is not None and run.wait is not None and task.state in _UNDER_WAY:
         return run.wait
+    if run is not None and task.state in _UNDER_WAY and run.state is RunState.STOPPING:
+        return _stopping(task, run)
     if task.state is TaskState.ASSIGNED and run is not None:
-        return Wait(
-            reason=WaitReason.QUEUED_IN_REGION,
-            detail=f"{run.region} has it as {run.state.value}",
-            since_ms=run.assigned_ms,
-        )
+        return _not_started(run)
     if task.state is TaskState.UNKNOWN:
         return _unknown(core, task, now)
     if task.state is TaskState.CANCELLING:
@@ -48,15 +49,65 @@ def explain(core: "FederationCore", task: Task, now: Now) -> Plan:
     """Per region why a live task may or may not run there, and what would change it."""
     demand = core.router.classes.of_task(task)
     verdicts = tuple(core.router.verdicts(demand, now))
-    remedy = ""
-    if task.state is TaskState.PENDING:
+    wait, remedy = wait_of(core, task, now), ""
+    if task.state is not TaskState.PENDING:
+        # These predict a run that starts now, and this task is not about to start one.
+        verdicts = tuple(changed(v, success_ms=0, cost=None, assumed=()) for v in verdicts)
+        remedy = task.parked.remedy if task.parked is not None else ""
+    elif (wait and wait.reason is WaitReason.NO_CAPACITY) or not any(
+        v.feasible and v.units_now for v in verdicts
+    ):
         remedy = remedy_for(demand, verdicts, core.fleet.members, core.at_region)
+        verdicts = tuple(changed(v, units_now=0) for v in verdicts)
+    assert task.spec is not None, "a live task holds its spec"
     return Plan(
         verdicts=verdicts,
         chosen=task.region,
         remedy=remedy,
         state=task.state,
-        wait=wait_of(core, task, now),
+        wait=wait,
+        progress=_progress(task, now),
+        warnings=unknown_regions(task.spec, core.records),
+    )
+
+
+def _progress(task: Task, now: Now) -> str:
+    """Compare the time since the start of a running task with its estimate."""
+    if task.parked is not None:
+        return task.parked.reason
+    run = task.run
+    if task.state is not TaskState.RUNNING or run is None or not run.started_ms:
+        return ""
+    elapsed_ms = max(0, now.utc_ms - run.started_ms)
+    started = f"started {_seconds(elapsed_ms)} ago"
+    estimate = task.spec.estimate if task.spec is not None else None
+    if estimate is None or not estimate.duration:
+        return f"{started}; it has no estimate.duration"
+    saved_ms = sum(earlier.useful_ms for earlier in task.runs[:-1]) if run.resumed_step else 0
+    left_ms = estimate.duration - saved_ms - elapsed_ms
+    outlook = f"overdue by {_seconds(-left_ms)}" if left_ms < 0 else f"{_seconds(left_ms)} left"
+    return f"{started}; {outlook} (estimate: {format_millis(estimate.duration)})"
+
+
+def _seconds(ms: int) -> str:
+    return format_millis(round(ms, -3))
+
+
+def _not_started(run: Run) -> Wait:
+    reason, detail = WaitReason.STARTING, f"{run.where or run.region} is preparing the run"
+    if run.state is RunState.ASSIGNED:
+        reason, detail = WaitReason.QUEUED_IN_REGION, f"sent to {run.region}, not yet on a node"
+    elif run.state is RunState.QUEUED:
+        reason, detail = WaitReason.QUEUED_IN_REGION, f"waiting for a node at {run.region}"
+    return Wait(reason=reason, detail=detail, since_ms=run.assigned_ms)
+
+
+def _stopping(task: Task, run: Run) -> Wait:
+    return Wait(
+        reason=WaitReason.STOPPING,
+        detail=f"stopping run {run.n} at {run.region}",
+        since_ms=task.updated_ms,
+        next="it exits, or is killed at the end of its grace period",
     )
 
 
@@ -83,7 +134,7 @@ def _doubled(core: "FederationCore", task: Task, run: Run) -> Wait | None:
             reason=WaitReason.STALE,
             detail=f"run {run.n} at {run.region} is out of touch, and may live",
             since_ms=task.updated_ms,
-            next=f"it answers, or a second run starts elsewhere{why}; the first result counts",
+            next=f"a second run starts elsewhere{why} unless it is back; the first result counts",
             next_ms=seeking.next_ms if seeking is not None else 0,
         )
     if task.state is TaskState.CANCELLING:
@@ -107,21 +158,19 @@ def _cancelling(core: "FederationCore", task: Task) -> Wait:
             reason=WaitReason.STALE,
             detail=f"{task.region} is out of touch; it hears of the cancellation when it is back",
             since_ms=task.updated_ms,
-            next="the region answers",
+            next="waits until the region reconnects",
         )
-    if run.message:
+    # The message of a run that is not stopping yet is about an earlier placement.
+    if run.state is RunState.STOPPING and run.message:
         return Wait(
             reason=WaitReason.STALE,
             detail=run.message,
             since_ms=task.updated_ms,
-            next="the node answers, or comes back as another boot or with another keeper",
+            next="waits until the node reconnects or is confirmed dead",
         )
-    return Wait(
-        reason=WaitReason.QUEUED_IN_REGION,
-        detail=f"{run.region} has it as {run.state.value}",
-        since_ms=task.updated_ms,
-        next="the region says that nothing runs any longer",
-    )
+    if run.wait is not None and run.wait.reason is WaitReason.STALE:
+        return run.wait
+    return _stopping(task, run)
 
 
 def _is_left_behind(core: "FederationCore", task: Task) -> bool:
@@ -151,13 +200,13 @@ def _unknown(core: "FederationCore", task: Task, now: Now) -> Wait:
             reason=WaitReason.STALE,
             detail=detail,
             since_ms=task.updated_ms,
-            next="the region answers, or an administrator vouches for the run (task fence)",
+            next="waits until the region reports it or an administrator fences it (task fence)",
         )
     due = core.regions.move_due(task)
     return Wait(
         reason=WaitReason.STALE,
         detail=detail,
         since_ms=task.updated_ms,
-        next="the region answers, or its lease ends: then a new run starts elsewhere",
+        next="unless the region reports it, a new run starts elsewhere when its lease ends",
         next_ms=now.utc_ms + max(0, (due - now.boot_ns) // MS),
     )

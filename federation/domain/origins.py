@@ -7,6 +7,7 @@ from collections.abc import Mapping
 
 from federation.domain.region_record import RegionRecord
 from intertie.errors import IntertieError, invalid
+from intertie.model.inputs import items_of
 from intertie.model.position import position
 from intertie.model.spec import HERE, TaskSpec
 from intertie.model.states import RegionState
@@ -27,6 +28,22 @@ def unknown_origin(spec: TaskSpec, records: Mapping[str, RegionRecord]) -> Inter
         "latency.origin",
         f"the federation has no region {origin[:60]!r}{nearest(origin, known)}",
         remedy="Name a region of `intertie region list`.",
+    )
+
+
+def unknown_regions(spec: TaskSpec, records: Mapping[str, RegionRecord]) -> tuple[str, ...]:
+    """Return a warning for each unknown region in a spec. It is no error: it may yet join."""
+    placement = spec.placement
+    fields = {
+        "placement.only": placement.only,
+        "placement.never": placement.never,
+        "placement.prefer": placement.prefer,
+    } | {f"{field}.at": item.at for field, item in items_of(spec)}
+    return tuple(
+        f"{field}: unknown region {region!r}{nearest(region, records)}"
+        for field, regions in fields.items()
+        for region in regions
+        if region not in records
     )
 
 

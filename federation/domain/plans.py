@@ -15,7 +15,7 @@ from federation.domain.origins import unknown_origin
 from federation.domain.routing.demand import Demand
 from federation.domain.routing.expected.loss import patience_ms
 from federation.domain.routing.expected.rank import ranked
-from federation.domain.routing.remedies import remedy_for
+from federation.domain.routing.remedies import NO_OFFER, remedy_for
 from federation.domain.routing.supposing import WhatIf
 from federation.domain.routing.verdicts import verdict
 from intertie.drive.effects import Fail, Reply
@@ -143,7 +143,7 @@ class Plans:
             return v
         offer = asked.offers.get(v.region)
         if offer is None:
-            assumed = (*v.assumed, "no answer in time: start time unknown")
+            assumed = (*v.assumed, NO_OFFER)
             return changed(v, units_now=0, assumed=assumed)
         if offer.refusal and offer.variant >= 0:  # it could: it is full, or lends no more now
             return changed(v, units_now=0)

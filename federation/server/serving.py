@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 
 from federation.domain.routing.known.prices import Prices
 from federation.server.blob.rights import Rights
@@ -117,7 +118,14 @@ def _metering(needs: Needs) -> MeteringServicer:
     grants = Grants(needs.pump.store, needs.signer)
     prices = PriceLists(needs.prices, needs.held_prices)
     return MeteringServicer(
-        needs.logs, needs.origins, statements, grants, prices, needs.signer, needs.witness
+        needs.logs,
+        needs.origins,
+        statements,
+        grants,
+        prices,
+        needs.signer,
+        needs.witness,
+        partial(needs.tasks.check_project, what="payer"),
     )
 
 

@@ -26,6 +26,15 @@ def left(ms: int) -> str:
     return coarse(max(0, ms - SystemClock().now().utc_ms)) if ms else ""
 
 
+def scheduled(text: str, at_ms: int) -> str:
+    """Append to an event when it is due, or by how much it is overdue; nothing for 0."""
+    if not at_ms:
+        return text
+    left_ms = at_ms - SystemClock().now().utc_ms
+    when = f"overdue by {coarse(-left_ms)}" if left_ms < -2_000 else f"in {coarse(max(0, left_ms))}"
+    return f"{text} ({when})"
+
+
 def coarse(ms: int) -> str:
     """A duration in its largest unit."""
     for unit, length in (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000)):

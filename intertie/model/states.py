@@ -110,6 +110,8 @@ class WaitReason(StrEnum):
     GANG_WAIT = "GANG_WAIT"
     BACKOFF = "BACKOFF"
     NO_MATCHING_REGION = "NO_MATCHING_REGION"
+    STARTING = "STARTING"
+    STOPPING = "STOPPING"
 
 
 class OnDisconnect(StrEnum):

@@ -247,6 +247,7 @@ class Plan(Value, frozen=True, kw_only=True):
     With a past `decision`: that one as it was kept, and in `differences` what is not the same when
     it is made again; empty = the same. `since_then` tells which inputs have changed.
     `refusal` says why the task could not be submitted, whatever the verdicts are.
+    `progress` compares a running task with its estimate, or says how a task ended.
     """
 
     verdicts: tuple[Verdict, ...]
@@ -258,3 +259,5 @@ class Plan(Value, frozen=True, kw_only=True):
     differences: tuple[str, ...] = ()
     since_then: tuple[str, ...] = ()
     refusal: str = ""
+    progress: str = ""
+    warnings: tuple[str, ...] = ()

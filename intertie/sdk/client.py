@@ -196,7 +196,9 @@ class Client(ServiceClient):
         )
         return task_from_pb(await self.connection.unary(TaskServiceStub, "CreateTask", request))
 
-    async def validate_task(self, spec: TaskSpec, *, base: Path | None = None) -> TaskSpec:
+    async def validate_task(
+        self, spec: TaskSpec, *, base: Path | None = None, fail_if_unmatched: bool = False
+    ) -> TaskSpec:
         """Have everything checked and create nothing; the spec as it would be accepted."""
         packed = pack(await self.located(spec), base or Path())
         await self._check_residency(packed.spec)
@@ -205,6 +207,7 @@ class Client(ServiceClient):
             canonical_spec=encode_spec(packed.spec),
             request_id=self._ids.uuid7(),
             validate_only=True,
+            fail_if_unmatched=fail_if_unmatched,
             pending_uploads=[ref.sha256 for ref in packed.blobs],
         )
         answer = await self.connection.unary(TaskServiceStub, "CreateTask", request)

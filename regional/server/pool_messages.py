@@ -4,6 +4,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from intertie.api.federation.v1 import task_pb2
 from intertie.api.regional.v1 import pool_service_pb2 as pb
+from intertie.model.states import RunState, WaitReason
 from intertie.model.task import Wait
 from intertie.wire.failures import ATTESTATION, failure_to_pb
 from intertie.wire.mapping import mapper
@@ -12,6 +13,7 @@ from intertie.wire.tasks import stored_file_to_pb
 from regional.domain.core import RegionCore
 from regional.domain.nodes.outlook import outlook
 from regional.domain.nodes.pool import Node
+from regional.domain.nodes.rooms import Room, could
 from regional.domain.runs.run import RegionRun
 
 _WAIT = mapper(Wait, task_pb2.Wait)
@@ -42,7 +44,7 @@ def node_to_pb(core: RegionCore, node: Node) -> pb.Node:
     return message
 
 
-def run_to_pb(run: RegionRun) -> pb.PoolRun:
+def run_to_pb(core: RegionCore, run: RegionRun) -> pb.PoolRun:
     """A run."""
     message = pb.PoolRun(
         task=run.task,
@@ -63,11 +65,20 @@ def run_to_pb(run: RegionRun) -> pb.PoolRun:
         ATTESTATION.fill(run.attestation, message.attestation)
     if run.wait is not None:
         _WAIT.fill(run.wait, message.wait)
+    elif run.state is RunState.QUEUED:
+        _WAIT.fill(_why_queued(core, run), message.wait)
     if run.exit_code is not None:
         message.exit_code = run.exit_code
     if run.checkpoint is not None:
         message.checkpoint.CopyFrom(checkpoint_to_pb(run.checkpoint))
     return message
+
+
+def _why_queued(core: RegionCore, run: RegionRun) -> Wait:
+    reason, detail = WaitReason.QUEUED_IN_REGION, "waiting for a node"
+    if not could((Room.whole(node) for node in core.nodes.values() if node.takes_work), run.shape):
+        reason, detail = WaitReason.NO_CAPACITY, "it fits on no available node, even an idle one"
+    return Wait(reason=reason, detail=detail, since_ms=run.queued_ms)
 
 
 def _instant(utc_ms: int) -> Timestamp | None:

@@ -166,7 +166,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
             )
             found |= {row.ord: _decode(row.body) for row in rows}
         page = sorted(found, reverse=True)
-        runs = fitting(run_to_pb(found[order]) for order in page[:size])
+        runs = fitting(run_to_pb(self._core(), found[order]) for order in page[:size])
         more = page[len(runs) - 1] if len(page) > len(runs) else ""
         return pb.ListRunsResponse(
             runs=[run for run in runs if not (request.live_only and run.outcome)],
@@ -240,9 +240,9 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
     async def _run(self, answer: Awaitable[object]) -> pb.PoolRun:
         run = await answer
         if isinstance(run, Replayed):
-            return run_to_pb(await self._made(run.result))
+            return run_to_pb(self._core(), await self._made(run.result))
         assert isinstance(run, RegionRun), f"a {type(run).__name__} as answer"
-        return run_to_pb(run)
+        return run_to_pb(self._core(), run)
 
     async def _made(self, key: str) -> RegionRun:
         """The run that a repeated request made, live or closed."""

@@ -225,7 +225,7 @@ def test_a_stay_run_on_a_dead_node_stays_cancelling_and_says_what_it_waits_for(
     wait = world.wait_of(task.id)
     assert wait is not None
     assert (wait.reason, node in wait.detail) == (WaitReason.STALE, True)
-    assert "the node answers" in wait.next
+    assert "until the node reconnects" in wait.next
     world.attach(world.nodes[node])
     world.run(500)
     assert world.task(task.id).state is TaskState.CANCELLED

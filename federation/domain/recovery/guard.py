@@ -104,7 +104,7 @@ class RegionGuard:
             refused = error(
                 Reason.WRONG_STATE,
                 "The guard has frozen nothing.",
-                remedy="See intertie region guard.",
+                remedy="See intertie region guard show.",
             )
             core.emit(Fail(event.ticket, refused))
             return

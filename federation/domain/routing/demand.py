@@ -245,12 +245,18 @@ def _shapes(
 def _work(spec: TaskSpec, history: History, project: str) -> Work:
     estimate = spec.estimate
     if estimate is not None and estimate.duration:
-        return Work(_step(estimate.duration), "estimate", 1.0, estimate.on)
+        return Work(_estimate_ms(estimate.duration), "estimate", 1.0, estimate.on)
     if spec.name:
         typical = history.duration(spec.kind, work_name(project, spec.name))
         if typical is not None:
             return Work(_step(typical.value), "history", round(typical.confidence, 1))
     return _ASSUMED
+
+
+def _estimate_ms(ms: int) -> int:
+    """Keep an estimate that a person wrote (30s, 90m, 8h) exact, since quotes are made from it."""
+    is_round = any(ms % unit == 0 and ms <= 120 * unit for unit in (1_000, 60_000, 3_600_000))
+    return ms if is_round else _step(ms)
 
 
 def work_name(project: str, name: str) -> str:

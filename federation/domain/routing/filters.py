@@ -70,11 +70,14 @@ def _state(s: Subject) -> tuple[str, str, bool]:
 def _reachable(s: Subject) -> tuple[str, str, bool]:
     member, facts = s.member, s.facts
     need = f"a summary younger than {facts.timing.summary_max_age_ms / 1000:g} s"
-    if not member.link or member.summary is None:
-        return need, "out of touch" if not member.link else "no summary yet", False
+    if not member.link:
+        silent_s = max(0, facts.now.boot_ns - member.heard_ns) // (1000 * MS)
+        return "a connection", f"been unreachable for {format_millis(silent_s * 1000)}", False
+    if member.summary is None:
+        return need, "no summary yet", False
     age_ms = (facts.now.boot_ns - member.summary_ns) / MS
     if not member.summary.accepting:
-        return need, "not accepting", False
+        return "a region that accepts tasks", "one that is not accepting", False
     return need, f"{age_ms / 1000:.1f} s", age_ms <= facts.timing.summary_max_age_ms
 
 
@@ -127,7 +130,7 @@ def _capability(s: Subject) -> tuple[str, str, bool]:
         have = "nodes that fit" if shapes[s.variant].nodes > 1 else "a node that fits"
         return show_shape(shapes[s.variant]), have, True
     summary = s.member.summary
-    have = show_classes(summary.classes) if summary is not None else ""
+    have = show_classes(summary.classes) if summary is not None else "not reported its nodes"
     return show_shape(shapes[0]), have or "no nodes", False
 
 

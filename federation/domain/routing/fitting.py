@@ -87,6 +87,8 @@ def show_shape(shape: Shape) -> str:
     )
     if shape.devices:
         text += f", {counted(shape.devices, 'accelerator')}"
+        if shape.device_vendors:
+            text += " " + "/".join(shape.device_vendors)
         if shape.device_models:
             text += " " + "/".join(shape.device_models)
         if shape.device_memory:
@@ -104,5 +106,6 @@ def show_classes(classes: Sequence[NodeClass]) -> str:
         f" {format_bytes(c.max_memory)} memory, {format_bytes(c.max_disk)} disk,"
         f" {counted(c.max_devices, 'accelerator')}"
         f"{' ' + c.model if c.model else ''}"
+        f"{' of ' + format_bytes(c.device_memory) if c.device_memory else ''}"
         for c in classes
     )

@@ -5,6 +5,7 @@ may not take the task is never proposed by leaving the law out: residency is nam
 away.
 """
 
+import math
 from collections.abc import Collection, Mapping, Sequence
 
 from federation.domain.fleet import Member
@@ -12,11 +13,17 @@ from federation.domain.routing import fitting
 from federation.domain.routing.demand import Demand
 from federation.domain.routing.filters import NOT_ADMITTED, SUPPOSED_DOWN, UNMEASURED
 from federation.domain.routing.known.lent import left_units
+from federation.domain.routing.mismatch import capability_remedy
 from intertie.model.pool import NodeClass, Shape
 from intertie.model.position import position
+from intertie.model.spec import Latency
+from intertie.model.states import RegionState
 from intertie.model.task import Check, Verdict
-from intertie.model.units import format_bytes
+from intertie.model.units import format_bytes, format_millis
 
+NO_OFFER = "no answer in time: start time unknown"
+
+_GONE = (RegionState.LEFT, RegionState.REMOVED)
 _ORDER = (
     "placement",
     "lending",
@@ -40,10 +47,12 @@ def remedy_for(
 ) -> str:
     """The smallest change, for people. `guests` are the tasks at each region."""
     if not verdicts:
-        return "No region has joined the federation."
-    best = min(verdicts, key=lambda v: (_hardness(v), v.region))
+        return "No region is connected to the federation: see `intertie region list`."
+    best = min(verdicts, key=lambda v: (_hardness(v, members[v.region]), v.region))
     classes = _classes(members.get(best.region))
     if best.feasible:
+        if NO_OFFER in best.assumed:
+            return f"{best.region} can run it, but did not say in time when it could start."
         if _lends_no_more(demand, best, members.get(best.region)):
             owner = f"The owner of {best.region} lends no more now: it starts when"
             if guests.get(best.region):
@@ -52,18 +61,27 @@ def remedy_for(
         return _when_full(demand, best, classes)
     failed = {check.name: check for check in best.checks if not check.holds}
     if "residency" in failed:  # of the nearest, so of all
-        need = failed["residency"].need
-        return f"No region is where the task may be ({need}): it waits until one joins."
-    told = [_sentence(failed[name], best.region, demand) for name in _ORDER if name in failed]
-    if set(failed) == {"capability"}:
-        told = [_smaller(demand, classes) or _sentence(failed["capability"], best.region, demand)]
+        return _residency(demand, failed["residency"])
+    member = members[best.region]
+    if member.state in _GONE:
+        return f"{best.region} is no longer a member, and no other region may run the task."
+    if "reachable" in failed and not classes:
+        failed.pop("capability", None)  # its nodes are unknown
+    told = [_sentence(failed[name], best, demand, member) for name in _ORDER if name in failed]
     return f"{best.region} is nearest. {' '.join(told)}"
 
 
-def _hardness(v: Verdict) -> tuple[int, int]:
+def _hardness(v: Verdict, member: Member) -> tuple[int, ...]:
+    """Sort key of a region: lower if it is easier to make it take the task."""
     failed = [check.name for check in v.checks if not check.holds]
-    forbidden = sum(name in ("residency", "placement") for name in failed)
-    return forbidden, len(failed)
+    return "residency" in failed, member.state in _GONE, "placement" in failed, len(failed)
+
+
+def _residency(demand: Demand, check: Check) -> str:
+    remedy = f"No connected region is where the task may be ({check.need}): it waits for one."
+    if demand.want.sources:
+        remedy += " A transfer rule may need `residency.transfer_basis`: see `intertie policy get`."
+    return remedy
 
 
 def _classes(member: Member | None) -> tuple[NodeClass, ...]:
@@ -77,9 +95,13 @@ def _lends_no_more(demand: Demand, v: Verdict, member: Member | None) -> bool:
 
 def _when_full(demand: Demand, v: Verdict, classes: Sequence[NodeClass]) -> str:
     shape = demand.shapes[max(v.variant, 0)]
-    if not shape.devices or v.units_now:
-        return f"{v.region} may and can run it and is full: it starts when something ends there."
+    if shape.nodes > 1:
+        return (
+            f"It starts when {shape.nodes} nodes of {v.region} have enough free at the same time."
+        )
     free = _largest_block(shape, classes)
+    if free >= shape.devices or v.units_now:
+        return f"{v.region} may and can run it and is full: it starts when something ends there."
     need = f"It needs {shape.devices} free {_device(shape)} on one node"
     if not free:
         return f"{need}; {v.region} has none free: it starts when something ends there."
@@ -102,72 +124,78 @@ def _device(shape: Shape) -> str:
     return f"{model} of {format_bytes(shape.device_memory)}" if shape.device_memory else model
 
 
-def _smaller(demand: Demand, classes: Sequence[NodeClass]) -> str:
-    """What the nearest class of nodes would take instead."""
-    shape = demand.shapes[0]
-    kind = [c for c in classes if fitting.suits(shape, c)]
-    if not kind:
-        return ""
-    c = max(kind, key=lambda c: (c.max_devices, c.device_memory, c.max_memory, c.max_cpu))
-    asks = [
-        (shape.cpu, c.max_cpu, f"`cpu: {c.max_cpu / 1000:g}`"),
-        (shape.memory, c.max_memory, f"`memory: {format_bytes(c.max_memory)}`"),
-        (shape.disk, c.max_disk, f"`disk: {format_bytes(c.max_disk)}`"),
-        (shape.devices, c.max_devices, f"`count: {c.max_devices}`"),
-        (
-            shape.device_memory if shape.devices else 0,
-            c.device_memory,
-            f"devices of `memory: {format_bytes(c.device_memory)}`",
-        ),
-    ]
-    if shape.devices and not c.max_devices:
-        return "No node there has accelerators: the task waits for one that has, or does without."
-    over = [text for need, most, text in asks if need > most]
-    return f"Ask for {', '.join(over)}, which the largest node there has."
-
-
-def _nearer(have: str, region: str, origin: str) -> str:
+def _nearer(have: str, v: Verdict, bound: Latency) -> str:
+    region, origin = v.region, bound.origin
     if have == UNMEASURED and position(origin) is not None:
         return f"{region} does not say where it is: name a region that is near as `latency.origin`."
-    if have == UNMEASURED:
+    if v.rtt_p95_ms is None:
         return f"Nobody has measured {region} from there: let its beacon be probed."
-    if have.endswith(NOT_ADMITTED):
-        return "Set `latency.allow_estimated`, or let the pair be measured."
-    return f"Set `latency.max_rtt` to at least {have}."
+    changes = ["`latency.allow_estimated: true`"] if have.endswith(NOT_ADMITTED) else []
+    if v.rtt_p95_ms > bound.max_rtt:
+        changes.append(f"`latency.max_rtt` to at least {math.ceil(v.rtt_p95_ms)}ms")
+    return f"Set {' and '.join(changes)}."
 
 
-def _dearer(check: Check, region: str, demand: Demand) -> str:
-    bounds = [money.currency for money in (demand.total, demand.per_hour) if money is not None]
-    if not any(currency in check.have for currency in bounds):
-        return f"{region} quotes {check.have}: give the budget in that currency."
-    return f"{region} quotes {check.have}: raise the budget to that."
+def _dearer(check: Check, v: Verdict, demand: Demand) -> str:
+    if v.cost is None or v.per_hour is None:
+        return f"{v.region} has no price list to check a budget against: remove `budget`."
+    changes = []
+    limits = (("per_hour", demand.per_hour, v.per_hour), ("total", demand.total, v.cost))
+    for field, limit, price in limits:
+        if limit is not None and limit.currency != price.currency:
+            return f"{v.region} quotes {check.have}: give the budget in that currency."
+        if limit is not None and limit.total_nanos < price.total_nanos:
+            changes.append(f"Raise `budget.{field}` above {price}.")
+            if field == "total" and demand.work.source != "estimate":
+                assumed = format_millis(demand.work.ms)
+                changes.append(f"That assumes {assumed}: set `estimate.duration` if it takes less.")
+    return " ".join(changes)
 
 
-def _sentence(check: Check, region: str, demand: Demand) -> str:
+def _placement(demand: Demand, region: str) -> str:
+    if region in demand.excluded:
+        return f"It was refused or failed at {region}; if that is fixed: intertie task retry."
+    if region in demand.never:
+        also = " and add it to `placement.only`" if demand.only else ""
+        return f"Remove {region} from `placement.never`{also}."
+    return f"Add {region} to `placement.only`."
+
+
+def _lending(check: Check, demand: Demand, member: Member) -> str:
+    refusal = f"The owner of {member.hello.region} {check.have}"
+    terms = member.summary.lending if member.summary is not None else None
+    assert terms is not None, "a region without terms lends to all"
+    if not terms.open:
+        return f"{refusal}: ask it, or wait."
+    if terms.longest_run_ms and not 0 < demand.timeout_ms <= terms.longest_run_ms:
+        return f"{refusal}. Set `run.timeout: {format_millis(terms.longest_run_ms)}` or less."
+    return f"{refusal}: change the task to match, or ask the owner to lend on other terms."
+
+
+def _sentence(check: Check, v: Verdict, demand: Demand, member: Member) -> str:
     """What to change, or whom to ask, about one filter that fails."""
     assert not check.holds, "nothing is to be changed about what holds"
+    region = v.region
     match check.name:
-        case "placement" if region in demand.excluded:
-            return f"It was refused or failed at {region}; if that is mended: intertie task retry."
         case "placement":
-            return f"Let placement allow {region}."
+            return _placement(demand, region)
         case "lending":
-            return f"The owner of {region} {check.have}: ask it, or wait."
+            return _lending(check, demand, member)
         case "data":
             return f"Give the data a `uri`, or copy it to {region}."
         case "latency":
             assert demand.latency is not None, "a bound that fails is there"
-            return _nearer(check.have, region, demand.latency.origin)
+            return _nearer(check.have, v, demand.latency)
         case "budget":
-            return _dearer(check, region, demand)
+            return _dearer(check, v, demand)
         case "deadline":
             return f"{region} needs {check.have}: set `tolerance.deadline` above that."
         case "reachable":
-            return f"It can be tried when {region} is heard of again."
+            return f"It can be tried when {region} is reachable and accepts tasks again."
         case "state" if check.have == SUPPOSED_DOWN:
             return f"Nothing else can take it while {region} is down."
         case "state":
             return "Its operator or an administrator decides when it takes tasks again."
         case "offer":
             return f"It refuses: {check.have}."
-    return "No node there is of that kind: name another in a variant."
+    return capability_remedy(demand.shapes, _classes(member), region)

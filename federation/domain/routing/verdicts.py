@@ -105,7 +105,7 @@ def _assumptions(factors: Sequence[Weight]) -> Iterator[str]:
 def why_waiting(verdicts: Sequence[Verdict]) -> tuple[WaitReason, str]:
     """Why nothing can take a task: what keeps it from the region that is nearest to taking it."""
     if not verdicts:
-        return WaitReason.NO_MATCHING_REGION, "no region has joined"
+        return WaitReason.NO_MATCHING_REGION, "no region is connected"
     if any(v.feasible for v in verdicts):
         return WaitReason.NO_CAPACITY, "every region that may and can run it is full"
     best = min(verdicts, key=_distance)

@@ -1,6 +1,7 @@
 """MeteringService: the mirror for readers, the witness for regions, statements for payers."""
 
-from collections.abc import AsyncIterator, Sequence
+import json
+from collections.abc import AsyncIterator, Callable, Sequence
 
 from federation.domain.payers import project_refusal
 from federation.server.metering.grants import Grants
@@ -43,6 +44,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         prices: shows price lists.
         signer: signs statements.
         witness: the public key that cosigns.
+        check_payer: raises NOT_FOUND for a payer that is no known project.
     """
 
     def __init__(
@@ -54,6 +56,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         prices: PriceLists,
         signer: StatementSigner,
         witness: Key,
+        check_payer: Callable[[str, Identity], None],
     ) -> None:
         self._logs = logs
         self._origins = origins
@@ -62,6 +65,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         self._prices = prices
         self._signer = signer
         self._witness = witness
+        self._check_payer = check_payer
 
     # --- readers ---------------------------------------------------------------------------------
 
@@ -132,7 +136,12 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         payer = _payer(request.payer, caller(), self._origins)
         if request.start_ms < 0 or request.end_ms < 0:
             raise invalid("start_ms" if request.start_ms < 0 else "end_ms", "is negative")
+        if 0 < request.end_ms <= request.start_ms:
+            raise invalid("end_ms", "must be after start_ms")
         statement = await self._statements.make(payer, request.start_ms, request.end_ms)
+        # Usage comes first: a store restored from a backup may not know a project that has some.
+        if payer not in self._origins.regions and not json.loads(statement)["lines"]:
+            self._check_payer(payer, caller())
         envelope = self._signer.sign(PAYLOAD_TYPE, statement)
         return pb.GetStatementResponse(statement=statement, envelope=envelope)
 
@@ -200,7 +209,7 @@ def _payer(named: str, who: Identity, origins: Origins) -> str:
             raise confused
         return who.project
     if not PROJECT.fullmatch(named):
-        raise invalid("payer", "must be given")
+        raise invalid("payer", f"unknown payer {named[:80]!r}" if named else "must be given")
     return named
 
 

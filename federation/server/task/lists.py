@@ -7,10 +7,11 @@ to fill one page: a filter that matches little gives short pages, not slow ones.
 from collections.abc import Sequence
 
 from federation.server.task.filters import Filter, parse_filter
-from federation.server.task.reads import Tasks, not_found, parse_project
+from federation.server.task.reads import Tasks, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
-from intertie.errors import invalid
+from intertie.errors import Reason, error, invalid
 from intertie.model.names import RunName, TaskName, order_of_id
+from intertie.model.tags import nearest
 from intertie.model.task import Run, StoredFile, Task, TaskEvent
 from intertie.ports import Store
 from intertie.store.codec import decoder
@@ -38,6 +39,7 @@ class Lists:
         """Tasks that match, newest first."""
         project = parse_project(request.parent)
         wanted = parse_filter(request.filter)
+        self._check_names(project, wanted)
         size = page_size(request.page_size, 50)
         bound = (project, request.filter)
         before = self._opened("tasks", bound, request.page_token)
@@ -49,6 +51,17 @@ class Lists:
             tasks=tasks,
             next_page_token=self._sealed("tasks", bound, before),
         )
+
+    def _check_names(self, project: str, wanted: Filter) -> None:
+        """Refuse a filter whose region or group cannot exist. Empty values mean "none"."""
+        for comparison in wanted.comparisons:
+            field, value = comparison.field, comparison.value
+            if field == "region" and value and value not in self._tasks.core.records:
+                hint = nearest(value, self._tasks.core.records)
+                remedy = "Name a region of `intertie region list`."
+                raise invalid("filter", f"unknown region {value[:60]!r}{hint}", remedy=remedy)
+            if field == "group" and value:
+                TaskName.parse(f"projects/{project}/tasks/{value}", "filter")
 
     async def _matching(
         self, project: str, wanted: Filter, size: int, before: str
@@ -140,7 +153,13 @@ def run_of(task: Task, n: int) -> Run:
     """A run by its number, 0 = the newest. Raises NOT_FOUND."""
     run = task.run if n == 0 else next((run for run in task.runs if run.n == n), None)
     if run is None:
-        raise not_found(RunName(task.name, n) if n else f"run of {task.name} yet")
+        missing = f"run {n}" if n else "run" if task.is_final else "run yet"
+        raise error(
+            Reason.NOT_FOUND,
+            f"{task.name} has no {missing}: it is {task.state}.",
+            remedy=f"See `intertie task {'runs' if n else 'explain'} {task.id}`.",
+            metadata={"resource": str(RunName(task.name, n) if n else task.name)},
+        )
     return run
 
 

@@ -13,7 +13,9 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.decision import Decision
 from intertie.model.names import PROJECT, TaskName, shard_of_id
 from intertie.model.spec import TaskSpec
+from intertie.model.tags import nearest
 from intertie.model.task import Task
+from intertie.pki.identity import Identity
 from intertie.ports import Clock, Row
 from intertie.store.codec import decoder
 from intertie.store.pump import Pump
@@ -50,6 +52,17 @@ class Tasks:
         if task is None or task.project != name.project:
             raise not_found(name)
         return task
+
+    def check_project(self, project: str, caller: Identity, what: str = "project") -> None:
+        """Raise NOT_FOUND unless a project is the caller's own or has ever submitted a task."""
+        if project != caller.project and project not in self.core.projects:
+            hint = nearest(project, tuple(self.core.projects))
+            raise error(
+                Reason.NOT_FOUND,
+                f"{what}: unknown {what} {project!r}{hint}.",
+                remedy="Check the name. A project is known once it has submitted a task.",
+                metadata={"resource": f"projects/{project}"},
+            )
 
     async def decision(self, task: Task, run: int) -> Decision:
         """The decision that began a run of a task. Raises NOT_FOUND."""

@@ -4,12 +4,13 @@ from collections.abc import AsyncIterator, Callable
 
 from federation.domain import answers
 from federation.domain.events import AskPlan
+from federation.domain.origins import unknown_regions
 from federation.server.policy.ingress import Ingress
 from federation.server.task.after_failure import AfterFailure
 from federation.server.task.files import Files
 from federation.server.task.lists import Lists
 from federation.server.task.reads import Tasks, parse_project
-from federation.server.task.submit import Submissions
+from federation.server.task.submit import Submissions, check_spec_project
 from federation.server.task.supposing import what_if_from_pb
 from federation.server.task.watch import Watches
 from intertie.api.federation.v1 import task_pb2
@@ -17,6 +18,7 @@ from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1 import task_service_pb2_grpc as pb_grpc
 from intertie.errors import IntertieError, Reason
 from intertie.model.names import TaskName
+from intertie.model.states import TaskState
 from intertie.model.task import Plan
 from intertie.model.validate import validate, with_defaults
 from intertie.pki.identity import Identity
@@ -88,6 +90,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
     async def ListTasks(
         self, request: pb.ListTasksRequest, context: Context
     ) -> pb.ListTasksResponse:
+        self._tasks.check_project(parse_project(request.parent), caller())
         return await self._lists.tasks(request)
 
     async def CancelTask(self, request: pb.CancelTaskRequest, context: Context) -> task_pb2.Task:
@@ -106,6 +109,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         project = parse_project(request.parent)
         spec = spec_from_pb(request.spec)
         validate(spec)
+        check_spec_project(spec, project)
         spec = with_defaults(spec)
         what_if = what_if_from_pb(request.what_if)
         if what_if.policy is None:  # else the supposed one judges, and says what it lacks
@@ -114,6 +118,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
             lambda ticket: AskPlan(ticket=ticket, spec=spec, project=project, what_if=what_if)
         )
         assert isinstance(plan, Plan), "a plan is answered with a plan"
+        plan = changed(plan, warnings=unknown_regions(spec, self._tasks.core.records))
         try:
             await self._ingress.check(project, spec, what_if.policy)
         except IntertieError as problem:
@@ -128,7 +133,9 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
             decision = await self._tasks.decision(task, request.decision)
             return plan_to_pb(answers.explain_decision(self._tasks.core, task, decision))
         if task.is_final:
-            return plan_to_pb(Plan(verdicts=(), chosen=task.region, state=task.state))
+            ending = task.cancel_reason if task.state is TaskState.CANCELLED else task.message
+            plan = Plan(verdicts=(), chosen=task.region, state=task.state, progress=ending)
+            return plan_to_pb(plan)
         return plan_to_pb(answers.explain(self._tasks.core, task, self._clock.now()))
 
     async def ListTaskEvents(
@@ -150,6 +157,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
     def WatchTasks(
         self, request: pb.WatchTasksRequest, context: Context
     ) -> AsyncIterator[pb.WatchTasksResponse]:
+        self._tasks.check_project(parse_project(request.parent), caller())
         return self._watches.watch(request)
 
     def ReadTaskLogs(

@@ -168,8 +168,7 @@ class Submissions:
 
     def _allowed(self, spec: TaskSpec, project: str) -> TaskSpec:
         self.check_areas(spec)
-        if spec.project and spec.project != project:
-            raise invalid("project", f"{spec.project} is not the project of the request")
+        check_spec_project(spec, project)
         return with_defaults(spec)
 
     async def _uploaded(
@@ -365,6 +364,12 @@ def _already_over(task: Task) -> Task:
         remedy="Nothing is left to cancel.",
         metadata={"resource": str(task.name), "state": task.state.value},
     )
+
+
+def check_spec_project(spec: TaskSpec, project: str) -> None:
+    """Raise INVALID_FIELD if a spec names another project than its request."""
+    if spec.project and spec.project != project:
+        raise invalid("project", f"{spec.project} is not the project of the request")
 
 
 def check_request_id(request_id: str) -> None:

@@ -23,7 +23,7 @@ from intertie.audit.export import (
 from intertie.audit.verify import Report, Verifier
 from intertie.cli.calling import open_audit, run
 from intertie.cli.options import Format, Output
-from intertie.cli.printing import Column, View, facts, lines, structured, table
+from intertie.cli.printing import Column, View, facts, lines, notice, structured, table
 from intertie.cli.shown import instant
 from intertie.clock import SystemClock
 from intertie.errors import Exit, Reason, error, invalid
@@ -86,12 +86,18 @@ def list_(
         subject=subject,
         act=act,
     )
+    if until and wanted.before_ms <= wanted.since_ms:
+        problem = f"{until} ago is not after --since, {since} ago"
+        raise invalid("--until", problem, remedy="Give a longer --since.")
 
     async def ask() -> list[AuditEntry]:
         async with open_audit(ctx, region=region) as client:
             return [entry async for entry in client.list_entries(wanted)]
 
-    _ENTRIES.many([e for e in settled(run(ask())) if e.kind in kinds], output)
+    entries = [e for e in settled(run(ask())) if e.kind in kinds]
+    _ENTRIES.many(entries, output)
+    if not entries:
+        notice(f"No entry of the last {since} matches.")
 
 
 @app.command()

@@ -21,6 +21,8 @@ def show_verdicts(tell: Telling, plan: Plan) -> None:
 
 def show_plan(tell: Telling, plan: Plan) -> None:
     """A line per region; every check of the chosen one, of the others those that fail."""
+    if plan.refusal:
+        tell.fact(f"Submission would be refused. {plan.refusal}")
     show_verdicts(tell, plan)
     tell.console.print()
     tell.table(CHECKS, list(_checks(plan)))

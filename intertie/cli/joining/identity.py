@@ -6,7 +6,7 @@ import typer
 
 from intertie.cli.calling import open_admin, run
 from intertie.cli.options import Format, Output
-from intertie.cli.printing import Column, View
+from intertie.cli.printing import Column, View, notice
 from intertie.cli.shown import instant
 from intertie.sdk.membership.values import Ban, IssuedIdentity
 from intertie.sdk.protojson import json_of
@@ -73,8 +73,12 @@ def revoke(
 
     async def ask() -> Ban:
         async with open_admin(ctx) as client:
-            if is_id:
-                return await client.revoke(subject=what, reason=reason)
-            return await client.revoke(serial=what, reason=reason)
+            subject, serial = (what, "") if is_id else ("", what)
+            ban = await client.revoke(subject=subject, serial=serial, reason=reason)
+            # Not an error: `intertie ca issue` and regions issue certificates that are not listed.
+            issued = [found async for found in client.list_identities()]
+            if not any(ban.subject == i.subject or ban.serial == i.serial for i in issued):
+                notice(f"warning: {what} is not in `intertie identity list`; check the spelling.")
+            return ban
 
     BANS.one(run(ask()), output)

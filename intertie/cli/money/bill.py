@@ -16,6 +16,7 @@ from intertie.cli.money.prices import prices
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import facts, lines, structured, table
 from intertie.cli.shown import instant
+from intertie.clock import SystemClock
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.money import MAX_PLACES, Money
 from intertie.model.units import format_millis
@@ -43,6 +44,9 @@ def statement(
 ) -> None:
     """Print a statement, made from cosigned records only."""
     span = (_instant("--from", start), _instant("--to", end))
+    if span[0] >= (span[1] if end else SystemClock().now().utc_ms):
+        problem = f"is not before --to {end}" if end else "is in the future"
+        raise invalid("--from", problem, remedy="The period includes --from and excludes --to.")
 
     async def ask() -> SignedStatement:
         async with open_client(ctx) as client:

@@ -4,9 +4,10 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.calling import open_operator, run
+from intertie.cli.calling import open_operator, open_pool, run
 from intertie.cli.joining.identity import BANS
 from intertie.cli.options import Format, Output
+from intertie.cli.printing import notice
 from intertie.errors import invalid
 from intertie.model.names import full_name
 from intertie.sdk.membership.values import Ban
@@ -41,7 +42,13 @@ def revoke(
 
     async def ask() -> Ban:
         async with open_operator(ctx) as client:
-            return await client.revoke(subject=subject, serial=serial, reason=reason)
+            ban = await client.revoke(subject=subject, serial=serial, reason=reason)
+        # Not an error: a stolen node may not have connected since the scheduler started.
+        if subject.startswith("nodes/"):
+            async with open_pool(ctx) as pool:
+                if subject not in [known.name async for known in pool.list_nodes()]:
+                    notice(f"warning: {node} is not in `intertie node list`; check the spelling.")
+        return ban
 
     BANS.one(run(ask()), output)
 

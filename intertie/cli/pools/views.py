@@ -1,11 +1,22 @@
 """Regions, nodes and runs of a pool as columns."""
 
+from collections.abc import Callable
+from typing import TypeVar
+
 from intertie.cli.printing import Column, View
-from intertie.cli.shown import age, cores, instant, left, number, size
+from intertie.cli.shown import age, cores, instant, left, number, scheduled, size
 from intertie.model.pool import NodeClass
+from intertie.model.states import Reachability
 from intertie.model.units import format_millis
 from intertie.sdk.protojson import json_of
 from intertie.sdk.resources import Node, PoolRun, Region
+
+T = TypeVar("T", Region, Node)
+
+
+def _if_reachable(text: Callable[[T], str]) -> Callable[[T], str]:
+    """Hide a figure that is only the last report of an unreachable region or node."""
+    return lambda value: text(value) if value.reachability is Reachability.REACHABLE else "-"
 
 
 def _classes(region: Region) -> tuple[NodeClass, ...]:
@@ -65,15 +76,15 @@ REGIONS: View[Region] = View(
         Column("STATE", _state),
         Column("REACHABLE", lambda region: region.reachability),
         Column("JURISDICTION", lambda region: region.jurisdiction),
-        Column("NODES", _nodes),
-        Column("FREE CPU", _free_cpu),
-        Column("FREE MEMORY", _free_memory),
-        Column("FREE DEVICES", _free_devices),
+        Column("NODES", _if_reachable(_nodes)),
+        Column("FREE CPU", _if_reachable(_free_cpu)),
+        Column("FREE MEMORY", _if_reachable(_free_memory)),
+        Column("FREE DEVICES", _if_reachable(_free_devices)),
         Column("SEEN", lambda region: age(region.seen_ms)),
         Column("ASSIGNED", lambda region: str(region.assigned_runs), wide=True),
         Column("WHY", lambda region: region.state_reason, wide=True),
         Column("BY", lambda region: region.state_actor, wide=True),
-        Column("RUNS", _queue, wide=True),
+        Column("RUNS", _if_reachable(_queue), wide=True),
         Column("KINDS", _kinds, wide=True),
         Column("BANDWIDTH", _bandwidth, wide=True),
         Column("SOFTWARE", lambda region: region.software, wide=True),
@@ -125,8 +136,9 @@ def _note(node: Node) -> str:
     """Why it gets no work, and what happens next."""
     aside = node.quarantine
     kept = f"set aside {age(aside.since_ms)} ago by {aside.by}: {aside.reason}" if aside else ""
-    due = f" (in {left(node.next_ms)})" if node.next_ms else ""
-    return "; ".join(part for part in (kept, f"{node.next}{due}" if node.next else "") if part)
+    is_reachable = node.reachability is Reachability.REACHABLE
+    lost = "" if is_reachable else f"unreachable for {age(node.seen_ms)}"
+    return "; ".join(filter(None, (lost, kept, scheduled(node.next, node.next_ms))))
 
 
 NODES: View[Node] = View(
@@ -134,10 +146,10 @@ NODES: View[Node] = View(
     (
         Column("NODE", lambda node: node.id),
         Column("REACHABLE", lambda node: node.reachability),
-        Column("FREE CPU", _cpu),
-        Column("FREE MEMORY", _memory),
-        Column("FREE DISK", _disk),
-        Column("FREE DEVICES", _devices),
+        Column("FREE CPU", _if_reachable(_cpu)),
+        Column("FREE MEMORY", _if_reachable(_memory)),
+        Column("FREE DISK", _if_reachable(_disk)),
+        Column("FREE DEVICES", _if_reachable(_devices)),
         Column("RUNS", _runs),
         Column("SEEN", lambda node: age(node.seen_ms)),
         Column("NOTE", _note),
@@ -152,8 +164,8 @@ NODES: View[Node] = View(
 
 def _why(run: PoolRun) -> str:
     if run.wait is not None:
-        due = f" (in {left(run.wait.next_ms)})" if run.wait.next_ms else ""
-        return f"{run.wait.next}{due}"
+        wait = run.wait
+        return "; ".join(filter(None, (wait.detail, scheduled(wait.next, wait.next_ms))))
     return run.message
 
 

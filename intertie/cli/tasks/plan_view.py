@@ -3,9 +3,10 @@
 from collections.abc import Iterator, Sequence
 
 from intertie.cli.options import Format
-from intertie.cli.printing import facts, lines, structured, table
-from intertie.cli.shown import coarse, instant, left, percent
+from intertie.cli.printing import facts, lines, notice, structured, table
+from intertie.cli.shown import coarse, instant, percent, scheduled
 from intertie.model.decision import Decision
+from intertie.model.states import TaskState
 from intertie.model.task import Check, Plan, Verdict, Weight
 from intertie.sdk.protojson import json_of
 
@@ -31,12 +32,7 @@ def show_plan(plan: Plan, output: Format) -> None:
     if plan.decision is not None:
         _show_decision(plan, plan.decision)
         return
-    if plan.refusal:
-        lines([f"Submission would be refused. {plan.refusal}", "", "If it were accepted:"])
-    if plan.state is not None:
-        _show_state(plan)
-    elif plan.verdicts:
-        lines([_answer(plan), ""])
+    _show_summary(plan)
     if plan.verdicts:
         table(*plan_table(plan))
     if output is Format.WIDE:
@@ -50,6 +46,25 @@ def show_plan(plan: Plan, output: Format) -> None:
         lines(["", "Every check and factor: -o wide"])
 
 
+def _show_summary(plan: Plan) -> None:
+    for warning in plan.warnings:
+        notice(f"warning: {warning}")
+    if plan.refusal:
+        lines([f"Submission would be refused. {plan.refusal}", "", "If it were accepted:"])
+    if plan.state is not None:
+        _show_state(plan)
+    elif plan.verdicts:
+        lines([_answer(plan), ""])
+
+
+def warn_about(plan: Plan) -> None:
+    """Print to stderr what is likely wrong with a task that is accepted anyway."""
+    for warning in plan.warnings:
+        notice(f"warning: {warning}")
+    if plan.remedy and not any(verdict.feasible for verdict in plan.verdicts):
+        notice(f"warning: no region can run this task now. {plan.remedy}")
+
+
 def plan_table(plan: Plan) -> tuple[Sequence[str], list[Sequence[str]]]:
     """Titles and rows of the verdicts: those that can run it first, by their share of draws."""
     weights = {v.region: _weight(v) for v in plan.verdicts}
@@ -57,25 +72,30 @@ def plan_table(plan: Plan) -> tuple[Sequence[str], list[Sequence[str]]]:
     ranked = sorted(
         plan.verdicts, key=lambda v: (not v.feasible, -weights[v.region], _failed(v), v.region)
     )
+    seeks_region = plan.state in (None, TaskState.PENDING)
     titles = ("", "REGION", "VERDICT", "START", "DONE", "QUOTE", "DRAWN", "WHY")
     return titles, [
         (
             "*" if verdict.region == plan.chosen else "",
             verdict.region,
-            "can run" if verdict.feasible else "has it" if _has_it(plan, verdict) else "cannot",
-            _start(verdict),
+            "has it" if _has_it(plan, verdict) else "can run" if verdict.feasible else "cannot",
+            _start(verdict) if seeks_region else "-",
             _done(verdict),
             f"{verdict.cost}" if verdict.feasible and verdict.cost is not None else "-",
-            percent(weights[verdict.region] / total) if weights[verdict.region] else "-",
-            f"takes no other: {_why(verdict)}" if _has_it(plan, verdict) else _why(verdict),
+            percent(weights[verdict.region] / total)
+            if seeks_region and weights[verdict.region]
+            else "-",
+            f"takes no other: {_why(verdict)}"
+            if _has_it(plan, verdict) and not verdict.feasible
+            else _why(verdict),
         )
         for verdict in ranked
     ]
 
 
 def _has_it(plan: Plan, verdict: Verdict) -> bool:
-    """Whether the task is at a region that would not be given it now: what began there goes on."""
-    return plan.state is not None and verdict.region == plan.chosen and not verdict.feasible
+    """Whether the task is at this region already."""
+    return plan.state is not None and verdict.region == plan.chosen
 
 
 def _answer(plan: Plan) -> str:
@@ -161,9 +181,8 @@ def _show_state(plan: Plan) -> None:
     told = [("state", plan.state.value)]
     if plan.wait is not None:
         why = f"{plan.wait.reason}: {plan.wait.detail}".removesuffix(": ")
-        due = f" (in {left(plan.wait.next_ms)})" if plan.wait.next_ms else ""
-        told += [("why", why), ("next", f"{plan.wait.next}{due}")]
-    facts([*told, ("region", plan.chosen)])
+        told += [("why", why), ("next", scheduled(plan.wait.next, plan.wait.next_ms))]
+    facts([*told, ("progress", plan.progress), ("region", plan.chosen)])
     lines([""])
 
 

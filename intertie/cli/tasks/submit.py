@@ -1,7 +1,7 @@
 """`intertie submit`: pack, upload, create; and, if asked, follow and wait to the end."""
 
 from collections.abc import Sequence
-from contextlib import ExitStack, aclosing
+from contextlib import ExitStack, aclosing, suppress
 from dataclasses import dataclass, field
 from typing import Annotated
 from uuid import UUID
@@ -15,10 +15,11 @@ from intertie.cli.options import Format, Output, Project
 from intertie.cli.printing import lines, notice, progress_is_shown, structured
 from intertie.cli.tasks.ending import goes_on, state_line, wait_for, worst
 from intertie.cli.tasks.files import write_chunk
+from intertie.cli.tasks.plan_view import warn_about
 from intertie.cli.tasks.repeating import RequestId, following, new_request_id, repeatable
 from intertie.cli.tasks.specs import Changes, Given, TaskFile, read_task
 from intertie.cli.tasks.views import TASK, TASKS
-from intertie.errors import invalid
+from intertie.errors import IntertieError, invalid
 from intertie.model.task import Task
 from intertie.sdk.calls.packing import pack
 from intertie.sdk.calls.together import together
@@ -79,7 +80,7 @@ def submit(
     if follow and (count > 1 or given.spec.array > 1):
         raise invalid("--follow", "follows one task", remedy="Use intertie task logs for each.")
     if validate_only:
-        _validate(ctx, given, project, output)
+        _validate(ctx, given, project, output, must_match=fail_if_unmatched)
         return
     request_id = request_id or new_request_id()
     work = Submission(
@@ -94,10 +95,15 @@ def submit(
     raise typer.Exit(worst(ended, propagate=propagate))
 
 
-def _validate(ctx: typer.Context, given: Given, project: str, output: Format) -> None:
+def _validate(
+    ctx: typer.Context, given: Given, project: str, output: Format, *, must_match: bool
+) -> None:
     async def check() -> None:
         async with open_client(ctx, project) as client:
-            spec = await client.validate_task(given.spec, base=given.base)
+            spec = await client.validate_task(
+                given.spec, base=given.base, fail_if_unmatched=must_match
+            )
+            warn_about(await client.plan_task(spec))
         if output in (Format.JSON, Format.YAML):
             structured(json_of(spec), output)
         else:
@@ -114,6 +120,9 @@ async def _submit(client: Client, work: Submission, output: Format) -> list[Task
         else:
             created = []
             await _create_many(client, work, shown)
+    if not work.quiet:
+        with suppress(IntertieError):  # the task exists: an error would invite a second submission
+            warn_about(await client.explain_task(work.names[0]))
     if not work.wait:
         _print_submitted(created, work, output)
         return []

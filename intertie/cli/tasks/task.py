@@ -15,6 +15,7 @@ from intertie.cli.tasks.ending import goes_on, wait_for, worst
 from intertie.cli.tasks.plan_view import show_plan
 from intertie.cli.tasks.resolve import resolve
 from intertie.cli.tasks.views import EVENTS, RUNS, TASK, TASKS, event_line
+from intertie.errors import invalid
 from intertie.model.states import TaskState
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.sdk.calls.watching import is_settled
@@ -56,7 +57,9 @@ def list_(
     """List tasks, newest first."""
     parts = [f'state = "{state}"'] if state else []
     for pair in label or []:
-        key, _, value = pair.partition("=")
+        key, equals, value = pair.partition("=")
+        if not equals:
+            raise invalid("--label", f"{pair[:80]!r} is not KEY=VALUE", remedy="Write team=vision.")
         parts.append(f'labels.{key} = "{value}"')
     wanted = " AND ".join([*parts, *([expression] if expression else [])])
 

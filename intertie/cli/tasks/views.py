@@ -1,7 +1,7 @@
 """Tasks, runs, events and outputs as columns."""
 
 from intertie.cli.printing import Column, View
-from intertie.cli.shown import age, duration, instant, left, number, size
+from intertie.cli.shown import age, duration, instant, number, scheduled, size
 from intertie.model.states import TaskState
 from intertie.model.task import Run, Task, TaskEvent
 from intertie.sdk.protojson import json_of
@@ -21,16 +21,19 @@ def why(task: Task) -> str:
     """Why it waits, or how it ended; what ended an earlier run is told by that run."""
     if task.wait is not None:
         return f"{task.wait.reason}: {task.wait.detail}" if task.wait.detail else task.wait.reason
+    if task.state in _UNDER_WAY:
+        return ""
+    if task.state is TaskState.CANCELLED:
+        return task.cancel_reason
     if task.failure_class is not None:
         return f"{task.failure_class}: {task.message}" if task.message else task.failure_class
-    return "" if task.state in _UNDER_WAY else task.message
+    return task.message
 
 
 def _next(task: Task) -> str:
     if task.wait is None or not task.wait.next:
         return ""
-    due = f" (in {left(task.wait.next_ms)})" if task.wait.next_ms else ""
-    return f"{task.wait.next}{due}"
+    return scheduled(task.wait.next, task.wait.next_ms)
 
 
 def _node(task: Task) -> str:

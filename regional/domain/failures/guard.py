@@ -67,7 +67,7 @@ class NodeGuard:
             refused = error(
                 Reason.WRONG_STATE,
                 "The guard has frozen nothing.",
-                remedy="See intertie node guard.",
+                remedy="See intertie node guard show.",
             )
             core.emit(Fail(event.ticket, refused))
             return

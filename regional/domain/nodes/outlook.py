@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from regional.domain.core import RegionCore
 
 MS = 1_000_000
-_BY_WORD = "the node answers, proves that it died, or an operator vouches for it"
+_BY_WORD = "until the node reconnects or an operator vouches that it is dead"
 
 
 def wait_of(core: "RegionCore", run: RegionRun) -> Wait:
@@ -22,13 +22,18 @@ def wait_of(core: "RegionCore", run: RegionRun) -> Wait:
     assert run.node, "a run that waits is on no node"
     detail = f"{run.node} is out of touch; nothing was restarted"
     if not run.is_move:
-        return Wait(reason=WaitReason.STALE, detail=detail, since_ms=core.now.utc_ms, next=_BY_WORD)
+        return Wait(
+            reason=WaitReason.STALE,
+            detail=detail,
+            since_ms=core.now.utc_ms,
+            next=f"waits {_BY_WORD}",
+        )
     after = "it counts as ended" if run.stop is not None else "it starts elsewhere"
     return Wait(
         reason=WaitReason.STALE,
         detail=detail,
         since_ms=core.now.utc_ms,
-        next=f"the node answers, or its lease ends: then {after}",
+        next=f"unless the node reconnects, {after} when its lease ends",
         next_ms=_lease_over_ms(core, run.node),
     )
 
@@ -59,13 +64,13 @@ def outlook(core: "RegionCore", node: str) -> tuple[str, int]:
     held = core.held_by(node).runs.values()
     moving = sum(run.is_move for run in held)
     staying = len(held) - moving
-    words = f"; {staying} more for it or for an operator" if staying else ""
+    words = f"; {_runs(staying, 'waits', 'wait')} {_BY_WORD}" if staying else ""
     if moving:
         told = f"its lease ends: then {_runs(moving, 'goes', 'go')} elsewhere{words}"
         return told, _lease_over_ms(core, node)
     if staying:
-        return f"{_BY_WORD}: {_runs(staying, 'waits', 'wait')} for that", 0
-    return "the node answers", 0
+        return f"{_runs(staying, 'waits', 'wait')} {_BY_WORD}", 0
+    return "gets no work until it reconnects", 0
 
 
 def _runs(count: int, verb: str, verbs: str) -> str:

@@ -1,5 +1,6 @@
 """Two regions under two laws, as real processes: where tasks run, and where they may not move."""
 
+import asyncio
 import json
 import os
 import shutil
@@ -12,7 +13,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from typer.testing import CliRunner
 
+from intertie.cli.app import app
 from intertie.cli.dev.cluster import Cluster
 from intertie.cli.dev.plan import read_plan
 from intertie.errors import IntertieError, Reason
@@ -142,6 +145,25 @@ async def test_what_a_task_printed_is_read_only_where_its_law_lets_it_go(client:
         except IntertieError as problem:
             printed[area] = problem.reason
     assert printed == {"DE": b"hello\n", "CN": Reason.RESIDENCY_VIOLATION}
+
+
+async def test_a_relay_outside_the_zone_needs_consent_and_is_in_the_proof(
+    cluster: Cluster, client: Client, tmp_path: Path
+) -> None:
+    with pytest.raises(IntertieError, match="DE/DE-HE is not within CN"):
+        await client.create_task(changed(within(), residency=Residency(within=("CN",))))
+    task = await client.create_task(within("CN"))
+    runner = CliRunner(env={"INTERTIE_CONFIG": str(cluster.layout.context_file)})
+
+    def proof() -> str:
+        runner.invoke(app, ["metering", "pull", str(tmp_path)])
+        options = ["--dir", str(tmp_path), "--policy", str(tmp_path / "trust.policy")]
+        done = runner.invoke(app, ["task", "residency", task.id, *options])
+        return done.output if done.exit_code == 0 else ""
+
+    output = await eventually(lambda: asyncio.to_thread(proof), every_s=0.5, what="a placement")
+    assert "stored by the federation in DE/DE-HE" in output
+    assert "OK" not in output
 
 
 async def read(client: Client, name: str) -> bytes:

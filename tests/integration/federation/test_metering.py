@@ -485,7 +485,8 @@ async def test_a_leaf_that_is_no_record_stops_no_statement(
 
 
 async def test_a_payer_who_used_nothing_gets_a_statement_without_a_total(
-    place: Any, replica: Application, scheduler: Any, log: Log
+    create: Any, place: Any, replica: Application, scheduler: Any, log: Log
 ) -> None:
-    statement = await stated(place, replica, "nobody")
+    await place.tasks(replica.address).CreateTask(create())
+    statement = await stated(place, replica, "demo")
     assert (statement["lines"], statement["totals"]) == ([], [])

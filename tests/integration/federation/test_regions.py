@@ -192,7 +192,7 @@ async def test_explain_says_why_a_task_waits(tasks: Any, create: Create) -> None
         return plan if plan.wait.detail else None
 
     plan = await eventually(told)
-    assert plan.remedy == "No region has joined the federation."
+    assert plan.remedy.startswith("No region is connected")
 
 
 # --- files ----------------------------------------------------------------------------------------

@@ -88,7 +88,7 @@ def test_a_task_of_unknown_state_stays_cancelling_until_its_region_is_back(
 def test_a_cancelling_task_says_whom_it_waits_for(room: Any) -> None:
     task = room.running()
     room.cancel(task)
-    assert "eu has it as RUNNING" in room.wait_of(task).detail
+    assert room.wait_of(task).detail == "stopping run 1 at eu"
     room.update(task, RunState.STOPPING, message="n1 is out of touch")
     assert room.wait_of(task).detail == "n1 is out of touch"
     room.lose()

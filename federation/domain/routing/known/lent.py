@@ -26,7 +26,7 @@ def refusal(demand: Demand, terms: LendingTerms) -> str:
         return f"lends {', '.join(terms.models)}"
     longest_ms = terms.longest_run_ms
     if longest_ms and not 0 < demand.timeout_ms <= longest_ms:
-        return f"lends to tasks with a run.timeout of up to {longest_ms // 60_000} min"
+        return f"lends to tasks with a run.timeout of up to {format_millis(longest_ms)}"
     if demand.write_ms > terms.notice_ms:
         notice, takes = format_millis(terms.notice_ms), format_millis(demand.write_ms)
         return f"gives notice of {notice}, and writing a checkpoint takes {takes}"

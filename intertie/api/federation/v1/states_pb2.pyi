@@ -87,6 +87,8 @@ class WaitReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     WAIT_REASON_GANG_WAIT: _ClassVar[WaitReason]
     WAIT_REASON_BACKOFF: _ClassVar[WaitReason]
     WAIT_REASON_NO_MATCHING_REGION: _ClassVar[WaitReason]
+    WAIT_REASON_STARTING: _ClassVar[WaitReason]
+    WAIT_REASON_STOPPING: _ClassVar[WaitReason]
 
 class OnDisconnect(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -157,6 +159,8 @@ WAIT_REASON_QUEUED_IN_REGION: WaitReason
 WAIT_REASON_GANG_WAIT: WaitReason
 WAIT_REASON_BACKOFF: WaitReason
 WAIT_REASON_NO_MATCHING_REGION: WaitReason
+WAIT_REASON_STARTING: WaitReason
+WAIT_REASON_STOPPING: WaitReason
 ON_DISCONNECT_UNSPECIFIED: OnDisconnect
 ON_DISCONNECT_STAY: OnDisconnect
 ON_DISCONNECT_MOVE: OnDisconnect

@@ -177,7 +177,7 @@ class TaskEvent(_message.Message):
     def __init__(self, task: _Optional[str] = ..., event_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., before: _Optional[_Union[_states_pb2.TaskState, str]] = ..., after: _Optional[_Union[_states_pb2.TaskState, str]] = ..., reason: _Optional[str] = ..., actor: _Optional[str] = ..., run: _Optional[int] = ..., message: _Optional[str] = ..., run_state: _Optional[_Union[_states_pb2.RunState, str]] = ...) -> None: ...
 
 class Plan(_message.Message):
-    __slots__ = ("verdicts", "chosen", "remedy", "state", "wait", "decision", "differences", "since_then", "refusal")
+    __slots__ = ("verdicts", "chosen", "remedy", "state", "wait", "decision", "differences", "since_then", "refusal", "progress", "warnings")
     VERDICTS_FIELD_NUMBER: _ClassVar[int]
     CHOSEN_FIELD_NUMBER: _ClassVar[int]
     REMEDY_FIELD_NUMBER: _ClassVar[int]
@@ -187,6 +187,8 @@ class Plan(_message.Message):
     DIFFERENCES_FIELD_NUMBER: _ClassVar[int]
     SINCE_THEN_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
     verdicts: _containers.RepeatedCompositeFieldContainer[Verdict]
     chosen: str
     remedy: str
@@ -196,7 +198,9 @@ class Plan(_message.Message):
     differences: _containers.RepeatedScalarFieldContainer[str]
     since_then: _containers.RepeatedScalarFieldContainer[str]
     refusal: str
-    def __init__(self, verdicts: _Optional[_Iterable[_Union[Verdict, _Mapping]]] = ..., chosen: _Optional[str] = ..., remedy: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., decision: _Optional[_Union[Decision, _Mapping]] = ..., differences: _Optional[_Iterable[str]] = ..., since_then: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ...) -> None: ...
+    progress: str
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, verdicts: _Optional[_Iterable[_Union[Verdict, _Mapping]]] = ..., chosen: _Optional[str] = ..., remedy: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., decision: _Optional[_Union[Decision, _Mapping]] = ..., differences: _Optional[_Iterable[str]] = ..., since_then: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., progress: _Optional[str] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Decision(_message.Message):
     __slots__ = ("id", "event_time", "seed", "count", "objective", "work", "inputs", "candidates", "drawn", "lots", "units")

@@ -188,7 +188,7 @@ def test_the_price_lists_are_printed_and_who_signed_them_is_checked(
 
 
 def test_a_statement_of_nothing_has_no_total_and_says_so(used: Any) -> None:
-    text = used.ok("bill", "statement", "--payer", "nobody", identity="billing/acme")
+    text = used.ok("bill", "statement", identity="project/nobody/ann")
     assert "nothing is billed" in text
 
 

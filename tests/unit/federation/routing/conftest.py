@@ -3,7 +3,6 @@
 It is written from routing.md and tasks.md, and shares no code with the router but the values.
 """
 
-import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -176,13 +175,8 @@ def _expected_ms(world: World, spec: TaskSpec, region: Region) -> float:
 
 def _work_ms(spec: TaskSpec) -> int:
     """How long it runs: no longer than it may."""
-    work = _tenths(spec.estimate.duration) if spec.estimate else 600_000
+    work = spec.estimate.duration if spec.estimate else 600_000
     return min(work, spec.run.timeout) if spec.run.timeout else work
-
-
-def _tenths(ms: int) -> int:
-    """The nearest step of a tenth, in which durations are counted."""
-    return round(1.1 ** round(math.log(ms) / math.log(1.1)))
 
 
 def _affordable(world: World, spec: TaskSpec, variant: int) -> bool:

@@ -176,7 +176,7 @@ def test_no_region_at_all_is_a_reason_of_its_own(room: Any) -> None:
     task = room.submit()
     room.wait(1)
     wait = room.core.queue.wait_of(task.id)
-    assert (wait.reason, wait.detail) == (WaitReason.NO_MATCHING_REGION, "no region has joined")
+    assert (wait.reason, wait.detail) == (WaitReason.NO_MATCHING_REGION, "no region is connected")
 
 
 def test_a_task_that_waits_is_placed_as_soon_as_a_region_joins(room: Any) -> None:

@@ -35,13 +35,13 @@ DOWN = WhatIf(regions_down=frozenset({"eu"}))
         (
             {"residency": Residency(within=("FR",))},
             WhatIf(),
-            "No region is where the task may be (within FR): it waits until one joins.",
+            "No connected region is where the task may be (within FR): it waits for one.",
         ),
         (
             {"resources": Resources(accelerators=Accelerators(count=2))},
             WhatIf(),
-            "eu is nearest. No node there has accelerators: the task waits for one that has, or"
-            " does without.",
+            "eu is nearest. No node there has accelerators: remove `accelerators`, or wait for"
+            " one that has.",
         ),
         ({}, DOWN, "eu is nearest. Nothing else can take it while eu is down."),
         (
@@ -58,7 +58,7 @@ DOWN = WhatIf(regions_down=frozenset({"eu"}))
         (
             {"placement": Placement(only=("us",))},
             WhatIf(),
-            "eu is nearest. Let placement allow eu.",
+            "eu is nearest. Add eu to `placement.only`.",
         ),
     ],
 )

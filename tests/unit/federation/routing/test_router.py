@@ -97,7 +97,7 @@ def test_a_plan_does_not_wait_for_a_region_that_does_not_answer(
 
 
 def test_a_plan_in_an_empty_federation_says_so(room: Any, spec: Any, pick: Any) -> None:
-    assert plan(room, pick, spec()).remedy == "No region has joined the federation."
+    assert plan(room, pick, spec()).remedy.startswith("No region is connected")
 
 
 def test_a_stale_summary_makes_a_region_unreachable(room: Any, spec: Any, pick: Any) -> None:

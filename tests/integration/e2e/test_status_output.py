@@ -1,0 +1,58 @@
+"""What the commands print about a real federation is true, and a mistyped name is an error."""
+
+from pathlib import Path
+
+import pytest
+
+from intertie.model.spec import Estimate
+from intertie.testing.waiting import eventually_sync
+from tests.support.cluster import Person, RealCluster
+
+
+@pytest.mark.parametrize(
+    ("command", "message"),
+    [
+        ("--context dev-billing bill statement --payer dmeo", "unknown payer 'dmeo'"),
+        ("--context dev-admin task list --project dmeo", "unknown project 'dmeo'"),
+        ("task list --filter region=suzhou-cor", "the nearest is suzhou-core"),
+        ("bill statement --from 2026-02-01 --to 2026-01-01", "is not before --to"),
+    ],
+)
+def test_a_mistyped_query_is_an_error(cluster: RealCluster, command: str, message: str) -> None:
+    done = cluster.cli(*command.split())
+    assert done.returncode != 0
+    assert message in done.stderr
+
+
+@pytest.mark.usefixtures("person")
+async def test_validation_reports_a_task_that_cannot_run(
+    cluster: RealCluster, tmp_path: Path
+) -> None:
+    file = tmp_path / "task.yaml"
+    file.write_text("run: {command: [id], workdir: .}\ngang: {nodes: 3}\nplacement: {never: [x1]}")
+
+    def warns() -> bool:
+        stderr = cluster.cli("submit", file, "--validate-only").stderr
+        assert "placement.never: unknown region 'x1'" in stderr
+        return "needs 3 nodes, suzhou-core has 2" in stderr
+
+    eventually_sync(warns, what="a summary with both nodes")
+    assert cluster.cli("submit", file, "--validate-only", "--fail-if-unmatched").returncode != 0
+
+
+async def test_a_task_past_its_estimate_is_overdue_and_a_cancelled_one_is_stopping(
+    cluster: RealCluster, person: Person
+) -> None:
+    task = await person.submit("sleep 600", estimate=Estimate(duration=1))
+    await person.running(task)
+    assert "overdue by" in cluster.cli("task", "explain", task.id).stdout
+    assert "STOPPING: stopping run 1" in cluster.cli("task", "cancel", task.id).stdout
+
+
+async def test_an_unreachable_node_says_since_when(cluster: RealCluster, person: Person) -> None:
+    del person
+    cluster.crash("agent-1")
+    try:
+        eventually_sync(lambda: "unreachable for " in cluster.cli("node", "list").stdout)
+    finally:
+        cluster.heal()

@@ -1,0 +1,47 @@
+"""Whatever keeps a task from fitting a region, the remedy names a field to change."""
+
+from hypothesis import assume, given
+from hypothesis import strategies as st
+
+from federation.domain.routing.fitting import chosen
+from federation.domain.routing.mismatch import capability_remedy
+from intertie.model.pool import NodeClass, Shape
+from intertie.values import changed
+
+GIB = 1 << 30
+CPU = NodeClass(architecture="x86_64", nodes=2, max_cpu=8_000, max_memory=GIB, max_disk=GIB)
+GPU = changed(CPU, nodes=1, max_cpu=2_000, max_devices=2, model="A10", device_memory=GIB)
+SMALL = Shape(cpu=1_000, memory=GIB, disk=GIB)
+DEMANDS: dict[str, object] = {
+    "cpu": 4_000,
+    "memory": 2 * GIB,
+    "disk": 2 * GIB,
+    "device_memory": 2 * GIB,
+    "device_models": ("H100",),
+    "device_vendors": ("amd",),
+    "architectures": ("aarch64",),
+    "software": ("cuda>=12",),
+    "nodes": 3,
+}
+
+
+@given(
+    st.sets(st.sampled_from(sorted(DEMANDS)), min_size=1, max_size=2),
+    st.integers(0, 3),
+    st.sampled_from([(), (CPU,), (GPU,), (CPU, GPU)]),
+)
+def test_every_misfit_has_a_remedy(
+    fields: set[str], devices: int, classes: tuple[NodeClass, ...]
+) -> None:
+    shapes = [changed(SMALL, devices=devices, **{field: DEMANDS[field] for field in fields})]
+    assume(chosen(shapes, classes)[1] is None)
+    remedy = capability_remedy(shapes, classes, "eu")
+    assert "`" in remedy
+    assert "``" not in remedy
+
+
+def test_the_remedy_is_for_the_closest_variant_and_keeps_its_accelerators() -> None:
+    far = changed(SMALL, devices=4, device_models=("H100",))
+    near = changed(SMALL, devices=1, cpu=4_000)
+    remedy = capability_remedy([far, near], [CPU, GPU], "eu")
+    assert remedy == "For `run.variants[1]`: Ask for `cpu: 2` or less."
