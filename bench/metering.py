@@ -32,6 +32,7 @@ from federation.adapters.mirror.reads import Reads
 from federation.adapters.mirror.rows import SHARD as SHARD_OF_LOGS
 from federation.adapters.mirror.rows import put_entry
 from federation.domain.core import GRANT
+from federation.domain.ledger import SETTLEMENT, Reservation
 from federation.server.metering.logs import MeteringLogs, Origins
 from federation.server.metering.statements import Statements
 from intertie.billing.prices import PriceList
@@ -45,13 +46,16 @@ from intertie.metering.log.merkle import CompactRange
 from intertie.metering.log.note import ED25519_COSIGNATURE, Signer
 from intertie.metering.log.tiles import TreeEdge
 from intertie.metering.log.trust import Trust
+from intertie.metering.observation import Observation
 from intertie.metering.records import Body, RunKey, Span
 from intertie.metering.sequence import LogState, sequence
 from intertie.metering.verify import check_head, root_pass, verify_log
 from intertie.model.meters import HOUR_MS
 from intertie.model.money import Money
 from intertie.model.states import Outcome
+from intertie.model.token import Epoch
 from intertie.ports import Change, Put, ShardCommit, ShardHead, Store
+from intertie.store.codec import encode
 from intertie.store.open import open_store
 from regional.adapters.log.sequencer import Sequencer
 from regional.adapters.log.signing import DurableSigner
@@ -73,7 +77,8 @@ def grant_of(number: int) -> Grant:
         project="vision",
         payer="vision",
         spec_sha256="cd" * 32,
-        maximum={"cpu.held_core_ms": 10**9, "mem.held_mib_ms": 10**9},
+        assigned_ms=START_MS,
+        resources={"cpu.held_core_ms": 10**9, "mem.held_mib_ms": 10**9},
         price_version="p1",
         policy_sha256="",
         not_after_ms=2 * START_MS,
@@ -190,7 +195,7 @@ class PulledLog:
     """A log as a reader has it."""
 
     leaves: list[bytes]
-    grants: dict[str, Grant]
+    grants: dict[str, Observation]
     signed: bytes
     trust: Trust
 
@@ -199,13 +204,15 @@ def pulled_log() -> PulledLog:
     """A cosigned log of real-shaped records in memory, each task under a grant of its own."""
     log = Signer.from_seed(ORIGIN, bytes(range(32)))
     witness = Signer.from_seed("intertie.example/witness", bytes(32), ED25519_COSIGNATURE)
-    grants: dict[str, Grant] = {}
+    grants: dict[str, Observation] = {}
     state = LogState(origin=ORIGIN, region="eu", edge=TreeEdge())
     leaves: list[bytes] = []
     number = 0
     while len(leaves) < RECORDS:
         grant = grant_of(number)
-        grants[grant.sha256] = grant
+        grants[grant.sha256] = Observation(
+            grant=grant, until_ms=2 * START_MS, ended=True, billable_ms=HOUR_MS
+        )
         bodies = [records.pending_bytes(body) for body in bodies_of(number, grant.sha256)]
         salts = [f"{len(leaves) + n:032x}" for n in range(len(bodies))]
         batch = sequence(
@@ -272,6 +279,16 @@ async def mirrored(store: Store, count: int) -> None:
             grant = grant_of(number)
             shard = number % 64
             grants.setdefault(shard, []).append(Put(GRANT, grant.sha256, grant.encode()))
+            settled = Reservation(
+                task=grant.task,
+                epoch=Epoch(1, 1),
+                region=grant.region,
+                grant_sha256=grant.sha256,
+                assigned_ms=START_MS,
+                granted_ms=HOUR_MS,
+                ended_ms=START_MS + HOUR_MS,
+            )
+            grants[shard].append(Put(SETTLEMENT, grant.sha256, encode(settled)))
             for body in bodies_of(number, grant.sha256)[: count - seq]:
                 leaf = records.seal(
                     body, seq=seq, recorded_ms=START_MS + HOUR_MS, salt=f"{seq:032x}"
@@ -291,7 +308,7 @@ async def statement(into: Report, count: int) -> None:
         store = open_store(f"sqlite:///{Path(name) / 'store.sqlite'}")
         await mirrored(store, count)
         logs = cast("MeteringLogs", MirroredLog(store, count))
-        statements = Statements(logs, cast("Origins", OneOrigin()), store, prices)
+        statements = Statements(logs, cast("Origins", OneOrigin()), store, prices, SystemClock())
         before, started = _most_memory(), time.perf_counter()
         made = await statements.make("vision", 0, 0)
         took = time.perf_counter() - started

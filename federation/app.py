@@ -34,6 +34,7 @@ from federation.domain.core import (
 )
 from federation.domain.events import PolicyChanged
 from federation.domain.learning import HISTORY
+from federation.domain.ledger import RESERVATION, SETTLEMENT, SPENT
 from federation.domain.region_record import RegionRecord
 from federation.domain.routing.decisions import DECISION
 from federation.domain.routing.known.latency import UNMEASURED
@@ -92,7 +93,7 @@ from intertie.wire.tokens import Tokens
 
 STOP_GRACE_S = 2.0
 FLUSH_S = 1.0
-UNSEEN = frozenset({DONE, GRANT, BLOB, DECISION, HISTORY})
+UNSEEN = frozenset({DONE, GRANT, BLOB, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT})
 """Kinds that are written and not kept in memory."""
 
 _log = logger(__name__)

@@ -8,7 +8,7 @@ from pathlib import Path
 from pydantic import Field, model_validator
 from pydantic_settings import SettingsConfigDict
 
-from federation.domain.fleet import Timing
+from federation.domain.fleet import MAX_GRANT_MS, Timing
 from intertie.config import AuditSection, Bytes, EtcdSection, Millis, Section, Settings, of_text
 from intertie.model.jurisdiction import path_fault
 from intertie.model.names import REGION
@@ -59,6 +59,12 @@ class TimingSection(Section):
     digest_every: Millis = Field(
         default=of_text("60s"), gt=0, description="How often both sides compare their runs."
     )
+    grant_ahead: Millis = Field(
+        default=of_text("24h"),
+        gt=0,
+        le=MAX_GRANT_MS,
+        description="How much run time a grant covers in advance, at most 24h.",
+    )
 
     @model_validator(mode="after")
     def _fit_together(self) -> "TimingSection":
@@ -70,6 +76,8 @@ class TimingSection(Section):
             raise ValueError("summary_max_age must be at least 2 beats")
         if self.hold <= self.offer_wait:
             raise ValueError("hold must be above offer_wait: else offers end before they are taken")
+        if self.grant_ahead < 2 * self.digest_every:
+            raise ValueError("grant_ahead must be at least twice digest_every, which renews grants")
         return self
 
     def as_values(self) -> Timing:
@@ -82,6 +90,7 @@ class TimingSection(Section):
             hold_ms=self.hold,
             summary_max_age_ms=self.summary_max_age,
             digest_every_ms=self.digest_every,
+            grant_ahead_ms=self.grant_ahead,
         )
 
 

@@ -30,10 +30,12 @@ from federation.domain.events import (
 from federation.domain.fleet import MS, Fleet, Timing
 from federation.domain.forgetting import ForgetDecisions, ForgetTasks
 from federation.domain.learning import Learning
+from federation.domain.ledger import Ledger
 from federation.domain.offers import Offers
 from federation.domain.origins import unknown_origin
 from federation.domain.payers import ProjectRecord, project_refusal
 from federation.domain.plans import Plans
+from federation.domain.price_changes import ANNOUNCED, AnnouncedPrices, describe_change
 from federation.domain.queue import Queue, SentBack
 from federation.domain.recovery.fence import FenceRun
 from federation.domain.recovery.generation import GENERATION
@@ -54,7 +56,7 @@ from intertie.model.inputs import FEDERATION, items_of
 from intertie.model.link import RegionHello
 from intertie.model.names import order_of_id, shard_of_id
 from intertie.model.spec import TaskSpec
-from intertie.model.states import TaskState, WaitReason
+from intertie.model.states import Outcome, TaskState, WaitReason
 from intertie.model.task import Task, TaskEvent, Wait
 from intertie.ports import Now
 from intertie.residency import NONE, Policy
@@ -139,6 +141,8 @@ class FederationCore:
         if place:
             self.router.places[FEDERATION] = place
         self.queue = Queue()
+        self.ledger = Ledger(self.emit, timing.grant_ahead_ms)
+        self._announced = AnnouncedPrices()
         self.offers = Offers(self)
         self.plans = Plans(self)
         self.regions = Regions(self)
@@ -149,6 +153,8 @@ class FederationCore:
         self.deadlines = Deadlines(self)
         self._out: list[object] = []
         self._load(list(loaded))
+        current = AnnouncedPrices(self.router.prices.common, self.router.prices.by_region)
+        self._new_prices = current if current != self._announced else None
         self.regions.watch_silence_from_start()
 
     def _load(self, loaded: Sequence[Loaded]) -> None:
@@ -161,6 +167,9 @@ class FederationCore:
                 self.fleet.granted_before(row.key, record.lease_ms)
             self.states.load(row.value)
             self.learning.load(row.value)
+            self.ledger.load(row.value)
+            if isinstance(row.value, AnnouncedPrices):
+                self._announced = row.value
             self.recovery.generations.load(row.value)
             if row.kind == PROJECT:
                 self.projects.add(row.key)
@@ -199,8 +208,22 @@ class FederationCore:
         self.now, self._out = now, []
         if self.recovery.generations.behind:
             return self.recovery.generations.read_only(event)
+        if self._new_prices is not None:
+            self._announce(self._new_prices)
         self._apply(event)
+        for id_ in self.ledger.take_woken():
+            if id_ in self.queue:
+                self.seek(self.tasks[id_], self.queue.take_back(id_))
         return self._out
+
+    def _announce(self, prices: AnnouncedPrices) -> None:
+        """Notify live tasks of new prices, before any run is assigned at them."""
+        for task in self.tasks.values():
+            assert task.spec is not None, "a live task holds its spec"
+            if message := describe_change(task.spec, self._announced, prices):
+                self._record(task, task, "PRICE_CHANGED", self.replica, message)
+        self._announced, self._new_prices = prices, None
+        self.emit(Write(0, ANNOUNCED, "only", prices))
 
     def _apply(self, event: object) -> None:
         match event:
@@ -384,12 +407,14 @@ class FederationCore:
         for region in before.regions:
             if region not in stays:
                 self.at_region[region].discard(after.id)
+                self._settle_unreported(after, region)
         if stays and (after.region != before.region or before.state is TaskState.UNKNOWN):
             self.regions.looks_after(after.region)
         self.blobs.needs.change(before, None if after.is_final else after)
         self.learning.changed(before, after)
         if after.is_final:
             del self.tasks[after.id]
+            self.ledger.track(after)
             self.open[after.project] -= 1
             assert self.open[after.project] >= 0, "more ends than submissions"
             self.queue.remove(after.id)
@@ -402,9 +427,21 @@ class FederationCore:
         if before.state is not after.state or _stage(before) != _stage(after):
             self._record(before, after, reason, actor, message)
 
+    def _settle_unreported(self, task: Task, region: str) -> None:
+        """Settle refused and lost runs. A superseded run may live until its region reports."""
+        for run in task.runs[-2:]:
+            reservation = self.ledger.find(region, task.id, run.token.epoch)
+            if reservation is None:
+                continue
+            if run.outcome is Outcome.REJECTED and not run.placements:
+                self.ledger.release(reservation, self.now)
+            elif run.outcome in (Outcome.REJECTED, Outcome.LOST):
+                self.ledger.settle(reservation, self.now, run_ms=None, retroactive=False)
+
     def _index(self, task: Task, *, waits: bool = True) -> None:
         assert not task.is_final, "a final task in memory"
         self.tasks[task.id] = task
+        self.ledger.track(task)
         for region in task.regions:
             self.at_region.setdefault(region, set()).add(task.id)
         if task.state is TaskState.PENDING and waits:

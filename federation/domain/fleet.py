@@ -13,6 +13,8 @@ from intertie.values import Value, changed
 
 MS = 1_000_000
 """Nanoseconds of a millisecond."""
+MAX_GRANT_MS = 24 * 3_600_000
+"""No grant reaches further ahead than this."""
 
 _NOT_ROUTED = frozenset({"heard_ns", "digest", "digest_ns", "lost_ns", "unknown"})
 """Fields of a member that change often and that no verdict looks at."""
@@ -29,6 +31,7 @@ class Timing(Value, frozen=True, kw_only=True):
     hold_ms: int = 3_000
     summary_max_age_ms: int = 30_000
     digest_every_ms: int = 60_000
+    grant_ahead_ms: int = MAX_GRANT_MS
 
     def lease_over_ms(self, lease_ms: int) -> int:
         """How long after granting a lease its grantor may act as if it were over."""

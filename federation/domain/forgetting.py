@@ -61,4 +61,5 @@ def forget(
     specs = [ref for ref in event.specs if ref not in shared]
     for ref in specs:
         core.emit(Erase(event.shard, spec, ref))
+    core.ledger.purge(event.tasks, (ref.partition("/")[0] for ref in specs))
     core.emit(Reply(event.ticket, len(event.tasks) + len(specs)))

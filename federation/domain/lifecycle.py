@@ -217,6 +217,19 @@ def rejected(task: Task, reason: str, message: str, now_ms: int) -> Task:
     return _after_end(task, Outcome.REJECTED, None, now_ms, changes)
 
 
+def out_of_budget(task: Task, message: str, now_ms: int) -> Task:
+    """Fail a pending task whose budget cannot pay for another run. It keeps its checkpoint."""
+    region = task.run.region if task.run is not None else ""
+    return moved(
+        task,
+        TaskState.FAILED,
+        now_ms,
+        failure_class=FailureClass.BUDGET,
+        message=message,
+        region=region,
+    )
+
+
 def excluding(task: Task, region: str) -> Task:
     """The waiting task, not to be sent to this region again unless a person says so."""
     return changed(task, excluded=tuple(sorted({*task.excluded, region})))

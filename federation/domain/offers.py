@@ -15,15 +15,17 @@ from federation.domain import lifecycle
 from federation.domain.events import GrantRead, ReadGrant, Send, SendAssignment
 from federation.domain.fleet import MS, Member
 from federation.domain.grants import grant_of, stored
-from federation.domain.queue import Round, Waiting
+from federation.domain.ledger import Shortfall
+from federation.domain.queue import Round, SentBack, Waiting
 from federation.domain.recovery.reminders import last_heard
 from federation.domain.routing.decisions import DECISION
 from federation.domain.routing.demand import Demand
+from federation.domain.routing.expected.quote import quote
 from federation.domain.routing.expected.rank import bearable, ranked
 from federation.domain.routing.verdicts import why_waiting
 from intertie.drive.effects import Write
 from intertie.errors import IntertieError, Reason, error
-from intertie.metering.grant import Grant
+from intertie.metering.grant import Grant, resources_of
 from intertie.model.decision import Decision, Lot
 from intertie.model.link import LastHeard, Offer, OfferRelease, OfferRequest
 from intertie.model.names import order_of_id, shard_of_id
@@ -45,6 +47,7 @@ _BACKOFF_MS = 200
 _BACKOFF_MOST_MS = 10_000
 _NEWS_PARTS, _NEWS_MOST_MS = 4, 1_000
 """News let a class look again after this part of its backoff, and after a second at the latest."""
+_BUDGET_RETRY_MS = 60_000
 _TOLD = 8
 """Regions that are looked at to say why a class waits."""
 
@@ -223,12 +226,21 @@ class Offers:
                 continue
             if member.state is not RegionState.ACTIVE:
                 continue  # decided since it was asked
-            lots += core.router.lots(demand, member, offer, core.now)
+            if self._within_hourly_budget(demand, region, offer):
+                lots += core.router.lots(demand, member, offer, core.now)
         if current.preferred and demand.prefer:
             # To wait at a preferred region is not better than to wait for it here.
             lots = [lot for lot in lots if lot.wait_ms <= demand.spill_after_ms]
         lots = bearable(lots, len(current.regions) + current.drawn.spared)
         return ranked(lots, demand.objective, demand.work.ms)
+
+    def _within_hourly_budget(self, demand: Demand, region: str, offer: Offer) -> bool:
+        """Check the offered variant, which may cost more than the one that routing checked."""
+        if demand.per_hour is None:
+            return True
+        shape = demand.shapes[max(offer.variant, 0)]
+        price = quote(shape, self._core.router.prices.of(region), 0).per_hour
+        return price is not None and price.total_nanos <= demand.per_hour.total_nanos
 
     def _choose(self, waiting: Waiting, current: Round, lots: Sequence[Lot]) -> dict[str, int]:
         """Hand out tasks lot by lot; how many each region got. The decision is kept."""
@@ -266,16 +278,24 @@ class Offers:
     def _hand_out(self, waiting: Waiting, lot: Lot, offer: Offer, decision: str) -> int:
         member = self._core.fleet.members[lot.region]
         ids = [id_ for id_, _ in zip(waiting.tasks, range(lot.units), strict=False)]
-        for id_ in ids:
-            self._assign(self._core.tasks[id_], member, offer, decision)
-        self._core.fleet.update(member, inflight=member.inflight + len(ids))
-        return len(ids)
+        count = sum(self._assign(self._core.tasks[id_], member, offer, decision) for id_ in ids)
+        self._core.fleet.update(member, inflight=member.inflight + count)
+        return count
 
-    def _assign(self, task: Task, member: Member, offer: Offer, decision: str) -> None:
+    def _assign(self, task: Task, member: Member, offer: Offer, decision: str) -> bool:
+        """Assign a task; return False if its budget cannot pay for the run."""
         core = self._core
         region = member.hello.region
         assert region not in task.excluded, "an excluded region is never chosen again (I10)"
         assert region not in task.regions, "a second run is not where the first one may live"
+        assert task.spec is not None, "a live task holds its spec"
+        prices, hourly_nanos = core.router.prices.of(region), 0
+        if task.spec.budget is not None:
+            shape = shapes(task.spec)[max(offer.variant, 0)]
+            hourly_nanos = prices.hourly_nanos(resources_of(shape))
+        if shortfall := core.ledger.shortfall(task, hourly_nanos, prices):
+            self._hold_or_fail(task, shortfall)
+            return False
         after = lifecycle.assigned(
             task,
             region,
@@ -284,10 +304,31 @@ class Offers:
             core.now.utc_ms,
             core.recovery.generations.current.number,
         )
-        grant = self._grant(after)
-        after = lifecycle.decided(lifecycle.granted(after, grant.sha256), decision)
+        grant = self._grant(after, core.ledger.first_grant_ms(task, hourly_nanos, prices))
+        sha256 = grant.sha256
+        core.ledger.open(
+            after, grant, sha256, hourly_nanos, core.now, placements=1 + _local_retries(after)
+        )
+        after = lifecycle.decided(lifecycle.granted(after, sha256), decision)
         core.change(task, after, "ASSIGNED", core.replica, _told(after, region))
         self._send_assignment(after, offer.id, grant)
+        return True
+
+    def _hold_or_fail(self, task: Task, shortfall: Shortfall) -> None:
+        core = self._core
+        if shortfall.final and task.state is TaskState.PENDING:
+            after = lifecycle.out_of_budget(task, shortfall.message, core.now.utc_ms)
+            core.change(task, after, "BUDGET_EXHAUSTED", core.replica, shortfall.message)
+            return
+        wait = Wait(
+            reason=WaitReason.BUDGET,
+            detail=shortfall.message,
+            since_ms=task.updated_ms,
+            next="tries again when another run under this budget ends",
+        )
+        due_ns = core.now.boot_ns + _BUDGET_RETRY_MS * MS
+        core.queue.add_later(task.id, SentBack(core.queue.take_back(task.id), due_ns, wait))
+        core.ledger.wait(task)
 
     def send_again(self, task: Task, run: Run) -> None:
         """Send a run of a task again: the region answers with all that it knows of it.
@@ -312,7 +353,7 @@ class Offers:
         if is_reminder or task.state is not TaskState.CANCELLING:
             self._emit_assignment(lifecycle.told_by(task, run), "", event.grant, last_heard(run))
 
-    def _grant(self, task: Task) -> Grant:
+    def _grant(self, task: Task, budget_ms: int) -> Grant:
         run = task.run
         assert run is not None, "an assigned task has a run"
         assert task.spec is not None, "a live task holds its spec"
@@ -320,7 +361,7 @@ class Offers:
         core = self._core
         digest = core.spec_digest(task.spec)
         prices = core.price_version_of(run.region)
-        return grant_of(task, shape, digest, _local_retries(task), prices, core.router.policy)
+        return grant_of(task, shape, digest, budget_ms, prices, core.router.policy)
 
     def _send_assignment(self, task: Task, offer: str, grant: Grant) -> None:
         data = grant.encode()

@@ -22,6 +22,8 @@ from intertie.model.link import (
     DigestEntry,
     DigestRequest,
     FromFederation,
+    GrantRenewal,
+    GrantRequest,
     LeaseGrant,
     LeaseRenew,
     Offer,
@@ -32,7 +34,7 @@ from intertie.model.link import (
 )
 from intertie.model.names import TaskName
 from intertie.model.pool import Summary
-from intertie.model.states import OnDisconnect, Outcome, RunState, TaskState
+from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.task import Run, Task
 from intertie.model.token import Epoch, Token
 from intertie.values import changed
@@ -147,6 +149,8 @@ class Regions:
                 self._acked(event.region, ack)
             case RunUpdate() as update:
                 self.updated(event.region, update)
+            case GrantRequest() as request:
+                self._renew_grant(event.region, request)
             case RunDigest() as digest:
                 self._digest_part(event.region, digest)
             case Recalled() as told:
@@ -202,6 +206,41 @@ class Regions:
         run = task.run_at(region)
         return (task, run) if run is not None and run.token.epoch == epoch else None
 
+    def _renew_grant(self, region: str, request: GrantRequest) -> None:
+        core, held = self._core, self._held(region, request.task, request.epoch)
+        if held is None or held[0].state is TaskState.CANCELLING:
+            return
+        reservation = core.ledger.find(region, held[0].id, request.epoch)
+        if reservation is not None:
+            prices = core.router.prices.of(region)
+            ms = core.ledger.renew(held[0], reservation, request.needed_ms, prices, core.now)
+            self._send(region, GrantRenewal(task=request.task, epoch=request.epoch, budget_ms=ms))
+
+    def settle(self, region: str, update: RunUpdate, *, is_current: bool) -> int:
+        """Settle the grant of a run if it has ended; return its hourly price under a budget."""
+        core = self._core
+        if update.state is not RunState.ENDED:
+            return 0
+        reservation = core.ledger.find(region, TaskName.parse(update.task).id, update.token.epoch)
+        if reservation is None:
+            return 0
+        core.ledger.settle(reservation, core.now, run_ms=update.run_ms, retroactive=is_current)
+        return reservation.hourly_nanos
+
+    def _reconcile_grants(self, region: str, entries: Mapping[str, DigestEntry]) -> None:
+        """Renew the grants of live runs; settle those of runs that neither side has any more."""
+        core = self._core
+        listed = {(name.rpartition("/")[2], entry.token.epoch) for name, entry in entries.items()}
+        for reservation in core.ledger.at(region):
+            task = core.tasks.get(reservation.task)
+            run = task.run_at(region) if task is not None else None
+            is_current = run is not None and run.token.epoch == reservation.epoch
+            is_listed = (reservation.task, reservation.epoch) in listed
+            if is_current and is_listed:
+                core.ledger.keep_ahead(reservation, core.now)
+            elif not is_current and not is_listed:
+                core.ledger.settle(reservation, core.now, run_ms=None, retroactive=False)
+
     def _acked(self, region: str, ack: AssignAck) -> None:
         core, held = self._core, self._held(region, ack.task, ack.epoch)
         if held is None or ack.accepted:
@@ -220,6 +259,7 @@ class Regions:
         """A region tells the whole state of a run."""
         core, held = self._core, self._held(region, update.task, update.token.epoch)
         if held is None:
+            self.settle(region, update, is_current=False)
             self._learn_late(region, update)
             self.not_ours(region, update.task, update.token, update.state)
             return
@@ -248,13 +288,20 @@ class Regions:
         after = lifecycle.ended(ending, update, core.now.utc_ms)
         if update.outcome is Outcome.REJECTED and not after.is_final:
             after = lifecycle.excluding(after, region)  # a node of it found that it may not
+        reason, detail = str(update.outcome), update.message
+        hourly_nanos = self.settle(region, update, is_current=True)
+        if update.failure_class is FailureClass.BUDGET and after.state is TaskState.PENDING:
+            shortfall = core.ledger.shortfall(after, hourly_nanos, core.router.prices.of(region))
+            if shortfall is not None and shortfall.final:
+                reason, detail = "BUDGET_EXHAUSTED", shortfall.message
+                after = lifecycle.out_of_budget(after, detail, core.now.utc_ms)
         told_by = after.run
         assert told_by is not None, "a run that ended stays with its task"
         assert not after.is_final or told_by.n == run.n, "a result is that of the run that ended"
         beaten = [task.run_at(r) for r in task.regions if r != region and after.is_final]
         told = [f"run {r.n} at {r.region} is superseded" for r in beaten if r is not None]
-        message = "; ".join(text for text in (update.message, *told) if text)
-        core.change(task, after, str(update.outcome), region, message)
+        message = "; ".join(text for text in (detail, *told) if text)
+        core.change(task, after, reason, region, message)
         self._send(region, RunClosed(task=update.task, token=update.token))
         for loser in beaten:
             assert loser is not None, "a task has runs where it is"
@@ -318,6 +365,7 @@ class Regions:
         entries.update((entry.task, entry) for entry in part.entries)
         if part.last:
             del self._digest[region]
+            self._reconcile_grants(region, entries)
             lacking = self._reconcile(region, entries, is_restored=part.restored)
             self._core.recovery.reminders.compared(region, part, lacking)
             if part.restored:

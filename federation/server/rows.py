@@ -5,7 +5,9 @@ from collections.abc import Callable, Mapping
 from federation.domain.core import LIVE, PROJECT, REGION, SPEC
 from federation.domain.drains import DRAIN, Drain
 from federation.domain.learning import HISTORY
+from federation.domain.ledger import RESERVATION, SPENT, Reservation, Spent
 from federation.domain.payers import ProjectRecord
+from federation.domain.price_changes import ANNOUNCED, AnnouncedPrices
 from federation.domain.recovery.generation import GENERATION, Generation
 from federation.domain.region_record import RegionRecord
 from federation.domain.routing.known.history import Record
@@ -20,4 +22,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     PROJECT: decoder(ProjectRecord),
     HISTORY: decoder(Record),
     GENERATION: decoder(Generation),
+    RESERVATION: decoder(Reservation),
+    SPENT: decoder(Spent),
+    ANNOUNCED: decoder(AnnouncedPrices),
 }

@@ -114,8 +114,8 @@ def add_services(server: Server, needs: Needs) -> None:
 
 def _metering(needs: Needs) -> MeteringServicer:
     lists = {version: signed.prices for version, signed in needs.prices.items()}
-    statements = Statements(needs.logs, needs.origins, needs.pump.store, lists)
-    grants = Grants(needs.pump.store, needs.signer)
+    statements = Statements(needs.logs, needs.origins, needs.pump.store, lists, needs.clock)
+    grants = Grants(needs.pump.store, needs.signer, needs.clock)
     prices = PriceLists(needs.prices, needs.held_prices)
     return MeteringServicer(
         needs.logs,

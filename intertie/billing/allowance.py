@@ -45,7 +45,6 @@ class Allowances(Generic[L]):
         used = self._used.get(key)
         if used is None:
             used = self._used[key] = _Used(line, cap)
-        assert used.cap == cap, "a grant is immutable: its digest is its name"
         if before:
             used.before += quantity
         else:

@@ -52,6 +52,14 @@ class PriceList:
         rate = self.rates.get(meter)
         return Decimal(0) if rate is None else rate.to_decimal()
 
+    def hourly_nanos(self, resources: Mapping[str, int]) -> int:
+        """Price of holding a grant's resources for an hour, in nanos, rounded up."""
+        return sum(
+            -(-rate.total_nanos * resources[meter] * 3600 // METERS[meter].per_pricing_unit)
+            for meter, rate in self.rates.items()
+            if meter in resources
+        )
+
     def to_fields(self) -> dict[str, Any]:
         """The list as a canonical object, to be encoded and signed."""
         meters = sorted(self.rates)

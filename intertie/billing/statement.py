@@ -8,7 +8,7 @@ is a rule of the price list, and the lists of this version have none: what is he
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from decimal import Decimal
 from typing import Any
 
@@ -62,12 +62,24 @@ class Times:
 
 
 @dataclass(frozen=True, slots=True)
+class Increase:
+    """An upward adjustment as the region recorded it, at index `seq` of its log."""
+
+    region: str
+    seq: int
+    task: str
+    meter: str
+    quantity: int
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
 class Statement:
     """What a payer owes for [start_ms, end_ms).
 
     `totals` are by currency, none where nothing is billed. `over_grant` is what was recorded above
     the caps of grants, by meter, and `below_zero` what corrections took back too much: neither is
-    in the lines.
+    in the lines. `upward_adjustments` are in the lines as far as the caps allow.
     """
 
     payer: str
@@ -78,6 +90,7 @@ class Statement:
     times: tuple[Times, ...]
     over_grant: Mapping[str, int]
     below_zero: Mapping[str, int]
+    upward_adjustments: tuple[Increase, ...]
 
 
 @dataclass(slots=True)
@@ -112,6 +125,7 @@ class Account:
         self._start_ms, self._end_ms = start_ms, end_ms
         self._sums: dict[_Key, _Sum] = {}
         self._times: dict[str, Times] = {}
+        self._increases: list[Increase] = []
         self._allowances = Allowances[_Key]()
 
     def book(self, record: Mapping[str, Any], price_version: str, cap: int) -> None:
@@ -133,6 +147,8 @@ class Account:
         )
         if not before:
             self._sums.setdefault(key, _Sum()).add(record)
+            if record["kind"] != "usage" and record["quantity"] > 0:
+                self._increases.append(Increase(*(record[f.name] for f in fields(Increase))))
 
     def end(self, record: Mapping[str, Any]) -> None:
         """Count the end of a run."""
@@ -172,6 +188,7 @@ class Account:
             tuple(self._times[project] for project in sorted(self._times)),
             over,
             below,
+            tuple(self._increases),
         )
 
     def _cut(self) -> tuple[dict[str, int], dict[str, int]]:

@@ -18,6 +18,7 @@ _BY_CLASS: Mapping[FailureClass | None, str] = {
     FailureClass.HANG: "find out where the task waits; give it a time limit (run.timeout)",
     FailureClass.USER: "repair the program",
     FailureClass.TIME_LIMIT: "give it more time (run.timeout, tolerance.deadline)",
+    FailureClass.BUDGET: "raise the budget (budget.total)",
     FailureClass.UNKNOWN: "find out who ended it: its logs and the logs of the named nodes",
 }
 _LOST = "find out why the named nodes or regions were lost, or allow more tries "

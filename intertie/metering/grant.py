@@ -1,4 +1,4 @@
-"""Grants: how much of each meter a region may bill for one epoch of a task.
+"""Grants: which resources a region may bill for one epoch of a task; `observation` says how long.
 
 The federation signs once per assign tick, over the Merkle root of all grants of the tick; each
 assignment carries its grant, its place in that tree and the envelope. A usage record cites the
@@ -6,7 +6,7 @@ SHA-256 of the grant's bytes. Must not judge usage (`audit`) nor know a price.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import lru_cache
 from hashlib import sha256
 from typing import Any
@@ -16,8 +16,9 @@ from intertie.metering import canonical
 from intertie.metering.dsse import StatementKey, StatementSigner, open_envelope
 from intertie.metering.log.merkle import inclusion_proofs, leaf_hash, verify_inclusion
 from intertie.model.meters import METERS
+from intertie.model.pool import Shape
 
-TYPE = "intertie.grant/v1"
+TYPE = "intertie.grant/v2"
 PAYLOAD_TYPE = "application/vnd.intertie.grants+json"
 ROOT_TYPE = "intertie.grants/v1"
 
@@ -33,8 +34,8 @@ _TEXTS = (
 )
 _TYPES: Mapping[str, type] = dict.fromkeys(_TEXTS, str) | {
     "not_after_ms": int,
-    "supplement": int,
-    "hard_cap": bool,
+    "assigned_ms": int,
+    "budget_ms": int,
 }
 
 
@@ -49,13 +50,14 @@ class Grant:
         project: the tenant.
         payer: who is billed.
         spec_sha256: digest of the canonical bytes of the spec that is to run, and of no other.
-        maximum: cap by meter in base units; a meter that is not here may not be billed.
-        rate: what the run may hold at once, in units of the meter per ms and rank; optional.
+        resources: what all ranks hold together, by meter, in base units per second. Other meters
+            may not be billed.
         price_version: the price list that the bill uses.
         policy_sha256: the residency policy under which the region was chosen.
-        not_after_ms: UTC instant after which a region must not start under it.
-        hard_cap: stop at the cap instead of waiting for a supplement.
-        supplement: 0 for the first grant of the epoch, then 1, 2, ...
+        assigned_ms: UTC time of the assignment.
+        not_after_ms: UTC time after which a region must not accept the assignment.
+        budget_ms: run time after which the run must have stopped, unless the grant is renewed;
+            0 if no budget limits it.
     """
 
     task: str
@@ -64,18 +66,16 @@ class Grant:
     project: str
     payer: str
     spec_sha256: str
-    maximum: Mapping[str, int]
+    resources: Mapping[str, int]
     price_version: str
     policy_sha256: str
     not_after_ms: int
-    rate: Mapping[str, int] = field(default_factory=dict)
-    hard_cap: bool = False
-    supplement: int = 0
+    assigned_ms: int
+    budget_ms: int = 0
 
     def encode(self) -> bytes:
         """The canonical bytes, whose SHA-256 records cite."""
-        meters, rated = sorted(self.maximum), sorted(self.rate)
-        assert self.supplement >= 0, "supplements are counted from 0"
+        meters = sorted(self.resources)
         return canonical.encode(
             {
                 "type": TYPE,
@@ -86,14 +86,12 @@ class Grant:
                 "payer": self.payer,
                 "spec_sha256": self.spec_sha256,
                 "meters": meters,
-                "maximum": [self.maximum[meter] for meter in meters],
-                "rated_meters": rated,
-                "rate": [self.rate[meter] for meter in rated],
+                "resources": [self.resources[meter] for meter in meters],
                 "price_version": self.price_version,
                 "policy_sha256": self.policy_sha256,
                 "not_after_ms": self.not_after_ms,
-                "hard_cap": self.hard_cap,
-                "supplement": self.supplement,
+                "assigned_ms": self.assigned_ms,
+                "budget_ms": self.budget_ms,
             }
         )
 
@@ -111,6 +109,16 @@ class SignedGrant:
     index: int
     proof: tuple[bytes, ...]
     envelope: bytes
+
+
+def resources_of(shape: Shape) -> dict[str, int]:
+    """Return what all ranks of a run hold, by billable meter, in base units per second."""
+    per_node = {
+        "cpu.held_core_ms": shape.cpu,
+        "mem.held_mib_ms": 1000 * -(-shape.memory // (1 << 20)),
+        "accelerator.held_device_ms": 1000 * shape.devices,
+    }
+    return {meter: amount * shape.nodes for meter, amount in per_node.items() if amount}
 
 
 def grant_sha256(grant: bytes) -> str:
@@ -152,8 +160,7 @@ def parse_grant(data: bytes) -> Grant:
         fields: dict[str, Any] = dict(canonical.parse(data))
         if fields.pop("type") != TYPE:
             raise _bad(f"grant: expected type {TYPE}")
-        fields["maximum"] = _by_meter(fields.pop("meters"), fields["maximum"])
-        fields["rate"] = _by_meter(fields.pop("rated_meters"), fields["rate"])
+        fields["resources"] = _by_meter(fields.pop("meters"), fields["resources"])
         for name, kind in _TYPES.items():
             if type(fields[name]) is not kind:
                 raise _bad(f"grant: {name}: expected {kind.__name__}, got {fields[name]!r}")

@@ -15,9 +15,9 @@ from intertie.metering.audit.corrections import LeafAt
 from intertie.metering.audit.findings import Finding
 from intertie.metering.cursor import Cursor
 from intertie.metering.faults import Fault, MeteringError
-from intertie.metering.grant import Grant
 from intertie.metering.log.merkle import leaf_hash
 from intertie.metering.log.trust import Opened, Trust, open_checkpoint
+from intertie.metering.observation import Observation
 
 _ORIGIN = re.compile(r".+/region/([a-z][a-z0-9-]{1,30})/metering")
 
@@ -120,7 +120,7 @@ def verify_log(
     trust: Trust,
     *,
     cursor: Cursor,
-    grants: Mapping[str, Grant] | None = None,
+    grants: Mapping[str, Observation] | None = None,
     leaf_at: LeafAt | None = None,
     freshness: Freshness | None = None,
     late_ms: int = LATE_MS,
@@ -133,7 +133,7 @@ def verify_log(
         trust: whom the reader believes.
         cursor: where the reader stands (`Cursor.start` for a whole log). Rules that look back
             (overlap, caps, duplicates) see what this call reads: use the start for a full audit.
-        grants: verified grants by SHA-256.
+        grants: verified observations, by the SHA-256 of their grants.
         leaf_at: reads a leaf of this log by seq, for corrections.
         freshness: how old the checkpoint may be; None = any age.
         late_ms: how old usage may be when recorded.

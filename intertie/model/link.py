@@ -94,6 +94,7 @@ class RunUpdate(Value, frozen=True, kw_only=True):
     `revision` grows with each change of the run in the region's store, so that late ones are
     dropped. An ENDED update is sent again until RunClosed answers it. `wait`: what it waits for
     while its node is out of touch, or a gang for its nodes; `nodes` are those of a gang, by rank.
+    `run_ms` is the metered run time of the longest rank over all placements.
     """
 
     task: str
@@ -122,6 +123,15 @@ class RunUpdate(Value, frozen=True, kw_only=True):
     attestation: Attestation | None = None
     wait: Wait | None = None
     nodes: tuple[str, ...] = ()
+    run_ms: int = 0
+
+
+class GrantRequest(Value, frozen=True, kw_only=True):
+    """Ask for more run time. `needed_ms` is the run time used so far plus the grace period."""
+
+    task: str
+    epoch: Epoch
+    needed_ms: int
 
 
 class DigestEntry(Value, frozen=True, kw_only=True):
@@ -305,6 +315,14 @@ class Assign(Value, frozen=True, kw_only=True):
     envelope: bytes
 
 
+class GrantRenewal(Value, frozen=True, kw_only=True):
+    """Answer to GrantRequest: the total run time that is paid for. The largest value counts."""
+
+    task: str
+    epoch: Epoch
+    budget_ms: int
+
+
 class CancelRun(Value, frozen=True, kw_only=True):
     """Stop a run. `superseded` = a newer run exists; `evict` = the task is to run elsewhere, for
     the region is being drained; else the task was cancelled.
@@ -402,6 +420,7 @@ FromRegion = (
     | RttReport
     | BandwidthReport
     | Recalled
+    | GrantRequest
 )
 FromFederation = (
     FederationHello
@@ -418,4 +437,5 @@ FromFederation = (
     | Banned
     | Recall
     | Reminded
+    | GrantRenewal
 )

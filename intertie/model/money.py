@@ -11,6 +11,8 @@ NANOS = 1_000_000_000
 MAX_PLACES = 9
 MAX_UNITS = 2**63 - 1
 
+TEXT = re.compile(r"((?:0|[1-9][0-9]{0,17})(?:\.[0-9]{1,9})?) ?([A-Z]{3})")
+"""How a task file writes an amount: `200 EUR`."""
 _CURRENCY = re.compile(r"[A-Z]{3}")
 _EXACT = Context(prec=64)
 

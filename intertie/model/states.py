@@ -94,6 +94,7 @@ class FailureClass(StrEnum):
     ENVIRONMENT = "ENVIRONMENT"
     TIME_LIMIT = "TIME_LIMIT"
     UNKNOWN = "UNKNOWN"
+    BUDGET = "BUDGET"
 
 
 class WaitReason(StrEnum):

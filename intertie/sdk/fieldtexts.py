@@ -118,8 +118,11 @@ FIELDS: Mapping[str, str] = {
     "Tolerance.max_attempts": "How often it is started in all.",
     "Tolerance.deadline": "Bound on the time from submission: regions that are not expected to be"
     " done by then are left out; when it passes the task ends as FAILED (TIME_LIMIT).",
-    "Budget.total": "Bound on the cost in all.",
-    "Budget.per_hour": "Bound on the cost per hour.",
+    "Budget.total": "Hard limit on the bill, shared by all attempts and all members of an array."
+    " Before it is reached the task gets SIGTERM and its grace period, ends as FAILED (BUDGET)"
+    " and keeps its checkpoint.",
+    "Budget.per_hour": "Limit on the hourly price of all runs at one time; further members of an"
+    " array wait.",
     "Estimate.duration": "How long; not over `run.timeout`, unless `on` is given.",
     "Estimate.on": "On which device model that was seen.",
     "Money.currency": "Three letters, ISO 4217.",

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Annotated, Any, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from intertie.errors import CallerError, FieldViolation, Reason, error, invalid
+from intertie.model import money
 from intertie.model.spec import TaskSpec, Unit
 from intertie.model.units import parse_bytes, parse_milli, parse_millis
 from intertie.model.validate import validate
@@ -201,6 +202,8 @@ class _Walk:
             return self._tuple(get_args(hint)[0], node, path)
         if origin is Mapping:
             return self._mapping(get_args(hint)[1], node, path)
+        if hint is money.Money and not isinstance(node.value, dict):
+            return self._money(node, path)
         if is_value(hint):
             return self._group(hint, node, path)
         if isinstance(hint, type) and issubclass(hint, StrEnum):
@@ -220,6 +223,13 @@ class _Walk:
         except CallerError as fault:
             self._found.add(path, fault.fields[0].description, remedy=fault.remedy)
             return _INVALID
+
+    def _money(self, node: Node, path: str) -> object:
+        match = money.TEXT.fullmatch(_shown(node))
+        if match is None:
+            remedy = "write a number with up to 9 decimals and a currency, such as 200 EUR"
+            return self._fault(path, f"{_shown(node)} is not an amount of money: {remedy}")
+        return money.Money.parse(match[2], match[1])
 
     def _tuple(self, item: Any, node: Node, path: str) -> object:  # noqa: ANN401 - a type hint
         if not isinstance(node.value, list):

@@ -8,6 +8,7 @@ from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 
 from msgspec import NODEFAULT
 
+from intertie.model import money
 from intertie.model.spec import TaskSpec, Unit
 from intertie.model.units import SIZES, TIMES, format_bytes, format_milli, format_millis
 from intertie.sdk.fieldtexts import FIELDS
@@ -66,6 +67,9 @@ def _schema(hint: Any, definitions: dict[str, Any]) -> dict[str, Any]:  # noqa: 
         return {"type": "array", "items": _schema(get_args(hint)[0], definitions)}
     if origin is Mapping:
         return {"type": "object", "additionalProperties": _schema(get_args(hint)[1], definitions)}
+    if hint is money.Money:
+        text = {"type": "string", "pattern": f"^{money.TEXT.pattern}$"}
+        return {"anyOf": [text, _reference(hint, definitions)]}
     if is_value(hint):
         return _reference(hint, definitions)
     if isinstance(hint, type) and issubclass(hint, StrEnum):

@@ -304,7 +304,7 @@ class World:
                 link=self.region_link,
                 assignment=assignment,
                 spec=spec,
-                caps=grant.maximum,
+                budget_ms=grant.budget_ms,
                 grant_sha256=grant.sha256,
             )
         )

@@ -13,6 +13,8 @@ from intertie.model.link import (
     FederationHello,
     FromFederation,
     FromRegion,
+    GrantRenewal,
+    GrantRequest,
     LeaseGrant,
     LeaseRenew,
     Offer,
@@ -46,6 +48,7 @@ FROM_REGION: OneOf[FromRegion, link_pb2.RegionMessage] = OneOf(
         "rtt_report": RttReport,
         "bandwidth_report": BandwidthReport,
         "recalled": Recalled,
+        "grant_request": GrantRequest,
     },
 )
 FROM_FEDERATION: OneOf[FromFederation, link_pb2.FederationMessage] = OneOf(
@@ -65,6 +68,7 @@ FROM_FEDERATION: OneOf[FromFederation, link_pb2.FederationMessage] = OneOf(
         "banned": Banned,
         "recall": Recall,
         "reminded": Reminded,
+        "grant_renewal": GrantRenewal,
     },
 )
 

@@ -52,7 +52,7 @@ class Assignments:
             link=link,
             assignment=assignment,
             spec=spec,
-            caps=grant.maximum,
+            budget_ms=grant.budget_ms,
             grant_sha256=sha256(assign.grant).hexdigest(),
             signed=_signed(assign),
         )

@@ -6,7 +6,7 @@ before ack: an AssignAck leaves only after the commit that it tells of. Must not
 
 from typing import TYPE_CHECKING
 
-from intertie.model.link import AssignAck, Assignment, CancelRun, RunClosed
+from intertie.model.link import AssignAck, Assignment, CancelRun, GrantRenewal, RunClosed
 from intertie.model.names import TaskName
 from intertie.model.states import Outcome, RunState
 from intertie.model.token import Token
@@ -14,7 +14,7 @@ from intertie.model.validate import shapes
 from regional.domain.events import Assigned, AssignRefused
 from regional.domain.lending import rules
 from regional.domain.runs import usage
-from regional.domain.runs.run import RegionRun, StopOrder, ranks_of
+from regional.domain.runs.run import RegionRun, StopOrder, key_of, moved, ranks_of
 
 if TYPE_CHECKING:
     from regional.domain.core import RegionCore
@@ -90,7 +90,7 @@ class Assignments:
             principal=assignment.principal,
             payer=assignment.payer,
             grant_sha256=event.grant_sha256,
-            caps=event.caps,
+            budget_ms=event.budget_ms,
             shard=assignment.shard,
             shard_epoch=assignment.shard_epoch,
             local_retries=assignment.local_retries,
@@ -179,6 +179,13 @@ class Assignments:
             outcome, cause = Outcome.EVICTED, "federation"
         order = StopOrder(outcome=outcome, reason=cancel.reason, cause=cause)
         core.downward.stop(run, order)
+
+    def renewed(self, renewal: GrantRenewal) -> None:
+        """Give all ranks of a run the run time that the federation has reserved for it."""
+        run = self._core.runs.get(key_of(renewal.task, renewal.epoch))
+        for rank in self._core.ranks(run) if run is not None else ():
+            if rank.is_live and 0 < rank.budget_ms < renewal.budget_ms:
+                self._core.change(rank, moved(rank, rank.state, budget_ms=renewal.budget_ms))
 
     def closed(self, closed: RunClosed) -> None:
         """The federation has the end of a run on disk."""

@@ -18,6 +18,7 @@ from intertie.model.link import HighWater
 from intertie.model.states import RunState
 from intertie.ports import Now
 from regional.domain.assignments import Assignments
+from regional.domain.budgets import BudgetTimers
 from regional.domain.deadlines import Deadlines
 from regional.domain.events import (
     Assigned,
@@ -53,7 +54,7 @@ from regional.domain.operator import Operator
 from regional.domain.residence import POLICY, KnownPolicy, Residence
 from regional.domain.runs.ends import Ends
 from regional.domain.runs.progress import Progress
-from regional.domain.runs.run import RegionRun, key_of
+from regional.domain.runs.run import RegionRun, StopOrder, key_of
 from regional.domain.scheduling import Scheduling
 from regional.domain.settings import Site, Timing
 from regional.domain.upward import HIGH_WATER, Upward
@@ -105,6 +106,7 @@ class RegionCore:
         self.residence = Residence(self)
         self.operator = Operator(self)
         self.deadlines = Deadlines(self)
+        self._budgets = BudgetTimers(timing.notice_ms)
         for row in loaded:
             self._load(row)
         self.downward.watch_silence_from_start()
@@ -145,6 +147,7 @@ class RegionCore:
             assert isinstance(row.value, RegionRun), "a row of a run holds one"
             assert row.key == row.value.key, "a row has the key of its run"
             self._index(row.value)
+            self.deadlines.waits(row.value)
 
     @property
     def deadline(self) -> int | None:
@@ -154,6 +157,7 @@ class RegionCore:
             self.downward.deadline,
             self.lender.deadline,
             self.deadlines.deadline,
+            self._budgets.deadline,
             self.guard.deadline,
             self.doubts.deadline,
             self.stranded.deadline,
@@ -190,12 +194,20 @@ class RegionCore:
                 self.downward.tick()
                 self.lender.tick()
                 self.deadlines.tick()
+                self._check_budgets()
                 self.stranded.tick()
                 self.scheduling.tick()
             case _:
                 raise AssertionError(f"unknown event {event!r}")
         self.scheduling.place()
         return self._effects()
+
+    def _check_budgets(self) -> None:
+        for run, action in self._budgets.due(self.runs, self.now):
+            if isinstance(action, StopOrder):
+                self.downward.stop(run, action)
+            else:
+                self.upward.send(action)
 
     def _effects(self) -> Sequence[object]:
         """All that the present event has come to."""
@@ -302,6 +314,7 @@ class RegionCore:
             self.running += key not in held.runs
             held.put(run)
         self.scheduling.index(run)
+        self._budgets.watch(run, self.now)
         if run.state is RunState.QUEUED:
             self.deadlines.waits(run)
 

@@ -1,7 +1,8 @@
 """Runs whose task has a deadline: they do not wait beyond it, and run no longer than is left.
 
 The federation tells with each assignment how much is left; from then on our own clock counts. What
-runs is stopped by its node, through the time limit of its order (`nodes.orders`).
+runs is stopped by its node, through the time limit of its order (`nodes.orders`). That limit starts
+with the process, so a run that was delayed by staging is stopped from here.
 """
 
 import heapq
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
 MS = 1_000_000
 _LATER_NS = 1_000 * MS
 """How soon to look again at a run of which it is not known whether it has ended."""
+_SLOW_STAGING_MS = 2_000
 
 
 class Deadlines:
@@ -31,8 +33,7 @@ class Deadlines:
         return self._due[0][0] if self._due else None
 
     def waits(self, run: RegionRun) -> None:
-        """A run waits for a node."""
-        assert run.state is RunState.QUEUED, "what is on a node has a time limit there"
+        """Set the timer of a run that is queued or was loaded from the store."""
         if run.until_ms:
             left_ms = max(0, run.until_ms - self._core.now.utc_ms)
             heapq.heappush(self._due, (self._core.now.boot_ns + left_ms * MS, run.key))
@@ -42,7 +43,7 @@ class Deadlines:
         core = self._core
         while self._due and self._due[0][0] <= core.now.boot_ns:
             run = core.runs.get(heapq.heappop(self._due)[1])
-            if run is None or run.state is not RunState.QUEUED:
+            if run is None or not _needs_stop(run):
                 continue
             assert run.until_ms > 0, "only runs with a deadline are looked at"
             if core.restored.holds(run):
@@ -53,7 +54,15 @@ class Deadlines:
                 continue
             order = StopOrder(
                 outcome=Outcome.TIMED_OUT,
-                reason="the task's deadline passed while it waited for a node",
+                reason="the task's deadline passed"
+                + (" while it waited for a node" if run.state is RunState.QUEUED else ""),
                 cause="submitter",
             )
             core.downward.stop(run, order)
+
+
+def _needs_stop(run: RegionRun) -> bool:
+    """Whether the node's own time limit would end the run too late."""
+    if run.state is RunState.RUNNING:
+        return run.staging_ms > _SLOW_STAGING_MS
+    return run.state in (RunState.QUEUED, RunState.STAGING)

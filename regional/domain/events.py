@@ -54,7 +54,7 @@ class Assigned(Value, frozen=True, kw_only=True):
     link: int
     assignment: Assignment
     spec: TaskSpec
-    caps: Mapping[str, int]
+    budget_ms: int
     grant_sha256: str
     signed: SignedGrant | None = None
 

@@ -98,7 +98,8 @@ class Operator:
             self._core.emit(Fail(event.ticket, _no_run(event.run)))
             return
         assert run.key == event.run, "a record is corrected with the sums of its own run"
-        refused = correction_refused(run, records.parse_record(event.original), event.quantity)
+        original = records.parse_record(event.original)
+        refused = correction_refused(run, original, event.quantity, self._core.now.utc_ms)
         if refused is not None:
             self._core.emit(Fail(event.ticket, refused))
             return

@@ -12,6 +12,7 @@ from intertie.model.link import (
     CancelRun,
     DigestRequest,
     FromRegion,
+    GrantRenewal,
     HighWater,
     LeaseGrant,
     OfferRelease,
@@ -131,6 +132,8 @@ class Upward:
                 self._core.scheduling.release(id_)
             case CancelRun() as cancel:
                 self._core.assignments.cancel(cancel)
+            case GrantRenewal() as renewal:
+                self._core.assignments.renewed(renewal)
             case RunClosed() as closed:
                 self._core.assignments.closed(closed)
             case DigestRequest(id=id_):

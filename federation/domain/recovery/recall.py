@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from federation.domain import lifecycle
 from federation.domain.events import Send
-from federation.domain.grants import MAX_RUN_MS, stored
+from federation.domain.grants import stored
 from federation.domain.queue import NEVER, SentBack
 from federation.domain.recovery.stopping import TIMES
 from federation.domain.region_record import RegionRecord
@@ -114,7 +114,12 @@ class Recalling:
         if told.grant:
             core.emit(stored(id_, told.grant))
         task = core.tasks.get(id_)
+        if told.grant:
+            epoch, prices = update.token.epoch, core.router.prices.of(region)
+            unpaid = task if task is not None and epoch > task.epoch else None
+            core.ledger.resync(unpaid, parse_grant(told.grant), epoch, prices, core.now)
         if task is None:
+            core.regions.settle(region, update, is_current=False)
             return
         if told.grant and update.token.epoch > task.epoch:
             self._adopt(task, region, told)
@@ -133,7 +138,7 @@ class Recalling:
             region=region,
             jurisdiction=core.records[region].jurisdiction,
             variant=told.variant,
-            assigned_ms=grant.not_after_ms - MAX_RUN_MS,
+            assigned_ms=grant.assigned_ms,
             grant_sha256=grant_sha256(told.grant),
         )
         after = lifecycle.recalled(task, run, core.now.utc_ms)

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from federation.domain.fleet import MS, Member
 from federation.domain.routing.demand import Demand, unreachable
 from federation.domain.routing.expected.duration import closes_ms, expected, in_time
-from federation.domain.routing.expected.quote import quote
+from federation.domain.routing.expected.quote import Quote, quote
 from federation.domain.routing.facts import Facts
 from federation.domain.routing.fitting import show_classes, show_shape
 from federation.domain.routing.known.latency import Estimated, round_trip
@@ -162,7 +162,19 @@ def _budget(s: Subject) -> tuple[str, str, bool]:
     if found.total is None or found.per_hour is None:
         return need, "no price list", False
     have = f"{found.total} in all, {found.per_hour} an hour"
-    return need, have, _covers(total, found.total) and _covers(per_hour, found.per_hour)
+    return need, have, within_budget(s.demand, found)
+
+
+def within_budget(demand: Demand, price: Quote) -> bool:
+    """Whether a region with this quote is worth starting in.
+
+    The ledger enforces the total while the task runs. Here it excludes a region only if the user's
+    own estimate does not fit, never because of a duration that was assumed.
+    """
+    if price.total is None or price.per_hour is None:
+        return False
+    cost = price.total if demand.work.source == "estimate" else Money(price.total.currency, 0)
+    return _covers(demand.total, cost) and _covers(demand.per_hour, price.per_hour)
 
 
 def _covers(bound: Money | None, price: Money) -> bool:

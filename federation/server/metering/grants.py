@@ -9,12 +9,13 @@ import re
 from collections.abc import Sequence
 
 from federation.domain.core import GRANT
+from federation.server.metering.cited import observe
 from intertie.errors import Reason, error, invalid
 from intertie.metering.dsse import StatementSigner
-from intertie.metering.grant import SignedGrant, grant_sha256, parse_grant, sign_grants
+from intertie.metering.grant import Grant, SignedGrant, grant_sha256, parse_grant, sign_grants
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import Role
-from intertie.ports import Store
+from intertie.ports import Clock, Store
 
 MAX_GRANTS = 1_000
 _DIGEST = re.compile(r"[0-9a-f]{64}")
@@ -26,9 +27,11 @@ class Grants:
     Args:
         store: where they are.
         signer: signs them.
+        clock: dates the observations.
     """
 
-    def __init__(self, store: Store, signer: StatementSigner) -> None:
+    def __init__(self, store: Store, signer: StatementSigner, clock: Clock) -> None:
+        self._clock = clock
         self._store = store
         self._signer = signer
 
@@ -41,8 +44,10 @@ class Grants:
         )
         return "".join(f"{line}\n" for line in lines).encode()
 
-    async def signed(self, digests: Sequence[str], who: Identity) -> list[SignedGrant]:
-        """Those of these grants that exist and that the caller may see, under one signature."""
+    async def signed(
+        self, digests: Sequence[str], who: Identity
+    ) -> list[tuple[SignedGrant, bytes]]:
+        """Return the grants that the caller may see, each with its signed observation."""
         if len(digests) > MAX_GRANTS:
             raise error(
                 Reason.TOO_LARGE,
@@ -52,9 +57,16 @@ class Grants:
         for number, digest in enumerate(digests):
             if _DIGEST.fullmatch(digest) is None:
                 raise invalid(f"sha256[{number}]", "is no SHA-256 in 64 hexadecimal digits")
-        found = [await self._find(digest) for digest in dict.fromkeys(digests)]
-        seen = [grant for grant in found if grant is not None and _may_see(grant, who)]
-        return sign_grants(seen, self._signer)
+        observations: dict[bytes, bytes] = {}
+        for digest in dict.fromkeys(digests):
+            data = await self._find(digest)
+            if data is None or not _may_see(grant := parse_grant(data), who):
+                continue
+            observed = await observe(self._store, self._clock, grant, digest)
+            if observed is not None:
+                observations[data] = observed.sign(self._signer)
+        signed = sign_grants(list(observations), self._signer)
+        return [(each, observations[each.grant]) for each in signed]
 
     async def _find(self, digest: str) -> bytes | None:
         rows = await self._store.list_rows(GRANT, digest, limit=1)
@@ -64,8 +76,7 @@ class Grants:
         return rows[0].body
 
 
-def _may_see(grant: bytes, who: Identity) -> bool:
-    if who.role is not Role.PROJECT:
-        return True
-    parsed = parse_grant(grant)
-    return who.project in (parsed.payer, parsed.project)
+def _may_see(grant: Grant, who: Identity) -> bool:
+    if who.role is Role.PROJECT:
+        return who.project in (grant.payer, grant.project)
+    return who.role in (Role.ADMIN, Role.BILLING) or who.region == grant.region

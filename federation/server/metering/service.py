@@ -120,8 +120,14 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         signed = await self._grants.signed(list(request.sha256), caller())
         return pb.GetGrantsResponse(
             grants=[
-                pb.SignedGrant(grant=g.grant, index=g.index, proof=g.proof, envelope=g.envelope)
-                for g in signed
+                pb.SignedGrant(
+                    grant=g.grant,
+                    index=g.index,
+                    proof=g.proof,
+                    envelope=g.envelope,
+                    observation=observation,
+                )
+                for g, observation in signed
             ]
         )
 

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Mapping
+from dataclasses import asdict
 from typing import Any
 
 from intertie.billing.statement import Line, Statement, Total
@@ -50,6 +51,7 @@ def encode(
         "unreadable_records": dict(unreadable),
         "over_grant": dict(statement.over_grant),
         "below_zero": dict(statement.below_zero),
+        "upward_adjustments": [asdict(entry) for entry in statement.upward_adjustments],
     }
     return json.dumps(body, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
 

@@ -21,7 +21,7 @@ from intertie.metering.audit.reader import RecordReader
 from intertie.metering.faults import MeteringError
 from intertie.metering.verify import region_of
 from intertie.model.meters import METERS
-from intertie.ports import Store
+from intertie.ports import Clock, Store
 
 FOREVER_MS = 2**53 - 1
 _METERED = ("usage", "adjustment", "void")
@@ -47,6 +47,7 @@ class Statements:
         origins: which logs there are.
         store: where grants are.
         prices: every price list that was ever cited, by version.
+        clock: limits what runs that have not ended may be billed.
     """
 
     def __init__(
@@ -55,7 +56,9 @@ class Statements:
         origins: Origins,
         store: Store,
         prices: Mapping[str, PriceList],
+        clock: Clock,
     ) -> None:
+        self._clock = clock
         self._logs = logs
         self._origins = origins
         self._store = store
@@ -64,7 +67,7 @@ class Statements:
     async def make(self, payer: str, start_ms: int, end_ms: int) -> bytes:
         """The statement of a payer for [start_ms, end_ms), as JSON with sorted keys."""
         account = Account(payer, start_ms, end_ms or FOREVER_MS)
-        reading = _Reading(payer, account, CitedGrants(self._store))
+        reading = _Reading(payer, account, CitedGrants(self._store, self._clock))
         sizes: dict[str, int] = {}
         for origin in self._origins.known():
             sizes[origin] = await self._read(origin, reading)
@@ -113,10 +116,10 @@ async def _judge(record: Mapping[str, Any], region: str | None, into: _Reading) 
         into.account.end(record)
         return None
     cited = record.get("grant_sha256")
-    grant = await into.grants.find(record["task"], cited) if cited is not None else None
-    if grant is None:
+    observed = await into.grants.find(record["task"], cited) if cited is not None else None
+    if observed is None:
         return Refusal.NO_GRANT
-    why = refusal(grant, record)
+    why = refusal(observed.grant, record)
     if why is None:
-        into.account.book(record, grant.price_version, grant.maximum[record["meter"]])
+        into.account.book(record, observed.grant.price_version, observed.limit(record["meter"]))
     return why

@@ -17,6 +17,7 @@ from intertie.model.link import (
     AssignAck,
     BandwidthReport,
     FromRegion,
+    GrantRequest,
     Offer,
     Recalled,
     RecalledRun,
@@ -97,8 +98,9 @@ def check_message(message: FromRegion, hello: RegionHello) -> None:
         case Recalled():
             for run in message.runs:
                 _check_update(run.update)
-        case AssignAck():
-            TaskName.parse(message.task, "assign_ack.task")
+        case AssignAck() | GrantRequest():
+            kind = "assign_ack" if isinstance(message, AssignAck) else "grant_request"
+            TaskName.parse(message.task, f"{kind}.task")
         case RunDigest():
             for entry in message.entries:
                 TaskName.parse(entry.task, "run_digest.entries.task")
@@ -132,6 +134,8 @@ def is_granted(run: RecalledRun, region: str, key: StatementKey) -> bool:
 def _check_update(update: RunUpdate) -> None:
     TaskName.parse(update.task, "run_update.task")
     _check_token(update.token)
+    if update.run_ms < 0:
+        raise _broken("run_update.run_ms: must not be negative")
     if update.state is RunState.ASSIGNED:
         raise _broken("run_update.state: ASSIGNED is the federation's word")
     if update.checkpoint is not None and update.checkpoint.token > update.token:

@@ -143,6 +143,8 @@ def _choice(options: list[Mapping[str, Any]]) -> str:
         return _value(kinds[0])
     if any("pattern" in option for option in kinds):
         pattern = next(option["pattern"] for option in kinds if "pattern" in option)
+        if "[A-Z]{3}" in pattern:
+            return "amount (`200 EUR`), or fields, see below"
         if "KiB" in pattern:
             return "size"
         return "duration" if "ms" in pattern else "number"

@@ -132,6 +132,10 @@ def _print(body: dict[str, Any], output: Format) -> None:
         lines([""])
         titles = ["PROJECT", "RUNS", "USEFUL", "LOST", "OF IT RECLAIMED"]
         table(titles, [_times(time) for time in body["times"]])
+    if increases := body["upward_adjustments"]:
+        lines(["", "Upward adjustments by operators (included above, up to the observed usage):"])
+        keys = ["region", "seq", "task", "meter", "quantity", "reason"]
+        table([key.upper() for key in keys], [[str(i[key]) for key in keys] for i in increases])
     _print_refused(body)
     lines(["", "the lines add up to the total"])
 

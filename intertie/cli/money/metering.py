@@ -10,7 +10,7 @@ from intertie.cli.calling import open_client, open_pool, run
 from intertie.cli.money.verify import check_receipt, verify
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import document, lines, notice, progress_is_shown, structured, table
-from intertie.errors import IntertieError, Reason, error
+from intertie.errors import Reason, error
 from intertie.metering.log.checkpoint import Checkpoint
 from intertie.metering.log.note import Note
 from intertie.metering.log.trust import Trust, parse_trust
@@ -82,26 +82,13 @@ async def _trust(client: Client, folder: Path, policy: Path | None) -> Trust:
 
 
 async def _fetch(client: Client, folder: Path, origins: Sequence[str]) -> int:
-    """Fetch what grants are missing; whoever may read a log but no grants goes on without."""
+    """Fetch the missing grants, and the keys that sign them if the folder is new."""
     kept = folder / KEYS
-    is_new = not kept.exists()
-    try:
-        if is_new:
-            keys = await client.metering.grant_keys()
-            if not keys:
-                notice("notice: this federation hands out no grants; caps will not be checked.")
-                return 0
-            write_private(kept, keys)
-            notice(f"notice: {kept} is the federation's own word; compare its fingerprints.")
-        logs = [LogDirectory(folder, origin) for origin in origins]
-        return await fetch_grants(client.metering, folder, logs)
-    except IntertieError as problem:
-        if problem.reason is not Reason.PERMISSION_DENIED:
-            raise
-        if is_new:
-            kept.unlink(missing_ok=True)  # without grants every record would seem to lack its own
-        notice("notice: this identity may not read grants; caps will not be checked.")
-        return 0
+    if not kept.exists():
+        write_private(kept, await client.metering.grant_keys())
+        notice(f"notice: {kept} is the federation's own word; compare its fingerprints.")
+    logs = [LogDirectory(folder, origin) for origin in origins]
+    return await fetch_grants(client.metering, folder, logs)
 
 
 async def _origins(client: Client) -> list[str]:

@@ -19,9 +19,9 @@ from intertie.errors import Exit
 from intertie.metering.audit.findings import Finding
 from intertie.metering.cursor import Cursor
 from intertie.metering.faults import MeteringError
-from intertie.metering.grant import Grant
 from intertie.metering.log.receipt import check_receipt as check
 from intertie.metering.log.trust import Trust, parse_trust
+from intertie.metering.observation import Observation
 from intertie.metering.records import parse_record
 from intertie.metering.verify import Freshness, Report, verify_log
 from intertie.model.units import parse_millis
@@ -76,8 +76,7 @@ def verify(
     ok = all(found.report.ok for found in verified)
     if output in (Format.JSON, Format.YAML):
         logs = [_json(found) for found in verified]
-        checked = None if grants is None else len(grants)
-        structured({"ok": ok, "grants_checked": checked, "logs": logs}, output)
+        structured({"ok": ok, "grants_checked": len(grants), "logs": logs}, output)
     elif output is Format.NAME:
         lines(sorted({f.fault.value for v in verified for f in v.report.findings}))
     else:
@@ -90,16 +89,16 @@ def _trust(policy: Path) -> Trust:
     return parse_trust(read_file(policy).decode("utf-8", "replace"))
 
 
-def _grants(folder: Path, keys: Path | None) -> dict[str, Grant] | None:
-    """The grants of the folder; None if nobody says whose grants to believe."""
+def _grants(folder: Path, keys: Path | None) -> dict[str, Observation]:
+    """Load the grants. Without keys there are none, so every billable record is a finding."""
     path = keys or folder / KEYS
-    return load_grants(folder, read_keys(path)) if keys or path.exists() else None
+    return load_grants(folder, read_keys(path)) if keys or path.exists() else {}
 
 
 def _verify(
     log: LogDirectory,
     trust: Trust,
-    grants: Mapping[str, Grant] | None,
+    grants: Mapping[str, Observation],
     freshness: Freshness | None,
 ) -> Report:
     start = Cursor.start(log.origin)
@@ -142,8 +141,8 @@ def _json(found: Verified) -> dict[str, Any]:
     }
 
 
-def _print(verified: list[Verified], grants: Mapping[str, Grant] | None) -> None:
-    caps = f"checked: {len(grants)} grants" if grants is not None else "not checked: no grant keys"
+def _print(verified: list[Verified], grants: Mapping[str, Observation]) -> None:
+    caps = f"checked: {len(grants)} grants"
     for found in verified:
         report = found.report
         head = report.opened.checkpoint if report.opened else None

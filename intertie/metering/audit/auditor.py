@@ -20,8 +20,8 @@ from intertie.metering.audit.held import HeldIntervals
 from intertie.metering.audit.reader import RecordReader
 from intertie.metering.audit.runs import SKEW_MS, STEP_MS, Runs
 from intertie.metering.faults import Fault, MeteringError
-from intertie.metering.grant import Grant
 from intertie.metering.intervals import month_of
+from intertie.metering.observation import Observation
 from intertie.model.meters import HOUR_MS, METERS
 
 LATE_MS = 7 * 24 * HOUR_MS
@@ -35,7 +35,7 @@ class Auditor:
 
     Args:
         region: whose log it is; None where the origin does not say.
-        grants: verified grants by their SHA-256; None = only that one is cited is checked.
+        grants: verified observations by grant digest; None only checks that a grant is cited.
         leaf_at: reads earlier leaves; without it corrections are only counted.
         late_ms: how old usage may be when it is recorded.
     """
@@ -44,7 +44,7 @@ class Auditor:
         self,
         region: str | None = None,
         *,
-        grants: Mapping[str, Grant] | None = None,
+        grants: Mapping[str, Observation] | None = None,
         leaf_at: LeafAt | None = None,
         late_ms: int = LATE_MS,
     ) -> None:
@@ -113,7 +113,7 @@ class Auditor:
             if wrong:
                 self._add(Fault.BAD_ADJUSTMENT, seq, wrong)
             elif record["meter"] in _BILLABLE and record["payer"] != record["region"]:
-                self._correct(seq, record)
+                self._count(seq, record)
         self._check_totals()
         if self._first == 0:  # or the beginning of some runs was read earlier
             for fault, seq, what in self._runs.judge():
@@ -137,10 +137,10 @@ class Auditor:
             if other is not None:
                 what = f"{meter}: [{start}, {end}) is held already in [{other[0]}, {other[1]})"
                 self._add(Fault.OVERLAP, seq, what)
-        grant = None
+        observed = None
         if meter in _BILLABLE and record["payer"] != record["region"]:
-            grant = self._check_grant(seq, record, meter, end - start)
-        self._runs.usage(seq, record, grant.not_after_ms if grant is not None else 0)
+            observed = self._count(seq, record)
+        self._runs.usage(seq, record, observed.until_ms if observed is not None else 0)
 
     def _check_times(self, seq: int, record: dict[str, Any], start: int, end: int) -> None:
         recorded, boot = record["recorded_ms"], record["boot_ms"]
@@ -157,20 +157,7 @@ class Auditor:
         elif self._closed and (record["payer"], month_of(start)) in self._closed:
             self._add(Fault.LATE, seq, f"{month_of(start)} of {record['payer']} is closed")
 
-    def _check_grant(
-        self, seq: int, record: dict[str, Any], meter: str, wall_ms: int
-    ) -> Grant | None:
-        grant = self._granted(seq, record)
-        if grant is None:
-            return None
-        self._count(seq, grant, (record["grant_sha256"], meter), record["quantity"])
-        rate, quantity = grant.rate.get(meter), record["quantity"]
-        if rate is not None and quantity > rate * max(wall_ms, 0):
-            what = f"{meter}: {quantity} in {wall_ms} ms, the grant allows {rate} a ms"
-            self._add(Fault.OVER_GRANT, seq, what)
-        return grant
-
-    def _granted(self, seq: int, record: dict[str, Any]) -> Grant | None:
+    def _granted(self, seq: int, record: dict[str, Any]) -> Observation | None:
         """The grant of a billable record; None if there is none that can be counted against."""
         cited = record.get("grant_sha256")
         if cited is None:
@@ -178,40 +165,39 @@ class Auditor:
             return None
         if self._grants is None:
             return None
-        grant = self._grants.get(cited)
-        if grant is None:
+        observed = self._grants.get(cited)
+        if observed is None:
             self._add(Fault.NO_GRANT, seq, f"grant {cited} is not known")
             return None
-        why = refusal(grant, record)
+        why = refusal(observed.grant, record)
         if why is not None:
             fault = Fault.OVER_GRANT if why is Refusal.METER_NOT_GRANTED else Fault.NO_GRANT
-            self._add(fault, seq, describe(grant, record, why))
+            self._add(fault, seq, describe(observed.grant, record, why))
             return None
-        return grant
+        return observed
 
-    def _correct(self, seq: int, record: dict[str, Any]) -> None:
-        """Count a correction, also of usage that was read before this auditor began."""
-        grant = self._granted(seq, record)
-        if grant is not None:
-            key = (record["grant_sha256"], record["meter"])
-            self._count(seq, grant, key, record["quantity"])
-
-    def _count(self, seq: int, grant: Grant, key: tuple[str, str], quantity: int) -> None:
-        total = self._used.get(key, 0) + quantity
-        self._used[key] = total
-        if total > grant.maximum[key[1]]:
+    def _count(self, seq: int, record: dict[str, Any]) -> Observation | None:
+        """Add usage or a correction to the total of its grant; return that grant's observation."""
+        observed = self._granted(seq, record)
+        if observed is None:
+            return None
+        key = (record["grant_sha256"], record["meter"])
+        total = self._used[key] = self._used.get(key, 0) + record["quantity"]
+        if total > observed.limit(key[1]):
             self._over.setdefault(key, seq)
         elif total < 0:
             self._below.setdefault(key, seq)
+        return observed
 
     def _check_totals(self) -> None:
         """Compare what is left after corrections with the caps, and with 0."""
         for key, seq in self._over.items():
             assert self._grants is not None, "a cap is passed only where grants are known"
             (grant, meter), used = key, self._used[key]
-            cap = self._grants[grant].maximum[meter]
+            cap = self._grants[grant].limit(meter)
             if used > cap:
                 what = f"{meter}: grant {grant} allows {cap}, billed {used}"
+                what += f" (the federation observed {self._grants[grant].billable_ms} billable ms)"
                 self._add(Fault.OVER_GRANT, seq, what)
         for key, seq in self._below.items():
             used = self._used[key]

@@ -40,7 +40,7 @@ def refusal(grant: Grant, record: Mapping[str, Any]) -> Refusal | None:
             return why
     if not record["run"].startswith(f"{grant.epoch}."):
         return Refusal.OTHER_EPOCH
-    if record["meter"] not in grant.maximum:
+    if record["meter"] not in grant.resources:
         return Refusal.METER_NOT_GRANTED
     return None
 

@@ -111,14 +111,12 @@ class MeteringClient:
         answer = await self._unary("GetTrustFile", pb.GetTrustFileRequest())
         return bytes(answer.grant_keys)
 
-    async def grants(self, digests: Sequence[str]) -> list[SignedGrant]:
-        """Those of these grants that there are, at most 1,000 at once; not verified yet."""
+    async def grants(self, digests: Sequence[str]) -> list[tuple[SignedGrant, bytes]]:
+        """Fetch up to 1,000 grants, each with the envelope of its observation; not verified yet."""
         assert len(digests) <= MAX_GRANTS, f"{len(digests)} grants in one call"
         answer = await self._unary("GetGrants", pb.GetGrantsRequest(sha256=digests))
         return [
-            SignedGrant(
-                bytes(g.grant), g.index, tuple(bytes(p) for p in g.proof), bytes(g.envelope)
-            )
+            (SignedGrant(g.grant, g.index, tuple(g.proof), g.envelope), g.observation)
             for g in answer.grants
         ]
 

@@ -1,10 +1,11 @@
 """Signed grants as files, for an offline check of caps: `<dir>/grants/<sha256>.json`.
 
-    {"grant": base64, "index": 0, "proof": [base64, ...], "envelope": base64}
+    {"grant": base64, "index": 0, "proof": [base64, ...], "envelope": base64, "observation": base64}
 
 Each must be signed by a key of `<dir>/grant.keys`, one `grant-key <hex>` a line. The first pull
 takes that file from the federation, like the trust file: compare its fingerprints once by another
-way. Grants that the pulled records cite and that are not here yet are asked for.
+way. Grants that the pulled records cite and that are not here yet are asked for. An empty
+`<sha256>.open` marks a run that had not ended; every pull fetches its observation again.
 """
 
 import binascii
@@ -17,7 +18,8 @@ from typing import Any
 
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.metering.dsse import StatementKey
-from intertie.metering.grant import Grant, SignedGrant, grant_sha256, verify_grant
+from intertie.metering.grant import SignedGrant, grant_sha256, verify_grant
+from intertie.metering.observation import Observation, verify_observation
 from intertie.pki.files import make_private_directory, write_private
 from intertie.sdk.metering.client import MAX_GRANTS, MeteringClient
 from intertie.sdk.metering.directory import GRANTS, LogDirectory, read_file
@@ -39,20 +41,36 @@ async def fetch_grants(client: MeteringClient, folder: Path, logs: Sequence[LogD
     """
     keys = read_keys(folder / KEYS)
     make_private_directory(folder / GRANTS)
+    for wanted in _pieces(sorted(path.stem for path in (folder / GRANTS).glob("*.open"))):
+        await _fetch(client, folder, wanted, keys)
     came = 0
     for log in logs:
         size, has_all = log.cursor().size, True
         for wanted in _pieces(_missing(folder, log)):
-            for signed in await client.grants(wanted):
-                if grant_sha256(signed.grant) not in wanted:
-                    continue
-                verify_grant(signed, keys)
-                write_private(_file(folder, grant_sha256(signed.grant)), _written(signed))
-                came += 1
+            came += await _fetch(client, folder, wanted, keys)
             has_all = has_all and all(_file(folder, digest).exists() for digest in wanted)
         if has_all:
             log.set_granted(size)
     return came
+
+
+async def _fetch(
+    client: MeteringClient, folder: Path, wanted: Sequence[str], keys: Sequence[StatementKey]
+) -> int:
+    count = 0
+    for signed, envelope in await client.grants(wanted):
+        digest = grant_sha256(signed.grant)
+        if digest not in wanted:
+            continue
+        observed = verify_observation(envelope, verify_grant(signed, keys), keys)
+        marker = _file(folder, digest).with_suffix(".open")
+        if not observed.ended:
+            write_private(marker, b"")
+        write_private(_file(folder, digest), _written(signed, envelope))
+        if observed.ended:
+            marker.unlink(missing_ok=True)
+        count += 1
+    return count
 
 
 def _missing(folder: Path, log: LogDirectory) -> Iterator[str]:
@@ -78,20 +96,21 @@ def _pieces(digests: Iterable[str]) -> Iterator[list[str]]:
         yield piece
 
 
-def load_grants(folder: Path, keys: Iterable[StatementKey]) -> dict[str, Grant]:
-    """All grants below a pulled folder, verified, by their SHA-256.
+def load_grants(folder: Path, keys: Iterable[StatementKey]) -> dict[str, Observation]:
+    """Verify the grants and observations of a pulled folder; return them by grant digest.
 
     Raises:
         IntertieError: GRANT_INVALID or CONFIG_INVALID naming the file.
     """
-    grants: dict[str, Grant] = {}
+    grants: dict[str, Observation] = {}
     known = tuple(keys)
     for path in sorted((folder / GRANTS).glob("*.json")):
         try:
-            grant = verify_grant(_parse(read_file(path)), known)
+            signed, envelope = _parse(read_file(path))
+            observed = verify_observation(envelope, verify_grant(signed, known), known)
         except IntertieError as problem:
             raise error(problem.reason, f"{path}: {problem.message}") from None
-        grants[grant.sha256] = grant
+        grants[grant_sha256(signed.grant)] = observed
     return grants
 
 
@@ -119,24 +138,26 @@ def _file(folder: Path, digest: str) -> Path:
     return folder / GRANTS / f"{digest}.json"
 
 
-def _written(signed: SignedGrant) -> bytes:
+def _written(signed: SignedGrant, observation: bytes) -> bytes:
     state = {
         "grant": b64encode(signed.grant).decode(),
         "index": signed.index,
         "proof": [b64encode(part).decode() for part in signed.proof],
         "envelope": b64encode(signed.envelope).decode(),
+        "observation": b64encode(observation).decode(),
     }
     return json.dumps(state).encode() + b"\n"
 
 
-def _parse(data: bytes) -> SignedGrant:
+def _parse(data: bytes) -> tuple[SignedGrant, bytes]:
     try:
         state: Any = json.loads(data)
         proof = tuple(b64decode(part, validate=True) for part in state["proof"])
         grant, envelope = (b64decode(state[k], validate=True) for k in ("grant", "envelope"))
+        observation = b64decode(state["observation"], validate=True)
         index = state["index"]
     except (ValueError, KeyError, TypeError, binascii.Error) as problem:
         raise error(Reason.CONFIG_INVALID, f"is no signed grant: {problem}.") from None
     if type(index) is not int:
         raise error(Reason.CONFIG_INVALID, "is no signed grant: index must be a number.")
-    return SignedGrant(grant, index, proof, envelope)
+    return SignedGrant(grant, index, proof, envelope), observation

@@ -13,7 +13,7 @@ from intertie.api.federation.v1 import link_service_pb2 as pb
 from intertie.api.federation.v1 import link_service_pb2_grpc as pb_grpc
 from intertie.errors import IntertieError
 from intertie.metering.dsse import StatementSigner
-from intertie.metering.grant import Grant, sign_grants
+from intertie.metering.grant import Grant, resources_of, sign_grants
 from intertie.model.link import (
     Assign,
     AssignAck,
@@ -36,6 +36,7 @@ from intertie.model.spec import TaskSpec
 from intertie.model.states import RunState
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Epoch
+from intertie.model.validate import shapes
 from intertie.ports import Clock
 from intertie.transport.call import Context, caller
 from intertie.values import changed
@@ -122,7 +123,8 @@ class FakeFederation(pb_grpc.LinkServiceServicer):
             project=PROJECT,
             payer=PROJECT,
             spec_sha256=spec_sha256(spec),
-            maximum={"cpu.held_core_ms": 10**9, "mem.held_mib_ms": 10**12},
+            resources=resources_of(shapes(spec)[0]),
+            assigned_ms=self._clock.now().utc_ms,
             price_version="p1",
             policy_sha256="0" * 64,
             not_after_ms=self._clock.now().utc_ms + 3_600_000,

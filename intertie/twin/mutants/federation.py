@@ -182,7 +182,7 @@ MUTANTS = (
         (
             Cut(
                 f"{_REGIONS}:Regions._ended",
-                "core.change(task, after, str(update.outcome), region, message)",
+                "core.change(task, after, reason, region, message)",
                 "pass",
             ),
         ),

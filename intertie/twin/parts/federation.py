@@ -22,6 +22,7 @@ from federation.domain.events import (
 )
 from federation.domain.fleet import Timing
 from federation.domain.learning import HISTORY
+from federation.domain.ledger import RESERVATION, SETTLEMENT, SPENT
 from federation.domain.recovery.generation import GENERATION, FederationAlarm, KeepMark
 from federation.domain.routing.decisions import DECISION
 from federation.domain.states import HangUp
@@ -57,9 +58,19 @@ class _Link:
 class FederationPart:
     """See the module's text. `is_shared`: whether another replica may take its shards."""
 
-    kinds: Sequence[str] = (LIVE, SPEC, REGION, DRAIN, PROJECT, HISTORY, GENERATION)
+    kinds: Sequence[str] = (
+        LIVE,
+        SPEC,
+        REGION,
+        DRAIN,
+        PROJECT,
+        HISTORY,
+        GENERATION,
+        RESERVATION,
+        SPENT,
+    )
     shards: Sequence[int] = range(SHARDS)
-    unseen = frozenset({DONE, GRANT, BLOB, DECISION, HISTORY})
+    unseen = frozenset({DONE, GRANT, BLOB, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT})
 
     def __init__(
         self, host: Host, timing: Timing, recorder: Recorder, *, is_shared: bool = False
@@ -207,7 +218,7 @@ class FederationPart:
             last_heard=effect.last_heard,
         )
         grant = parse_grant(effect.grant)
-        handed = Handed(assignment, task.spec, grant.maximum, grant.sha256, effect.grant)
+        handed = Handed(assignment, task.spec, grant.budget_ms, grant.sha256, effect.grant)
         self._send(run.region, effect.link, handed)
 
     def _read_grant(self, effect: ReadGrant) -> None:

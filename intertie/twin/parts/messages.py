@@ -1,6 +1,5 @@
 """What stands for the messages whose bytes nobody needs here."""
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 
 from intertie.model.link import Assignment
@@ -13,6 +12,6 @@ class Handed:
 
     assignment: Assignment
     spec: TaskSpec
-    caps: Mapping[str, int]
+    budget_ms: int
     grant_sha256: str
     grant: bytes

@@ -276,7 +276,7 @@ class RegionPart:
                         link=self._number,
                         assignment=message.assignment,
                         spec=message.spec,
-                        caps=message.caps,
+                        budget_ms=message.budget_ms,
                         grant_sha256=message.grant_sha256,
                         signed=SignedGrant(message.grant, 0, (), b""),
                     )

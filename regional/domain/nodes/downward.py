@@ -361,6 +361,7 @@ class Downward:
             started_ms=run.started_ms or update.started_ms,
             resumed_step=update.resumed_step or run.resumed_step,
             unkillable=unkillable,
+            staging_ms=lifecycle.passed_ms(run, self._core.now) if has_started else run.staging_ms,
         )
         self._core.change(run, after)
         self._core.upward.tell(after)

@@ -69,7 +69,7 @@ def classify(update: AgentRunUpdate, stop: StopOrder | None, *, federation_was_a
 
 def by_order(stop: StopOrder) -> Cause:
     """The end that an order of ours asked for."""
-    failure = FailureClass.TIME_LIMIT if stop.outcome is Outcome.TIMED_OUT else None
+    failure = FailureClass.TIME_LIMIT if stop.outcome is Outcome.TIMED_OUT else stop.failure_class
     return Cause(stop.outcome, failure, stop.cause, stop.reason)
 
 

@@ -12,10 +12,11 @@ from intertie.errors import IntertieError, invalid
 from intertie.model.meters import METERS
 from intertie.values import changed
 from regional.domain.runs.run import RegionRun
+from regional.domain.runs.usage import limits
 
 
 def correction_refused(
-    run: RegionRun, original: Mapping[str, Any], quantity: int
+    run: RegionRun, original: Mapping[str, Any], quantity: int, now_ms: int
 ) -> IntertieError | None:
     """Why usage of this run may not be corrected by this quantity; None if it may."""
     meter, recorded = original["meter"], original["quantity"]
@@ -27,17 +28,18 @@ def correction_refused(
         )
     if not _counts(run, meter):
         return None
-    after, cap = run.billed.get(meter, 0) + quantity, run.caps.get(meter, 0)
+    after, cap = run.billed.get(meter, 0) + quantity, limits(run, now_ms).get(meter, 0)
     if after < 0:
         return invalid(
             "quantity",
             f"{quantity} leaves {after} of {meter} billed for {run.key}",
             remedy=f"Take back {run.billed.get(meter, 0)} at most.",
         )
-    if after > cap:
+    if quantity > 0 and after > cap:
         return invalid(
             "quantity",
-            f"{quantity} makes {after} of {meter} for {run.key}; its grant allows {cap}",
+            f"{quantity} makes {after} of {meter} for {run.key}; its grant allows {cap} "
+            "(the requested resources times the duration of the run)",
             remedy=f"Add {max(0, cap - run.billed.get(meter, 0))} at most.",
         )
     return None
@@ -48,7 +50,7 @@ def corrected(run: RegionRun, meter: str, quantity: int) -> RegionRun:
     if not _counts(run, meter):
         return run
     after = run.billed.get(meter, 0) + quantity
-    assert 0 <= after <= run.caps.get(meter, 0), f"{meter}: {after} was to be refused"
+    assert after >= 0, f"{meter}: {after} was to be refused"
     return changed(run, billed={**run.billed, meter: after}, revision=run.revision + 1)
 
 

@@ -105,6 +105,7 @@ def update_of(ranks: Sequence[RegionRun]) -> RunUpdate:
         cause=first.cause,
         message=_message(ranks, first) if is_gang else head.message,
         useful_ms=head.run_ms - head.lost_ms if state is RunState.ENDED else 0,
+        run_ms=max(run.run_ms for run in ranks),
         lost_ms=head.lost_ms,
         reclaimed_ms=head.reclaimed_ms,
         resumed_step=head.resumed_step,

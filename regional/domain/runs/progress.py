@@ -8,12 +8,11 @@ from typing import TYPE_CHECKING
 
 from intertie.drive.effects import Record
 from intertie.model.agentlink import AckUsage, CheckpointOffer, CheckpointVerdict, UsageSample
-from intertie.model.states import Outcome
 from intertie.model.task import CheckpointRef
 from intertie.values import changed
 from regional.domain.nodes.pool import Node
 from regional.domain.runs import usage
-from regional.domain.runs.run import RegionRun, StopOrder, moved
+from regional.domain.runs.run import RegionRun, moved, passed_ms
 
 if TYPE_CHECKING:
     from regional.domain.core import RegionCore
@@ -50,7 +49,9 @@ class Progress:
         sample = usage.believed(run, told, core.now, core.timing, capability)
         assert sample.boot_ms <= told.boot_ms, "what is believed is a part of what was told"
         assert sample.start_ms >= run.metered_until_ms, "intervals never overlap (I8)"
-        metered = usage.metered(run, sample, core.site.region)
+        metered = usage.metered(run, sample, core.site.region, core.now.utc_ms)
+        # A start that was reported late looks like staging, until a sample shows the run time.
+        unmetered_ms = passed_ms(run, core.now) - run.placed_ms - sample.boot_ms
         after = changed(
             run,
             intervals=sample.interval,
@@ -59,6 +60,7 @@ class Progress:
             billed=metered.billed,
             usage_complete=sample.final,
             may_skip=False,
+            staging_ms=max(0, min(run.staging_ms, unmetered_ms)),
             revision=run.revision + 1,
         )
         assert after.run_ms >= run.run_ms, "run time grows"
@@ -67,8 +69,6 @@ class Progress:
             fact = {"task": run.task, "token": str(run.token), "node": run.node}
             cut = {"interval": told.interval, "usage_cut_ms": told.boot_ms - sample.boot_ms}
             core.emit(Record(_SHARD, run.key, run.project, {**fact, **cut}))
-        if metered.used_up and after.stop is None and not sample.final:
-            core.downward.stop(after, _used_up(after, metered.used_up))
 
     def _ack_usage(self, node: str, sample: UsageSample) -> None:
         ack = AckUsage(task=sample.task, token=sample.token, interval=sample.interval)
@@ -119,12 +119,3 @@ class Progress:
             reason=reason,
         )
         self._core.downward.send(node, verdict)
-
-
-def _used_up(run: RegionRun, meter: str) -> StopOrder:
-    """The cap covers the time limit and more: a run that reaches it outlived what was granted."""
-    return StopOrder(
-        outcome=Outcome.TIMED_OUT,
-        reason=f"it has used up the {meter} that grant {run.grant_sha256} allows",
-        cause="federation",
-    )

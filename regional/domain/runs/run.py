@@ -36,6 +36,7 @@ class StopOrder(Value, frozen=True, kw_only=True):
     notice_ms: int = -1
     follows: int = -1
     again: bool = False
+    failure_class: FailureClass | None = None
 
 
 class RegionRun(Value, frozen=True, kw_only=True):
@@ -45,9 +46,11 @@ class RegionRun(Value, frozen=True, kw_only=True):
     one no process of the placement can live. `placed_ms` of run time belong to the present
     placement and count from its start; `done_ms` to earlier placements. `kept_ms` is how far into
     the present placement the last committed checkpoint reaches. `billed` counts each billable meter
-    over all placements: it never passes `caps`, what the grant allows. `metered_until_ms` is where
+    over all placements: it never passes `usage.limits`. `metered_until_ms` is where
     the last metered interval ended, of the run or of what was on its node before: the next one
     begins no earlier, whatever the clock of its node.
+    `budget_ms` is the run time that a budget has paid for, 0 if no budget limits the run.
+    `staging_ms` is the unbilled time between the present placement and the start of its process.
     `machine` is the one that its node was when it was placed, empty if that is not known.
     `placed_at` is `placement_ms` by the boot clock of the region, see `passed_ms`.
     `places`: where its data come from, as the assignment said; `until_ms`: when its deadline
@@ -74,7 +77,8 @@ class RegionRun(Value, frozen=True, kw_only=True):
     principal: str = ""
     payer: str = ""
     grant_sha256: str = ""
-    caps: Mapping[str, int] = field(default_factory=dict)
+    budget_ms: int = 0
+    staging_ms: int = 0
     billed: Mapping[str, int] = field(default_factory=dict)
     shard: int = 0
     shard_epoch: int = 0
@@ -206,9 +210,8 @@ def ranks_of(run: RegionRun) -> Iterator[RegionRun]:
     nodes = run.shape.nodes
     assert run.state is RunState.QUEUED, "all ranks begin to wait at once"
     assert nodes > 0 == run.rank, "a gang is made of its first rank"
-    caps = {meter: cap // nodes for meter, cap in run.caps.items()}
     for rank in range(nodes):
-        yield changed(run, rank=rank, caps=caps) if nodes > 1 else run
+        yield changed(run, rank=rank) if nodes > 1 else run
 
 
 def moved(run: RegionRun, state: RunState, **changes: object) -> RegionRun:
@@ -254,6 +257,7 @@ def placed(
         placed_ms=0,
         kept_ms=0,
         intervals=0,
+        staging_ms=0,
         metered_until_ms=max(run.metered_until_ms, metered_ms),
         usage_complete=False,
         unkillable=False,

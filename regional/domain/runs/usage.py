@@ -8,7 +8,9 @@ nothing. A guest is never billed more than its grant allows: quantities are cut 
 from collections.abc import Mapping
 
 from intertie.metering import records
+from intertie.metering.grant import resources_of
 from intertie.metering.intervals import INTERVAL_MS, RunTime
+from intertie.metering.observation import timeout_limit_ms, with_tolerance
 from intertie.metering.records import Body, RunKey, Span
 from intertie.model.agentlink import UsageSample
 from intertie.model.meters import HOUR_MS
@@ -48,11 +50,10 @@ def run_key(run: RegionRun, region: str) -> RunKey:
 
 
 class Metered(Value, frozen=True):
-    """What one sample comes to: its records, the run's new sums, and the meter that is used up."""
+    """What one sample comes to: its records and the run's new sums."""
 
     bodies: list[Body]
     billed: Mapping[str, int]
-    used_up: str
 
 
 def longest_ms(run: RegionRun, now: Now, timing: Timing) -> int:
@@ -101,13 +102,13 @@ def _within_hour(start_ms: int, boot_ms: int, floor_ms: int) -> int:
     return hour_ms - boot_ms if hour_ms - boot_ms >= floor_ms else hour_ms
 
 
-def metered(run: RegionRun, sample: UsageSample, region: str) -> Metered:
+def metered(run: RegionRun, sample: UsageSample, region: str, now_ms: int) -> Metered:
     """The records of one interval, one per meter that applies, within what the grant allows."""
     assert not sample_fault(sample), "the shell has checked the sample"
     assert sample.interval == run.intervals + 1, "intervals are metered once and in order"
     key = run_key(run, region)
     span = Span(sample.start_ms, sample.end_ms, sample.boot_ms)
-    held, billed, used_up = _within_caps(run, _held(run, sample))
+    held, billed = _within_limits(run, sample, now_ms)
     used = {
         "cpu.used_core_ms": sample.cpu_used_ms,
         "mem.used_mib_ms": sample.boot_ms * (sample.memory_peak // MIB),
@@ -122,32 +123,43 @@ def metered(run: RegionRun, sample: UsageSample, region: str) -> Metered:
             key, span, meter="cpu.used_core_ms", interval=sample.interval, quantity=0
         )
         bodies.append(nothing)
-    return Metered(bodies, billed, used_up)
+    return Metered(bodies, billed)
 
 
-def _held(run: RegionRun, sample: UsageSample) -> dict[str, int]:
-    return {
-        "cpu.held_core_ms": sample.boot_ms * run.shape.cpu // 1000,
-        "mem.held_mib_ms": sample.boot_ms * -(-run.shape.memory // MIB),
-        "accelerator.held_device_ms": sample.boot_ms * run.shape.devices,
-    }
+def limits(run: RegionRun, now_ms: int) -> dict[str, int]:
+    """Return the largest net quantity of each meter that this rank may be billed.
+
+    The time from acceptance to end lies within what the federation observes. Under a budget only
+    metered time counts, because the federation releases the remaining money when the run ends.
+    """
+    if run.budget_ms:
+        limit_ms = min(run.run_ms, run.budget_ms)
+    else:
+        limit_ms = max(run.run_ms, with_tolerance((run.ended_ms or now_ms) - run.queued_ms))
+    timeout_ms = timeout_limit_ms(run.spec.run.timeout, run.placements)
+    return _held(run, min(limit_ms, timeout_ms or limit_ms))
 
 
-def _within_caps(
-    run: RegionRun, held: dict[str, int]
-) -> tuple[dict[str, int], Mapping[str, int], str]:
-    """What of the held quantities may be billed, the new sums, and a meter whose cap is reached."""
+def _held(run: RegionRun, duration_ms: int) -> dict[str, int]:
+    resources = resources_of(run.shape).items()
+    return {meter: rate // run.shape.nodes * duration_ms // 1000 for meter, rate in resources}
+
+
+def _within_limits(
+    run: RegionRun, sample: UsageSample, now_ms: int
+) -> tuple[dict[str, int], Mapping[str, int]]:
+    """Return the billable quantities of a sample, and the run's new sums."""
+    held = _held(run, sample.boot_ms)
     if run.native:  # the owner's own: no grant, never priced
-        return held, run.billed, ""
-    billed, allowed, used_up = dict(run.billed), dict[str, int](), ""
+        return held, run.billed
+    caps = limits(changed(run, placed_ms=run.placed_ms + sample.boot_ms), now_ms)
+    billed, allowed = dict(run.billed), dict[str, int]()
     for meter, quantity in held.items():
-        before, cap = billed.get(meter, 0), run.caps.get(meter, 0)
-        if quantity and before + quantity >= cap:
-            used_up = used_up or meter
-        allowed[meter] = min(quantity, max(0, cap - before))
+        before = billed.get(meter, 0)
+        allowed[meter] = min(quantity, max(0, caps[meter] - before))
         if allowed[meter]:
             billed[meter] = before + allowed[meter]
-    return allowed, billed, used_up
+    return allowed, billed
 
 
 def sample_fault(sample: UsageSample) -> str:

@@ -11,6 +11,7 @@ from federation.app import Application
 from intertie.api.federation.v1 import task_service_pb2
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
+from intertie.clock import SystemClock
 from intertie.errors import IntertieError, Reason
 from intertie.metering import records
 from intertie.metering.dsse import StatementKey, open_envelope
@@ -26,6 +27,7 @@ from intertie.metering.log.note import Note, Signer
 from intertie.metering.log.receipt import check_receipt
 from intertie.metering.log.trust import open_checkpoint, parse_trust
 from intertie.metering.log.witness import SIZE_TYPE, build_request
+from intertie.metering.observation import with_tolerance
 from intertie.metering.records import RunKey, Span
 from intertie.testing.fake_region import FakeRegion
 from intertie.testing.waiting import eventually
@@ -456,16 +458,19 @@ async def test_each_record_is_compared_with_its_own_grant_also_after_one_that_fi
 async def test_no_more_than_the_cap_of_a_grant_is_stated(
     place: Any, replica: Application, scheduler: Any, log: Log, granted: Granted
 ) -> None:
-    (got,) = (
-        await reader(place, replica).GetGrants(pb.GetGrantsRequest(sha256=[granted.sha256]))
-    ).grants
-    cap = parse_grant(got.grant).maximum["cpu.held_core_ms"]
-    log.add(granted.usage(1, quantity=cap - 5), granted.usage(2, quantity=12))
+    log.add(granted.usage(1))
+    log.add(records.adjustment(log.leaves[0], n=1, quantity=HOUR_MS, reason="inflated"))
     await push(scheduler, log)
     await cosign(scheduler, log.request(0))
     statement = await stated(place, replica)
-    assert [line["quantity"] for line in statement["lines"]] == [cap]
-    assert statement["over_grant"] == {"cpu.held_core_ms": 7}
+    (got,) = (
+        await reader(place, replica).GetGrants(pb.GetGrantsRequest(sha256=[granted.sha256]))
+    ).grants
+    elapsed_ms = SystemClock().now().utc_ms - parse_grant(got.grant).assigned_ms
+    (line,) = statement["lines"]
+    assert 1_000 <= line["quantity"] <= with_tolerance(elapsed_ms + 1)
+    assert statement["over_grant"] == {"cpu.held_core_ms": 1_000 + HOUR_MS - line["quantity"]}
+    assert [entry["reason"] for entry in statement["upward_adjustments"]] == ["inflated"]
 
 
 async def test_a_leaf_that_is_no_record_stops_no_statement(

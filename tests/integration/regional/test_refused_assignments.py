@@ -39,7 +39,7 @@ def _other_key(assign: Assign, _: StatementSigner) -> Assign:
 
 
 def _more_than_granted(assign: Assign, _: StatementSigner) -> Assign:
-    grant = replace(parse_grant(assign.grant), maximum={"cpu.held_core_ms": 10**15})
+    grant = replace(parse_grant(assign.grant), resources={"cpu.held_core_ms": 10**15})
     return changed(assign, grant=grant.encode())
 
 

@@ -24,6 +24,8 @@ from federation.domain.events import (
 )
 from federation.domain.fleet import Timing
 from federation.domain.lifecycle import wants_another
+from federation.domain.routing.known.prices import NO_PRICES, Prices
+from intertie.billing.prices import PriceList
 from intertie.drive.drive import Loaded
 from intertie.drive.effects import Erase, Fail, Record, Reply, Tick, Write
 from intertie.model.link import (
@@ -93,6 +95,7 @@ class Room:
     clock: FakeClock = field(default_factory=FakeClock)
     seed: int = 0
     prices: str = "p1"
+    price_list: PriceList = NO_PRICES
     said: list[object] = field(default_factory=list)
     features: tuple[str, ...] = ()
     rows: dict[tuple[str, str], object] = field(default_factory=dict)
@@ -119,6 +122,7 @@ class Room:
             rng=random.Random(self.seed),
             timing=self.timing,
             price_version=self.prices,
+            prices=Prices(self.price_list),
             spec_digest=spec_sha256,
             max_open=self.max_open,
             replica="r1",

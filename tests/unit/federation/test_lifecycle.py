@@ -36,7 +36,7 @@ def test_a_task_is_assigned_under_a_new_epoch_with_a_grant_that_cites_it(
     grant = parse_grant(sent.grant)
     assert (grant.task, grant.epoch, grant.region) == (task.id, "1-1", "eu")
     assert grant.price_version == "p1"
-    assert set(grant.maximum) == {"cpu.held_core_ms", "mem.held_mib_ms"}
+    assert set(grant.resources) == {"cpu.held_core_ms", "mem.held_mib_ms"}
     assert after.run.grant_sha256 == grant_sha256(sent.grant)
     assert room.rows["grant", after.run.grant_sha256] == sent.grant
 
@@ -56,7 +56,7 @@ def test_a_task_that_succeeds_leaves_memory_in_the_commit_that_ends_it(
     task = room.running()
     effects = room.end(task, exit_code=0)
     assert room.state(task) is TaskState.SUCCEEDED
-    assert pick.one(effects, Erase).key == task.id
+    assert task.id in [erased.key for erased in pick.some(effects, Erase)]
     assert task.id not in room.core.tasks
     assert pick.sends(effects, RunClosed) == [
         ("eu", RunClosed(task=str(task.name), token=Token(task.epoch, 1)))

@@ -17,6 +17,7 @@ from intertie.metering.log.merkle import CompactRange
 from intertie.metering.log.note import ED25519_COSIGNATURE, Signer
 from intertie.metering.log.tiles import TreeEdge
 from intertie.metering.log.trust import Trust
+from intertie.metering.observation import Observation
 from intertie.metering.rids import stands_once
 from intertie.metering.sequence import LogState
 
@@ -63,11 +64,17 @@ class World:
             project="proj-42",
             payer="acme",
             spec_sha256="cd" * 32,
-            maximum=dict.fromkeys(meters, 10**12),
+            assigned_ms=NOON,
+            resources=dict.fromkeys(meters, 10**12),
             price_version="v1",
             policy_sha256="ab" * 32,
             not_after_ms=NOON + 7 * 24 * HOUR,
         )
+
+    @staticmethod
+    def observed(grant: Grant, until_ms: int = NOON + 7 * 24 * HOUR) -> Observation:
+        """One billable second, so that the limits equal the grant's resources."""
+        return Observation(grant=grant, until_ms=until_ms, ended=True, billable_ms=1_000)
 
     def key(self, **changes: Any) -> records.RunKey:
         fields: dict[str, Any] = {

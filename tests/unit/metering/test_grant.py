@@ -26,7 +26,7 @@ STRANGER = StatementSigner.from_seed(b"\x06" * 32)
 
 @pytest.fixture
 def grants(world: Any) -> list[Grant]:
-    return [replace(world.grant, task=f"t-{n}", hard_cap=n % 2 == 0) for n in range(7)]
+    return [replace(world.grant, task=f"t-{n}", budget_ms=n) for n in range(7)]
 
 
 def refused(call: Callable[[], object]) -> None:
@@ -79,15 +79,14 @@ def test_a_signed_statement_of_another_kind_is_no_root(world: Any, payload: dict
         {"type": "other"},
         {"task": 7},
         {"not_after_ms": "1"},
-        {"hard_cap": 1},
+        {"budget_ms": True},
         {"extra": 1},
         {"meters": ["cpu.held_core_ms"]},
         {"meters": ["cpu.used_core_ms", "mem.held_mib_ms", "net.egress_bytes"]},
         {"meters": ["net.egress_bytes", "mem.held_mib_ms", "cpu.held_core_ms"]},
-        {"maximum": [1, 2, -3]},
-        {"maximum": [1, 2, True]},
-        {"maximum": 7},
-        {"rate": [1]},
+        {"resources": [1, 2, -3]},
+        {"resources": [1, 2, True]},
+        {"resources": 7},
     ],
 )
 def test_other_objects_are_no_grants(world: Any, change: dict[str, Any]) -> None:

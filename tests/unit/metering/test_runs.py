@@ -31,7 +31,7 @@ def end(world: Any, ran_ms: int, *, complete: bool = True, **changes: Any) -> re
 
 
 def audited(world: Any, **options: Any) -> list[tuple[Fault, int | None, str]]:
-    grants = options.pop("grants", {world.grant.sha256: world.grant})
+    grants = options.pop("grants", {world.grant.sha256: world.observed(world.grant)})
     auditor = Auditor("r1", grants=grants)
     for seq, leaf in enumerate(world.leaves):
         auditor.feed(seq, leaf)
@@ -90,28 +90,22 @@ def test_a_run_ends_once_whatever_its_placement(world: Any) -> None:
     assert "ended at seq 1" in what
 
 
-def test_a_run_that_begins_after_its_grant_was_over_has_none(world: Any) -> None:
-    over = replace(world.grant, not_after_ms=NOON - 10 * MINUTE)
-    known = {over.sha256: over}
-    world.append(*(world.usage(n, grant_sha256=over.sha256) for n in (1, 2)))
-    assert audited(world, grants=known) == []
-    over = replace(world.grant, not_after_ms=NOON - 10 * MINUTE - 1)
-    other = replace(over, task="t-02")
-    known[other.sha256] = other
-    world.append(*(world.usage(n, task="t-02", grant_sha256=other.sha256) for n in (1, 2)))
-    found = audited(world, grants=known)
-    assert [(fault, seq) for fault, seq, _ in found] == [(Fault.NO_GRANT, 2)]
+def test_a_run_that_begins_after_its_observed_end_has_no_grant(world: Any) -> None:
+    world.append(world.usage(1))
+    ended = world.observed(world.grant, NOON - 10 * MINUTE - 1)
+    found = audited(world, grants={ended.grant.sha256: ended})
+    assert [(fault, seq) for fault, seq, _ in found] == [(Fault.NO_GRANT, 0)]
 
 
-def test_a_run_that_began_in_time_may_go_on_after_its_grant(world: Any) -> None:
-    soon = replace(world.grant, not_after_ms=NOON + MINUTE)
+def test_a_run_may_wait_in_its_region_for_any_time(world: Any) -> None:
+    soon = replace(world.grant, not_after_ms=NOON - 60 * MINUTE)
     world.append(*(world.usage(n, grant_sha256=soon.sha256) for n in (1, 2, 30)))
-    assert audited(world, grants={soon.sha256: soon}) == []
+    assert audited(world, grants={soon.sha256: world.observed(soon)}) == []
 
 
 def test_nothing_is_said_of_runs_whose_beginning_was_read_earlier(world: Any) -> None:
     world.append(world.usage(1), world.usage(3), end(world, 2 * MINUTE))
-    auditor = Auditor("r1", grants={world.grant.sha256: world.grant})
+    auditor = Auditor("r1", grants={world.grant.sha256: world.observed(world.grant)})
     for seq in (1, 2):
         auditor.feed(seq, world.leaves[seq])
     assert auditor.finish().total == 0

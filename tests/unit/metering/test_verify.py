@@ -31,7 +31,7 @@ DAY = 24 * HOUR
 def verify(world: Any, **changes: Any) -> Report:
     options: dict[str, Any] = {
         "cursor": world.start,
-        "grants": {world.grant.sha256: world.grant},
+        "grants": {world.grant.sha256: world.observed(world.grant)},
         "leaf_at": world.leaves.__getitem__,
     }
     leaves = changes.pop("leaves", world.leaves)
@@ -215,7 +215,7 @@ def test_duplicate_rid_when_a_rid_stands_twice(world: Any) -> None:
 
 
 def test_no_grant_when_none_fits_the_usage(world: Any) -> None:
-    other = replace(world.grant, supplement=1)
+    other = replace(world.grant, budget_ms=1)
     world.append(
         world.usage(1),
         world.usage(2, grant_sha256=""),
@@ -225,7 +225,7 @@ def test_no_grant_when_none_fits_the_usage(world: Any) -> None:
         world.usage(6, payer="evil"),
         world.usage(5, grant_sha256=other.sha256),
     )
-    known = {grant.sha256: grant for grant in (world.grant, other)}
+    known = {grant.sha256: world.observed(grant) for grant in (world.grant, other)}
     assert faults(verify(world, grants=known)) == [(Fault.NO_GRANT, seq) for seq in range(1, 6)]
     only_one = faults(verify(world))
     assert only_one == [(Fault.NO_GRANT, seq) for seq in range(1, 7)]
@@ -241,29 +241,31 @@ def test_native_and_informing_usage_needs_no_grant(world: Any) -> None:
 
 
 def test_over_grant_when_more_is_billed_than_granted(world: Any) -> None:
-    cap = replace(world.grant, maximum={"cpu.held_core_ms": 500_000})
+    cap = replace(world.grant, resources={"cpu.held_core_ms": 500_000})
     for n in (1, 2, 3):
         world.append(world.usage(n, grant_sha256=cap.sha256))
-    report = verify(world, grants={cap.sha256: cap})
+    report = verify(world, grants={cap.sha256: world.observed(cap)})
     assert faults(report) == [(Fault.OVER_GRANT, 2)]
     assert "allows 500000, billed 720000" in report.findings[0].detail
     world.append(records.adjustment(world.leaves[1], n=1, quantity=-220_000, reason="step"))
-    assert verify(world, grants={cap.sha256: cap}).ok, "what was corrected is not billed"
+    assert verify(world, grants={cap.sha256: world.observed(cap)}).ok, (
+        "what was corrected is not billed"
+    )
 
 
 def test_over_grant_when_a_correction_alone_passes_the_cap(world: Any) -> None:
-    cap = replace(world.grant, maximum={"cpu.held_core_ms": 500_000})
+    cap = replace(world.grant, resources={"cpu.held_core_ms": 500_000})
     world.append(world.usage(1, grant_sha256=cap.sha256))
     world.append(records.adjustment(world.leaves[0], n=1, quantity=300_000, reason="x"))
-    report = verify(world, grants={cap.sha256: cap})
+    report = verify(world, grants={cap.sha256: world.observed(cap)})
     assert faults(report) == [(Fault.OVER_GRANT, 1)]
     assert "allows 500000, billed 540000" in report.findings[0].detail
 
 
 def test_over_grant_when_only_the_correction_is_read(world: Any) -> None:
-    cap = replace(world.grant, maximum={"cpu.held_core_ms": 500_000})
+    cap = replace(world.grant, resources={"cpu.held_core_ms": 500_000})
     world.append(world.usage(1, grant_sha256=cap.sha256))
-    known = {cap.sha256: cap}
+    known = {cap.sha256: world.observed(cap)}
     seen = verify(world, grants=known).cursor
     world.append(records.adjustment(world.leaves[0], n=1, quantity=500_001, reason="x"))
     report = verify(world, grants=known, cursor=seen, leaves=world.leaves[1:])
@@ -293,15 +295,6 @@ def test_corrections_of_native_and_informing_usage_need_no_grant(world: Any) -> 
 def test_a_meter_that_was_not_granted_is_over_grant(world: Any) -> None:
     world.append(world.usage(1, meter="cu.held_ms", quantity=1))
     assert faults(verify(world)) == [(Fault.OVER_GRANT, 0)]
-
-
-def test_more_than_wall_time_allows_is_over_grant(world: Any) -> None:
-    rated = replace(world.grant, rate={"cpu.held_core_ms": 4})
-    world.append(
-        world.usage(1, quantity=240_000, grant_sha256=rated.sha256),
-        world.usage(2, quantity=240_001, grant_sha256=rated.sha256),
-    )
-    assert faults(verify(world, grants={rated.sha256: rated})) == [(Fault.OVER_GRANT, 1)]
 
 
 def test_overlap_when_something_is_held_twice(world: Any) -> None:
@@ -417,7 +410,7 @@ def test_every_reason_has_a_test_of_its_name() -> None:
 
 
 def test_an_auditor_can_stay_between_pulls(world: Any) -> None:
-    auditor = Auditor("r1", grants={world.grant.sha256: world.grant})
+    auditor = Auditor("r1", grants={world.grant.sha256: world.observed(world.grant)})
     world.append(world.usage(1))
     auditor.feed(0, world.leaves[0])
     assert auditor.finish().total == 0

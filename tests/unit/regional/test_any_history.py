@@ -14,6 +14,7 @@ from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec, Tole
 from intertie.model.states import OnDisconnect, RunState
 from intertie.model.token import Epoch, Token
 from regional.domain.events import Evict, FederationDown, RemoveNode, ToNode
+from regional.domain.runs.usage import limits
 
 GIB = 1 << 30
 BIG = 1 << 50
@@ -94,9 +95,8 @@ class History:
         epoch = Epoch(1, self.draw(st.integers(1, 3)))
         if task in self.closed and epoch <= self.closed[task]:
             return  # a federation that closed an epoch has its end on disk and never repeats it
-        caps = {"mem.held_mib_ms": BIG, "accelerator.held_device_ms": BIG}
-        caps["cpu.held_core_ms"] = self.draw(st.sampled_from([700, 3_000, BIG]))
-        task, out = self.region.assign(spec, task, epoch=epoch, caps=caps)
+        budget_ms = self.draw(st.sampled_from([700, 3_000, 0]))
+        task, out = self.region.assign(spec, task, epoch=epoch, budget_ms=budget_ms)
         self.tasks.append(task)
         self.take(out)
 
@@ -295,7 +295,8 @@ class History:
         """
         for run in self.runs():
             name = (run.task.rpartition("/")[2], str(run.token.epoch))
-            for meter, cap in run.caps.items():
+            caps = {} if run.native else limits(run, self.region.now.utc_ms)
+            for meter, cap in caps.items():
                 billed = sum(
                     r["quantity"]
                     for r in self.region.records("usage")

@@ -7,6 +7,7 @@ import pytest
 from intertie.drive.effects import Fail, Reply
 from intertie.errors import Reason
 from intertie.metering import records
+from intertie.metering.observation import with_tolerance
 from intertie.model.agentlink import (
     AckRun,
     AckUsage,
@@ -236,58 +237,17 @@ def _billed(region: Any, meter: str) -> list[int]:
     return [r["quantity"] for r in region.records("usage") if r["meter"] == meter]
 
 
-def test_a_run_that_uses_up_its_grant_is_stopped_and_billed_to_the_cap_exactly(
-    linked: Any, ask: Any, spec: Any
-) -> None:
-    caps = {"cpu.held_core_ms": 2_500, "mem.held_mib_ms": 1 << 40}
-    task, out = linked.assign(spec, caps=caps)
-    (order,) = ask.sent(out, StartRun)
-    linked.runs_on("n1", order)
-    assert ask.sent(linked.sample("n1", order, 1, ms=2_000), StopRun) == []
-    (stop,) = ask.sent(linked.sample("n1", order, 2, ms=2_000), StopRun)
-    assert stop.outcome is Outcome.TIMED_OUT
-    assert "a" * 64 in stop.reason
-    assert ask.sent(linked.sample("n1", order, 3, ms=2_000, final=True), StopRun) == []
-    assert _billed(linked, "cpu.held_core_ms") == [2_000, 500]
-    assert sum(_billed(linked, "mem.held_mib_ms")) == 6_000 * 512
-    assert sum(_billed(linked, "cpu.used_core_ms")) == 3_000
-    linked.ends("n1", order, exit_code=None, signal=15, boot_ms=6_000, evidence={"stopped": "x"})
-    run = linked.run(task)
-    assert (run.outcome, run.failure_class) == (Outcome.TIMED_OUT, FailureClass.TIME_LIMIT)
-    assert (run.cause, run.message) == ("federation", stop.reason)
-
-
 def test_what_earlier_placements_were_billed_counts_against_the_cap(linked: Any, ask: Any) -> None:
-    caps = {"cpu.held_core_ms": 3_000, "mem.held_mib_ms": 1 << 40}
-    task, out = linked.assign(ask.moving(), caps=caps)
+    task, out = linked.assign(ask.moving(), budget_ms=30_000)
     (order,) = ask.sent(out, StartRun)
     linked.runs_on("n1", order)
     linked.sample("n1", order, 1, ms=2_000)
     out = linked.ends("n1", order, exit_code=None, signal=9, evidence={"lost": "1"})
     (again,) = ask.sent(out, StartRun)
     linked.runs_on("n1", again)
-    assert ask.sent(linked.sample("n1", again, 1, ms=2_000), StopRun)
-    assert _billed(linked, "cpu.held_core_ms") == [2_000, 1_000]
-    assert linked.run(task).billed["cpu.held_core_ms"] == 3_000
-
-
-def test_a_meter_that_is_not_granted_is_not_billed(linked: Any, ask: Any, spec: Any) -> None:
-    _, out = linked.assign(spec, caps={"cpu.held_core_ms": 1 << 40})
-    (order,) = ask.sent(out, StartRun)
-    linked.runs_on("n1", order)
-    assert ask.sent(linked.sample("n1", order, 1), StopRun)
-    assert _billed(linked, "mem.held_mib_ms") == []
-
-
-def test_a_run_that_ends_with_its_last_sample_at_the_cap_is_what_its_end_says(
-    linked: Any, ask: Any, spec: Any
-) -> None:
-    task, out = linked.assign(spec, caps={"cpu.held_core_ms": 1_000, "mem.held_mib_ms": 1 << 40})
-    (order,) = ask.sent(out, StartRun)
-    linked.runs_on("n1", order)
-    assert ask.sent(linked.sample("n1", order, 1, final=True), StopRun) == []
-    linked.ends("n1", order, exit_code=3)
-    assert linked.run(task).outcome is Outcome.FAILED
+    linked.sample("n1", again, 1, ms=29_000)
+    assert _billed(linked, "cpu.held_core_ms") == [2_000, 28_000]
+    assert linked.run(task).billed["cpu.held_core_ms"] == 30_000
 
 
 def test_the_owners_own_work_has_no_cap(linked: Any, ask: Any, spec: Any) -> None:
@@ -375,7 +335,7 @@ def test_an_adjustment_beyond_zero_or_the_cap_is_refused_by_field(running: Any) 
     region.sample("n1", order, 1)
     body = cpu_held(region)
     (run,) = region.core.runs.values()
-    room = run.caps["cpu.held_core_ms"] - body["quantity"]
+    room = with_tolerance(region.now.utc_ms - run.queued_ms) - body["quantity"]
     for quantity, what in (
         (-body["quantity"] - 1, "more than the"),
         (room + 1, "its grant allows"),
@@ -396,11 +356,10 @@ def test_a_run_may_bill_again_what_was_taken_back(running: Any) -> None:
     region, _, order = running
     region.sample("n1", order, 1)
     body = cpu_held(region)
-    (run,) = region.core.runs.values()
     assert adjust(region, body, -body["quantity"])[0]
     region.sample("n1", order, 2)
     (after,) = region.core.runs.values()
-    assert 0 < after.billed["cpu.held_core_ms"] <= run.caps["cpu.held_core_ms"]
+    assert after.billed["cpu.held_core_ms"] == body["quantity"]
 
 
 def test_usage_of_a_closed_run_is_corrected_in_its_row(running: Any) -> None:

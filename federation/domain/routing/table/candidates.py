@@ -15,6 +15,7 @@ from federation.domain.routing.demand import Demand, bytes_to_move, unreachable
 from federation.domain.routing.expected.duration import expected, in_time
 from federation.domain.routing.expected.quote import quote
 from federation.domain.routing.facts import Facts
+from federation.domain.routing.filters import within_budget
 from federation.domain.routing.known.history import FRESH_MS
 from federation.domain.routing.known.latency import Estimated, round_trip
 from federation.domain.routing.known.lent import refusal
@@ -22,7 +23,6 @@ from federation.domain.routing.table.columns import NO_KIND, NOWHERE, Columns
 from federation.domain.routing.table.ratings import Ratings
 from federation.domain.routing.table.slices import BIT, HOLDS, Bits, Flags, Rows, Slice
 from federation.domain.routing.weights import Floats
-from intertie.model.money import Money
 from intertie.residency import Want, day_of, decide
 
 KEPT_CELLS = 8_000_000
@@ -263,17 +263,5 @@ class _Affordable:
             node = self._columns.kinds[kind] if kind != NO_KIND else None
             run_ms = expected(self._demand, region, node, self._facts).run_ms
             found = quote(self._demand.shapes[max(variant, 0)], prices, run_ms)
-            self._known[key] = _covers(self._demand.total, found.total) and _covers(
-                self._demand.per_hour, found.per_hour
-            )
+            self._known[key] = within_budget(self._demand, found)
         return self._known[key]
-
-
-def _covers(bound: Money | None, price: Money | None) -> bool:
-    if bound is None:
-        return price is not None
-    return (
-        price is not None
-        and bound.currency == price.currency
-        and price.total_nanos <= bound.total_nanos
-    )

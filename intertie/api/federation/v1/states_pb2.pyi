@@ -72,6 +72,7 @@ class FailureClass(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     FAILURE_CLASS_ENVIRONMENT: _ClassVar[FailureClass]
     FAILURE_CLASS_TIME_LIMIT: _ClassVar[FailureClass]
     FAILURE_CLASS_UNKNOWN: _ClassVar[FailureClass]
+    FAILURE_CLASS_BUDGET: _ClassVar[FailureClass]
 
 class WaitReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -147,6 +148,7 @@ FAILURE_CLASS_USER: FailureClass
 FAILURE_CLASS_ENVIRONMENT: FailureClass
 FAILURE_CLASS_TIME_LIMIT: FailureClass
 FAILURE_CLASS_UNKNOWN: FailureClass
+FAILURE_CLASS_BUDGET: FailureClass
 WAIT_REASON_UNSPECIFIED: WaitReason
 WAIT_REASON_NO_CAPACITY: WaitReason
 WAIT_REASON_FRAGMENTED: WaitReason

@@ -125,16 +125,18 @@ class GetGrantsResponse(_message.Message):
     def __init__(self, grants: _Optional[_Iterable[_Union[SignedGrant, _Mapping]]] = ...) -> None: ...
 
 class SignedGrant(_message.Message):
-    __slots__ = ("grant", "index", "proof", "envelope")
+    __slots__ = ("grant", "index", "proof", "envelope", "observation")
     GRANT_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     PROOF_FIELD_NUMBER: _ClassVar[int]
     ENVELOPE_FIELD_NUMBER: _ClassVar[int]
+    OBSERVATION_FIELD_NUMBER: _ClassVar[int]
     grant: bytes
     index: int
     proof: _containers.RepeatedScalarFieldContainer[bytes]
     envelope: bytes
-    def __init__(self, grant: _Optional[bytes] = ..., index: _Optional[int] = ..., proof: _Optional[_Iterable[bytes]] = ..., envelope: _Optional[bytes] = ...) -> None: ...
+    observation: bytes
+    def __init__(self, grant: _Optional[bytes] = ..., index: _Optional[int] = ..., proof: _Optional[_Iterable[bytes]] = ..., envelope: _Optional[bytes] = ..., observation: _Optional[bytes] = ...) -> None: ...
 
 class GetStatementRequest(_message.Message):
     __slots__ = ("payer", "start_ms", "end_ms")

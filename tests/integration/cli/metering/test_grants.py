@@ -6,15 +6,15 @@ from typing import Any
 
 import pytest
 
-CAP_IS_PASSED = 2**50
+CAP_IS_PASSED = 3_600_000
 
 
 @pytest.fixture(scope="module")
 def used(place: Any) -> Any:
-    """A federation in which one task has used three core minutes."""
+    """A federation in which one task has used 900 core milliseconds."""
     run = place.run_of(place.submit("capped"))
     for interval in (1, 2, 3):
-        place.log.usage(run, quantity=60_000, interval=interval)
+        place.log.usage(run, quantity=300, interval=interval)
     place.publish()
     place.capped = run
     return place
@@ -53,8 +53,8 @@ def test_a_second_pull_asks_for_no_grant_again(used: Any, tmp_path: Path) -> Non
 
 def test_a_pull_that_broke_before_its_grants_is_made_good(used: Any, tmp_path: Path) -> None:
     pull(used, tmp_path)
-    (kept,) = (tmp_path / "grants").iterdir()
-    kept.unlink()
+    for kept in (tmp_path / "grants").iterdir():
+        kept.unlink()
     assert "no_grant" in reasons(verify(used, tmp_path)[1])
     (tmp_path / used.log.origin / "granted").unlink()
     assert pull(used, tmp_path)["grants"] == 1
@@ -73,7 +73,7 @@ def test_a_grant_that_the_federation_did_not_have_is_asked_for_again(
     assert pull(used, tmp_path)["grants"] == 1
 
 
-def test_a_project_gets_its_own_grants_and_an_operator_none(used: Any, tmp_path: Path) -> None:
+def test_a_project_gets_its_own_grants_and_so_does_an_operator(used: Any, tmp_path: Path) -> None:
     assert pull(used, tmp_path / "own", "project/demo/ann")["grants"] == 1
     assert verify(used, tmp_path / "own")[1]["grants_checked"] == 1
     assert pull(used, tmp_path / "other", "project/other/bob")["grants"] == 0
@@ -81,7 +81,17 @@ def test_a_project_gets_its_own_grants_and_an_operator_none(used: Any, tmp_path:
     region = tmp_path / "region"
     used.ok("metering", "pull", str(region), identity="eu:operator/joe")
     code, told = verify(used, region)
-    assert (code, told["grants_checked"]) == (0, None)
+    assert (code, told["grants_checked"]) == (0, 1)
+
+
+def test_a_grant_without_its_observation_does_not_verify(used: Any, tmp_path: Path) -> None:
+    pull(used, tmp_path)
+    (kept,) = (tmp_path / "grants").glob("*.json")
+    kept.write_text(json.dumps(json.loads(kept.read_text()) | {"observation": ""}))
+    policy = str(tmp_path / "trust.policy")
+    result = used.cli("metering", "verify", "--policy", policy, str(tmp_path))
+    assert result.exit_code != 0
+    assert kept.name in result.stderr
 
 
 def test_grants_of_another_key_are_refused(used: Any, tmp_path: Path) -> None:

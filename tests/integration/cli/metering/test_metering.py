@@ -13,11 +13,11 @@ from intertie.metering.log.trust import parse_trust
 
 @pytest.fixture(scope="module")
 def used(place: Any) -> Any:
-    """A federation in which one task has used three core minutes, in as many records."""
+    """A federation in which one task has used 900 core milliseconds, in three records."""
     run = place.run_of(place.submit("used"))
     place.log.append(records.heartbeat("eu", 1))
     for interval in (1, 2, 3):
-        place.log.usage(run, quantity=60_000, interval=interval)
+        place.log.usage(run, quantity=300, interval=interval)
     place.publish()
     return place
 
@@ -146,7 +146,7 @@ def test_a_receipt_is_fetched_and_checked_offline(used: Any, tmp_path: Path) -> 
     policy = str(tmp_path / "trust.policy")
     told = used.json(*arguments, policy)
     assert told["ok"] is True
-    assert told["record"]["quantity"] == 60_000
+    assert told["record"]["quantity"] == 300
     assert "OK: the record stands in the log" in used.ok(*arguments, policy)
     receipt.write_bytes(receipt.read_bytes().replace(b"index 1\n", b"index 2\n"))
     result = used.cli(*arguments, policy)
@@ -166,9 +166,10 @@ def test_a_statement_adds_up_and_tells_useful_from_lost(used: Any) -> None:
     assert "the lines add up to the total" in text
     told = used.json("bill", "statement", "--payer", "demo", identity="billing/acme")
     (line,) = told["statement"]["lines"]
-    assert (line["quantity"], line["pricing_quantity"]) == (180_000, "0.050000000")
+    assert (line["quantity"], line["pricing_quantity"]) == (900, "0.000250000")
     (total,) = told["statement"]["totals"]
-    assert total["amount"] == {"currency": "EUR", "units": 0, "nanos": 180_000_000}
+    assert total["amount"] == {"currency": "EUR", "units": 0, "nanos": 0}
+    assert total["exact"].rstrip("0") == "0.0009"
     assert told["envelope"]
 
 

@@ -19,6 +19,7 @@ from intertie.metering.log.checkpoint import Checkpoint, cosign, sign
 from intertie.metering.log.merkle import CompactRange
 from intertie.metering.log.note import Signer
 from intertie.metering.log.trust import Trust, print_trust
+from intertie.metering.observation import Observation
 from intertie.model.meters import HOUR_MS
 from intertie.sdk.metering.directory import LogDirectory
 
@@ -41,7 +42,8 @@ class Log:
             region="r1",
             project="p",
             payer="p",
-            maximum={"cpu.held_core_ms": 200_000},
+            assigned_ms=NOON,
+            resources={"cpu.held_core_ms": 200_000},
             price_version="v",
             policy_sha256="ab" * 32,
             spec_sha256="ee" * 32,
@@ -85,7 +87,9 @@ class Log:
         (folder / "grant.keys").write_text(f"grant-key {GRANTS.key.public.hex()}\n")
         (folder / "grants").mkdir()
         (found,) = sign_grants([self.grant.encode()], GRANTS)
+        observed = Observation(grant=self.grant, until_ms=2 * NOON, ended=True, billable_ms=1_000)
         state = {
+            "observation": b64encode(observed.sign(GRANTS)).decode(),
             "grant": b64encode(found.grant).decode(),
             "index": found.index,
             "proof": [b64encode(part).decode() for part in found.proof],
@@ -159,7 +163,7 @@ def test_an_honest_log_with_its_grants_is_ok(tmp_path: Path) -> None:
     assert result.exit_code == 0, result.output
     assert "checked: 1 grants" in result.stdout
     (tmp_path / "grant.keys").unlink()
-    assert "not checked" in verify(tmp_path, policy).stdout
+    assert "no_grant" in verify(tmp_path, policy).stdout
 
 
 def test_a_grant_that_the_key_did_not_sign_names_the_file(tmp_path: Path) -> None:

@@ -240,7 +240,7 @@ def test_work_is_expected_to_take_no_longer_than_it_may_run(
     for timeout, fits in ((0, False), (60_000, True)):
         run = RunSpec(command=("true",), timeout=timeout)
         (verdict,) = plan(room, pick, spec(run=run, budget=minute, estimate=estimate)).verdicts
-        assert verdict.feasible is fits, verdict.checks
+        assert verdict.feasible is (fits or estimate is None), verdict.checks
     assert verdict.success_ms is not None
     assert verdict.success_ms < 61_000
 

@@ -1,0 +1,72 @@
+"""Budgets and usage limits under the simulator's faults. One core-second costs one euro."""
+
+import json
+from collections import Counter
+from dataclasses import replace
+from functools import partial
+
+import pytest
+
+from federation.domain.core import FederationCore
+from federation.domain.ledger import Reservation
+from federation.domain.routing.known.prices import Prices
+from intertie.billing.prices import PriceList
+from intertie.metering.grant import parse_grant
+from intertie.model.money import Money
+from intertie.model.spec import Budget
+from intertie.twin.engine.history import Committed, Entry
+from intertie.twin.swarm.draw import draw
+from intertie.twin.swarm.run import simulate
+from intertie.values import changed
+
+CPU = "cpu.held_core_ms"
+PRICES = Prices(PriceList("prices-1", "EUR", 9, {CPU: Money("EUR", 3_600)}))
+
+
+class Books:
+    """Follows all commits, and checks after each that no budget is overdrawn."""
+
+    def __init__(self, total: Money) -> None:
+        self.total = total
+        self.millicores: dict[str, int] = {}
+        self.reservations: dict[str, Reservation] = {}
+        self.recorded: Counter[str] = Counter()
+
+    def limit(self, grant: str) -> int:
+        return self.millicores[grant] * self.reservations[grant].granted_ms // 1000
+
+    def see(self, entry: Entry) -> None:
+        accounts = set()
+        for kind, key, row in entry.rows if isinstance(entry, Committed) else ():
+            if isinstance(row, Reservation):
+                self.reservations[key] = row
+                accounts.add(row.account)
+            elif kind == "grant" and isinstance(row, bytes):
+                self.millicores[key] = parse_grant(row).resources[CPU]
+            elif kind == "pending" and key.endswith(CPU) and isinstance(row, bytes):
+                record = json.loads(row)
+                self.recorded[record.get("grant_sha256", "")] += record["quantity"]
+        for account in accounts - {""}:
+            grants = [key for key, row in self.reservations.items() if row.account == account]
+            assert sum(map(self.limit, grants)) <= self.total.units * 1000
+
+
+@pytest.mark.parametrize("seed", range(9))
+def test_budgets_hold_and_honest_usage_is_billable(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    priced = partial(FederationCore, prices=PRICES)
+    monkeypatch.setattr("intertie.twin.parts.federation.FederationCore", priced)
+    plan, books = draw(seed), Books(Money("EUR", (8, 25, 70)[seed % 3]))
+    asks = tuple(
+        replace(ask, spec=changed(ask.spec, budget=Budget(total=books.total)))
+        if ask.spec is not None and index % 4
+        else ask
+        for index, ask in enumerate(plan.asks)
+    )
+    faults = tuple(fault for fault in plan.faults if "restore" not in fault.kind)
+    result = simulate(replace(plan, asks=asks, faults=faults), watch=books.see)
+    assert not result.violations
+    assert any(row.limited for row in books.reservations.values())
+    for grant in books.reservations:
+        assert books.recorded[grant] <= books.limit(grant)
