@@ -26,7 +26,7 @@ def check_against(policy: Policy, spec: TaskSpec) -> None:
     zones = {zone.name: zone.paths for zone in policy.zones}
     for field in ("within", "not_within"):
         for i, area in enumerate(getattr(residency, field)):
-            if area not in zones and (fault := _fault(area)):
+            if area not in zones and (fault := place_error(area)):
                 hint = nearest(area, zones)
                 told = f"there is no zone {area[:80]!r} in the policy, and no such place{hint}"
                 found.add(f"residency.{field}[{i}]", f"{told} ({fault})", remedy=_SET_ONE)
@@ -35,7 +35,8 @@ def check_against(policy: Policy, spec: TaskSpec) -> None:
     found.raise_if_any()
 
 
-def _fault(area: str) -> str:
+def place_error(area: str) -> str:
+    """Return why a text is no jurisdiction path with ISO 3166 codes; empty if it is one."""
     return path_fault(area) or code_fault(Jurisdiction(tuple(area.split("/"))))
 
 

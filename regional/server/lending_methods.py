@@ -22,7 +22,9 @@ from intertie.model.lending import (
 )
 from intertie.model.names import PROJECT
 from intertie.model.spec import Kind
+from intertie.model.tags import nearest
 from intertie.ports import IdSource, Store
+from intertie.residency.reading import decode_policy
 from intertie.store.codec import decoder
 from intertie.store.pump import Pump
 from intertie.transport.call import Context
@@ -31,6 +33,8 @@ from intertie.wire.mapping import mapper
 from regional.domain.core import REQUESTS, SHARD
 from regional.domain.events import CreateReclaim, ReturnReclaim, SetLending
 from regional.domain.lending.lender import LENDING, ONLY, RECLAIM, RECLAIMS
+from regional.domain.residence import ONLY as POLICY_KEY
+from regional.domain.residence import POLICY, KnownPolicy
 from regional.server.paging import Pages, check_reason, check_request_id, page_size
 
 LENDING_PB = mapper(Lending, lending_pb2.Lending)
@@ -87,6 +91,12 @@ class LendingMethods:
             )
         policy = LENDING_PB.from_pb(request.policy, "policy")
         check_policy(policy)
+        row = self._pump.drive.view.get(POLICY, POLICY_KEY)
+        classes = dict(decode_policy(row.body).data_classes) if isinstance(row, KnownPolicy) else {}
+        for name in policy.data_classes:
+            if classes and name not in classes:
+                problem = f"unknown data class {name!r}{nearest(name, classes)}"
+                raise invalid("policy.data_classes", problem, remedy="See `intertie policy get`.")
 
         def make(ticket: int, digest: str) -> SetLending:
             return SetLending(

@@ -44,6 +44,18 @@ def node_to_pb(core: RegionCore, node: Node) -> pb.Node:
     return message
 
 
+def missing_node_to_pb(core: RegionCore, node: str) -> pb.Node:
+    """A node that is known only by its runs."""
+    next_, due_ms = outlook(core, node)
+    return pb.Node(
+        name=f"nodes/{node}",
+        reachability="REACHABILITY_UNKNOWN",
+        runs=len(core.held_by(node).runs),
+        next=next_,
+        next_time=_instant(due_ms),
+    )
+
+
 def run_to_pb(core: RegionCore, run: RegionRun) -> pb.PoolRun:
     """A run."""
     message = pb.PoolRun(

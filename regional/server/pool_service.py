@@ -32,11 +32,12 @@ from intertie.wire.tasks import spec_from_pb
 from intertie.wire.tokens import Tokens
 from regional.domain.core import DONE, LISTED, REQUESTS, RUN, SHARD, RegionCore
 from regional.domain.events import Adjust, CreateNative, Evict, RemoveNode
+from regional.domain.nodes.outlook import missing_nodes
 from regional.domain.runs.run import RegionRun, key_of
 from regional.server.failure_methods import FailureMethods, node_id
 from regional.server.lending_methods import LendingMethods
 from regional.server.paging import Pages, check_reason, check_request_id, page_size
-from regional.server.pool_messages import node_to_pb, run_to_pb
+from regional.server.pool_messages import missing_node_to_pb, node_to_pb, run_to_pb
 
 MAX_ADJUSTMENTS = 10_000
 MAX_QUANTITY = 1 << 53
@@ -97,11 +98,11 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         size = page_size(request.page_size)
         after = self._pages.opened("nodes", (), request.page_token)
         core = self._core()
-        nodes = core.nodes
+        nodes = [*core.nodes, *missing_nodes(core)]
         names = sorted(name for name in nodes if name > after)
         more = names[size - 1] if len(names) > size else ""
         return pb.ListNodesResponse(
-            nodes=[node_to_pb(core, nodes[name]) for name in names[:size]],
+            nodes=[self._node(name) for name in names[:size]],
             next_page_token=self._pages.sealed("nodes", (), more),
         )
 
@@ -112,6 +113,8 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
 
     def _node(self, name: str) -> pb.Node:
         core = self._core()
+        if name not in core.nodes and name in missing_nodes(core):
+            return missing_node_to_pb(core, name)
         if name not in core.nodes:
             raise error(
                 Reason.NOT_FOUND,

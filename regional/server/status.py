@@ -17,6 +17,7 @@ from intertie.transport.server import Server
 from regional.config import Config
 from regional.domain.core import RegionCore
 from regional.domain.failures.restored import OlderCopy
+from regional.domain.nodes.outlook import missing_nodes
 from regional.domain.nodes.pool import Node
 
 _MS = 1_000_000
@@ -89,7 +90,7 @@ def add_status(
 
     async def nodes(now: Now) -> Iterable[Condition]:
         found = sorted(core().nodes.values(), key=lambda node: node.id)
-        return [_node(node, now) for node in found]
+        return [*(_node(node, now) for node in found), *map(_missing, missing_nodes(core()))]
 
     sources: Sequence[Callable[[Now], Awaitable[Iterable[Condition]]]] = (
         own.store(id_, pump),
@@ -119,6 +120,17 @@ def _restored(id_: str, copy: OlderCopy | None, nodes: Sequence[str]) -> Conditi
         have=f"restored from an older copy; guests wait for {awaited}" if awaited else "known",
         holds=not awaited,
         runbook="A restored region",
+    )
+
+
+def _missing(node: str) -> Condition:
+    return Condition(
+        subject=f"nodes/{node}",
+        name="node",
+        need=Reachability.REACHABLE.value,
+        have="has runs, and has not connected since the scheduler started",
+        holds=False,
+        runbook="A node that never comes back",
     )
 
 

@@ -54,10 +54,10 @@ def remedy_for(
         if NO_OFFER in best.assumed:
             return f"{best.region} can run it, but did not say in time when it could start."
         if _lends_no_more(demand, best, members.get(best.region)):
-            owner = f"The owner of {best.region} lends no more now: it starts when"
+            owner = f"The owner of {best.region} lends too little now: it starts when"
             if guests.get(best.region):
                 return f"{owner} a guest there ends, or more is lent."
-            return f"{owner} the owner gives back what was reclaimed, or lends more."
+            return f"{owner} more is lent, or if it asks for less."
         return _when_full(demand, best, classes)
     failed = {check.name: check for check in best.checks if not check.holds}
     if "residency" in failed:  # of the nearest, so of all
@@ -144,11 +144,9 @@ def _dearer(check: Check, v: Verdict, demand: Demand) -> str:
     for field, limit, price in limits:
         if limit is not None and limit.currency != price.currency:
             return f"{v.region} quotes {check.have}: give the budget in that currency."
-        if limit is not None and limit.total_nanos < price.total_nanos:
+        applies = field == "per_hour" or demand.work.source == "estimate"
+        if applies and limit is not None and limit.total_nanos < price.total_nanos:
             changes.append(f"Raise `budget.{field}` above {price}.")
-            if field == "total" and demand.work.source != "estimate":
-                assumed = format_millis(demand.work.ms)
-                changes.append(f"That assumes {assumed}: set `estimate.duration` if it takes less.")
     return " ".join(changes)
 
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from federation.server.task.filters import Filter, parse_filter
 from federation.server.task.reads import Tasks, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
-from intertie.errors import Reason, error, invalid
+from intertie.errors import CallerError, Reason, error, invalid
 from intertie.model.names import RunName, TaskName, order_of_id
 from intertie.model.tags import nearest
 from intertie.model.task import Run, StoredFile, Task, TaskEvent
@@ -61,7 +61,11 @@ class Lists:
                 remedy = "Name a region of `intertie region list`."
                 raise invalid("filter", f"unknown region {value[:60]!r}{hint}", remedy=remedy)
             if field == "group" and value:
-                TaskName.parse(f"projects/{project}/tasks/{value}", "filter")
+                try:
+                    TaskName.parse(f"projects/{project}/tasks/{value}")
+                except CallerError:
+                    remedy = "Use the whole GROUP of `intertie task list -o wide`."
+                    raise invalid("filter", f"{value[:60]!r} is no group", remedy=remedy) from None
 
     async def _matching(
         self, project: str, wanted: Filter, size: int, before: str

@@ -11,10 +11,11 @@ from rich.progress import BarColumn, Progress, TextColumn
 
 from intertie.cli.calling import open_pool, region_of, run
 from intertie.cli.options import Format, Output
-from intertie.cli.printing import Column, View, progress_is_shown
+from intertie.cli.printing import Column, View, notice, progress_is_shown
 from intertie.cli.shown import age, cores, duration, instant, size
 from intertie.errors import invalid
 from intertie.model.lending import WHOLE, Hours, Lending, Quantity, Reclaim, ReclaimState
+from intertie.model.tags import nearest
 from intertie.model.units import format_milli, parse_bytes, parse_milli, parse_millis
 from intertie.sdk.pool import PoolClient
 from intertie.sdk.protojson import json_of
@@ -137,6 +138,11 @@ def lend(
 
     async def ask() -> Lending:
         async with open_pool(ctx) as client:
+            nodes = [node.capability async for node in client.list_nodes()]
+            models = tuple({device.model for node in nodes if node for device in node.devices})
+            for model in policy.models:
+                if model not in models:
+                    notice(f"warning: models: no node has {model!r}{nearest(model, models)}")
             return await client.set_lending_policy(policy, reason, etag)
 
     view.one(run(ask()), output)

@@ -137,7 +137,8 @@ def _note(node: Node) -> str:
     aside = node.quarantine
     kept = f"set aside {age(aside.since_ms)} ago by {aside.by}: {aside.reason}" if aside else ""
     is_reachable = node.reachability is Reachability.REACHABLE
-    lost = "" if is_reachable else f"unreachable for {age(node.seen_ms)}"
+    since = f"for {age(node.seen_ms)}" if node.seen_ms else "since the scheduler started"
+    lost = "" if is_reachable else f"unreachable {since}"
     return "; ".join(filter(None, (lost, kept, scheduled(node.next, node.next_ms))))
 
 

@@ -9,9 +9,11 @@ from typing import Any
 
 import yaml
 
-from intertie.errors import CallerError, Reason, error
+from intertie.errors import CallerError, Reason, error, invalid
 from intertie.model.spec import DataItem, Residency, TransferBasis
+from intertie.model.tags import nearest
 from intertie.residency import OnDeny, Policy, Ruling, Stop, decide, may_leave, want
+from intertie.residency.areas import place_error
 from intertie.residency.reading import read_policy
 from intertie.sdk.specfile import load_value, located
 from intertie.sdk.strictyaml import MAX_BYTES, Node, parse
@@ -119,11 +121,27 @@ def load_cases(path: Path) -> Cases:
 
 
 def judge(policy: Policy, cases: Cases, today: str) -> list[Judged]:
-    """Every case with its verdict, in order."""
+    """Every case with its verdict, in order. Raises INVALID_FIELD for an unknown name."""
+    for i, case in enumerate(cases.cases):
+        _check_names(f"cases[{i}]", policy, case)
     return [
         Judged(number, case, _ruling(policy, case, case.day or cases.day or today))
         for number, case in enumerate(cases.cases, 1)
     ]
+
+
+def _check_names(field: str, policy: Policy, case: Case) -> None:
+    """An unknown name is always refused, so a mistyped case would pass without testing a rule."""
+    zones, classes = tuple(zone.name for zone in policy.zones), dict(policy.data_classes)
+    for area in (*case.within, *case.not_within):
+        if area not in zones and place_error(area):
+            raise invalid(field, f"unknown zone or place {area!r}{nearest(area, zones)}")
+    for place in (case.place, case.source, case.to):
+        if place and (problem := place_error(place)):
+            raise invalid(field, problem)
+    if case.data_class and case.data_class not in classes:
+        hint = nearest(case.data_class, classes)
+        raise invalid(field, f"unknown data class {case.data_class!r}{hint}")
 
 
 def _ruling(policy: Policy, case: Case, day: str) -> Ruling:

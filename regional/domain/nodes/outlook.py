@@ -56,6 +56,11 @@ def tell_return(core: "RegionCore", node: str) -> None:
             core.upward.tell(after)
 
 
+def missing_nodes(core: "RegionCore") -> list[str]:
+    """Return the nodes that have runs but have not connected since the scheduler started."""
+    return sorted(node for node, held in core.held.items() if held.runs and node not in core.nodes)
+
+
 def outlook(core: "RegionCore", node: str) -> tuple[str, int]:
     """What happens next to a node that is out of touch, and when (UTC ms, 0 = not scheduled)."""
     known = core.nodes.get(node)

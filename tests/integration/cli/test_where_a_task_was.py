@@ -107,3 +107,12 @@ def test_a_case_that_does_not_hold_fails_the_policy_test(
     policy = str(EXAMPLES / "policy.yaml")
     done = CliRunner().invoke(app, ["policy", "test", str(cases), "--policy", policy])
     assert done.exit_code == code, done.output
+
+
+def test_a_case_with_a_mistyped_zone_does_not_pass_as_refused(tmp_path: Path) -> None:
+    cases = tmp_path / "cases.yaml"
+    cases.write_text("cases: [{within: [EUU], place: DE, expect: refused}]")
+    policy = str(EXAMPLES / "policy.yaml")
+    done = CliRunner().invoke(app, ["policy", "test", str(cases), "--policy", policy])
+    assert done.exit_code != 0
+    assert "the nearest is EU" in done.output

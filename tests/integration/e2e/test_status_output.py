@@ -50,9 +50,12 @@ async def test_a_task_past_its_estimate_is_overdue_and_a_cancelled_one_is_stoppi
 
 
 async def test_an_unreachable_node_says_since_when(cluster: RealCluster, person: Person) -> None:
-    del person
-    cluster.crash("agent-1")
+    run = await person.running(await person.submit("sleep 600"))
     try:
+        cluster.crash(run.node)
         eventually_sync(lambda: "unreachable for " in cluster.cli("node", "list").stdout)
+        cluster.crash("region")
+        cluster.start("region")
+        eventually_sync(lambda: "unreachable since " in cluster.cli("node", "list").stdout)
     finally:
         cluster.heal()

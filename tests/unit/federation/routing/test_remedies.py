@@ -76,8 +76,7 @@ def test_what_an_owner_lends_no_more_of_is_not_called_full(room: Any, spec: Any,
     for region, request in pick.sends(effects, OfferRequest):
         effects = room.offer(request, region, units=0, units_now=0)
     assert pick.one(effects, Reply).value.remedy == (
-        "The owner of eu lends no more now: it starts when the owner gives back what was reclaimed,"
-        " or lends more."
+        "The owner of eu lends too little now: it starts when more is lent, or if it asks for less."
     )
 
 
