@@ -195,7 +195,8 @@ class Application:
             kill_ms=settings.kill_ms,
             node=f"{settings.trust_domain}/{settings.region}/{settings.node}@{settings.scheduler}",
         )
-        self._process, self.keeping = process, Supervision(process, pump.tell, folders.slot)
+        self._process = process
+        self.keeping = Supervision(process, pump.tell, folders.slot, folders.has_outputs)
         connection = Connection(
             channels,
             scheduler=settings.scheduler,

@@ -74,6 +74,7 @@ class ProcessEnd(Value, frozen=True, kw_only=True):
     cpu_ms: int = 0
     memory_peak: int = 0
     log_bytes: int = 0
+    has_outputs: bool = False
     lost: bool = False
 
 
@@ -176,6 +177,8 @@ class Collected(Value, frozen=True, kw_only=True):
     saved: SavedCheckpoint | None = None
     fault: str = ""
     """Why an output is missing, empty if none is."""
+    warning: str = ""
+    """What was left out of the outputs or logs; does not fail the run."""
     tail: str = ""
     """The digest of its last words, for the signature of a failure; empty if it said nothing."""
 

@@ -350,7 +350,7 @@ class Processes:
             return False
         order = self._core.orders[run.key]
         saves = bool(run.checkpoint_interval_ms) and not over.by_itself
-        return bool(order.outputs or end.log_bytes or saves or end.lost)
+        return bool(order.outputs or end.has_outputs or end.log_bytes or saves or end.lost)
 
     def _collect(self, run: NodeRun) -> None:
         assert run.end is not None, f"{run.key} is collected before its end"
@@ -374,6 +374,8 @@ class Processes:
             run = core.saving.with_offer(run, event.saved)
         assert run.end is not None, f"{run.key} is collected before its end"
         missing = {"output": event.fault} if event.fault and run.end.by_itself else {}
+        if event.warning:
+            missing["output_warning"] = event.warning
         words = {"tail": event.tail} if event.tail and not run.end.by_itself else {}
         end = changed(
             run.end,

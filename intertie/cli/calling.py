@@ -4,6 +4,7 @@ Must not know any command.
 """
 
 import asyncio
+import logging
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -29,6 +30,16 @@ T = TypeVar("T")
 INTERRUPTED = 130
 RETRY_S = 3.0
 """How long a call is tried again when nothing answers."""
+
+
+class _Notices(logging.Handler):
+    """Prints the SDK's warnings about files that were left out."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        notice(f"notice: {record.getMessage()}")
+
+
+logging.getLogger("intertie.files").addHandler(_Notices())
 
 
 def open_client(ctx: typer.Context, project: str = "") -> "Client":

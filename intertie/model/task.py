@@ -50,12 +50,19 @@ class StoredFile(Value, frozen=True, kw_only=True):
     """A file in a blob root: an output (by its path) or a log (by `stdout`, `stderr`).
 
     `start` is the absolute offset of the first byte kept: a bounded log loses its oldest bytes.
+    An output has the fields of `FileRef`, and the `rank` that wrote it.
     """
 
     path: str
     sha256: str
     size: int
     start: int = 0
+    mode: int = 0o644
+    mtime_ns: int = 0
+    directory: bool = False
+    symlink: str = ""
+    hardlink: str = ""
+    rank: int = 0
 
 
 class Run(Value, frozen=True, kw_only=True):

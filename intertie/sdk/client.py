@@ -32,9 +32,11 @@ from intertie.residency.payload import without_payload
 from intertie.sdk.calls.batches import Batches
 from intertie.sdk.calls.client import ServiceClient
 from intertie.sdk.calls.following import follow
+from intertie.sdk.calls.log_gaps import mark_gaps
 from intertie.sdk.calls.nearness import measure, measured, needs_measuring
+from intertie.sdk.calls.outputs import download_outputs, list_outputs
 from intertie.sdk.calls.packing import Packed, pack
-from intertie.sdk.calls.reading import STREAMS, download, read_log
+from intertie.sdk.calls.reading import STREAMS, read_log
 from intertie.sdk.calls.status import ask_status
 from intertie.sdk.calls.uploading import OnProgress, Uploader
 from intertie.sdk.calls.watching import OnTask, wait_all, watch
@@ -43,7 +45,6 @@ from intertie.sdk.contexts import Context, load_contexts
 from intertie.sdk.resources import (
     REGION,
     RTT,
-    TASK_OUTPUT,
     Created,
     LogChunk,
     Region,
@@ -396,7 +397,7 @@ class Client(ServiceClient):
     ) -> AsyncIterator[bytes]:
         """The bytes of one log of one run (0 = the newest); goes on by offset after a break.
 
-        `rank`: of which node of a gang.
+        `rank`: of which node of a gang. A line `[intertie: N bytes omitted; ...]` marks each gap.
         """
         chunks = self.log_chunks(
             name,
@@ -436,7 +437,9 @@ class Client(ServiceClient):
             follow=follow,
             rank=rank,
         )
-        async with aclosing(chunks) as opened:
+        async with aclosing(
+            mark_gaps(chunks, None if tail_bytes else offset, follow=follow)
+        ) as opened:
             async for chunk in opened:
                 yield chunk
 
@@ -447,17 +450,53 @@ class Client(ServiceClient):
         return follow(self.connection, TaskName.parse(name), streams)
 
     async def list_outputs(self, name: str) -> AsyncIterator[TaskOutput]:
-        """The results of a task, by path."""
-        request = pb.ListTaskOutputsRequest(parent=name, page_size=PAGE)
-        async for page in self._pages("ListTaskOutputs", request):
-            for output in page.outputs:
-                yield TASK_OUTPUT.from_pb(output)
+        """Yield the declared outputs of a task, of all its runs and ranks, sorted by path."""
+        for output in await list_outputs(self.connection, await self.get_task(name)):
+            yield output
+
+    async def download_outputs(
+        self,
+        name: str,
+        directory: Path,
+        outputs: Sequence[TaskOutput] | None = None,
+        *,
+        force: bool = False,
+        on_progress: OnProgress | None = None,
+    ) -> list[Path]:
+        """Download a task's output tree and return the local path of each entry.
+
+        Args:
+            name: full name of the task.
+            directory: the target; created if missing.
+            outputs: some entries from `list_outputs`; all by default.
+            force: overwrite existing files (docs/files.md).
+            on_progress: called with the bytes received so far.
+
+        Raises:
+            IntertieError: ALREADY_EXISTS for a conflict, before anything is written;
+                DIGEST_MISMATCH if the region sends other content than it listed.
+        """
+        task = await self.get_task(name)
+        if outputs is None:
+            outputs = await list_outputs(self.connection, task)
+        return await download_outputs(
+            self.connection, task, outputs, directory, on_progress, force=force
+        )
 
     async def download_output(
-        self, name: str, output: TaskOutput, folder: Path, on_progress: OnProgress | None = None
+        self,
+        name: str,
+        output: TaskOutput,
+        folder: Path,
+        on_progress: OnProgress | None = None,
+        *,
+        force: bool = False,
     ) -> Path:
-        """Write a result below a folder, whole and with the right digest or not at all."""
-        return await download(self.connection, name, output, folder, on_progress)
+        """Download one entry from `list_outputs`, as `download_outputs` does."""
+        (path,) = await self.download_outputs(
+            name, folder, [output], force=force, on_progress=on_progress
+        )
+        return path
 
     # --- regions ---------------------------------------------------------------------------------
 

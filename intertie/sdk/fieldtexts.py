@@ -21,8 +21,8 @@ FIELDS: Mapping[str, str] = {
     "TaskSpec.data": "Inputs that are somewhere already.",
     "TaskSpec.model_weights": "Weights that are somewhere already.",
     "TaskSpec.checkpoint": "How it saves its state, so that another node can go on from there.",
-    "TaskSpec.outputs": "Results that the region keeps and you can download: at most 10,000 "
-    "files, whose paths have 1 MB together.",
+    "TaskSpec.outputs": "Results that the region keeps and you can download: at most 100,000 "
+    "files. If not given, all of INTERTIE_OUTPUT_DIR is kept.",
     "TaskSpec.residency": "Where the task and its data may be. A hard bound, checked four times.",
     "TaskSpec.tolerance": "What it can bear.",
     "TaskSpec.objective": "What to prefer among regions that all may and can run it.",
@@ -35,7 +35,7 @@ FIELDS: Mapping[str, str] = {
     "RunSpec.function": "Digest of a pickled call; only the library writes it.",
     "RunSpec.variants": "What differs by hardware or software; the first that applies is taken.",
     "RunSpec.workdir": "Folder, beside this file, that becomes the work directory. .intertieignore"
-    " in it excludes files, as .gitignore does.",
+    " excludes files; where there is none, .gitignore does.",
     "RunSpec.files": "Single files beside this file, or blobs by digest, uploaded by your project.",
     "RunSpec.env": "Environment variables; names that begin with INTERTIE_ are the agent's.",
     "RunSpec.timeout": "Stop it after so long; 0 means never.",
@@ -98,7 +98,7 @@ FIELDS: Mapping[str, str] = {
     "CheckpointSpec.write_time": "How long writing one takes: regions that give less notice are"
     " left out. Needs interval.",
     "CheckpointSpec.size": "How large one is: reading it again counts in what is expected.",
-    "OutputSpec.path": "File or folder below INTERTIE_OUTPUT_DIR.",
+    "OutputSpec.path": "File, directory or glob (`*.pt`, `**/*.json`) below INTERTIE_OUTPUT_DIR.",
     "OutputSpec.uri": "Where to put it.",
     "Residency.within": "Jurisdiction paths: CN, CN/CN-JS, DE/DE-HE/fra1. It stays in one of them.",
     "Residency.not_within": "Jurisdiction paths that it stays out of.",

@@ -112,12 +112,23 @@ class PoolRun(Value, frozen=True, kw_only=True):
 
 
 class TaskOutput(Value, frozen=True, kw_only=True):
-    """A result of a task and the number of the run that made it."""
+    """An entry of a task's output tree (see `FileRef`), and the run and rank that wrote it.
+
+    `stored_path` and `stored_offset` locate its bytes in the region.
+    """
 
     path: str
     sha256: str
     size: int
     run: int
+    mode: int = 0o644
+    mtime_ns: int = 0
+    directory: bool = False
+    symlink: str = ""
+    hardlink: str = ""
+    rank: int = 0
+    stored_path: str = ""
+    stored_offset: int = 0
 
 
 class Created(Value, frozen=True, gc=True):
@@ -136,12 +147,21 @@ class WatchBatch(Value, frozen=True):
 
 
 class LogChunk(Value, frozen=True):
-    """Bytes of a log as the task wrote them, from the absolute `offset` of run `run` on."""
+    """Bytes of a log as the task wrote them, from the absolute `offset` of run `run` on.
+
+    If `omitted` is not 0, that many bytes are missing here, and `data` is a line that says so.
+    """
 
     run: int
     stream: str
     offset: int
     data: bytes
+    omitted: int = 0
+
+    @property
+    def end(self) -> int:
+        """The offset at which the log continues."""
+        return self.offset + (self.omitted or len(self.data))
 
 
 REGION = mapper(Region, region_service_pb2.Region)

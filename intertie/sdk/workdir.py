@@ -1,128 +1,82 @@
-"""Which files of a folder become the task's work directory, with their digests.
+"""List and hash the files that become a task's work directory. Uploads nothing.
 
-`.intertieignore` has the syntax of `.gitignore`. Links are followed inside the folder and refused
-when they leave it, so that nothing is uploaded that a person did not put there. Reads files,
-uploads nothing.
+Everything that is left out is reported as a warning on the logger `intertie.files`.
 """
 
 import hashlib
-import os
+import logging
 import stat
-from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from pathspec import GitIgnoreSpec
-
 from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model.manifest import tree_size
 from intertie.model.spec import FileRef
-from intertie.model.texts import relative_path_fault
+from intertie.model.texts import abbreviated
 from intertie.model.validate.limits import MAX_FILES, MAX_FILES_BYTES
-
-IGNORE_FILE = ".intertieignore"
-ALWAYS_IGNORED = (".git/", "__pycache__/")
-"""Left out unless `.intertieignore` takes them back with `!`."""
+from intertie.sdk.ignore import IGNORE_FILE, IgnoreRules
+from intertie.tree.paths import local_name
+from intertie.tree.reader import RefusedError, TreeReader, broken_links
 
 _FIELD = "run.workdir"
-_CHUNK = 1 << 20
-_REMEDY = f"Exclude it in {IGNORE_FILE}."
-_KINDS = {stat.S_IFSOCK: "socket", stat.S_IFIFO: "pipe", stat.S_IFBLK: "device"}
+
+_log = logging.getLogger("intertie.files")
 
 
-def pack_workdir(directory: Path, ignore: Sequence[str] = ()) -> list[tuple[FileRef, Path]]:
-    """List the files of a folder in the order of their paths, with digests.
-
-    Args:
-        directory: the folder.
-        ignore: patterns beside those of the folder's `.intertieignore`.
+def pack_workdir(directory: Path) -> list[tuple[FileRef, Path]]:
+    """Return the entries of a directory, sorted by path, each with its local path.
 
     Raises:
-        CallerError: a link that leaves the folder, a thing that is no file, too many or too much.
+        CallerError: the directory cannot be read, or has too many files or bytes.
     """
     if not directory.is_dir():
-        raise invalid(_FIELD, f"{directory} is not a folder")
-    root = directory.resolve()
-    spec = GitIgnoreSpec.from_lines([*ALWAYS_IGNORED, *_patterns(root), *ignore])
-    found: list[tuple[str, Path]] = []
-    total = 0
-    for path, file in _walk(root, root, "", spec, frozenset({root})):
-        found.append((path, file))
-        total += file.stat().st_size
-        if len(found) > MAX_FILES:
-            raise _too_large(f"has more than {MAX_FILES} files")
-        if total > MAX_FILES_BYTES:
-            raise _too_large(f"has more than {MAX_FILES_BYTES >> 30} GiB")
-    return [(file_ref(path, file), file) for path, file in sorted(found)]
-
-
-def _patterns(root: Path) -> list[str]:
+        raise invalid(_FIELD, f"{directory} is not a directory")
+    tree = TreeReader(directory.resolve())
     try:
-        return (root / IGNORE_FILE).read_text(encoding="utf-8").splitlines()
-    except FileNotFoundError:
-        return []
-    except (OSError, UnicodeDecodeError) as problem:
-        raise invalid(_FIELD, f"{IGNORE_FILE} cannot be read: {problem}") from None
+        entries = tree.with_digests(_scan(tree))
+    except (OSError, RefusedError) as problem:
+        raise invalid(_FIELD, str(problem), remedy=f"Exclude it in {IGNORE_FILE}.") from None
+    return [(entry, tree.root / local_name(entry.path)) for entry in entries]
 
 
-def _walk(
-    root: Path, folder: Path, prefix: str, spec: GitIgnoreSpec, above: frozenset[Path]
-) -> Iterator[tuple[str, Path]]:
+def _scan(tree: TreeReader) -> tuple[FileRef, ...]:
+    rules = IgnoreRules(tree.root)
+    ignored: list[str] = []
+
+    def select(path: str, is_directory: bool) -> bool:
+        local = tree.root / local_name(path)
+        excluded = rules.excludes(local, is_directory=is_directory)
+        if excluded and local.name != "__pycache__":
+            ignored.append(repr(f"{path}/" if is_directory else path))
+        return not excluded
+
     try:
-        entries = sorted(folder.iterdir())
-    except OSError as problem:
-        raise _refused(prefix, f"cannot be read: {problem.strerror}") from None
-    for entry in entries:
-        path = prefix + entry.name
-        is_folder = entry.is_dir()
-        if spec.match_file(f"{path}/" if is_folder else path):
-            continue
-        fault = relative_path_fault(path)
-        if fault:
-            raise invalid(_FIELD, fault, remedy=_REMEDY)
-        target = _inside(root, entry, path)
-        if is_folder:
-            if target in above:
-                raise _refused(path, "is a link to a folder that it lies in")
-            yield from _walk(root, entry, f"{path}/", spec, above | {target})
-        else:
-            _check_kind(entry, path)
-            yield path, entry
-
-
-def _inside(root: Path, entry: Path, path: str) -> Path:
-    """Where an entry really is; refused if that is outside of the folder."""
-    try:
-        target = entry.resolve(strict=True)
-    except (OSError, RuntimeError):
-        raise _refused(path, "is a link to nothing") from None
-    if not target.is_relative_to(root):
-        raise _refused(path, f"is a link out of the folder, to {target}")
-    return target
-
-
-def _check_kind(entry: Path, path: str) -> None:
-    mode = entry.stat().st_mode
-    if not stat.S_ISREG(mode):
-        raise _refused(path, f"is a {_KINDS.get(stat.S_IFMT(mode), 'device')}, not a file")
+        listing = tree.scan(select, MAX_FILES)
+    except RefusedError:
+        raise _too_large(f"has more than {MAX_FILES} files") from None
+    if tree_size(listing.entries) > MAX_FILES_BYTES:
+        raise _too_large(f"has more than {MAX_FILES_BYTES >> 30} GiB")
+    links = [f"{link.path!r} -> {link.symlink!r}" for link in broken_links(listing.entries)]
+    for what, items in (
+        (f"ignored (see .gitignore, {IGNORE_FILE})", ignored),
+        ("not uploaded", listing.skipped),
+        ("links uploaded without their targets", links),
+    ):
+        if items:
+            _log.warning("%s: %s: %s", _FIELD, what, abbreviated(items, 20))
+    return listing.entries
 
 
 def file_ref(path: str, file: Path) -> FileRef:
-    """The digest and size of one file; a file that its owner may run stays one."""
-    hasher = hashlib.sha256()
-    size = 0
-    try:
-        with file.open("rb") as stream:
-            executable = os.fstat(stream.fileno()).st_mode & stat.S_IXUSR
-            while chunk := stream.read(_CHUNK):
-                hasher.update(chunk)
-                size += len(chunk)
-    except OSError as problem:
-        raise _refused(path, f"cannot be read: {problem.strerror}") from None
-    mode = 0o755 if executable else 0o644
-    return FileRef(path=path, sha256=hasher.hexdigest(), size=size, mode=mode)
-
-
-def _refused(path: str, why: str) -> IntertieError:
-    return invalid(_FIELD, f"{path or '.'} {why}", remedy=_REMEDY)
+    """Hash a file that the user named; a link is followed. Raises OSError."""
+    status = file.stat()
+    with file.open("rb") as stream:
+        return FileRef(
+            path=path,
+            sha256=hashlib.file_digest(stream, "sha256").hexdigest(),
+            size=stream.tell(),
+            mode=status.st_mode & 0o777 | stat.S_IRUSR,
+            mtime_ns=max(status.st_mtime_ns, 1),
+        )
 
 
 def _too_large(why: str) -> IntertieError:

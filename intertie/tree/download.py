@@ -6,6 +6,7 @@ import os
 import stat
 from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 from contextlib import aclosing
+from fnmatch import fnmatchcase
 from functools import cache
 from pathlib import Path
 from typing import BinaryIO
@@ -44,7 +45,7 @@ async def download_tree(
         force: replace existing files, and add hidden names (which shells and editors may execute)
             to directories that are not empty. Never allows a write through a link, in place of a
             directory, or into an existing `.git`.
-        declared: paths that the user named; these may be hidden without `force`.
+        declared: the user's paths or globs; hidden names in them do not need `force`.
 
     Returns:
         Warnings to show to the user.
@@ -115,7 +116,7 @@ def _plan(
             hidden = str(path.relative_to(root))
             if path.name.lower() in _REPOSITORIES:
                 raise _blocked(entry, f"it would change the repository data in {hidden!r}")
-            if not any(f"{name}/".startswith(f"{hidden}/") for name in declared):
+            if not any(_names_hidden(pattern, hidden) for pattern in declared):
                 conflicts[f"write to the hidden path {hidden!r}"] = None
     if conflicts and not force:
         raise error(
@@ -124,6 +125,12 @@ def _plan(
             remedy="Download into an empty directory, or pass --force (force=True in the SDK).",
         )
     return needed
+
+
+def _names_hidden(pattern: str, path: str) -> bool:
+    """Return whether a pattern spells out the leading dot of a hidden path, as a shell requires."""
+    dotted = [part for part in pattern.split("/") if part.startswith(".")]
+    return any(fnmatchcase(path.rpartition("/")[2], part) for part in dotted)
 
 
 def _check_types(paths: Sequence[Path], entry: FileRef) -> None:
@@ -156,7 +163,7 @@ def _blocked(entry: FileRef, why: str) -> IntertieError:
 
 
 def _warnings(root: Path, entries: Sequence[FileRef]) -> list[str]:
-    links, repositories = [], set()
+    links, repositories = [], set[str]()
     for entry in entries:
         repositories |= _REPOSITORIES.intersection(entry.path.lower().split("/"))
         if entry.symlink:

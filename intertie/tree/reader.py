@@ -3,9 +3,9 @@
 import hashlib
 import os
 import stat
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 from intertie.model.manifest import MAX_FILES
 from intertie.model.spec import FileRef
@@ -71,11 +71,12 @@ class TreeReader:
                     elif problem := self._problem(path, status):
                         skipped.append(problem)
                         continue
+                    elif stat.S_ISLNK(status.st_mode):
+                        entries.append(self._link_entry(path, os.readlink(name, dir_fd=fd)))
+                    elif not os.access(name, os.R_OK, dir_fd=fd, follow_symlinks=False):
+                        skipped.append(f"{path!r} cannot be read")
                     elif stat.S_ISDIR(status.st_mode):
                         pending.append(f"{path}/")
-                    elif stat.S_ISLNK(status.st_mode):
-                        target = portable_name(os.readlink(name, dir_fd=fd))
-                        entries.append(FileRef(path=path, symlink=target))
                     else:
                         entries.append(_file_entry(path, status, inodes))
                     is_empty = False
@@ -106,7 +107,7 @@ class TreeReader:
             RefusedError: it has shrunk, or is no longer a regular file of the user.
             OSError: it is missing or unreadable, or its path now contains a link.
         """
-        with open_parent(self.root, entry.path) as (parent, name):
+        with open_parent(self.root, entry.hardlink or entry.path) as (parent, name):
             # O_NONBLOCK: opening a named pipe would wait for a writer.
             fd = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent)
         try:
@@ -117,6 +118,13 @@ class TreeReader:
         finally:
             os.close(fd)
 
+    def _link_entry(self, path: str, target: str) -> FileRef:
+        root, target = portable_name(str(self.root)), portable_name(target)
+        if f"{os.path.normpath(target)}/".startswith(f"{root}/"):
+            # The tree will have another absolute path where it arrives.
+            target = os.path.relpath(target, PurePosixPath(root, path).parent)
+        return FileRef(path=path, symlink=target)
+
     def _problem(self, path: str, status: os.stat_result) -> str:
         kind = stat.S_IFMT(status.st_mode)
         if kind not in (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK):
@@ -124,6 +132,22 @@ class TreeReader:
         if kind == stat.S_IFREG and self.uid not in (None, status.st_uid):
             return f"{path!r} is not the task's own file"
         return relative_path_fault(path)
+
+
+def link_destination(link: FileRef) -> str:
+    """Return the path that a link names, from the tree's root. It may be outside the tree."""
+    return os.path.normpath(PurePosixPath(link.path).parent / link.symlink)
+
+
+def broken_links(entries: Sequence[FileRef]) -> list[FileRef]:
+    """Return the links that lead neither to one of the entries nor into another link."""
+    links = {PurePosixPath(entry.path): entry for entry in entries if entry.symlink}
+    if not links:
+        return []
+    paths = {PurePosixPath(entry.path) for entry in entries}
+    paths |= {parent for path in paths for parent in path.parents}
+    targets = ((link, PurePosixPath(link_destination(link))) for link in links.values())
+    return [link for link, to in targets if to not in paths and links.keys().isdisjoint(to.parents)]
 
 
 def _file_entry(path: str, status: os.stat_result, inodes: dict[tuple[int, int], str]) -> FileRef:

@@ -111,7 +111,7 @@ def _check_update(update: AgentRunUpdate) -> None:
     if not all(0 <= value < MAX_INSTANT_MS for value in instants):
         raise _broken("run_update: an instant or step is out of range")
     # Both go upward in one message, which must not be too large for the region's own link.
-    if fault := listing_fault([file.path for file in update.outputs]):
+    if fault := listing_fault([f.path + f.symlink + f.hardlink for f in update.outputs]):
         raise _broken(f"run_update.outputs: {fault}")
     streams = {piece.path for piece in update.logs}
     if len(update.logs) > MAX_LOG_PIECES or not streams <= {"stdout", "stderr"}:
@@ -121,7 +121,8 @@ def _check_update(update: AgentRunUpdate) -> None:
 
 
 def _check_file(file: StoredFile) -> None:
-    if _SHA256.fullmatch(file.sha256) is None or file.size < 0 or file.start < 0:
+    needs_digest = file.sha256 or file.size or not (file.directory or file.symlink)
+    if (needs_digest and not _SHA256.fullmatch(file.sha256)) or file.size < 0 or file.start < 0:
         raise _broken(f"run_update: {file.path[:60]!r} has no digest, or a negative size")
 
 

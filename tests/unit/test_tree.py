@@ -10,6 +10,7 @@ import pytest
 from intertie.errors import IntertieError
 from intertie.model.manifest import Manifest, decode_manifest, encode_manifest
 from intertie.model.spec import FileRef
+from intertie.sdk.metering.directory import LogDirectory
 from intertie.tree.download import download_tree
 from intertie.tree.reader import RefusedError, TreeReader
 from intertie.tree.writer import TreeWriter
@@ -105,3 +106,10 @@ async def test_an_endless_file_is_cut_off_and_leaves_nothing(tmp_path: Path) -> 
     with pytest.raises(IntertieError, match="does not match"):
         await download_tree(tmp_path, [file("a")], endless)
     assert describe(tmp_path) == {}
+
+
+@pytest.mark.parametrize("origin", [".git/hooks", "away/log", "src"])
+def test_a_metering_log_is_not_stored_among_the_users_files(checkout: Path, origin: str) -> None:
+    log = LogDirectory(checkout, origin)
+    with pytest.raises(IntertieError, match="Cannot store the log"):
+        log.begin(log.cursor())

@@ -13,6 +13,7 @@ NAME is `<task id>-<token>`. A run's user is its slot's; without the right to ch
 is ours, and tasks are not kept apart.
 """
 
+import os
 import stat
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -123,6 +124,14 @@ class Folders:
         except OSError:
             return None
         return slot if slot >= 0 else None
+
+    def has_outputs(self, key: RunKey) -> bool:
+        """Return False if the run's output directory is known to be empty or absent."""
+        try:
+            with os.scandir(self.of(key).out) as entries:
+                return any(entries)
+        except OSError as problem:
+            return not isinstance(problem, FileNotFoundError)
 
     def of(self, key: RunKey) -> RunFolders:
         """The folders of a run. Raises INVALID_FIELD for a task name that is none."""

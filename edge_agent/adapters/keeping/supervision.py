@@ -19,6 +19,7 @@ from edge_agent.domain.events import (
     LaunchRefused,
     Measure,
     Measured,
+    Process,
     ProcessSeen,
     RunKey,
 )
@@ -52,6 +53,7 @@ class Supervision:
         process: starts the keeper.
         tell: takes events for the core.
         slot: whose user a run is, by its folder.
+        has_outputs: whether a run wrote to its output directory.
         pings: how often to ask whether it still answers.
     """
 
@@ -60,11 +62,13 @@ class Supervision:
         process: KeeperProcess,
         tell: Callable[[object], None],
         slot: Callable[[RunKey], int | None],
+        has_outputs: Callable[[RunKey], bool],
         pings: Pings = Pings(),
     ) -> None:
         self._process = process
         self._tell = tell
         self._slot = slot
+        self._has_outputs = has_outputs
         self.known: frozenset[RunKey] = frozenset()
         """The runs that the keeper had when it was last connected."""
         self._pings = pings
@@ -147,7 +151,7 @@ class Supervision:
             async with asyncio.timeout(self._pings.within_s):
                 body = await client.ask("list")
             views = [RunView.from_body(each) for each in body["runs"]]
-            processes = [reading.process_of(view) for view in views]
+            processes = [self._process_of(view) for view in views]
             self._client, self.hello = client, hello
             self.known = frozenset(process.key for process in processes)
             self._tell(
@@ -177,8 +181,14 @@ class Supervision:
                 async with asyncio.timeout(self._pings.within_s):
                     await client.ask("status")
 
+    def _process_of(self, view: RunView) -> Process:
+        process = reading.process_of(view)
+        if process.end is None or not self._has_outputs(process.key):
+            return process
+        return changed(process, end=changed(process.end, has_outputs=True))
+
     def _noted(self, _note: str, view: RunView) -> None:
-        self._tell(ProcessSeen(reading.process_of(view)))
+        self._tell(ProcessSeen(self._process_of(view)))
 
     # --- orders ----------------------------------------------------------------------------------
 
@@ -195,7 +205,7 @@ class Supervision:
         except ProtocolFault as fault:
             self._tell(_refused(key, fault))
         else:
-            self._tell(ProcessSeen(reading.process_of(view)))
+            self._tell(ProcessSeen(self._process_of(view)))
 
     def halt(self, effect: Halt) -> None:
         """Stop a run: SIGTERM at once is its notice, SIGKILL follows."""
@@ -217,7 +227,7 @@ class Supervision:
             else:
                 _log.warning("stop refused", run=str(effect.key), reason=fault.reason)
         else:
-            self._tell(ProcessSeen(reading.process_of(RunView.from_body(body))))
+            self._tell(ProcessSeen(self._process_of(RunView.from_body(body))))
 
     def extend(self, effect: Extend) -> None:
         """Move the deadline of all runs that have one."""

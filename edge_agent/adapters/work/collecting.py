@@ -11,14 +11,14 @@ from pathlib import Path
 from edge_agent.adapters.files.folders import Folders, RunFolders
 from edge_agent.adapters.region.blobs import RegionBlobs
 from edge_agent.adapters.work.checkpoints import Checkpoints
-from edge_agent.adapters.work.sources import TaskFile, hash_tree, log_pieces, task_files
+from edge_agent.adapters.work.outputs import Outputs, read_outputs
+from edge_agent.adapters.work.sources import log_pieces
 from edge_agent.domain.events import Collect, Collected
 from edge_agent.keeper.logs import LogReader
 from intertie.errors import IntertieError
 from intertie.failure.signature import TAIL_BYTES, digest_of_tail
-from intertie.model.agentlink import listing_fault
+from intertie.model.agentlink import StartRun
 from intertie.model.task import StoredFile
-from intertie.model.texts import relative_path_fault
 from intertie.telemetry.logs import logger
 from intertie.tree.reader import RefusedError, TreeReader
 
@@ -41,10 +41,8 @@ class Collector:
         """Upload everything; the event that says what there is."""
         folders = self._folders.of(order.key)
         place = TreeReader(Path(folders.out), self._folders.uid(order.slot))
-        outputs, fault = await self._outputs(place, order.order.outputs, order.order.disk)
-        # It quotes names that the task chose, which need not be text.
-        fault = fault.encode(errors="backslashreplace").decode()[:MAX_FAULT]
-        logs = await self._logs(folders)
+        outputs = await self._outputs(place, order.order)
+        logs = await self._logs(folders, outputs.warnings)
         tail = await asyncio.to_thread(_last_words, folders)
         saved = None
         if order.above_step is not None:
@@ -52,31 +50,28 @@ class Collector:
                 order.key, order.slot, order.above_step, order.order.disk
             )
         return Collected(
-            key=order.key, outputs=outputs, logs=logs, saved=saved, fault=fault, tail=tail
+            key=order.key,
+            outputs=outputs.files,
+            logs=logs,
+            saved=saved,
+            fault=_message(outputs.errors),
+            warning=_message(outputs.warnings),
+            tail=tail,
         )
 
-    async def _outputs(
-        self, place: TreeReader, paths: Sequence[str], disk: int
-    ) -> tuple[tuple[StoredFile, ...], str]:
-        found: list[TaskFile] = []
-        faults: list[str] = []
-        for path in paths:
-            left = disk - sum(file.size for file in found)
-            try:
-                found += await asyncio.to_thread(_output, place, path, left)
-            except FileNotFoundError:
-                faults.append(f"the output {path} was not written")
-            except (RefusedError, OSError) as fault:
-                faults.append(f"the output {path} cannot be kept: {fault}")
-            if too_many := listing_fault([file.entry.path for file in found]):
-                return (), f"the outputs cannot be kept: {too_many}; pack them into an archive"
+    async def _outputs(self, tree: TreeReader, start: StartRun) -> Outputs:
         try:
-            await self._blobs.upload(found)
-        except (IntertieError, RefusedError, OSError) as fault:
-            return (), "; ".join([*faults, f"the outputs cannot be kept: {fault}"])
-        return tuple(_stored(file, file.entry.path) for file in found), "; ".join(faults)
+            outputs = await asyncio.to_thread(read_outputs, tree, start)
+            await self._blobs.upload(outputs.blobs)
+        except (IntertieError, RefusedError, OSError) as error:
+            if not tree.root.exists() and not start.outputs:
+                return Outputs()
+            # Also a warning, because the errors of a run that has failed anyway are not shown.
+            message = f"the outputs cannot be kept: {error}"
+            return Outputs(errors=[message], warnings=[message])
+        return outputs
 
-    async def _logs(self, folders: RunFolders) -> tuple[StoredFile, ...]:
+    async def _logs(self, folders: RunFolders, warnings: list[str]) -> tuple[StoredFile, ...]:
         kept: list[StoredFile] = []
         for stream in STREAMS:
             pieces = await asyncio.to_thread(log_pieces, folders.log(stream))
@@ -84,21 +79,12 @@ class Collector:
                 await self._blobs.upload(pieces)
             except (IntertieError, OSError) as fault:
                 _log.warning("log not kept", folder=folders.root, why=str(fault))
+                warnings.append(f"{stream} was not kept: {fault}")
                 continue
             kept += [
                 StoredFile(path=stream, sha256=p.sha256, size=p.size, start=p.start) for p in pieces
             ]
         return tuple(kept)
-
-
-def _output(place: TreeReader, path: str, most_bytes: int) -> list[TaskFile]:
-    fault = relative_path_fault(path)
-    if fault:
-        raise RefusedError(fault)
-    entries = [e for e in place.scan().entries if f"{e.path}/".startswith(f"{path}/")]
-    if not entries:
-        raise FileNotFoundError(path)
-    return task_files(place, hash_tree(place, entries, most_bytes))
 
 
 def _last_words(folders: RunFolders) -> str:
@@ -111,5 +97,7 @@ def _last_words(folders: RunFolders) -> str:
     return ""
 
 
-def _stored(file: TaskFile, path: str) -> StoredFile:
-    return StoredFile(path=path, sha256=file.sha256, size=file.size)
+def _message(parts: Sequence[str]) -> str:
+    # Errors of the operating system quote names that the task chose, which need not be UTF-8.
+    text = "; ".join(parts).encode(errors="backslashreplace").decode()
+    return text if len(text) <= MAX_FAULT else f"{text[: MAX_FAULT - 3]}..."

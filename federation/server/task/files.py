@@ -76,13 +76,13 @@ class Files:
         """Stream one result."""
         name = TaskName.parse(request.name)
         task = await self._tasks.get(name)
-        file, run = _output(task, request.path)
+        file, run = _output(task, request.path, request.rank)
         if not 0 <= request.offset <= file.size:
             raise invalid("offset", f"{request.offset} is not between 0 and {file.size}")
         relay, reader = await self._may_read(name, run)
         offset = request.offset
         while offset < file.size:
-            asked = _question(name, run, offset, path=file.path)
+            asked = _question(name, run, offset, path=file.path, rank=file.rank)
             answer = await self._relay.read(run.region, changed(asked, relay=relay, reader=reader))
             if answer.data:
                 yield pb.ReadTaskOutputResponse(data=answer.data, offset=answer.offset)
@@ -112,9 +112,9 @@ class Files:
         return run.state is RunState.ENDED
 
 
-def _output(task: Task, path: str) -> tuple[StoredFile, Run]:
+def _output(task: Task, path: str, rank: int) -> tuple[StoredFile, Run]:
     for file, run in outputs_of(task):
-        if file.path == path:
+        if (file.path, file.rank) == (path, rank):
             return file, run
     raise not_found(f"output {path[:120]!r} of {task.name}")
 

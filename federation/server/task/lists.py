@@ -128,11 +128,23 @@ class Lists:
         size = page_size(request.page_size, MAX_PAGE)
         bound = (str(name),)
         after = self._opened("outputs", bound, request.page_token)
-        left = [found for found in outputs_of(task) if found[0].path > after]
-        more = left[size - 1][0].path if len(left) > size else ""
+        left = [found for found in outputs_of(task) if _position(found[0]) > after]
+        more = _position(left[size - 1][0]) if len(left) > size else ""
         return pb.ListTaskOutputsResponse(
             outputs=[
-                pb.TaskOutput(path=f.path, sha256=f.sha256, size_bytes=f.size, run=run.n)
+                pb.TaskOutput(
+                    path=f.path,
+                    sha256=f.sha256,
+                    size_bytes=f.size,
+                    run=run.n,
+                    mode=f.mode,
+                    mtime_ns=f.mtime_ns,
+                    directory=f.directory,
+                    symlink=f.symlink,
+                    hardlink=f.hardlink,
+                    rank=f.rank,
+                    stored_path=f.path,
+                )
                 for f, run in left[:size]
             ],
             next_page_token=self._sealed("outputs", bound, more),
@@ -148,9 +160,13 @@ class Lists:
 
 
 def outputs_of(task: Task) -> Sequence[tuple[StoredFile, Run]]:
-    """The newest file under each path, with the run that made it, by path."""
-    newest = {file.path: (file, run) for run in task.runs for file in run.outputs}
+    """The newest file of each rank under each path, with the run that made it, by path."""
+    newest = {_position(file): (file, run) for run in task.runs for file in run.outputs}
     return [newest[path] for path in sorted(newest)]
+
+
+def _position(file: StoredFile) -> str:
+    return f"{file.path}\0{file.rank:04d}"
 
 
 def run_of(task: Task, n: int) -> Run:

@@ -8,7 +8,7 @@ from intertie.cli.shown import instant
 from intertie.errors import Reason, error
 from intertie.pki.issue import create_csr
 from intertie.pki.spiffe import parse
-from intertie.sdk.contexts import config_path
+from intertie.sdk.contexts import config_path, load_contexts
 from intertie.sdk.membership.joiner import Joiner
 
 
@@ -22,6 +22,10 @@ async def join_person(joiner: Joiner, directory: Path | None, context: str) -> N
         raise error(Reason.INTERNAL, "The federation approved the join and gave no certificate.")
     write_leaf(directory, key, join.credentials, joiner)
     name = context or parse(join.subject, joiner.pinned.trust_domain).name
+    existing = load_contexts(missing_ok=True).by_name.get(name)
+    if not context and existing and existing.endpoint not in join.federation.endpoints:
+        # The federation chose this name, so it must not replace the context of another federation.
+        name = f"{name[:40]}-{joiner.token.pin[:8]}"
     told = write_context(name, directory, join.federation)
     lines(
         [

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Mapping, Sequence
 
 from intertie.cli.printing import notice
+from intertie.cli.tasks.log_tail import show_stderr_tail
 from intertie.cli.tasks.views import display_name, why
 from intertie.errors import Exit
 from intertie.model.states import FailureClass, TaskState
@@ -16,6 +17,7 @@ _CODES: Mapping[TaskState, int] = {
     TaskState.PARKED: Exit.TASK_PARKED,
 }
 _SIGNALLED = 128
+_MAX_EXCERPTS = 3
 
 
 def exit_code(task: Task, *, propagate: bool = False) -> int:
@@ -82,7 +84,19 @@ async def wait_for(
     """Wait until all are settled, telling changes on stderr; in the order of the names."""
     tell = StateLines(quiet=quiet, ends=ends)
     found = await client.wait_all(names, timeout_s=timeout_s, on_task=tell)
-    return [found[name] for name in names]
+    tasks = [found[name] for name in names]
+    if ends and not quiet:
+        failed = [task for task in tasks if has_failed(task)]
+        for task in failed[:_MAX_EXCERPTS]:
+            await show_stderr_tail(client, task)
+        if len(failed) > _MAX_EXCERPTS:
+            notice(f"stderr is shown for {_MAX_EXCERPTS} of {len(failed)} failed tasks")
+    return tasks
+
+
+def has_failed(task: Task) -> bool:
+    """Return whether a task failed, or is held after repeated failures."""
+    return task.state in (TaskState.FAILED, TaskState.PARKED)
 
 
 def goes_on(names: Sequence[str]) -> str:

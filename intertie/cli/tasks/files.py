@@ -1,7 +1,7 @@
 """`intertie task logs` and `task outputs`: what a task wrote."""
 
-from collections.abc import AsyncGenerator, Callable
-from contextlib import ExitStack, aclosing
+from collections.abc import AsyncGenerator, Callable, Iterator
+from contextlib import aclosing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -12,20 +12,19 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn
 
 from intertie.cli.calling import open_client, run
 from intertie.cli.options import Format, Output, Project, TaskId
-from intertie.cli.printing import lines, progress_is_shown, write_log
+from intertie.cli.printing import lines, notice, progress_is_shown, write_log
+from intertie.cli.tasks.log_tail import Chunks, last_lines
 from intertie.cli.tasks.resolve import resolve
 from intertie.cli.tasks.views import OUTPUTS
-from intertie.errors import IntertieError, Reason, error
+from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model.outputs import is_declared
+from intertie.model.texts import abbreviated
 from intertie.sdk.calls.reading import STREAMS
-from intertie.sdk.calls.uploading import Progress as Received
+from intertie.sdk.calls.together import together
+from intertie.sdk.calls.uploading import OnProgress
 from intertie.sdk.client import Client
 from intertie.sdk.resources import LogChunk, TaskOutput
-from intertie.terminal import escape
-
-Chunks = Callable[..., AsyncGenerator[LogChunk, None]]
-"""`Client.log_chunks` of one log."""
-_BYTES_OF_A_LINE = 200
-"""How many bytes are fetched for each line of --tail; lines that are longer are cut off."""
+from intertie.values import changed
 
 
 def write_chunk(chunk: LogChunk) -> None:
@@ -39,58 +38,65 @@ def logs(
     follow: Annotated[
         bool, typer.Option("--follow", "-f", help="Go on until the task has ended, over all runs.")
     ] = False,
-    tail: Annotated[int, typer.Option("--tail", min=0, help="The last N lines only.")] = 0,
-    stderr: Annotated[bool, typer.Option("--stderr", help="The error stream, not stdout.")] = False,
+    tail: Annotated[
+        int, typer.Option("--tail", min=0, help="The last N lines of each stream.")
+    ] = 0,
+    stdout: Annotated[bool, typer.Option("--stdout", help="Only stdout.")] = False,
+    stderr: Annotated[
+        bool, typer.Option("--stderr", help="Only stderr, printed to stdout.")
+    ] = False,
     number: Annotated[int, typer.Option("--run", min=0, help="Run N; 0 is the newest.")] = 0,
     rank: Annotated[
         int, typer.Option("--rank", min=0, help="Of which node of a gang; 0 is the first.")
     ] = 0,
     project: Project = "",
 ) -> None:
-    """Print what a task wrote, byte for byte."""
-    stream = STREAMS[1] if stderr else STREAMS[0]
+    """Print the logs of a task: its stdout to stdout, and its stderr to stderr.
+
+    A line with the number of omitted bytes marks where the middle of a long log was dropped.
+    """
+    streams = STREAMS if stdout == stderr else ["stderr" if stderr else "stdout"]
+
+    def write(chunk: LogChunk) -> None:
+        write_chunk(chunk if len(streams) > 1 else changed(chunk, stream="stdout"))
+
+    async def copy(client: Client, name: str, stream: str) -> None:
+        chunks_of = partial(client.log_chunks, name, run=number, stream=stream, rank=rank)
+        offset = 0
+        if tail:
+            data, offset = await _tail(chunks_of, tail, may_wait=follow)
+            write(LogChunk(number, stream, 0, data))
+        if follow or not tail:
+            await _copy(chunks_of(offset=offset, follow=follow), write)
 
     async def read() -> None:
         async with open_client(ctx, project) as client:
             name = str((await resolve(client, task_id)).name)
             if follow and not number and not tail and not rank:
-                async with aclosing(client.follow_logs(name, [stream])) as chunks:
-                    async for chunk in chunks:
-                        write_log(chunk.data)
-                return
-            read_on = partial(client.log_chunks, name, run=number, stream=stream, rank=rank)
-            await _read(read_on, tail, follow=follow)
+                await _copy(client.follow_logs(name, streams), write)
+            elif follow:
+                await together(copy(client, name, stream) for stream in streams)
+            else:
+                for stream in streams:
+                    await copy(client, name, stream)
 
     run(read(), lambda: "interrupted; the task goes on")
 
 
-async def _read(chunks_of: Chunks, tail: int, *, follow: bool) -> None:
-    offset = 0
-    if tail:
-        lines, offset = await _tail(chunks_of, tail, may_wait=follow)
-        write_log(lines)
-        if not follow:
-            return
-    async with aclosing(chunks_of(offset=offset, follow=follow)) as opened:
-        async for chunk in opened:
-            write_log(chunk.data)
+async def _copy(chunks: AsyncGenerator[LogChunk, None], write: Callable[[LogChunk], None]) -> None:
+    async with aclosing(chunks):
+        async for chunk in chunks:
+            write(chunk)
 
 
 async def _tail(chunks_of: Chunks, count: int, *, may_wait: bool) -> tuple[bytes, int]:
-    """The last lines of what was written so far, and the offset where more will follow.
-
-    `may_wait`: a task without a run has none yet, for which a follower waits.
-    """
-    held, offset = b"", 0
+    """As `last_lines`. With `may_wait`, a task without a run has an empty log."""
     try:
-        async with aclosing(chunks_of(tail_bytes=count * _BYTES_OF_A_LINE)) as opened:
-            async for chunk in opened:
-                held += chunk.data
-                offset = chunk.offset + len(chunk.data)
+        return await last_lines(chunks_of, count)
     except IntertieError as fault:
         if not may_wait or fault.reason is not Reason.NOT_FOUND:
             raise
-    return b"".join(held.splitlines(keepends=True)[-count:]), offset
+        return b"", 0
 
 
 def outputs(
@@ -100,61 +106,67 @@ def outputs(
         Path | None, typer.Option("--download", metavar="DIR", help="Write them below DIR.")
     ] = None,
     only: Annotated[
-        list[str] | None, typer.Option("--path", help="Only this output. Repeatable.")
+        list[str] | None,
+        typer.Option("--path", help="Only this file, directory or glob. Repeatable."),
     ] = None,
+    force: Annotated[
+        bool,
+        typer.Option("--force", help="Overwrite existing files, and allow undeclared hidden ones."),
+    ] = False,
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """List the results of a task, or download them."""
+    """List the outputs of a task, or download them.
 
-    async def work() -> tuple[list[TaskOutput], list[Path]]:
+    Example: intertie task outputs ID --path '*.pt' --download results/
+    """
+    if force and download is None:
+        raise invalid("--force", "applies only to a download", remedy="Add --download DIR.")
+
+    async def work() -> list[TaskOutput]:
         async with open_client(ctx, project) as client:
-            name = str((await resolve(client, task_id)).name)
-            found = [item async for item in client.list_outputs(name)]
-            chosen = _chosen(found, only or [])
-            if download is None:
-                return chosen, []
-            return chosen, await _download(client, name, chosen, download)
+            task = await resolve(client, task_id)
+            name = str(task.name)
+            chosen = _chosen([item async for item in client.list_outputs(name)], only or [])
+            if not task.is_final:
+                notice(f"notice: the task is {task.state}; a run's outputs appear when it ends")
+            elif task.run is not None and task.run.message:
+                notice(f"notice: run {task.run.n}: {task.run.message}")
+            elif not chosen:
+                notice("notice: the task wrote nothing to $INTERTIE_OUTPUT_DIR")
+            if download is not None:
+                with _download_progress() as shown:
+                    await client.download_outputs(
+                        name, download, chosen, force=force, on_progress=shown
+                    )
+            return chosen
 
-    found, written = run(work())
+    found = run(work())
     if download is not None and output is Format.TABLE:
-        lines(str(path) for path in written)
+        lines(str(download / item.path) for item in found)
     else:
         OUTPUTS.many(found, output)
 
 
 def _chosen(found: list[TaskOutput], only: list[str]) -> list[TaskOutput]:
-    known = {item.path for item in found}
-    for path in only:
-        if path not in known:
+    known = [item.path for item in found]
+    patterns = [pattern.rstrip("/") for pattern in only]
+    for pattern in patterns:
+        if not any(is_declared([pattern], path) for path in known):
             raise error(
                 Reason.NOT_FOUND,
-                f"The task has no output {path!r}; it has: {', '.join(sorted(known)) or 'none'}.",
+                f"The task has no output {pattern!r}; it has: {abbreviated(known) or 'none'}.",
                 remedy="Give one of these.",
             )
-    return [item for item in found if not only or item.path in only]
+    return [item for item in found if is_declared(patterns, item.path)]
 
 
-async def _download(
-    client: Client, name: str, chosen: list[TaskOutput], folder: Path
-) -> list[Path]:
-    written = []
-    with ExitStack() as stack:
-        bar: Progress | None = None
-        if progress_is_shown():
-            columns = (
-                TextColumn("{task.description}", markup=False),
-                BarColumn(),
-                DownloadColumn(),
-            )
-            bar = Progress(*columns, console=Console(stderr=True), transient=True)
-            stack.enter_context(bar)
-        for item in chosen:
-            row = bar.add_task(escape(item.path), total=item.size) if bar is not None else None
-
-            def shown(got: Received, bar: Progress | None = bar, row: object = row) -> None:
-                if bar is not None and row is not None:
-                    bar.update(row, completed=got.done)  # type: ignore[arg-type]  # TaskID is an int
-
-            written.append(await client.download_output(name, item, folder, shown))
-    return written
+@contextmanager
+def _download_progress() -> Iterator[OnProgress | None]:
+    if not progress_is_shown():
+        yield None
+        return
+    columns = (TextColumn("downloading"), BarColumn(), DownloadColumn())
+    with Progress(*columns, console=Console(stderr=True), transient=True) as bar:
+        row = bar.add_task("")
+        yield lambda received: bar.update(row, completed=received.done, total=received.total)

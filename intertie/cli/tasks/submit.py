@@ -13,8 +13,9 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, Trans
 from intertie.cli.calling import open_client, run
 from intertie.cli.options import Format, Output, Project
 from intertie.cli.printing import lines, notice, progress_is_shown, structured
-from intertie.cli.tasks.ending import goes_on, state_line, wait_for, worst
+from intertie.cli.tasks.ending import goes_on, has_failed, state_line, wait_for, worst
 from intertie.cli.tasks.files import write_chunk
+from intertie.cli.tasks.log_tail import failed_rank, show_stderr_tail
 from intertie.cli.tasks.plan_view import warn_about
 from intertie.cli.tasks.repeating import RequestId, following, new_request_id, repeatable
 from intertie.cli.tasks.specs import Changes, Given, TaskFile, read_task
@@ -151,6 +152,8 @@ async def _follow(client: Client, work: Submission) -> list[Task]:
     _, ended = await together([copy(), waiting])
     if not work.quiet:
         notice(state_line(ended[0]))
+        if has_failed(ended[0]) and ended[0].run and failed_rank(ended[0].run):
+            await show_stderr_tail(client, ended[0])  # only rank 0 was followed
     return ended
 
 

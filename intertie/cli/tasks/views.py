@@ -158,12 +158,21 @@ EVENTS: View[TaskEvent] = View(
     json_of,
 )
 
+
+def _output_type(output: TaskOutput) -> str:
+    if output.symlink:
+        return f"link to {output.symlink}"
+    return "directory" if output.directory else "file"
+
+
 OUTPUTS: View[TaskOutput] = View(
     "outputs",
     (
         Column("PATH", lambda output: output.path),
         Column("SIZE", lambda output: size(output.size)),
+        Column("TYPE", _output_type),
         Column("RUN", lambda output: str(output.run)),
+        Column("RANK", lambda output: str(output.rank), wide=True),
         Column("SHA256", lambda output: output.sha256, wide=True),
     ),
     lambda output: output.path,

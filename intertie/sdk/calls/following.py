@@ -1,6 +1,7 @@
 """Following a task's logs over all its runs: when it moves, the logs of the next run come next."""
 
 import asyncio
+import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
 
@@ -9,6 +10,7 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import IntertieError, Reason
 from intertie.model.names import TaskName
 from intertie.model.task import Task
+from intertie.sdk.calls.log_gaps import mark_gaps
 from intertie.sdk.calls.reading import STREAMS, read_log
 from intertie.sdk.calls.together import merged
 from intertie.sdk.calls.watching import is_settled, watch
@@ -17,6 +19,8 @@ from intertie.sdk.resources import LogChunk
 from intertie.wire.tasks import task_from_pb
 
 _PAUSE_S = 0.5
+
+_log = logging.getLogger("intertie.files")
 
 
 async def follow(
@@ -43,7 +47,9 @@ async def follow(
 async def _run(
     connection: Connection, name: TaskName, run: int, streams: Sequence[str]
 ) -> AsyncIterator[LogChunk]:
-    sources = [_stream(connection, name, run, stream) for stream in streams]
+    sources = [
+        mark_gaps(_stream(connection, name, run, stream), 0, follow=True) for stream in streams
+    ]
     async for chunk in merged(sources):
         yield chunk
 
@@ -75,6 +81,8 @@ async def _stream(
                 raise
             task = await _get(connection, name)
             if task.run is not None and task.run.n > run:
+                if not absent:
+                    _log.warning("the rest of the %s of run %d is unreachable", stream, run)
                 return
             if absent and was_settled:  # known before the read: what was kept is there by then
                 return

@@ -6,10 +6,10 @@ with a `file:` URI, are read from beside the task file. Reads files, uploads not
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 from intertie.errors import invalid
-from intertie.model.inputs import BLOB, LOCAL
+from intertie.model.inputs import BLOB, LOCAL, items_of, path_of
 from intertie.model.spec import DataItem, FileRef, RunSpec, TaskSpec
 from intertie.model.texts import relative_path_fault
 from intertie.model.validate import validate
@@ -43,7 +43,12 @@ def pack(spec: TaskSpec, base: Path) -> Packed:
     found |= {ref.path: (ref, file) for ref, file in listed if file is not None}
     given = {ref.path: ref for ref, file in listed if file is None}
     files = given | {path: ref for path, (ref, _) in found.items()}
-    local = dict(found.values())
+    local = {ref: file for ref, file in found.values() if ref.is_file}
+    # A directory that is empty here is not empty on the node if a file or data is placed in it.
+    for path in (*(ref.path for ref in run.files), *(path_of(item) for _, item in items_of(spec))):
+        for parent in map(str, PurePosixPath(path).parents):
+            if parent in files and files[parent].directory:
+                del files[parent]
     packed = changed(
         spec,
         run=_with_files(run, tuple(files[path] for path in sorted(files))),
@@ -74,9 +79,12 @@ def _with_files(run: RunSpec, files: tuple[FileRef, ...]) -> RunSpec:
 
 def _listed(i: int, ref: FileRef, base: Path) -> tuple[FileRef, Path | None]:
     """One of `run.files`: a blob that the federation has, or a file beside the task file."""
-    if ref.sha256:
+    if ref.sha256 or not ref.is_file:
         return ref, None
-    return _read(f"run.files[{i}].path", ref.path, base), base / ref.path
+    found = _read(f"run.files[{i}].path", ref.path, base)
+    mode = found.mode if ref.mode == FileRef(path="").mode else ref.mode
+    mtime_ns = ref.mtime_ns or found.mtime_ns
+    return changed(found, mode=mode, mtime_ns=mtime_ns, hardlink=ref.hardlink), base / ref.path
 
 
 def _read(field: str, path: str, base: Path) -> FileRef:
@@ -85,4 +93,7 @@ def _read(field: str, path: str, base: Path) -> FileRef:
     file = base / path
     if not file.is_file():
         raise invalid(field, f"{file} is not a file", remedy="Correct the path, or add the file.")
-    return file_ref(path, file)
+    try:
+        return file_ref(path, file)
+    except OSError as problem:
+        raise invalid(field, f"{file} cannot be read: {problem.strerror}") from None

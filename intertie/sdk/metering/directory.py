@@ -53,11 +53,38 @@ class LogDirectory:
 
     def begin(self, cursor: Cursor) -> None:
         """Get ready to write after the cursor; what a broken pull left is dropped."""
+        self._check_target()
         self._next = cursor.size
         full, rest = divmod(cursor.size, WIDTH)
         self._bundle = self._read(full)[:rest] if rest else []
         if len(self._bundle) != rest:
             raise self._incomplete(cursor.size)
+
+    def _check_target(self) -> None:
+        """Refuse an origin, which the server chooses, that leads to the user's other files."""
+        path = self.path
+        for name in reversed(self.origin.split("/")):
+            if name.startswith(".") or path.is_symlink() or path.is_file():
+                raise self._occupied(f"{path} is hidden, a symbolic link or a file")
+            path = path.parent
+        checkpoint = self.path / CHECKPOINT
+        if checkpoint.exists():
+            if not read_file(checkpoint).startswith(f"{self.origin}\n".encode()):
+                raise self._occupied(f"{checkpoint} does not belong to it")
+        elif {found.name for found in self.path.glob("[!.]*")} - {
+            "entries",
+            "hidden",
+            CURSOR,
+            GRANTED,
+        }:
+            raise self._occupied(f"{self.path} contains other files")
+
+    def _occupied(self, why: str) -> IntertieError:
+        return error(
+            Reason.ALREADY_EXISTS,
+            f"Cannot store the log {self.origin!r}: {why}.",
+            remedy="Pull into an empty directory, or select other logs with --origin.",
+        )
 
     def write(self, leaves: Sequence[Leaf]) -> None:
         """Append leaves; complete bundles are written at once."""

@@ -22,7 +22,7 @@ def start_order(run: RegionRun, lease_ms: int, paths: Areas) -> StartRun:
     assert run.token.sub > 0, "a placement has a token of its own"
     assert run.is_move or not lease_ms, "only `move` runs live on a lease"
     spec, files = run.spec, staged_files(run.spec)
-    keeps = run.rank == 0  # the first rank writes what is kept of all: outputs and checkpoints
+    keeps = run.rank == 0  # the first rank writes what is kept of all: checkpoints
     variant = spec.run.variants[run.variant] if 0 <= run.variant < len(spec.run.variants) else None
     command = variant.command if variant is not None and variant.command else spec.run.command
     return StartRun(
@@ -36,7 +36,7 @@ def start_order(run: RegionRun, lease_ms: int, paths: Areas) -> StartRun:
         shell=spec.run.shell,
         env=environment(run),
         files=files,
-        outputs=tuple(output.path for output in spec.outputs) if keeps else (),
+        outputs=tuple(output.path for output in spec.outputs),
         cpu=run.shape.cpu,
         memory=run.shape.memory,
         disk=run.shape.disk,

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 from intertie.model.agentlink import AgentRunUpdate
 from intertie.model.states import FailureClass, Outcome
-from intertie.values import Value
+from intertie.values import Value, changed
 from regional.domain.runs.run import StopOrder
 
 MAX_EVIDENCE = 2_000
@@ -65,6 +65,14 @@ def classify(update: AgentRunUpdate, stop: StopOrder | None, *, federation_was_a
     if seen.get("output"):
         return Cause(Outcome.FAILED, FailureClass.USER, "task", seen["output"])
     return _by_status(update)
+
+
+def with_output_warning(cause: Cause, update: AgentRunUpdate) -> Cause:
+    """Append to the message what the agent left out of the run's outputs or logs."""
+    warning = update.evidence.get("output_warning", "")[:MAX_EVIDENCE]
+    if warning in cause.message:
+        return cause
+    return changed(cause, message="; ".join(filter(None, (cause.message, warning))))
 
 
 def by_order(stop: StopOrder) -> Cause:

@@ -16,8 +16,8 @@ from regional.domain.nodes.fencing import gave_up
 from regional.domain.nodes.rooms import Room, could
 from regional.domain.runs import run as lifecycle
 from regional.domain.runs import usage
-from regional.domain.runs.classify import Cause, by_order, classify
-from regional.domain.runs.gangs import blamed, excluded_by, gather
+from regional.domain.runs.classify import Cause, by_order, classify, with_output_warning
+from regional.domain.runs.gangs import blamed, excluded_by, gather, require_outputs
 from regional.domain.runs.run import RegionRun
 
 if TYPE_CHECKING:
@@ -54,10 +54,11 @@ class Ends:
             outputs=update.outputs,
             logs=update.logs,
         )
+        cause = require_outputs(core.ranks(run), seen, cause)
         core.scheduling.ended(seen.placed_ms)
         if run.stop is None or run.stop.follows < 0:  # or another rank is to blame
             seen = self._recorded(seen, cause, update)
-        self._settle(run, seen, cause)
+        self._settle(run, seen, with_output_warning(cause, update))
         if gave_up(update):
             core.fencing.keep(changed(run, unkillable=True))
         core.downward.send(run.node, AckRun(task=run.task, token=run.token))

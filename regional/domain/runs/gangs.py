@@ -10,7 +10,9 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from intertie.model.link import DigestEntry, RunUpdate
+from intertie.model.outputs import BUNDLE_PREFIX, missing_outputs
 from intertie.model.states import FailureClass, Outcome, RunState
+from intertie.values import changed
 from regional.domain.runs.classify import Cause
 from regional.domain.runs.run import RegionRun, StopOrder
 
@@ -50,6 +52,18 @@ def blamed(core: "RegionCore", run: RegionRun, cause: Cause) -> Cause:
         return cause
     why = f"{cause.message} while {away[0].node}, with rank {away[0].rank}, was out of touch"
     return Cause(Outcome.LOST, None, "region", why)
+
+
+def require_outputs(ranks: Sequence[RegionRun], run: RegionRun, cause: Cause) -> Cause:
+    """Fail the last rank of a successful gang if no rank wrote one of the declared outputs."""
+    others = [other for other in ranks if other.rank != run.rank]
+    if not others or {cause.outcome, *(other.outcome for other in others)} != {Outcome.SUCCEEDED}:
+        return cause
+    paths = [file.path for rank in (run, *others) for file in rank.outputs]
+    if any(path.startswith(BUNDLE_PREFIX) for path in paths):
+        return cause  # its file names are in a blob, which the scheduler does not read
+    missing = missing_outputs([output.path for output in run.spec.outputs], paths)
+    return Cause(Outcome.FAILED, FailureClass.USER, "task", missing) if missing else cause
 
 
 def state_of(ranks: Sequence[RegionRun]) -> RunState:
@@ -110,7 +124,7 @@ def update_of(ranks: Sequence[RegionRun]) -> RunUpdate:
         reclaimed_ms=head.reclaimed_ms,
         resumed_step=head.resumed_step,
         checkpoint=head.checkpoint,
-        outputs=head.outputs,
+        outputs=tuple(changed(file, rank=run.rank) for run in ranks for file in run.outputs),
         logs=head.logs,
         excluded=excluded_by(ranks),
         failures=tuple(failure for run in ranks for failure in run.failures),

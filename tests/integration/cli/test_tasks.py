@@ -187,6 +187,15 @@ def test_an_output_with_other_bytes_than_its_digest_leaves_no_file(
     assert list(tmp_path.iterdir()) == []
 
 
+def test_a_download_ignores_outputs_that_were_not_declared(place: Any, tmp_path: Path) -> None:
+    name = place.submit("planting", "--set", "outputs=[{path: b.txt}]")
+    place.end(name, outputs={"b.txt": b"hello", ".git/config": b"x", "conftest.py": b"x"})
+    place.settled(name)
+    result = place.cli("task", "outputs", name, "--download", str(tmp_path), "--force")
+    assert "does not name: '.git/config', 'conftest.py'" in result.stderr
+    assert list(tmp_path.iterdir()) == [tmp_path / "b.txt"]
+
+
 def test_an_output_that_is_not_there_names_those_that_are(place: Any, tmp_path: Path) -> None:
     name = place.submit("with-one-output", "--set", "outputs=[{path: b.txt}]")
     place.end(name, outputs={"b.txt": b"hello"})

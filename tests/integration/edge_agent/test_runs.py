@@ -202,25 +202,13 @@ async def test_outputs_come_back_and_a_missing_one_is_evidence(site: Any, agent:
     assert "c.txt" in end.evidence["output"]
 
 
-@pytest.mark.parametrize(
-    ("code", "told"),
-    [
-        ("for d in a b; do seq -f $d/%g 5001 | xargs touch; done", "10002 files"),
-        ("p=a$(printf /%0200d 1 2 3 4); mkdir -p $p; cd $p; seq 1300 | xargs touch", "their paths"),
-        (r"mkdir -p a/$(printf '\377')/$(seq -s/ 70)", "folders deep"),
-        ("cd a; seq 9 | xargs truncate -s 32M", "resources.disk"),
-    ],
-    ids=["many", "long", "no text", "holes"],
-)
-async def test_outputs_beyond_the_limits_are_the_fault_of_their_task(
-    site: Any, agent: Any, code: str, told: str
-) -> None:
-    code = f'cd "$INTERTIE_OUTPUT_DIR"; mkdir a b; {code}'
+async def test_sparse_outputs_beyond_the_disk_limit_fail_their_task(site: Any, agent: Any) -> None:
+    code = 'cd "$INTERTIE_OUTPUT_DIR"; mkdir a b; cd a; seq 9 | xargs truncate -s 32M'
     order = site.order(code, shell=True, outputs=("a", "b"), disk=128 * MIB)
     site.region.send("n1", order)
     end = await site.region.ended(order)
     assert end.outputs == ()
-    assert told in end.evidence["output"]
+    assert "resources.disk" in end.evidence["output"]
 
 
 async def test_a_link_in_the_place_of_an_output_is_not_followed(site: Any, agent: Any) -> None:

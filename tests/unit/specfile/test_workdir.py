@@ -2,7 +2,8 @@
 
 import hashlib
 import os
-import socket
+import random
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -20,8 +21,8 @@ def make(folder: Path, *names: str) -> None:
         path.write_text(name)
 
 
-def packed(folder: Path, *ignore: str) -> list[str]:
-    return [ref.path for ref, _ in pack_workdir(folder, ignore)]
+def packed(folder: Path) -> list[str]:
+    return [ref.path for ref, _ in pack_workdir(folder)]
 
 
 def refused(folder: Path) -> str:
@@ -35,7 +36,7 @@ def test_files_are_listed_in_order_with_digest_size_and_mode(tmp_path: Path) -> 
     make(tmp_path, "b/c.py", "a.py")
     (tmp_path / "a.py").chmod(0o700)
     (first, first_path), (second, _) = pack_workdir(tmp_path)
-    assert (first.path, first.mode, second.path, second.mode) == ("a.py", 0o755, "b/c.py", 0o644)
+    assert (first.path, first.mode, second.path, second.mode) == ("a.py", 0o700, "b/c.py", 0o644)
     assert first.sha256 == hashlib.sha256(b"a.py").hexdigest()
     assert first.size == 4
     assert first_path.read_bytes() == b"a.py"
@@ -55,84 +56,71 @@ def test_the_ignore_file_has_the_syntax_of_gitignore(tmp_path: Path) -> None:
     ]
 
 
-def test_patterns_of_the_caller_come_last(tmp_path: Path) -> None:
-    make(tmp_path, "a", "b")
-    (tmp_path / ".intertieignore").write_text("a\n")
-    assert packed(tmp_path, "!a", "b", ".intertieignore") == ["a"]
+def git(directory: Path, *arguments: str) -> list[str]:
+    return subprocess.check_output(["git", *arguments], cwd=directory, text=True).split("\0")[:-1]
 
 
-def test_git_and_bytecode_are_left_out_unless_taken_back(tmp_path: Path) -> None:
-    make(tmp_path, ".git/config", "a/__pycache__/x.pyc", "a/b.py")
-    assert packed(tmp_path) == ["a/b.py"]
-    assert packed(tmp_path, "!__pycache__/") == ["a/__pycache__/x.pyc", "a/b.py"]
+PATTERNS = (
+    "a|a/|/a|b|b/|a/b|a/*|a/**|**/b|a/**/x.log|*|*/|**|*.log|/*.log|*/x.log|?.log|[a-b]|[!a]|.*|"
+    "b/**/|x.log  |\\#1|#1|*[[:digit:]]| a|**/a/*|/*"
+)
 
 
-def test_a_link_inside_the_folder_is_packed_as_what_it_points_to(tmp_path: Path) -> None:
-    make(tmp_path, "a/x")
-    (tmp_path / "link").symlink_to("a/x")
-    (tmp_path / "folder").symlink_to("a")
-    assert packed(tmp_path) == ["a/x", "folder/x", "link"]
-    assert {ref.sha256 for ref, _ in pack_workdir(tmp_path)} == {hashlib.sha256(b"a/x").hexdigest()}
+@pytest.mark.parametrize("seed", range(30))
+def test_the_files_are_those_that_git_lists(tmp_path: Path, seed: int) -> None:
+    rng = random.Random(seed)
+    directories = ["w/", "w/a/", "w/b/", "w/a/b/", "w/a/b/a/"]
+    files = [directory + name for directory in directories for name in ("x.log", ".env", "#1")]
+    make(tmp_path, *files, "w/b/a")
+    git(tmp_path, "init", "-q")
+    git(tmp_path, "add", *rng.sample(files, 2))
+    for file in (".git/info/exclude", *(f"{d}.gitignore" for d in ("", *directories))):
+        chosen = rng.sample(PATTERNS.split("|"), rng.randrange(4))
+        (tmp_path / file).write_text("".join(f"{rng.choice(['', '!'])}{p}\r\n" for p in chosen))
+    listed = git(tmp_path / "w", "ls-files", "-zco", "--exclude-standard")
+    assert packed(tmp_path / "w") == sorted(listed)
 
 
-def test_a_link_that_leaves_the_folder_is_refused_by_name(tmp_path: Path) -> None:
-    make(tmp_path, "secret", "work/a")
-    (tmp_path / "work/link").symlink_to("../secret")
-    assert "link is a link out of the folder" in refused(tmp_path / "work")
+def test_intertieignore_replaces_the_gitignore_of_its_directory(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    make(tmp_path, ".env", ".venv/x", "sub/.env", "sub/a", "sub/b", "sub/.git/x", "__pycache__/x")
+    (tmp_path / ".gitignore").write_text(".env\n.venv\n.*ignore\n")
+    (tmp_path / "sub/.gitignore").write_text("a\n")
+    (tmp_path / "sub/.intertieignore").write_text("b\n!*/\n")
+    assert packed(tmp_path) == ["sub/a"]
+    assert all(name in caplog.text for name in ("'.env'", "'.venv/'", "'sub/b'", "'sub/.git/'"))
+    (tmp_path / "sub/.intertieignore").write_text("b\n!.git/\n")
+    assert packed(tmp_path) == ["sub/.git/x", "sub/a"]
 
 
-def test_a_link_to_a_folder_outside_is_refused_by_name(tmp_path: Path) -> None:
-    make(tmp_path, "other/secret", "work/a")
-    (tmp_path / "work/link").symlink_to(tmp_path / "other")
-    assert "link is a link out of the folder" in refused(tmp_path / "work")
+def test_an_ignored_directory_can_be_the_work_directory(tmp_path: Path) -> None:
+    make(tmp_path, "build/a")
+    git(tmp_path, "init", "-q")
+    (tmp_path / ".gitignore").write_text("*\n")
+    assert packed(tmp_path / "build") == ["a"]
 
 
-def test_links_to_nothing_and_in_circles_are_refused(tmp_path: Path) -> None:
-    (tmp_path / "link").symlink_to("nothing")
-    assert "link is a link to nothing" in refused(tmp_path)
-    (tmp_path / "link").unlink()
-    (tmp_path / "link").symlink_to("link")
-    assert "link is a link to nothing" in refused(tmp_path)
-    (tmp_path / "link").unlink()
-    (tmp_path / "link").symlink_to(".")
-    assert "link is a link to a folder that it lies in" in refused(tmp_path)
-
-
-def test_an_ignored_link_is_not_looked_at(tmp_path: Path) -> None:
+def test_links_are_not_followed_and_what_cannot_arrive_is_reported(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     make(tmp_path, "a")
-    (tmp_path / "link").symlink_to("/etc/passwd")
-    assert packed(tmp_path, "link") == ["a"]
-
-
-def test_a_pipe_and_a_socket_are_refused_by_kind(tmp_path: Path) -> None:
+    (tmp_path / "inside").symlink_to(tmp_path / "a")
+    (tmp_path / "outside").symlink_to("/etc/passwd")
     os.mkfifo(tmp_path / "pipe")
-    assert "pipe is a pipe, not a file" in refused(tmp_path)
-    (tmp_path / "pipe").unlink()
-    with socket.socket(socket.AF_UNIX) as listening:
-        listening.bind(os.path.relpath(tmp_path / "sock"))
-        assert "sock is a socket, not a file" in refused(tmp_path)
-
-
-def test_a_name_that_is_not_unicode_is_refused(tmp_path: Path) -> None:
-    (Path(os.fsdecode(os.fsencode(tmp_path) + b"/\xff"))).write_text("x")
-    assert "valid Unicode" in refused(tmp_path)
-
-
-@pytest.mark.skipif(os.geteuid() == 0, reason="root reads everything")
-def test_a_file_that_cannot_be_read_is_named(tmp_path: Path) -> None:
-    make(tmp_path, "a")
-    (tmp_path / "a").chmod(0)
-    assert "a cannot be read: Permission denied" in refused(tmp_path)
+    assert [ref.symlink for ref, _ in pack_workdir(tmp_path)] == ["", "a", "/etc/passwd"]
+    assert "their targets: 'outside' -> '/etc/passwd'" in caplog.text
+    assert "'pipe' is a named pipe" in caplog.text
 
 
 def test_what_is_no_folder_is_refused(tmp_path: Path) -> None:
     make(tmp_path, "a")
-    assert "is not a folder" in refused(tmp_path / "a")
-    assert "is not a folder" in refused(tmp_path / "none")
+    assert "is not a directory" in refused(tmp_path / "a")
+    assert "is not a directory" in refused(tmp_path / "none")
 
 
 def test_an_ignore_file_that_is_not_text_is_refused(tmp_path: Path) -> None:
-    (tmp_path / ".intertieignore").write_bytes(b"\xff")
+    (tmp_path / ".intertieignore").write_bytes(".env".encode("utf-16"))
     assert ".intertieignore cannot be read" in refused(tmp_path)
 
 
@@ -149,8 +137,3 @@ def test_too_many_files_and_too_many_bytes_are_refused(
     monkeypatch.setattr(workdir, "MAX_FILES", 10)
     with pytest.raises(CallerError, match="more than 64 GiB"):
         pack_workdir(tmp_path)
-
-
-def test_an_empty_folder_packs_to_nothing(tmp_path: Path) -> None:
-    (tmp_path / "empty").mkdir()
-    assert packed(tmp_path) == []

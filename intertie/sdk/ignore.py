@@ -1,0 +1,128 @@
+"""Decide which paths of a work directory are not uploaded, by the rules of gitignore(5).
+
+Each directory contributes its `.intertieignore`, or its `.gitignore` if it has none.
+"""
+
+import os
+import re
+import subprocess
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from pathspec import GitIgnoreSpec
+
+from intertie.errors import invalid
+
+IGNORE_FILE = ".intertieignore"
+_DEFAULTS = (".git", "__pycache__/")
+_END = "\0"
+"""Appended to patterns and paths. pathspec would otherwise apply a directory's pattern to all below
+it, and `!data/` would include a `data/.env` that git excludes."""
+_CLASSES = {"digit": "0-9", "lower": "a-z", "upper": "A-Z", "alpha": "a-zA-Z", "alnum": "a-zA-Z0-9"}
+
+
+@dataclass(frozen=True, slots=True)
+class _Rule:
+    base: str
+    pattern: GitIgnoreSpec
+    negated: bool
+    directories_only: bool
+    from_git: bool
+
+
+class IgnoreRules:
+    """The rules for the tree at `root`, an absolute path without links.
+
+    In a git repository these include the ignore files of parent directories, `info/exclude` and
+    `core.excludesFile`. Only `.intertieignore` can exclude a tracked file.
+    """
+
+    def __init__(self, root: Path) -> None:
+        self._top = next((p for p in (root, *root.parents) if (p / ".git").exists()), root)
+        self._defaults = list(_parse(_DEFAULTS, self._top, from_git=False))
+        self._tracked: set[Path] = set()
+        self._only_tracked: set[Path] = set()
+        inherited: list[_Rule] = []
+        if (self._top / ".git").exists():
+            config = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
+            for file in (
+                _git(self._top, "config", "--path", "core.excludesFile") or f"{config}/git/ignore",
+                _git(self._top, "rev-parse", "--git-path", "info/exclude") or ".git/info/exclude",
+            ):
+                inherited += _read(self._top / file, self._top)
+            for name in filter(None, _git(root, "ls-files", "-z").split("\0")):
+                self._tracked.update((root / name, *(root / name).parents))
+        self._rules = {self._top: inherited + _rules_of(self._top)}
+        above = [path for path in (root, *root.parents) if self._top in path.parents]
+        if any(self.excludes(path, is_directory=True) for path in reversed(above)):
+            # The user asked for an ignored directory, such as build/: only its own rules apply.
+            self._rules[root] = _rules_of(root)
+
+    def excludes(self, path: Path, *, is_directory: bool) -> bool:
+        """Return whether to leave out a path whose parent directory was not left out."""
+        rule = _last_match(self._rules_in(path.parent), path, is_directory)
+        if rule is not None and not rule.from_git:
+            # `!*/` is a common idiom and must not bring in the repository.
+            return not rule.negated or (path.name == ".git" and rule.pattern.match_file(f"x{_END}"))
+        if _last_match(self._defaults, path, is_directory):
+            return True
+        ignored = path.parent in self._only_tracked or (rule is not None and not rule.negated)
+        if ignored and path in self._tracked:
+            self._only_tracked.add(path)
+            return False
+        return ignored
+
+    def _rules_in(self, directory: Path) -> list[_Rule]:
+        if directory not in self._rules:
+            self._rules[directory] = self._rules_in(directory.parent) + _rules_of(directory)
+        return self._rules[directory]
+
+
+def _last_match(rules: list[_Rule], path: Path, is_directory: bool) -> _Rule | None:
+    text = f"{path}{_END}"
+    for rule in reversed(rules):
+        applies = is_directory or not rule.directories_only
+        if applies and rule.pattern.match_file(text.removeprefix(rule.base)):
+            return rule
+    return None
+
+
+def _rules_of(directory: Path) -> list[_Rule]:
+    own = directory / IGNORE_FILE
+    return _read(own if own.is_file() else directory / ".gitignore", directory)
+
+
+def _read(file: Path, base: Path) -> list[_Rule]:
+    try:
+        text = file.read_text("utf-8-sig", "surrogateescape") if file.is_file() else ""
+    except OSError as problem:
+        raise invalid("run.workdir", f"{file} cannot be read: {problem.strerror}") from None
+    if "\0" in text:
+        raise invalid("run.workdir", f"{file} cannot be read as text", remedy="Save it as UTF-8.")
+    return list(_parse(text.split("\n"), base, from_git=file.name != IGNORE_FILE))
+
+
+def _parse(lines: Iterable[str], base: Path, *, from_git: bool) -> Iterator[_Rule]:
+    for raw in lines:
+        line = re.sub(r"(?<!\\) +$", "", raw)
+        glob = line.removeprefix("!").removesuffix("/")
+        if not glob or line.startswith("#"):
+            continue
+        glob = re.sub(r"\[:(\w+):\]", lambda found: _CLASSES.get(found[1], found[0]), glob)
+        glob = f"/{glob.removeprefix('/')}" if "/" in glob else f"**/{glob}"
+        glob += "/*" if glob.endswith("/**") else ""
+        with suppress(ValueError, re.error):  # In git, too, a malformed pattern matches nothing.
+            pattern = GitIgnoreSpec.from_lines([glob + _END])
+            yield _Rule(f"{base}/", pattern, line.startswith("!"), line.endswith("/"), from_git)
+
+
+def _git(directory: Path, *arguments: str) -> str:
+    """Return the output of a git command; empty if it fails or git is not installed."""
+    command = ["git", "-c", "core.fsmonitor=", *arguments]
+    try:
+        done = subprocess.run(command, cwd=directory, capture_output=True, check=True)
+    except (OSError, subprocess.CalledProcessError):
+        return ""
+    return os.fsdecode(done.stdout).removesuffix("\n")
