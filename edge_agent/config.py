@@ -17,9 +17,6 @@ from intertie.model.jurisdiction import path_fault
 from intertie.model.names import NODE, REGION
 from intertie.model.units import parse_milli
 
-MAX_STATE_DIR_BYTES = 80
-"""A Unix socket's path has 108 bytes at most, and the keeper's lies below the state directory."""
-
 LAST_UID = 2**31
 
 
@@ -116,7 +113,7 @@ class TaskSection(Section):
     cgroup: str = Field(
         default="auto",
         pattern="^(auto|none)$",
-        description="`auto`: control groups where the machine has them; `none`: rlimits only.",
+        description="`auto`: cgroups where the machine has them; `none`: limits by sampling.",
     )
 
 
@@ -181,10 +178,6 @@ class Config(Settings):
     def _can_work(self) -> Self:
         if not self.state_dir.is_absolute():
             raise ValueError("state_dir must be an absolute path: tasks are told it")
-        if len(os.fsencode(self.state_dir)) > MAX_STATE_DIR_BYTES:
-            raise ValueError(
-                f"state_dir must have at most {MAX_STATE_DIR_BYTES} bytes: a socket lies below it"
-            )
         if self.uid_base + self.uid_count > LAST_UID:
             raise ValueError(f"uid_base + uid_count must be at most {LAST_UID}")
         return self

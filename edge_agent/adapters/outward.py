@@ -12,10 +12,16 @@ from edge_agent.adapters.files.trees import Trees
 from edge_agent.adapters.keeping.reading import keeper_token, run_name
 from edge_agent.adapters.keeping.supervision import Supervision
 from edge_agent.adapters.region.link import RegionLink
+from edge_agent.adapters.work.accounts import create_account
 from edge_agent.adapters.work.checkpoints import Checkpoints
 from edge_agent.adapters.work.collecting import Collector
 from edge_agent.adapters.work.confining import View, own_view
-from edge_agent.adapters.work.environment import meeting_port, task_environment
+from edge_agent.adapters.work.environment import (
+    SYSTEM_PATH,
+    meeting_port,
+    task_argv,
+    task_environment,
+)
 from edge_agent.adapters.work.staging import Stager
 from edge_agent.domain.events import (
     Abandon,
@@ -37,8 +43,6 @@ from edge_agent.keeper.spec import Limits, StartSpec
 from intertie.errors import IntertieError
 from intertie.model.agentlink import StartRun
 from intertie.model.pool import Device
-
-SHELL = ("/bin/sh", "-c")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -142,29 +146,34 @@ class Outward:
     def _launch(self, effect: Launch) -> None:
         try:
             folders = self._parts.trees.make(effect.key, effect.slot)
+            spec = self._spec(effect, folders)
         except (IntertieError, OSError) as fault:
             refused = LaunchRefused(
                 key=effect.key, retry=False, evidence={"staging": f"its folders: {fault}"}
             )
             self._tell(refused)
             return
-        self._parts.keeping.launch(effect.key, self._spec(effect, folders), effect.keeper)
+        self._parts.keeping.launch(effect.key, spec, effect.keeper)
 
     def _spec(self, effect: Launch, folders: RunFolders) -> StartSpec:
         order, settings = effect.order, self._settings
         uid = self._parts.folders.uid(effect.slot)
+        hello = self._parts.keeping.hello
+        can_mount = hello is not None and OWN_MOUNTS in hello.features
+        view = self._view(order, folders) if can_mount else View()
+        account = create_account(uid, folders, can_mount=can_mount)
         environment = task_environment(
             order,
             folders,
-            task_path=settings.task_path,
+            path=(*settings.task_path, SYSTEM_PATH, str(self._parts.folders.bin)),
+            user=account.name,
             devices=self._devices,
             port=meeting_port(settings.uid_base, effect.slot),
         )
-        view = self._view(order, folders)
         return StartSpec(
             run=run_name(order.task, order.run),
             token=keeper_token(order.token),
-            argv=_argv(order),
+            argv=task_argv(order),
             env=environment,
             cwd=folders.work,
             stdout=folders.log("stdout"),
@@ -186,12 +195,11 @@ class Outward:
             tmp_dir=view.tmp_dir,
             shm_bytes=view.shm_bytes,
             hidden=view.hidden,
+            etc_dir=account.etc_dir,
+            tmp_link=folders.scratch,
         )
 
     def _view(self, order: StartRun, folders: RunFolders) -> View:
-        hello = self._parts.keeping.hello
-        if hello is None or OWN_MOUNTS not in hello.features:
-            return View()
         allotted = [self._devices[index] for index in order.devices if index in self._devices]
         outside = self._settings.task_path
         return own_view(folders.scratch, order.memory, allotted, outside=outside)
@@ -233,7 +241,3 @@ class Outward:
         task = self._work.pop(key, None)
         if task is not None:
             task.cancel()
-
-
-def _argv(order: StartRun) -> tuple[str, ...]:
-    return (*SHELL, *order.command) if order.shell else order.command

@@ -6,6 +6,8 @@ module in the keeper's way, and the interpreter starts faster and smaller.
 
 import os
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import NamedTuple
 
 from edge_agent.keeper import protocol
@@ -47,3 +49,14 @@ def rival(node: str) -> Rival | None:
 def socket_path(state_dir: str) -> str:
     """Where it listens, once it is ready to serve."""
     return os.path.join(state_dir, protocol.SOCKET_NAME)
+
+
+@contextmanager
+def short_address(path: str) -> Iterator[str]:
+    """Yield a name for a socket that fits the 107 bytes of unix(7), however long `path` is."""
+    directory, name = os.path.split(path)
+    fd = os.open(directory, os.O_PATH | os.O_DIRECTORY)
+    try:
+        yield f"/proc/self/fd/{fd}/{name}"
+    finally:
+        os.close(fd)

@@ -31,6 +31,8 @@ EXIT_LOCKED = 3
 EXIT_SCHEMA = 4
 EXIT_TAKEN = 5
 T_KILL_MS = 10_000
+TASK_OPEN_FILES = 65_536
+"""The usual 1,024 are too few for PyTorch, which passes each shared tensor as a descriptor."""
 USAGE = "usage: keeper STATE_DIR [--cgroup auto|none] [--t-kill-ms N] [--node NAME]\n"
 
 
@@ -50,6 +52,7 @@ def main(arguments: list[str]) -> int:
         sys.stderr.write(USAGE)
         return EXIT_USAGE
     directory, cgroup, t_kill_ms, node = options
+    _close_inherited_files()
     with contextlib.suppress(PermissionError):  # whoever leads a group already was set apart
         os.setsid()  # what ends the session of who started us must not end the tasks
     os.makedirs(directory, mode=0o700, exist_ok=True)
@@ -100,6 +103,11 @@ def _recovered_table(journal: Journal, backend: Backend | None, t_kill_ms: int) 
     return table
 
 
+def _close_inherited_files() -> None:
+    """Close what the agent or its own parent left open: every task would inherit it."""
+    os.closerange(3, max(map(int, os.listdir("/proc/self/fd"))) + 1)
+
+
 def _let_go_of_streams() -> None:
     """Whoever started us may wait for the end of a pipe that we would hold open for ever."""
     null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
@@ -109,10 +117,10 @@ def _let_go_of_streams() -> None:
 
 
 def _raise_open_files() -> int:
-    """A live run takes four descriptors. Returns the former soft limit, which tasks start with."""
+    """A live run takes four descriptors. Returns the soft limit that tasks start with."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    return soft
+    return max(soft, TASK_OPEN_FILES)
 
 
 def _options(arguments: list[str]) -> Options | None:

@@ -40,9 +40,11 @@ class Mounts(NamedTuple):
 
 def planned(spec: StartSpec) -> Mounts | None:
     """What a spec asks for, as far as the machine has the places; None = nothing."""
-    if spec.tmp_dir is None and spec.shm_bytes is None and not spec.hidden:
+    if not (spec.tmp_dir or spec.shm_bytes or spec.hidden or spec.etc_dir):
         return None
     each = [linux.bind(os.devnull, path) for path in spec.hidden if os.path.exists(path)]
+    if spec.etc_dir is not None:
+        each += [linux.bind(f"{spec.etc_dir}/{n}", f"/etc/{n}") for n in ("passwd", "group")]
     if spec.shm_bytes is not None:
         each.append(linux.memory(_SHM, spec.shm_bytes))
     if spec.tmp_dir is not None:

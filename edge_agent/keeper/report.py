@@ -19,6 +19,7 @@ BY_STOP: Final = "STOP"
 BY_TIMEOUT: Final = "TIMEOUT"
 BY_DEADLINE: Final = "DEADLINE"
 BY_DISK: Final = "DISK"
+BY_MEMORY: Final = "MEMORY"
 BY_SUPERSEDED: Final = "SUPERSEDED"
 BY_SHUTDOWN: Final = "SHUTDOWN"
 BY_START_FAILURE: Final = "START_FAILURE"
@@ -56,8 +57,8 @@ class Ended(NamedTuple):
     signal: int | None = None
     start_fault: StartFault | None = None
     oom: str | None = None
-    """`kernel`: the cgroup's OOM killer took processes of this run. `rlimit`: it failed with its
-    resident set near its address-space limit (a guess, and marked so)."""
+    """`kernel`: the cgroup's OOM killer took processes of this run. `measured`: there is no
+    memory cgroup, and the run was killed because its resident memory exceeded the limit."""
     oom_kills: int = 0
     unkillable: bool = False
     """Death could not be verified within T_kill; it was later, at `boot_ns`."""

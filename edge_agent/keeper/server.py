@@ -13,7 +13,7 @@ import struct
 from collections.abc import Callable
 from typing import Final
 
-from edge_agent.keeper import protocol
+from edge_agent.keeper import launch, protocol
 from edge_agent.keeper.machine import procfs
 from edge_agent.keeper.protocol import Body, Framer, ProtocolFault
 
@@ -188,7 +188,8 @@ def _listen(path: str) -> socket.socket:
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     before = os.umask(0o177)
     try:
-        listener.bind(path)
+        with launch.short_address(path) as address:
+            listener.bind(address)
     finally:
         os.umask(before)
     listener.listen(16)

@@ -112,6 +112,7 @@ class Shell:
             self._decide()
         for key, used in self._children.measure_disks(linux.boot_ns()):
             self._events.append(DiskUsed(key, used))
+        self._events.extend(self._children.measure_memory(linux.boot_ns()))
         self._decide()
         while self._outbox.due:
             self._commit()

@@ -74,10 +74,14 @@ class StartSpec(NamedTuple):
     """Size of a /dev/shm of its own."""
     hidden: tuple[str, ...] = ()
     """Device files that it sees as /dev/null."""
+    etc_dir: str | None = None
+    """Holds the files that it sees as /etc/passwd and /etc/group. Needs `protocol.OWN_MOUNTS`."""
+    tmp_link: str | None = None
+    """A directory to which a short link is made, as the default of TMPDIR."""
 
     def to_body(self) -> Body:
         """As the fields of a `start` request (link side); an older keeper knows no mounts."""
-        mounts = ("tmp_dir", "shm_bytes", "hidden")
+        mounts = ("tmp_dir", "shm_bytes", "hidden", "etc_dir", "tmp_link")
         return {
             **{k: v for k, v in self._asdict().items() if v or k not in mounts},
             "token": list(self.token),
@@ -237,6 +241,8 @@ def read_start(body: Body) -> StartSpec:
         tmp_dir=_path(body, "tmp_dir") if body.get("tmp_dir") is not None else None,
         shm_bytes=read_optional_whole(body, "shm_bytes", least=1),
         hidden=_paths(body, "hidden", MAX_HIDDEN),
+        etc_dir=_path(body, "etc_dir") if body.get("etc_dir") is not None else None,
+        tmp_link=_path(body, "tmp_link") if body.get("tmp_link") is not None else None,
     )
 
 

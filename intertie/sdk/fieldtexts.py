@@ -30,7 +30,8 @@ FIELDS: Mapping[str, str] = {
     "TaskSpec.estimate": "How long it takes, if you know.",
     "TaskSpec.priority": "Priority class.",
     "RunSpec.command": "Program and arguments, as a list. With shell: true one string.",
-    "RunSpec.shell": "Give the one string of command to /bin/sh -c.",
+    "RunSpec.shell": "Run command as a script with bash -e (sh -e on a node without bash): it "
+    "stops at the first failing command.",
     "RunSpec.image": "Container image.",
     "RunSpec.function": "Digest of a pickled call; only the library writes it.",
     "RunSpec.variants": "What differs by hardware or software; the first that applies is taken.",

@@ -1,12 +1,14 @@
 """Folders of an agent's state directory, and of each run: who owns them, who may enter.
 
     STATE/            0711   tasks pass through, they do not look
+      bin/            0755   fallback commands, last in the PATH of tasks
       link/           0700   journal of runs and samples
       keeper/         0700   the keeper's own
       cache/          0700   blobs
       spare/          0700   trees of runs that are ready for use
       runs/NAME/      0711   owned by us, so no task can replace what is in it
         work out checkpoint scratch control     0700, owned by the run's user
+        passwd group  0644   mounted over those in /etc
         logs          0700   ours: what the task prints, written by the keeper
 
 NAME is `<task id>-<token>`. A run's user is its slot's; without the right to change users every run
@@ -75,6 +77,7 @@ class Folders:
     def __init__(self, state: Path, first_uid: int | None) -> None:
         self.state = state
         self._first_uid = first_uid
+        self.bin = state / "bin"
         self.link = state / "link"
         self.keeper = state / "keeper"
         self.cache = state / "cache"
@@ -90,6 +93,7 @@ class Folders:
         for folder, mode in (
             (self.state, PASSABLE),
             (self.runs, PASSABLE),
+            (self.bin, 0o755),
             (self.link, PRIVATE),
             (self.keeper, PRIVATE),
             (self.cache, PRIVATE),
@@ -97,8 +101,17 @@ class Folders:
         ):
             folder.mkdir(mode=mode, parents=True, exist_ok=True)
             folder.chmod(mode)
+        if not (self.bin / "python").exists():
+            self._install_python_fallback()
         if self._first_uid is not None:
             self._check_passable()
+
+    def _install_python_fallback(self) -> None:
+        """Debian and Ubuntu have `python3` but no `python`, which most task files name."""
+        script = self.bin / ".python.new"
+        script.write_text('#!/bin/sh\nexec python3 "$@"\n', encoding="ascii")
+        script.chmod(0o755)
+        script.replace(self.bin / "python")
 
     def _check_passable(self) -> None:
         for folder in self.state.resolve().parents:

@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, cast
 
-from edge_agent.keeper import protocol
+from edge_agent.keeper import launch, protocol
 from edge_agent.keeper.protocol import Body, Framer, Hello, ProtocolFault
 from edge_agent.keeper.report import RunView
 
@@ -38,7 +38,8 @@ class KeeperClient(asyncio.Protocol):
             ProtocolFault: the keeper speaks another version.
         """
         loop = asyncio.get_running_loop()
-        _, client = await loop.create_unix_connection(lambda: cls(note), path)
+        with launch.short_address(path) as address:
+            _, client = await loop.create_unix_connection(lambda: cls(note), address)
         versions = [protocol.VERSION_OLDEST, protocol.VERSION_NEWEST]
         try:
             return client, Hello.from_body(await client.ask("hello", versions=versions))

@@ -93,5 +93,5 @@ def evidence_of(ended: Ended) -> dict[str, str]:
 def start_evidence(fault: StartFault) -> dict[str, str]:
     """Why there was no program: the task's doing if it could not be executed, else the node's."""
     if fault.stage == "exec":
-        return {"errno": fault.errno}
+        return {"errno": fault.errno, "exec": fault.message}
     return {"staging": f"{fault.stage}: {fault.message} ({fault.errno})"}

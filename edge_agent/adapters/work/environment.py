@@ -1,9 +1,10 @@
-"""The environment of a task (contract.md): what the region said, and what only the node knows.
+"""The command line and the environment variables of a task (docs/runtime.md).
 
-Nothing of the agent's own environment gets in. Names with a meaning of ours and the choice of
-devices cannot be overridden; PATH, HOME and the like can.
+Nothing of the agent's own environment gets in. Each variable set here is either a default that
+`run.env` overrides, or is refused at submission (`intertie.model.validate.run`).
 """
 
+import shutil
 from collections.abc import Mapping, Sequence
 
 from edge_agent.adapters.files.folders import RunFolders
@@ -17,43 +18,64 @@ PORTS = 20_000
 """Below the ephemeral range of Linux (32768), so that no outgoing connection takes them."""
 
 
+def task_argv(order: StartRun) -> tuple[str, ...]:
+    """The program and its arguments. A shell script stops at its first failing command."""
+    if not order.shell:
+        return order.command
+    return (shutil.which("bash", path=SYSTEM_PATH) or "/bin/sh", "-e", "-c", *order.command)
+
+
 def task_environment(
     order: StartRun,
     folders: RunFolders,
     *,
-    task_path: Sequence[str],
+    path: Sequence[str],
+    user: str,
     devices: Mapping[int, Device],
     port: int,
 ) -> dict[str, str]:
-    """All variables of a run's process.
+    """The variables of a run's process. The supervisor adds TMPDIR.
 
     Args:
         order: the order, with the variables of the task and of the region.
         folders: where the run is.
-        task_path: folders that come before the system's in PATH.
+        path: the directories of PATH.
+        user: the name of the run's user.
         devices: the node's accelerators by index.
         port: for processes of the task to meet at that has no ranks on other nodes.
     """
     master, _, meeting = (order.master or f"127.0.0.1:{port}").rpartition(":")
+    # torchrun reads the PET_ names and other launchers the plain ones: each follows the other.
+    master = order.env.get("MASTER_ADDR", order.env.get("PET_MASTER_ADDR", master.strip("[]")))
+    meeting = order.env.get("MASTER_PORT", order.env.get("PET_MASTER_PORT", meeting))
+    workers = max(1, len(order.devices))
     return {
-        "PATH": ":".join((*task_path, SYSTEM_PATH)),
+        "PATH": ":".join(path),
         "HOME": folders.work,
-        "TMPDIR": folders.scratch,
+        "PWD": folders.work,
+        "USER": user,
+        "LOGNAME": user,
         "LANG": "C.UTF-8",
+        "PYTHONUNBUFFERED": "1",
+        # Numerical libraries would start a thread per core of the host, and then be throttled.
+        "OMP_NUM_THREADS": str(max(1, order.cpu // 1000 // workers)),
+        "MASTER_ADDR": master,
+        "MASTER_PORT": meeting,
+        "PET_NNODES": str(order.nodes),
+        "PET_NODE_RANK": str(order.rank),
+        "PET_NPROC_PER_NODE": str(workers),
+        "PET_MASTER_ADDR": master,
+        "PET_MASTER_PORT": meeting,
         **order.env,
         **_data(order.env, folders.work),
         "INTERTIE_WORK_DIR": folders.work,
         "INTERTIE_OUTPUT_DIR": folders.out,
         "INTERTIE_CHECKPOINT_DIR": folders.checkpoint,
         "INTERTIE_SCRATCH": folders.scratch,
-        "MASTER_ADDR": master.strip("[]"),
-        "MASTER_PORT": meeting,
-        "PET_NNODES": str(order.nodes),
-        "PET_NODE_RANK": str(order.rank),
-        "PET_NPROC_PER_NODE": str(max(1, len(order.devices))),
-        "PET_MASTER_ADDR": master.strip("[]"),
-        "PET_MASTER_PORT": meeting,
-        **visible_devices(order.devices, devices),
+        **{
+            name: "" if order.env.get(name) == "" else value  # a task may only hide its devices
+            for name, value in visible_devices(order.devices, devices).items()
+        },
     }
 
 

@@ -7,12 +7,9 @@ from typing import Final
 
 from edge_agent.keeper.domain.events import Final as FinalFacts
 from edge_agent.keeper.domain.record import Run
-from edge_agent.keeper.report import BY_DISK, BY_SELF, Ended
+from edge_agent.keeper.report import BY_DISK, BY_MEMORY, BY_SELF, Ended
 
 SIGXFSZ: Final = 25
-NEAR_LIMIT: Final = 0.8
-"""Share of an address-space limit that the resident set must have reached for a failed run to be
-taken for one out of memory. Only used where no cgroup counts."""
 
 
 def ending_of(run: Run, final: FinalFacts, now: int) -> Ended:
@@ -22,9 +19,9 @@ def ending_of(run: Run, final: FinalFacts, now: int) -> Ended:
     assert run.by is not None
     failed_start = run.start_fault is not None
     by = run.by
-    if by == BY_SELF and exit_.signal == SIGXFSZ and run.admission.limits.disk_bytes is not None:
+    usage, disk = final.usage, run.admission.limits.disk_bytes
+    if by == BY_SELF and disk and (exit_.signal == SIGXFSZ or (usage.disk_bytes or 0) > disk):
         by = BY_DISK
-    usage = final.usage
     return Ended(
         by=by,
         reason=run.reason,
@@ -51,12 +48,6 @@ def _peak(group: int | None, first_process: int) -> int:
 
 
 def _out_of_memory(run: Run, final: FinalFacts) -> str | None:
-    if final.usage.oom_kills is not None:
-        return "kernel" if final.usage.oom_kills else None
-    limit = run.admission.limits.memory_bytes
-    exit_ = run.exit
-    assert exit_ is not None
-    failed = exit_.code != 0 and run.by == BY_SELF and run.start_fault is None
-    if limit is not None and failed and exit_.max_rss_bytes >= limit * NEAR_LIMIT:
-        return "rlimit"
-    return None
+    if final.usage.oom_kills:
+        return "kernel"
+    return "measured" if run.by == BY_MEMORY else None

@@ -149,6 +149,13 @@ class DiskUsed(NamedTuple):
     used_bytes: int
 
 
+class MemoryUsed(NamedTuple):
+    """A sample of the resident memory of a run that has no memory cgroup."""
+
+    key: Key
+    used_bytes: int
+
+
 class Tick(NamedTuple):
     """Look at the clock."""
 
@@ -167,6 +174,7 @@ Event = (
     | Swept
     | Polled
     | DiskUsed
+    | MemoryUsed
     | Tick
 )
 

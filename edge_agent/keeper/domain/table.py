@@ -28,6 +28,7 @@ from edge_agent.keeper.domain.events import (
     Extend,
     Forget,
     Key,
+    MemoryUsed,
     Note,
     Notice,
     Poll,
@@ -51,6 +52,7 @@ from edge_agent.keeper.domain.record import MS, Exit, Run
 from edge_agent.keeper.report import (
     BY_DEADLINE,
     BY_DISK,
+    BY_MEMORY,
     BY_SELF,
     BY_SHUTDOWN,
     BY_START_FAILURE,
@@ -108,6 +110,7 @@ class Table:
             Swept: self._swept,
             Polled: self._polled,
             DiskUsed: self._disk_used,
+            MemoryUsed: self._memory_used,
             Tick: self._tick,
         }
         for run in runs:
@@ -320,6 +323,14 @@ class Table:
         if limit is not None and event.used_bytes > limit:
             reason = f"{event.used_bytes} bytes in its directory, {limit} allowed"
             self._stop_run(run, BY_DISK, reason, now)
+
+    def _memory_used(self, event: MemoryUsed, now: int) -> None:
+        """Kill at once, as the kernel would: also during a grace period."""
+        run = self.runs[event.key]
+        limit = run.admission.limits.memory_bytes
+        if run.live and limit is not None and event.used_bytes > limit:
+            reason = f"{event.used_bytes} bytes of resident memory, {limit} allowed"
+            self._stop_run(run, BY_MEMORY, reason, now)
 
     def _tick(self, _event: Tick, now: int) -> None:
         for key in sorted(self._live):

@@ -7,6 +7,7 @@ import json
 import os
 import selectors
 import signal
+import time
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
@@ -16,6 +17,7 @@ from edge_agent.keeper.domain.events import (
     Executed,
     Exited,
     Key,
+    MemoryUsed,
     Notice,
     Polled,
     Spawned,
@@ -24,10 +26,10 @@ from edge_agent.keeper.domain.events import (
 )
 from edge_agent.keeper.domain.events import Final as FinalFacts
 from edge_agent.keeper.logs import LogWriter
-from edge_agent.keeper.machine import members, process, procfs
+from edge_agent.keeper.machine import members, memory, process, procfs, tmpdir
 from edge_agent.keeper.machine.cgroup import MEMORY, PIDS, Backend, Group
 from edge_agent.keeper.machine.members import Home
-from edge_agent.keeper.machine.quota import DiskMeter
+from edge_agent.keeper.machine.quota import DiskMeter, quick_scan
 from edge_agent.keeper.report import StartFault, Usage
 from edge_agent.keeper.spec import StartSpec
 
@@ -35,6 +37,9 @@ _READ_BYTES: Final = 1 << 16
 _READS_PER_TURN: Final = 16
 _DRAIN_READS: Final = 256
 """At the end: more than any pipe holds."""
+_MEMORY_INTERVAL_NS: Final = 100_000_000
+_MEMORY_REST_FACTOR: Final = 30
+"""Sampling memory takes at most about 3% of a core, however many processes there are."""
 _DATA_LOADER: Final = "pt_data_worker"
 _HELPERS: Final = (_DATA_LOADER, "tee")
 """Names of processes that get no SIGTERM, because their death would abort the program that is
@@ -84,6 +89,7 @@ class Children:
         self._residents: dict[Key, Resident] = {}
         self._by_pid: dict[int, Resident] = {}
         self._unremoved: list[Group] = []
+        self._memory_due_at: int | None = None
 
     # -- starting ---------------------------------------------------------------------------------
 
@@ -110,6 +116,9 @@ class Children:
             resident.written = (stdout,)
             resident.written = (stdout, LogWriter(spec.stderr, spec.log_bytes))
             stage = "fork"
+            if spec.tmp_link is not None:
+                short = tmpdir.create_link(mark, spec.tmp_link, private_tmp=bool(spec.tmp_dir))
+                spec = spec._replace(env={"TMPDIR": short, **spec.env})
             return resident, process.ordered(self._plan(resident, spec))
         except OSError as error:
             return resident, process.fault_of(stage, error)
@@ -129,6 +138,8 @@ class Children:
         spec = resident.spec
         if spec.limits.disk_bytes is not None:
             resident.meter = DiskMeter(spec.disk_dirs or (spec.cwd,), self._clock())
+        if MEMORY not in self._controllers and self._memory_due_at is None:
+            self._memory_due_at = self._clock() + _MEMORY_INTERVAL_NS
         self._residents[resident.key] = resident
         self._by_pid[child.pid] = resident
         self._watch(child.fault_fd, partial(self._read_fault, resident))
@@ -144,8 +155,7 @@ class Children:
             spec=spec,
             mark=resident.mark,
             join=resident.group.join_paths() if resident.group else (),
-            address_space=limits.memory_bytes if MEMORY not in controllers else None,
-            processes=None if capped is None or user == 0 else capped + _processes_of(user),
+            processes=None if capped is None or user == 0 else capped + _threads_of(user),
             open_files=self._task_open_files,
         )
 
@@ -226,10 +236,28 @@ class Children:
                 found.append((resident.key, total))
         return found
 
+    def measure_memory(self, now: int) -> list[MemoryUsed]:
+        """Sample the runs whose memory limit no cgroup enforces, if that is due."""
+        if self._memory_due_at is None or now < self._memory_due_at:
+            return []
+        cpu_before_ns = time.process_time_ns()
+        snapshot = procfs.snapshot()
+        samples = []
+        for resident in self._residents.values():
+            limit = resident.spec.limits.memory_bytes
+            if limit is not None:
+                found = members.members(resident.home, self._others(resident), snapshot)
+                samples.append(MemoryUsed(resident.key, memory.used_bytes(found, limit, now)))
+        rest_ns = (time.process_time_ns() - cpu_before_ns) * _MEMORY_REST_FACTOR
+        self._memory_due_at = now + max(_MEMORY_INTERVAL_NS, rest_ns) if samples else None
+        return samples
+
     def next_due(self) -> int | None:
-        """When a disk measurement is due."""
-        meters = (resident.meter for resident in self._residents.values())
-        return min((meter.due_at for meter in meters if meter is not None), default=None)
+        """When a disk or memory measurement is due."""
+        due = [each.meter.due_at for each in self._residents.values() if each.meter is not None]
+        if self._memory_due_at is not None:
+            due.append(self._memory_due_at)
+        return min(due, default=None)
 
     def usage(self, key: Key) -> Usage:
         """What a live run has used so far; all None for one that is not started."""
@@ -307,6 +335,10 @@ class Children:
         for fd in list(resident.streams):
             self._pump(resident, fd, _DRAIN_READS)
         usage = resident.group.usage() if resident.group else Usage()
+        spec, limits = resident.spec, resident.spec.limits
+        if limits.disk_bytes and limits.disk_bytes < (limits.memory_bytes or 0):
+            # RLIMIT_FSIZE was raised for shared memory, so it has not caught an oversized file.
+            usage = usage._replace(disk_bytes=quick_scan(spec.disk_dirs or (spec.cwd,)))
         stdout, stderr = resident.written
         return FinalFacts(usage, stdout.offset, stderr.offset)
 
@@ -330,6 +362,8 @@ class Children:
             self._unwatch(fd)
         if resident.fault_fd is not None:
             self._unwatch(resident.fault_fd)
+        if resident.spec.tmp_link is not None:
+            tmpdir.remove_link(resident.mark)
         for writer in resident.written:
             writer.close()
         if resident.group is not None:
@@ -345,13 +379,14 @@ def _fork(orders: process.Orders | StartFault) -> process.Child | StartFault:
         return process.fault_of("fork", error)
 
 
-def _processes_of(user: int) -> int:
-    """How many processes a user has now: RLIMIT_NPROC counts all of a user's, not the run's."""
+def _threads_of(user: int) -> int:
+    """How many threads a user has now: RLIMIT_NPROC counts all of a user's, not the run's."""
     count = 0
     with os.scandir("/proc") as entries:
         for entry in entries:
             try:
-                count += entry.name.isdigit() and entry.stat().st_uid == user
+                if entry.name.isdigit() and entry.stat().st_uid == user:
+                    count += len(os.listdir(f"{entry.path}/task"))
             except OSError:
                 continue
     return count

@@ -17,7 +17,6 @@ for _name in ("prctl", "sigprocmask", "unshare", "mount"):
     getattr(_LIBC, _name)  # looked up here once, or else in each child that calls it
 
 _PR_SET_PDEATHSIG: Final = 1
-_PR_SET_DUMPABLE: Final = 4
 _PR_SET_CHILD_SUBREAPER: Final = 36
 _PR_SET_NO_NEW_PRIVS: Final = 38
 _TFD_TIMER_ABSTIME: Final = 1
@@ -66,11 +65,6 @@ def die_with_parent(signal_number: int) -> None:
 def set_no_new_privs() -> None:
     """From here on no program can gain privileges, by set-user-id or otherwise."""
     _prctl(_PR_SET_NO_NEW_PRIVS, 1)
-
-
-def set_undumpable() -> None:
-    """No core file of this process, and nobody of the same user may trace it."""
-    _prctl(_PR_SET_DUMPABLE, 0)
 
 
 class Mount(NamedTuple):

@@ -33,11 +33,14 @@ def has_orphans(homes: list[Home]) -> bool:
     return any(pid not in firsts for pid in procfs.children_of_self())
 
 
-def members(home: Home, others: list[Home]) -> list[Proc]:
-    """All live processes of `home`; `others` are the other live runs."""
+def members(home: Home, others: list[Home], snapshot: dict[int, Proc] | None = None) -> list[Proc]:
+    """All live processes of `home`; `others` are the other live runs.
+
+    Pass a `snapshot` of /proc to share one among several calls.
+    """
     if home.pid is None and not has_orphans(others):
         return []  # whatever outlived its first process is our child by now
-    everyone = procfs.snapshot()
+    everyone = snapshot or procfs.snapshot()
     children: dict[int, list[Proc]] = {}
     for proc in everyone.values():
         children.setdefault(proc.ppid, []).append(proc)

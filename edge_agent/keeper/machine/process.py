@@ -36,8 +36,6 @@ class Plan(NamedTuple):
     mark: str
     join: tuple[str, ...]
     """cgroup.procs files that the child writes itself into."""
-    address_space: int | None
-    """RLIMIT_AS where there is no memory controller."""
     processes: int | None
     """RLIMIT_NPROC where there is no pids controller and the user is not root."""
     open_files: int
@@ -62,6 +60,7 @@ class Orders(NamedTuple):
     uid: int | None
     gid: int | None
     leaves_groups: bool
+    umask: int
     cwd: str
     programs: Iterable[bytes]
     """Where the program may be, in the order of PATH."""
@@ -84,6 +83,8 @@ def ordered(plan: Plan) -> Orders:
         uid=spec.uid,
         gid=gid if is_other else None,
         leaves_groups=gid is not None and is_other and os.geteuid() == 0,
+        # Files in a shared /tmp must not be readable by the users of other runs.
+        umask=0o077 if spec.uid is not None and spec.tmp_dir is None else 0o022,
         cwd=spec.cwd,
         programs=_programs(spec.argv[0], environment),
         argv=tuple(os.fsencode(argument) for argument in spec.argv),
@@ -94,10 +95,11 @@ def ordered(plan: Plan) -> Orders:
 def _limits(plan: Plan) -> Iterator[tuple[int, tuple[int, int]]]:
     """Soft and hard limits, no higher than the keeper's own hard ones."""
     limits = plan.spec.limits
+    # The kernel applies the file size limit to shared memory segments too.
+    file_bytes = limits.disk_bytes and max(limits.disk_bytes, limits.memory_bytes or 0)
     wanted = (
         (resource.RLIMIT_CORE, 0),
-        (resource.RLIMIT_FSIZE, limits.disk_bytes),
-        (resource.RLIMIT_AS, plan.address_space),
+        (resource.RLIMIT_FSIZE, file_bytes),
         (resource.RLIMIT_NPROC, plan.processes),
     )
     for which, value in wanted:
@@ -173,8 +175,8 @@ def _become(orders: Orders, keeper: int, fault: int, stdout: int, stderr: int) -
         stage[0] = "exec"
         _execute(orders)
     except OSError as error:
-        about = {"exec": f": {os.fsdecode(orders.argv[0])}", "chdir": f": {orders.cwd}"}
-        text = f"{stage[0]}:{error.errno}:{error.strerror}{about.get(stage[0], '')}"
+        about = f": {orders.cwd}" if stage[0] == "chdir" else ""
+        text = f"{stage[0]}:{error.errno}:{error.strerror}{about}"
         os.write(fault, text.encode("utf-8", "backslashreplace")[:4096])
     except BaseException as error:  # noqa: BLE001 - a child must never return into the keeper's loop
         os.write(fault, f"{stage[0]}:{errno.EIO}:{error!r}".encode()[:4096])
@@ -196,6 +198,9 @@ def _enter(orders: Orders, keeper: int, stdout: int, stderr: int, stage: list[st
     for which, bounds in orders.limits:
         resource.setrlimit(which, bounds)
     stage[0] = "user"
+    if orders.uid is not None:
+        for pipe in (stdout, stderr):
+            os.fchown(pipe, orders.uid, -1)  # opening /dev/stdout checks the pipe's owner
     if orders.leaves_groups:
         os.setgroups(())
     if orders.gid is not None:
@@ -207,7 +212,7 @@ def _enter(orders: Orders, keeper: int, stdout: int, stderr: int, stage: list[st
         os._exit(127)
     linux.set_no_new_privs()
     stage[0] = "chdir"
-    os.umask(0o077)
+    os.umask(orders.umask)
     os.chdir(orders.cwd)
     stage[0] = "streams"
     null = os.open(os.devnull, os.O_RDONLY)
@@ -218,17 +223,39 @@ def _enter(orders: Orders, keeper: int, stdout: int, stderr: int, stage: list[st
 
 
 def _execute(orders: Orders) -> NoReturn:
-    """Execute the first program that there is; what is there and may not be counts more."""
-    missing: OSError | None = None
+    """Execute the first candidate that works, or raise an OSError that explains the failure."""
     refused: OSError | None = None
     for program in orders.programs:
         try:
             os.execve(program, orders.argv, orders.env)  # noqa: S606 - no shell is the point
-        except (FileNotFoundError, NotADirectoryError) as error:
-            missing = error
         except OSError as error:
-            refused = refused or error
-    raise refused or missing or FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
+            # A directory on PATH that this user cannot enter also gives EACCES.
+            named = program == orders.argv[0] and error.errno != errno.ENOENT
+            if refused is None and (named or os.path.exists(program)):
+                refused = OSError(error.errno, _explain(os.fsdecode(program), error))
+    if refused is not None:
+        raise refused
+    name = os.fsdecode(orders.argv[0])
+    message = f"executable {name!r} does not exist on the node"
+    if "/" not in name:
+        message += f" in PATH={os.fsdecode(orders.env.get(b'PATH', os.defpath))}"
+        if os.path.isfile(name):
+            message += f"; write ./{name} to run the file in the work directory"
+    raise FileNotFoundError(errno.ENOENT, message)
+
+
+def _explain(path: str, error: OSError) -> str:
+    reason = error.strerror
+    if error.errno == errno.ENOENT:
+        with open(path, "rb") as file:
+            line = os.fsdecode(file.readline(256)).rstrip("\n")
+        needed = f"interpreter {line[2:]!r}" if line.startswith("#!") else "dynamic loader"
+        reason = f"its {needed} does not exist on the node"
+    elif error.errno == errno.ENOEXEC:
+        reason = "unknown format; a script needs a #! line, a binary the node's architecture"
+    elif error.errno == errno.EACCES:
+        reason = "permission denied; it must be executable (chmod +x) for the task's user"
+    return f"cannot run {path!r}: {reason}"
 
 
 def _write(path: str, data: bytes) -> None:

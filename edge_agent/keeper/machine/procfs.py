@@ -18,6 +18,7 @@ too: programs empty or overwrite their environment, but this they hand on withou
 MARK_BYTES: Final = 7
 """So that a mark is a limit, which is a signed number of 64 bits for Python."""
 _MARKED: Final = re.compile(rb"^Max file locks +(\d+)", re.MULTILINE)
+_PF_FORKNOEXEC: Final = 0x40
 TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
 PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
@@ -35,6 +36,8 @@ class Proc(NamedTuple):
     rss_pages: int
     pgid: int
     name: str
+    executed: bool
+    """Whether it has called exec since it was forked."""
 
     @property
     def dead(self) -> bool:
@@ -73,6 +76,7 @@ def read_proc(pid: int) -> Proc | None:
         rss_pages=int(fields[21]),
         pgid=int(fields[2]),
         name=head.partition("(")[2],
+        executed=not int(fields[6]) & _PF_FORKNOEXEC,
     )
 
 

@@ -2,7 +2,7 @@
 
 Counts allocated blocks, not lengths (sparse files are free), and each file once and in full however
 many names it has: a name outside of the run makes nothing cheaper. Follows no symbolic link and
-crosses no mount. A file that is deleted but open is not seen; a single file is bounded exactly, by
+crosses no mount. A file that is deleted but open is not seen; a single file is also bounded by
 RLIMIT_FSIZE (`machine/process.py`).
 """
 
@@ -71,6 +71,11 @@ def _is_new(status: os.stat_result, seen: set[tuple[int, int]]) -> bool:
     if len(seen) < MAX_REMEMBERED:
         seen.add(file)
     return True
+
+
+def quick_scan(roots: tuple[str, ...]) -> int:
+    """Return the bytes found in one slice: a lower bound, exact for a small tree."""
+    return max(islice(scan(roots), ENTRIES_PER_SLICE), default=0)
 
 
 class DiskMeter:

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from edge_agent.keeper.domain.record import Run
-from edge_agent.keeper.machine import linux, members
+from edge_agent.keeper.machine import linux, members, tmpdir
 from edge_agent.keeper.machine.cgroup import Backend, Group
 from edge_agent.keeper.machine.members import Home
 from edge_agent.keeper.report import BY_LOST, ENDED, Ended, Usage
@@ -107,6 +107,7 @@ def recover(
     lost = []
     for run in runs:
         if run.state != ENDED:
+            tmpdir.remove_link(run.mark)
             group = groups.get(run.mark)
             usage = group.usage() if group else Usage()
             lost.append(_lost(run, usage, clock(), unkillable=left > 0))

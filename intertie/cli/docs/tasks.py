@@ -49,6 +49,7 @@ each of `data` and `model_weights`, in capitals: `base-model` is `INTERTIE_DATA_
 
 A run that has to go (it is cancelled, its time is over, or the owner takes the machine back) gets
 SIGTERM, and SIGKILL when the notice is over that the owner gives: save what you can and exit.
+[runtime.md](runtime.md) describes the shell, the other variables, the limits and the grace period.
 
 `gang: {{nodes: 3}}` runs the command on three different nodes of one region at once, or on none.
 `resources` are those of each node. The ranks meet at `MASTER_ADDR` and `MASTER_PORT`, a port of the

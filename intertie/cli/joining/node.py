@@ -1,8 +1,11 @@
 """Joining as a node of a region: an identity that renews itself, and the agent's configuration."""
 
+import os
 import platform
+import sys
 from pathlib import Path
 
+from intertie.cli.dev.configs import closed_to_others
 from intertie.cli.joining.joined import identity_key, write_leaf
 from intertie.cli.joining.toml import Value, write_config
 from intertie.cli.printing import Tell, lines
@@ -16,6 +19,19 @@ def default_node() -> str:
     return platform.node().partition(".")[0].lower()
 
 
+def _task_python() -> tuple[str, str]:
+    """Return the `task_path` that gives tasks this Python environment, and a line that says so."""
+    python = Path(sys.executable)
+    private = closed_to_others(python) or closed_to_others(python.resolve())
+    if private and os.geteuid() == 0:
+        return "", (
+            f"warning: tasks cannot use {python} and its packages, because {private} is private. "
+            "They get the system's python3; to change that, set task_path in the configuration to "
+            "the bin directory of an environment that all users can read"
+        )
+    return str(python.parent), f"tasks use the programs in {python.parent} first (task_path)"
+
+
 async def join_node(joiner: Joiner, directory: Path, node: str, tell: Tell = lines) -> None:
     """Redeem the token and write everything; `tell` hears what was done."""
     identity = directory / "identity"
@@ -26,6 +42,7 @@ async def join_node(joiner: Joiner, directory: Path, node: str, tell: Tell = lin
     write_leaf(identity, key, given.credentials, joiner)
     config = directory / "config.toml"
     base = directory.absolute()
+    task_path, python_note = _task_python()
     tables: dict[str, dict[str, Value]] = {
         "": {
             "node": node,
@@ -36,6 +53,7 @@ async def join_node(joiner: Joiner, directory: Path, node: str, tell: Tell = lin
             "state_dir": str(base / "state"),
             "identity_dir": str(base / "identity"),
             "renew": True,
+            "task_path": task_path,
         }
     }
     write_config(config, tables)
@@ -43,6 +61,7 @@ async def join_node(joiner: Joiner, directory: Path, node: str, tell: Tell = lin
         [
             f"node {node} joined region {given.region} of {given.trust_domain}",
             f"wrote its identity and configuration to {directory}",
+            python_note,
             f"next: intertie agent serve --config {config}",
         ]
     )

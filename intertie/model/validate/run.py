@@ -11,6 +11,8 @@ from intertie.model.validate.violations import Violations
 
 RESERVED_ENV = "INTERTIE_"
 """Variables that the agent sets; a task may not."""
+DEVICE_ENV = ("CUDA_VISIBLE_DEVICES", "NVIDIA_VISIBLE_DEVICES", "ASCEND_RT_VISIBLE_DEVICES")
+"""Variables that select the allocated devices; a task may only set them to the empty string."""
 
 
 def check_run(spec: TaskSpec, found: Violations, *, packed: bool) -> None:
@@ -62,7 +64,7 @@ def _command(field: str, command: Sequence[str], run: RunSpec, found: Violations
         return
     if run.shell and len(command) != 1:
         found.contradiction(
-            field, f"has {len(command)} strings; with run.shell it must be one for /bin/sh -c"
+            field, f"has {len(command)} strings; with run.shell it must be one script"
         )
     if not command[0]:
         found.add(f"{field}[0]", "must not be empty")
@@ -95,6 +97,12 @@ def _env(run: RunSpec, found: Violations) -> None:
         elif name.startswith(RESERVED_ENV):
             found.add(
                 f"run.env.{name[:80]}", f"names that begin with {RESERVED_ENV} are set by the agent"
+            )
+        elif name in DEVICE_ENV and value:
+            found.add(
+                f"run.env.{name}",
+                "is set by the agent to the devices allocated to the task; remove it and use "
+                "resources.accelerators",
             )
         elif fault := text_fault(value):
             found.add(f"run.env.{name[:80]}", fault)

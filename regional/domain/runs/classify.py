@@ -58,7 +58,7 @@ def classify(update: AgentRunUpdate, stop: StopOrder | None, *, federation_was_a
         return Cause(Outcome.REJECTED, None, "region", seen["residency"])
     errno = seen.get("errno", "")
     if errno:
-        text = _TEXT.get(errno, f"it could not be started ({errno})")
+        text = seen.get("exec") or _TEXT.get(errno, f"it could not be started ({errno})")
         return Cause(Outcome.FAILED, FailureClass.USER, "task", text)
     if seen.get("staging"):
         return Cause(Outcome.FAILED, FailureClass.ENVIRONMENT, "region", seen["staging"])

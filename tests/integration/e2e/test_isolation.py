@@ -43,7 +43,7 @@ async def test_a_task_reaches_no_other_run_no_agent_no_identity_and_no_store(
     for name in ("federation", "region", *cluster.description.agents):
         state = layout.process(name)
         assert state.exists()
-        targets += [str(path) for path in state.iterdir() if path.name not in ("runs",)]
+        targets += [str(path) for path in state.iterdir() if path.name not in ("runs", "bin")]
         targets += [str(path) for path in state.glob("keys")]
         targets += [str(path) for path in layout.identity(name).iterdir()]
         targets += [str(state / "runs")]

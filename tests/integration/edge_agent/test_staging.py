@@ -27,7 +27,7 @@ async def test_read_only_files_are_links_into_the_cache_and_stay_intact(
     site: Any, agent: Any
 ) -> None:
     digest = await site.region.blobs.put(b"weights")
-    code = "cat w; (echo spoiled > w) 2>/dev/null; chmod u+w w 2>/dev/null; stat -c %h w"
+    code = "set +e; cat w; (echo spoiled > w) 2>/dev/null; chmod u+w w 2>/dev/null; stat -c %h w"
     order = site.order(code, shell=True, **site.files(("w", digest, 7, 0o444)))
     site.region.send("n1", order)
     await site.region.ended(order)

@@ -124,16 +124,16 @@ def test_without_a_pids_controller_the_processes_of_a_user_are_bounded(
 
 def test_a_task_over_its_memory_ends_with_evidence_of_it(box: Any) -> None:
     link = box.up()
-    code = "blocks = []\nwhile True: blocks.append(bytearray(1 << 20))\n"
+    code = "import time; data = b'x' * (128 << 20); time.sleep(600)"
     spec = box.python(code, limits=box.limits(memory_bytes=64 << 20))
     link.start(spec)
     ended = link.ended(spec.run)
     if box.cgroup == "none":
-        assert (ended.oom, ended.code) == ("rlimit", 1)
+        assert (ended.oom, ended.signal) == ("measured", signal.SIGKILL)
     else:
         assert (ended.oom, ended.signal) == ("kernel", signal.SIGKILL)
         assert ended.oom_kills >= 1
-    assert ended.max_rss_bytes <= 80 << 20
+        assert ended.max_rss_bytes <= 80 << 20
 
 
 def test_a_task_that_fills_its_disk_quota_with_many_files_is_stopped(box: Any) -> None:
@@ -159,6 +159,14 @@ def test_a_single_file_above_the_quota_is_cut_by_the_kernel(box: Any) -> None:
     link.start(spec)
     assert link.ended(spec.run).by == "DISK"
     assert (Path(spec.cwd) / "big").stat().st_size <= 1 << 20
+
+
+def test_an_oversized_file_fails_a_run_that_has_more_memory_than_disk(box: Any) -> None:
+    link = box.up()
+    limits = box.limits(disk_bytes=1 << 20, memory_bytes=64 << 20)
+    spec = box.spec("dd", "if=/dev/zero", "of=big", "bs=1M", "count=2", limits=limits)
+    link.start(spec)
+    assert link.ended(spec.run).by == "DISK"
 
 
 def test_a_task_that_prints_a_gigabyte_fills_only_its_bound(auto_box: Any) -> None:

@@ -210,7 +210,7 @@ def test_the_task_runs_in_a_session_of_its_own_with_a_clean_table_of_descriptors
     assert box.output(spec).decode().splitlines() == [
         "[0, 1, 2]",
         "4",
-        "True 0o77 /dev/null",
+        "True 0o22 /dev/null",
         "1 0000000000000000 SIG_DFL",
         "500",
     ]

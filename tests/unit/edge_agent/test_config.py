@@ -47,7 +47,6 @@ def test_the_path_of_tasks_is_a_list_of_folders() -> None:
         ("scheduler", "nowhere", "scheduler"),
         ("site", "Germany", "site"),
         ("state_dir", "relative/path", "state_dir must be an absolute path"),
-        ("state_dir", "/" + "x" * 90, "state_dir must have at most"),
         ("capacity__cpu", "-1", "capacity.cpu"),
         ("timing__reconnect_most", "1ms", "reconnect_most"),
         ("task__cgroup", "maybe", "task.cgroup"),

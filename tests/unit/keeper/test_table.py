@@ -381,9 +381,7 @@ def test_a_draining_table_accepts_nothing_new() -> None:
     [
         (Usage(oom_kills=2), None, 0, None, "kernel"),
         (Usage(oom_kills=0), 100, 100, 1, None),
-        (Usage(), 100, 90, 1, "rlimit"),
-        (Usage(), 100, 90, 0, None),
-        (Usage(), 100, 10, 1, None),
+        (Usage(), 100, 90, 1, None),
         (Usage(), None, 90, 1, None),
     ],
 )
