@@ -19,6 +19,8 @@ from intertie.tree.paths import local_name
 from intertie.tree.writer import TreeWriter
 from intertie.values import changed
 
+_SMALL_BYTES = 64 << 10
+"""Up to this size, switching to a thread costs more than writing the file."""
 _REPOSITORIES = frozenset({".git", ".hg", ".svn"})
 
 ReadFile = Callable[[FileRef], AsyncGenerator[bytes, None]]
@@ -85,7 +87,10 @@ async def _receive(entry: FileRef, read: ReadFile, file: BinaryIO) -> None:
             if size > entry.size:
                 break
             digest.update(chunk)
-            await asyncio.to_thread(file.write, chunk)
+            if entry.size <= _SMALL_BYTES:
+                file.write(chunk)
+            else:
+                await asyncio.to_thread(file.write, chunk)
     if size != entry.size or digest.hexdigest() != entry.sha256:
         raise error(
             Reason.DIGEST_MISMATCH,

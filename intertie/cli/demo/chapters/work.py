@@ -67,7 +67,7 @@ async def _show_outputs(scene: Scene) -> None:
         outputs = {output.path: output async for output in scene.client.list_outputs(name)}
         scene.tell.check(path in outputs, f"{example} left outputs: {', '.join(outputs)}")
         folder = scene.cluster.layout.root / "outputs" / example
-        written = await scene.client.download_output(name, outputs[path], folder)
+        written = await scene.client.download_output(name, outputs[path], folder, force=True)
         text = written.read_text(encoding="utf-8", errors="replace").strip()
         scene.tell.fact(f"{example}/{path}: {' '.join(text.split())[:300]}")
 
