@@ -43,7 +43,8 @@ from intertie.transport.versions import software
 from intertie.wire.tokens import Tokens
 from regional.adapters.assignments import Assignments
 from regional.adapters.beacon.ranging import Ranging
-from regional.adapters.blob_source import BlobSource
+from regional.adapters.blob_source import BlobSource, CheckpointRelay
+from regional.adapters.checkpoints import CheckpointIndex
 from regional.adapters.egress import Egress
 from regional.adapters.enrollment import SHARD as ENROLLMENT_SHARD
 from regional.adapters.enrollment import open_authority, outwait, session_of, session_taken
@@ -65,7 +66,7 @@ from regional.adapters.uplink.banned import FederationBans
 from regional.adapters.uplink.hello import region_hello
 from regional.config import Config
 from regional.domain import events
-from regional.domain.core import SHARD, RegionCore
+from regional.domain.core import RUN, SHARD, RegionCore
 from regional.server.agent_link import AgentLinkServicer
 from regional.server.enrollment import desk
 from regional.server.enrollment.serving import add_enrollment
@@ -233,8 +234,9 @@ class Application:
         # Only now: the log is written under the epoch that the pump acquired.
         await relearner.begin(is_alone=self.publisher is None)
         blobs = BlobStore(config.blobs_url)
+        relay = CheckpointRelay(blobs, stubs.tasks, lambda: pump.drive.view.values(RUN))
         self._source = BlobSource(
-            blobs, stubs.blobs, self._clock, config.peer_blobs, self._ranging.arrived
+            blobs, stubs.blobs, self._clock, config.peer_blobs, self._ranging.arrived, relay
         )
         self._serve(pump, store, log, keys, blobs, identity, auditing)
         assert self._server is not None, "made right here"
@@ -405,7 +407,11 @@ class Application:
             core=pump,
             store=store,
             reader=RunReader(
-                store, blobs, self.nodes.read, Egress(pump, config.jurisdiction, self._clock)
+                store,
+                blobs,
+                self.nodes.read,
+                Egress(pump, config.jurisdiction, self._clock),
+                CheckpointIndex(blobs, self._clock),
             ),
             assignments=Assignments(config.region, config.statement_keys),
             hello=hello,

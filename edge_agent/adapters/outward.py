@@ -136,6 +136,7 @@ class Outward:
     async def stop(self) -> None:
         """End all work here; tasks go on under their keeper."""
         self._broken.cancel()
+        self._parts.checkpoints.close()
         running = list(self._work.values())
         for task in running:
             task.cancel()
@@ -206,6 +207,7 @@ class Outward:
 
     def _forget(self, key: RunKey, n: int) -> None:
         self._end(key)
+        self._parts.checkpoints.release(key)
         self._parts.keeping.forget(key, n)
         self._parts.trees.discard(key)
 
@@ -215,8 +217,7 @@ class Outward:
         self._tell(await self._parts.stager.stage(effect))
 
     async def _looked(self, effect: LookForCheckpoint) -> None:
-        slot = effect.slot
-        saved = await self._parts.checkpoints.save(effect.key, slot, effect.above_step, effect.disk)
+        saved = await self._parts.checkpoints.of(effect.key, effect.slot).next(effect)
         self._tell(CheckpointLooked(key=effect.key, saved=saved))
 
     async def _collected(self, effect: Collect) -> None:

@@ -6,6 +6,7 @@ Instants end in `_ns` and count on the boot clock; `_ms` are durations, or UTC w
 from collections.abc import Mapping
 
 from edge_agent.domain.lease import Reserve
+from edge_agent.domain.snapshot import Exit
 from intertie.model.agentlink import CheckpointOffer, FromAgent, FromRegionToAgent, StartRun
 from intertie.model.task import StoredFile
 from intertie.model.token import Token
@@ -159,6 +160,7 @@ class SavedCheckpoint(Value, frozen=True, kw_only=True):
     manifest: str
     size: int
     written_ns: int
+    logs_only: bool = False
 
 
 class CheckpointLooked(Value, frozen=True, kw_only=True):
@@ -243,24 +245,26 @@ class Measure(Value, frozen=True):
 
 
 class LookForCheckpoint(Value, frozen=True):
-    """Outward: upload the newest complete checkpoint above a step. Answered by CheckpointLooked."""
+    """Outward: upload the next snapshot, once there is one. Answered by CheckpointLooked.
+
+    `above_step` numbers the last snapshot; `offered` is its manifest, if this run took it.
+    """
 
     key: RunKey
     slot: int
     above_step: int
-    disk: int
+    order: StartRun
+    offered: str
 
 
 class Collect(Value, frozen=True):
-    """Outward: upload outputs and logs, and the last checkpoint above a step unless it is None.
-
-    Answered by Collected.
-    """
+    """Outward: upload outputs, logs and the final snapshot. Answered by Collected."""
 
     key: RunKey
     order: StartRun
     slot: int
-    above_step: int | None
+    snapshot: LookForCheckpoint
+    end: Exit
 
 
 class Forget(Value, frozen=True):
@@ -270,7 +274,9 @@ class Forget(Value, frozen=True):
     n: int
 
 
-def offer_of(key: RunKey, saved: SavedCheckpoint, written_boot_ms: int) -> CheckpointOffer:
+def offer_of(
+    key: RunKey, saved: SavedCheckpoint, written_boot_ms: int, *, final: bool
+) -> CheckpointOffer:
     """The offer of a saved checkpoint; `written_boot_ms` counts from the run's start."""
     return CheckpointOffer(
         task=key.task,
@@ -279,4 +285,6 @@ def offer_of(key: RunKey, saved: SavedCheckpoint, written_boot_ms: int) -> Check
         manifest=saved.manifest,
         size=saved.size,
         written_boot_ms=written_boot_ms,
+        final=final,
+        logs_only=saved.logs_only,
     )

@@ -25,6 +25,7 @@ from edge_agent.domain.events import (
 )
 from edge_agent.domain.orders import evidence_of
 from edge_agent.domain.run import MS, End, NodeRun, Phase, Stop, after_boot, moved
+from edge_agent.domain.snapshot import Exit
 from intertie.metering.intervals import INTERVAL_MS
 from intertie.model.agentlink import AgentRun
 from intertie.model.states import Outcome, RunState
@@ -349,7 +350,7 @@ class Processes:
         if "superseded" in over.evidence:
             return False
         order = self._core.orders[run.key]
-        saves = bool(run.checkpoint_interval_ms) and not over.by_itself
+        saves = bool(run.checkpoint_interval_ms)
         return bool(order.outputs or end.has_outputs or end.log_bytes or saves or end.lost)
 
     def _collect(self, run: NodeRun) -> None:
@@ -358,9 +359,10 @@ class Processes:
         if run.key in self._collecting:
             return
         self._collecting.add(run.key)
-        saves = bool(run.checkpoint_interval_ms) and not run.end.by_itself
-        above = run.saved_step if saves else None
-        self._core.emit(Collect(run.key, self._core.orders[run.key], run.slot, above))
+        core, end = self._core, run.end
+        forced = not end.evidence.keys().isdisjoint({"oom", "disk", "lost", "unkillable"})
+        how = Exit(at_ms=end.at_ms, code=end.exit_code, signal=end.signal, forced=forced)
+        core.emit(Collect(run.key, core.orders[run.key], run.slot, core.saving.request(run), how))
 
     def collected(self, event: Collected) -> None:
         """Outputs and logs are safe: now the end may be told."""

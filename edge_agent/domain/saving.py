@@ -1,7 +1,7 @@
-"""Training checkpoints: look for a complete one, offer it, wait for the verdict, then look again.
+"""Schedule snapshots of running tasks: request one, offer it, wait for the verdict, repeat.
 
-One is on its way for a run at any time, at most one per interval, and the newest wins: what the
-task wrote in between is skipped.
+The first is requested at the start, and each further one an interval after the last verdict. The
+ranks of a gang get their verdicts together, so they take their next snapshots together too.
 """
 
 from typing import TYPE_CHECKING
@@ -28,31 +28,29 @@ class Saving:
     def __init__(self, core: "AgentCore") -> None:
         self._core = core
         self._looking: set[RunKey] = set()
-        self._looked_ns: dict[RunKey, int] = {}
 
     def begin(self, run: NodeRun) -> None:
         """A run that saves its state is running."""
         if run.checkpoint_interval_ms:
-            self._again(run, self._core.now.boot_ns)
+            self.due(run)
 
-    def _again(self, run: NodeRun, after_ns: int) -> None:
+    def _again(self, run: NodeRun) -> None:
         assert run.checkpoint_interval_ms > 0, f"{run.key} saves nothing"
-        due_ns = max(after_ns + run.checkpoint_interval_ms * MS, self._core.now.boot_ns)
+        due_ns = self._core.now.boot_ns + run.checkpoint_interval_ms * MS
         self._core.agenda.add(due_ns, Due.CHECKPOINT, run.key)
 
     def due(self, run: NodeRun) -> None:
-        """Look, if the region listens and nothing is on its way."""
-        core = self._core
+        """Request a snapshot, unless one is in progress."""
         if run.phase is not Phase.RUNNING or run.key in self._looking:
             return
-        if core.telling.is_unsettled(run.key):
-            return
-        if not core.telling.link:
-            self._again(run, core.now.boot_ns)
-            return
-        self._looking.add(run.key)
-        self._looked_ns[run.key] = core.now.boot_ns
-        core.emit(LookForCheckpoint(run.key, run.slot, run.saved_step, core.orders[run.key].disk))
+        if not self._core.telling.is_unsettled(run.key):
+            self._looking.add(run.key)
+            self._core.emit(self.request(run))
+
+    def request(self, run: NodeRun) -> LookForCheckpoint:
+        """Describe the next snapshot of a run."""
+        order, offered = self._core.orders[run.key], run.offer.manifest if run.offer else ""
+        return LookForCheckpoint(run.key, run.slot, run.saved_step, order, offered)
 
     def looked(self, event: CheckpointLooked) -> None:
         """What was found."""
@@ -62,7 +60,7 @@ class Saving:
             return
         if event.saved is None or event.saved.step <= run.saved_step:
             # A core before this one may have asked, whose commit failed meanwhile.
-            self._again(run, self._looked_ns.get(event.key, self._core.now.boot_ns))
+            self._again(run)
             return
         after = self.with_offer(run, event.saved)
         self._core.put(after)
@@ -71,7 +69,8 @@ class Saving:
     def with_offer(self, run: NodeRun, saved: SavedCheckpoint) -> NodeRun:
         """The run with a newer checkpoint to offer."""
         assert saved.step > run.saved_step, f"{run.key}: step {saved.step} is no news"
-        return changed(run, offer=offer_of(run.key, saved, run.ran_ms(saved.written_ns)))
+        offer = offer_of(run.key, saved, run.ran_ms(saved.written_ns), final=not run.is_live)
+        return changed(run, offer=offer)
 
     def verdict(self, verdict: CheckpointVerdict) -> None:
         """The region has committed it, or never will: the next one may come."""
@@ -79,9 +78,8 @@ class Saving:
         if run is None or not self._core.telling.settled(run, verdict.step):
             return
         if run.phase is Phase.RUNNING:
-            self._again(run, self._looked_ns.get(run.key, self._core.now.boot_ns))
+            self._again(run)
 
     def over(self, key: RunKey) -> None:
         """The run has ended: its last checkpoint is collected with the rest."""
         self._looking.discard(key)
-        self._looked_ns.pop(key, None)

@@ -117,8 +117,8 @@ class Telling:
 
     def _flush_offer(self, run: NodeRun, told: _Told) -> None:
         offer = run.offer
-        wanted = run.key in self._unsettled or run.phase is Phase.ENDED
-        if offer is not None and wanted and offer.step > told.offer_step:
+        # Also after a restart of the agent, which does not remember whether the verdict came.
+        if offer is not None and offer.step > told.offer_step:
             self.say(offer)
             told.offer_step = offer.step
 

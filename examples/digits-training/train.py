@@ -12,7 +12,6 @@ import sys
 import time
 from pathlib import Path
 
-import checkpoints
 import network
 import numpy as np
 from sklearn.datasets import load_digits
@@ -22,6 +21,7 @@ TEST_SHARE = 5  # every fifth image of the shuffled set is held out
 BATCH = 64
 STOPPED = 128 + signal.SIGTERM
 
+Arrays = dict[str, np.ndarray]
 Split = tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]
 
 
@@ -46,14 +46,14 @@ def load() -> Split:
     return images[~held_out], labels[~held_out], images[held_out], labels[held_out]
 
 
-def accuracy(state: checkpoints.Arrays, images: np.ndarray, labels: np.ndarray) -> float:
+def accuracy(state: Arrays, images: np.ndarray, labels: np.ndarray) -> float:
     """Share of the images whose best class is right."""
     scores = network.logits(state, images)[-1]
     return float((scores.argmax(axis=1) == labels).mean())
 
 
 def train_epoch(
-    state: checkpoints.Arrays, images: np.ndarray, labels: np.ndarray, epoch: int, copies: int
+    state: Arrays, images: np.ndarray, labels: np.ndarray, epoch: int, copies: int
 ) -> float:
     """One pass over `copies` augmented versions of the training set; returns the mean loss."""
     random = np.random.default_rng((SEED, epoch))
@@ -68,13 +68,16 @@ def train_epoch(
     return float(np.mean(losses))
 
 
-def train(options: argparse.Namespace, data: Split, stop: StopNotice) -> checkpoints.Arrays:
+def train(options: argparse.Namespace, data: Split, stop: StopNotice) -> Arrays:
     """Train to the last epoch, from the newest checkpoint if there is one."""
     images, labels, test_images, test_labels = data
-    folder = checkpoints.folder()
-    found = checkpoints.load_newest(folder)
-    epoch, state = found or (0, network.initial_state(SEED))
-    print(f"resumed from step {epoch}" if found else "started from step 0", flush=True)
+    checkpoint = Path(os.environ.get("INTERTIE_CHECKPOINT_DIR", "."), "last.npz")
+    epoch, state = 0, network.initial_state(SEED)
+    if checkpoint.exists():
+        with np.load(checkpoint) as stored:
+            state = dict(stored)
+        epoch = int(state.pop("epoch"))
+    print(f"resumed from step {epoch}" if epoch else "started from step 0", flush=True)
     saved_at = time.monotonic()
     while epoch < options.epochs:
         due_at = time.monotonic() + options.pace
@@ -84,7 +87,7 @@ def train(options: argparse.Namespace, data: Split, stop: StopNotice) -> checkpo
         print(f"epoch {epoch}/{options.epochs} loss {loss:.4f} accuracy {right:.4f}", flush=True)
         due = time.monotonic() - saved_at >= options.checkpoint_every
         if due or stop.given or epoch == options.epochs:
-            checkpoints.save(folder, epoch, state)
+            np.savez(checkpoint, epoch=epoch, **state)
             saved_at = time.monotonic()
             print(f"checkpoint at step {epoch}", flush=True)
         if stop.given and epoch < options.epochs:

@@ -43,6 +43,7 @@ from federation.domain.recovery.recovery import Recovery
 from federation.domain.recovery.retries import RetryTask
 from federation.domain.region_record import RegionRecord, attached
 from federation.domain.regions import Regions
+from federation.domain.resume import resuming
 from federation.domain.routing.demand import Demand
 from federation.domain.routing.known.latency import UNMEASURED, Latencies
 from federation.domain.routing.known.prices import Prices
@@ -279,6 +280,8 @@ class FederationCore:
             return
         assert len(event.ids) == max(1, event.spec.array), "an id for each task of an array"
         made = [self._new(event, index, id_) for index, id_ in enumerate(event.ids)]
+        if event.source is not None:
+            made = resuming(made, event.source, self.router, self.now)
         shard = shard_of_id(event.ids[0])
         is_array = event.spec.array > 0
         if is_array:
@@ -316,9 +319,11 @@ class FederationCore:
         demand = self.router.classes.of(spec, (), project)
         return None if self.offers.has_match(demand) else self.offers.unmatched(demand)
 
-    def asked_for(self, event: CancelTask | RetryTask | FenceRun) -> Task | None:
-        """The live task that a request names; None if the request was refused."""
-        task = self.tasks.get(event.id)
+    def asked_for(
+        self, event: CancelTask | RetryTask | FenceRun, ended: Task | None = None
+    ) -> Task | None:
+        """The live task that a request names, or else `ended`; None if the request was refused."""
+        task = self.tasks.get(event.id, ended)
         if task is None or task.project != event.project:
             self.emit(Fail(event.ticket, not_live(event.project, event.id)))
             return None
@@ -437,6 +442,15 @@ class FederationCore:
                 self.ledger.release(reservation, self.now)
             elif run.outcome in (Outcome.REJECTED, Outcome.LOST):
                 self.ledger.settle(reservation, self.now, run_ms=None, retroactive=False)
+
+    def reopen(self, failed: Task, after: Task, actor: str, message: str) -> None:
+        """Make a FAILED task live again."""
+        self.open[after.project] = self.open.get(after.project, 0) + 1
+        self._index(after)
+        self.blobs.needs.change(None, after)
+        self.emit(Erase(shard_of_id(after.id), DONE, after.id))
+        self._write(after)
+        self._record(failed, after, "RETRY", actor, message)
 
     def _index(self, task: Task, *, waits: bool = True) -> None:
         assert not task.is_final, "a final task in memory"

@@ -40,6 +40,8 @@ class CreateTask(Value, frozen=True, kw_only=True):
     request_digest: str
     fail_if_unmatched: bool = False
     relays: tuple[str, ...] = ()
+    source: Task | None = None
+    """The task that `spec.resume_from` names."""
 
 
 class CancelTask(Value, frozen=True, kw_only=True):

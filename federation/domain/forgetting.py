@@ -55,8 +55,8 @@ def forget(
         core.emit(Reply(event.ticket, len(event.decisions)))
         return
     for id_ in event.tasks:
-        assert id_ not in core.tasks, "a live task is not forgotten"
-        core.emit(Erase(event.shard, done, id_))
+        if id_ not in core.tasks:  # It may have been retried since the sweep read it.
+            core.emit(Erase(event.shard, done, id_))
     shared = {task.spec_ref for task in core.tasks.values()} if event.specs else set()
     specs = [ref for ref in event.specs if ref not in shared]
     for ref in specs:

@@ -347,11 +347,10 @@ def _after_end(
 
 
 def retried(task: Task, now_ms: int) -> Task:
-    """The parked task as a person has it tried again: with all its attempts, and its exclusions."""
-    assert task.state is TaskState.PARKED, "only what is parked is tried again by a person"
-    assert task.run is not None, "a task is parked for what its runs met"
+    """The parked or failed task after a retry: with all its attempts, and its exclusions."""
+    assert task.state in (TaskState.PARKED, TaskState.FAILED), "only a stopped task is retried"
     return moved(
-        task,
+        changed(task, state=TaskState.PENDING, region="", ended_ms=0),
         TaskState.PENDING,
         now_ms,
         parked=None,

@@ -19,7 +19,9 @@ from federation.server.region.banning import BanNews
 from federation.server.region.distances import Distances
 from federation.server.region.link_service import LinkServicer
 from federation.server.region.links import Links
+from federation.server.task.after_failure import AfterFailure
 from federation.server.task.changes import Changes
+from federation.server.task.checkpoints import Checkpoints
 from federation.server.task.files import Files, Relay
 from federation.server.task.lists import Lists
 from federation.server.task.reads import Tasks
@@ -130,14 +132,17 @@ def _metering(needs: Needs) -> MeteringServicer:
 
 
 def _tasks(needs: Needs, tasks: Tasks) -> TaskServicer:
+    checkpoints = Checkpoints(tasks, needs.relay, needs.egress)
     return TaskServicer(
         needs.pump,
         needs.clock,
         tasks=tasks,
         submissions=Submissions(
-            needs.pump, tasks, needs.rights, needs.clock, needs.ids, needs.ingress
+            needs.pump, tasks, needs.rights, checkpoints, needs.clock, needs.ids, needs.ingress
         ),
         ingress=needs.ingress,
+        after_failure=AfterFailure(needs.pump, tasks, needs.rights, checkpoints),
+        checkpoints=checkpoints,
         lists=Lists(tasks, needs.pump.store, needs.tokens),
         watches=Watches(needs.changes, tasks, needs.tokens, needs.clock),
         files=Files(tasks, needs.changes, needs.relay, needs.egress),

@@ -120,6 +120,10 @@ class CheckpointOffer(Value, frozen=True, kw_only=True):
     manifest: str
     size: int
     written_boot_ms: int = 0
+    final: bool = False
+    """Whether the snapshot was taken after the processes ended."""
+    logs_only: bool = False
+    """Only log files differ from the snapshot before, so the fallback stays as it is."""
 
 
 class AgentBytes(Value, frozen=True, kw_only=True):
@@ -191,6 +195,7 @@ class StartRun(Value, frozen=True, kw_only=True):
     lease_ms: int
     checkpoint_interval_ms: int
     checkpoint: CheckpointRef | None
+    checkpoint_settle_ms: int = 0
     within: tuple[str, ...] = ()
     not_within: tuple[str, ...] = ()
     master: str = ""

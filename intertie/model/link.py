@@ -378,6 +378,8 @@ class ReadBytes(Value, frozen=True, kw_only=True):
     wait_ms: int
     relay: str = ""
     reader: str = ""
+    checkpoint_blob: str = ""
+    """Digest of a blob of the run's checkpoint. With `limit` 0, only extend its retention."""
 
 
 class PolicyUpdate(Value, frozen=True, kw_only=True):

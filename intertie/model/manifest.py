@@ -2,11 +2,12 @@
 
 JSON with sorted keys and no spaces, so that equal checkpoints have equal digests:
 
-    {"files":[{"mode":420,"path":"model.npz","sha256":"...","size":123}],"step":7,"version":1}
+    {"files":[{"mode":420,"path":"model.npz","sha256":"...","size":123}],"version":1}
 
 An agent reads manifests that another machine wrote: every path is checked before a file is made.
 """
 
+import hashlib
 import json
 import re
 from collections.abc import Iterable, Iterator, Sequence
@@ -30,10 +31,10 @@ _MAX_LINK_BYTES = 4095
 
 
 class Manifest(Value, frozen=True, kw_only=True):
-    """A complete checkpoint: its training step and its files, in the order of their paths."""
+    """The entries of a tree. `provisional` marks a snapshot of a tree that had not settled."""
 
-    step: int
     files: tuple[FileRef, ...]
+    provisional: bool = False
 
     @property
     def size(self) -> int:
@@ -47,8 +48,14 @@ def encode_manifest(manifest: Manifest) -> bytes:
         {"mode": ref.mode, **msgspec.to_builtins(ref)}
         for ref in sorted(manifest.files, key=lambda ref: ref.path)
     ]
-    body = {"files": files, "step": manifest.step, "version": VERSION}
+    body = {"files": files, "version": VERSION}
+    if manifest.provisional:
+        body["provisional"] = True
     return json.dumps(body, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
+
+
+EMPTY_MANIFEST = hashlib.sha256(encode_manifest(Manifest(files=()))).hexdigest()
+"""The digest of the manifest of an empty tree."""
 
 
 def decode_manifest(data: bytes) -> Manifest:
@@ -59,18 +66,18 @@ def decode_manifest(data: bytes) -> Manifest:
         body = json.loads(data)
     except (ValueError, RecursionError) as error:
         raise invalid("manifest", f"is no JSON: {error}") from None
-    if not isinstance(body, dict) or set(body) != {"files", "step", "version"}:
-        raise invalid("manifest", "must have files, step and version")
+    if not isinstance(body, dict) or set(body) - {"provisional"} != {"files", "version"}:
+        raise invalid("manifest", "must have files and version")
     if body["version"] != VERSION:
         raise invalid("manifest.version", f"{body['version']!r} is not {VERSION}")
-    if not _is_count(body["step"]) or not isinstance(body["files"], list):
-        raise invalid("manifest", "step must be a number, files a list")
+    if not isinstance(body["files"], list):
+        raise invalid("manifest", "files must be a list")
     if len(body["files"]) > MAX_FILES:
         raise invalid("manifest.files", f"{len(body['files'])}; the limit is {MAX_FILES}")
     files = tuple(_file(f"manifest.files[{i}]", entry) for i, entry in enumerate(body["files"]))
     for field, problem in tree_errors(files):
         raise invalid(f"manifest.files{field}", problem)
-    return Manifest(step=body["step"], files=files)
+    return Manifest(files=files, provisional=bool(body.get("provisional")))
 
 
 def _file(field: str, entry: Any) -> FileRef:  # noqa: ANN401 - anything that JSON can hold
@@ -115,7 +122,3 @@ def entry_errors(ref: FileRef, *, hashed: bool = True) -> Iterator[tuple[str, st
         yield "mtime_ns", f"{ref.mtime_ns} is out of range"
     if not 0 < ref.mode <= 0o777:
         yield "mode", f"{ref.mode:#o} is not between 0o1 and 0o777"
-
-
-def _is_count(value: object) -> bool:
-    return isinstance(value, int) and not isinstance(value, bool) and 0 <= value < 2**63

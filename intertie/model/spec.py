@@ -201,10 +201,11 @@ class DataItem(Value, frozen=True, kw_only=True):
 
 
 class CheckpointSpec(Value, frozen=True, kw_only=True):
-    """How the task saves its state: `interval` and `write_time` in ms, `size` in bytes."""
+    """How the task saves its state: durations in ms, `size` in bytes."""
 
     uri: str = ""
     interval: Millis = 0
+    settle: Millis = 0
     write_time: Millis = 0
     size: Bytes = 0
 
@@ -275,6 +276,7 @@ class TaskSpec(Value, frozen=True, kw_only=True):
     data: tuple[DataItem, ...] = ()
     model_weights: tuple[DataItem, ...] = ()
     checkpoint: CheckpointSpec | None = None
+    resume_from: str = ""
     outputs: tuple[OutputSpec, ...] = ()
     residency: Residency = Residency()
     tolerance: Tolerance = Tolerance()

@@ -5,7 +5,8 @@ region knows is unknown until it answers, and unknown means yes. RUNNING follows
 report. UNKNOWN: the region is out of touch and nothing was restarted; it leaves UNKNOWN when the
 region answers, or to PENDING when a `move` task's window and the lease are over (never for `stay`
 without proof of death). CANCELLING waits for the region's word that nothing runs. PARKED waits for
-a person. The last three states are final: at most one of them is ever committed (invariant I3).
+a person. The last three states are final: no report or timer changes them (invariant I3). Outside
+this table, `intertie task retry` submits a FAILED task again as PENDING, under the same name.
 
 **Run.** One attempt at one region. A region moves QUEUED -> STAGING -> STARTING -> RUNNING ->
 STOPPING -> ENDED; a re-placement inside the region goes back to QUEUED under a higher sub-epoch.
@@ -126,7 +127,7 @@ class OnDisconnect(StrEnum):
 _T, _R, _G = TaskState, RunState, RegionState
 
 TASK_FINAL = frozenset({_T.SUCCEEDED, _T.FAILED, _T.CANCELLED})
-"""States that a task never leaves."""
+"""States that a task never leaves by itself."""
 
 TASK_TRANSITIONS: Mapping[TaskState, frozenset[TaskState]] = {
     _T.PENDING: frozenset({_T.ASSIGNED, _T.FAILED, _T.CANCELLED}),

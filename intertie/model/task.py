@@ -33,10 +33,22 @@ class Wait(Value, frozen=True, kw_only=True):
     next_ms: int = 0
 
 
-class CheckpointRef(Value, frozen=True, kw_only=True):
-    """A committed training checkpoint: a row that only a newer token or step replaces.
+class Snapshot(Value, frozen=True, kw_only=True):
+    """The content of a task's checkpoint directories at one time.
 
-    `manifest` is the digest of the blob that lists the files (`intertie.model.manifest`).
+    `step` is a sequence number from 1, not a training step. `manifests` holds the digest of each
+    rank's file list (`intertie.model.manifest`). `size` is in bytes.
+    """
+
+    step: int
+    manifests: tuple[str, ...]
+    size: int
+
+
+class CheckpointRef(Value, frozen=True, kw_only=True):
+    """The newest committed snapshot and its fallback. Only a newer token or step replaces it.
+
+    `manifest` belongs to rank 0 and `other_ranks` to the ranks from 1 on; see `Snapshot`.
     """
 
     step: int
@@ -44,6 +56,28 @@ class CheckpointRef(Value, frozen=True, kw_only=True):
     size: int
     token: Token
     committed_ms: int
+    other_ranks: tuple[str, ...] = ()
+    previous: Snapshot | None = None
+
+    @property
+    def snapshots(self) -> tuple[Snapshot, ...]:
+        """The retained snapshots, newest first."""
+        manifests = (self.manifest, *self.other_ranks)
+        newest = Snapshot(step=self.step, manifests=manifests, size=self.size)
+        return (newest,) if self.previous is None else (newest, self.previous)
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether another task wrote it (`resume_from`): its token then precedes every run."""
+        return self.token.epoch == FIRST_EPOCH
+
+
+class CheckpointOrigin(Value, frozen=True, kw_only=True):
+    """The run whose region stores a checkpoint. `task` is a full name."""
+
+    task: str
+    run: int
+    region: str
 
 
 class StoredFile(Value, frozen=True, kw_only=True):
@@ -152,6 +186,7 @@ class Task(Value, frozen=True, kw_only=True):
     parked: Parked | None = None
     retried_run: int = 0
     relays: tuple[str, ...] = ()
+    resumed_from: CheckpointOrigin | None = None
     version: int = 0
 
     @property
@@ -161,7 +196,7 @@ class Task(Value, frozen=True, kw_only=True):
 
     @property
     def is_final(self) -> bool:
-        """Whether the task will never change again."""
+        """Whether the task has ended. Only a retry of a FAILED task changes it again."""
         return self.state in TASK_FINAL
 
     @property
@@ -182,6 +217,17 @@ class Task(Value, frozen=True, kw_only=True):
             return ()
         other = self.other
         return (self.region,) if other is None else (self.region, other.region)
+
+    @property
+    def checkpoint_origin(self) -> CheckpointOrigin | None:
+        """Where its checkpoint is stored; None without one, or if that is no longer known."""
+        ref = self.checkpoint
+        if ref is None or ref.is_inherited:
+            return self.resumed_from
+        for run in self.runs:
+            if run.n == ref.token.epoch.n:
+                return CheckpointOrigin(task=str(self.name), run=run.n, region=run.region)
+        return None
 
     def run_at(self, region: str) -> Run | None:
         """The run of it that may live at a region."""

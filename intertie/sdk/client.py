@@ -24,12 +24,14 @@ from intertie.latency import Stats
 from intertie.model.condition import ServiceStatus
 from intertie.model.lending import WhatIfReclaim
 from intertie.model.names import TaskName, full_name
+from intertie.model.retry import RetryLimits
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.ports import IdSource
 from intertie.residency import want_of
 from intertie.residency.payload import without_payload
 from intertie.sdk.calls.batches import Batches
+from intertie.sdk.calls.checkpoints import Checkpoint, read_blob, read_checkpoint
 from intertie.sdk.calls.client import ServiceClient
 from intertie.sdk.calls.following import follow
 from intertie.sdk.calls.log_gaps import mark_gaps
@@ -52,8 +54,10 @@ from intertie.sdk.resources import (
     TaskOutput,
 )
 from intertie.sdk.resources import WatchBatch as WatchBatch
+from intertie.tree.download import download_tree
 from intertie.wire.canonical import encode_spec
 from intertie.wire.tasks import (
+    RETRY_LIMITS,
     WHAT_IF_RECLAIM,
     event_from_pb,
     plan_from_pb,
@@ -271,10 +275,31 @@ class Client(ServiceClient):
         )
         return task_from_pb(await self.connection.unary(TaskServiceStub, "CancelTask", request))
 
-    async def retry_task(self, name: str, reason: str = "", *, etag: str = "") -> Task:
-        """Have a parked task tried again, with all its attempts."""
+    async def retry_task(
+        self,
+        name: str,
+        reason: str = "",
+        *,
+        etag: str = "",
+        limits: RetryLimits | None = None,
+        previous_checkpoint: bool = False,
+    ) -> Task:
+        """Restart a FAILED or PARKED task from its checkpoint, with all its attempts.
+
+        Args:
+            name: full name of the task; it stays the same.
+            reason: recorded in the task's events.
+            etag: if set, the task must still have this etag.
+            limits: limits to raise.
+            previous_checkpoint: discard the newest snapshot and use the one before it.
+        """
         request = pb.RetryTaskRequest(
-            name=name, reason=reason, request_id=self._ids.uuid7(), etag=etag
+            name=name,
+            reason=reason,
+            request_id=self._ids.uuid7(),
+            etag=etag,
+            limits=RETRY_LIMITS.to_pb(limits or RetryLimits()),
+            previous_checkpoint=previous_checkpoint,
         )
         return task_from_pb(await self.connection.unary(TaskServiceStub, "RetryTask", request))
 
@@ -497,6 +522,28 @@ class Client(ServiceClient):
             name, folder, [output], force=force, on_progress=on_progress
         )
         return path
+
+    async def get_checkpoint(
+        self, name: str, *, rank: int = 0, previous: bool = False
+    ) -> Checkpoint:
+        """List the newest or `previous` snapshot. Where ranks share a path, `rank` wins.
+
+        Raises:
+            IntertieError: NOT_FOUND if there is no such snapshot; RESIDENCY_VIOLATION.
+        """
+        task = await self.get_task(name)
+        return await read_checkpoint(self.connection, task, rank=rank, previous=previous)
+
+    async def download_checkpoint(
+        self, checkpoint: Checkpoint, directory: Path, *, force: bool = False
+    ) -> list[str]:
+        """Write a checkpoint into a directory and return warnings; see `download_tree`."""
+        return await download_tree(
+            directory,
+            checkpoint.files,
+            lambda file: read_blob(self.connection, checkpoint.task, file.sha256),
+            force=force,
+        )
 
     # --- regions ---------------------------------------------------------------------------------
 

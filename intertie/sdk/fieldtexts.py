@@ -20,6 +20,8 @@ FIELDS: Mapping[str, str] = {
     "TaskSpec.latency": "A bound on the round trip from somewhere.",
     "TaskSpec.data": "Inputs that are somewhere already.",
     "TaskSpec.model_weights": "Weights that are somewhere already.",
+    "TaskSpec.resume_from": "Id of a task of the same project whose checkpoint this one starts"
+    " from.",
     "TaskSpec.checkpoint": "How it saves its state, so that another node can go on from there.",
     "TaskSpec.outputs": "Results that the region keeps and you can download: at most 100,000 "
     "files. If not given, all of INTERTIE_OUTPUT_DIR is kept.",
@@ -95,7 +97,9 @@ FIELDS: Mapping[str, str] = {
     "DataItem.path": "Where it appears, below the work directory, to read only; data/NAME if left"
     " out.",
     "CheckpointSpec.uri": "Where to keep checkpoints; the region's blob root if left out.",
-    "CheckpointSpec.interval": "How often it is saved.",
+    "CheckpointSpec.interval": "Minimum time between snapshots of a running task; 10m if left out.",
+    "CheckpointSpec.settle": "How long the directory must be unchanged before a snapshot; if left"
+    " out, 2s or half the interval, whichever is less.",
     "CheckpointSpec.write_time": "How long writing one takes: regions that give less notice are"
     " left out. Needs interval.",
     "CheckpointSpec.size": "How large one is: reading it again counts in what is expected.",

@@ -12,7 +12,7 @@ from google.protobuf.json_format import MessageToDict
 from intertie.audit.entry import AuditEntry
 from intertie.model.condition import ServiceStatus
 from intertie.model.lending import Lending, Reclaim
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import FileRef, TaskSpec
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.sdk.membership.values import (
     BAN,
@@ -44,11 +44,12 @@ from intertie.sdk.resources import (
 from intertie.wire.audit import ENTRY
 from intertie.wire.mapping import Mapper
 from intertie.wire.status import STATUS
-from intertie.wire.tasks import EVENT, PLAN, RUN, SPEC, TASK
+from intertie.wire.tasks import EVENT, FILE_REF, PLAN, RUN, SPEC, TASK
 
 _MAPPERS: Mapping[type[Any], Mapper[Any, Any]] = {
     Task: TASK,
     TaskSpec: SPEC,
+    FileRef: FILE_REF,
     Run: RUN,
     TaskEvent: EVENT,
     Plan: PLAN,

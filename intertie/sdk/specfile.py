@@ -18,7 +18,8 @@ from typing import Annotated, Any, TypeVar, Union, get_args, get_origin, get_typ
 
 from intertie.errors import CallerError, FieldViolation, Reason, error, invalid
 from intertie.model import money
-from intertie.model.spec import TaskSpec, Unit
+from intertie.model.retry import RetryLimits
+from intertie.model.spec import Budget, Bytes, Millis, TaskSpec, Unit
 from intertie.model.units import parse_bytes, parse_milli, parse_millis
 from intertie.model.validate import validate
 from intertie.model.validate.violations import Violations
@@ -34,6 +35,14 @@ _UNITS: Mapping[Unit, Callable[..., int]] = {
     Unit.BYTES: parse_bytes,
     Unit.MILLIS: parse_millis,
     Unit.MILLI: parse_milli,
+}
+_RETRY_LIMITS: Mapping[str, object] = {
+    "run.timeout": Millis,
+    "resources.memory": Bytes,
+    "resources.disk": Bytes,
+    "budget.total": money.Money,
+    "budget.per_hour": money.Money,
+    "tolerance.deadline": Millis,
 }
 T = TypeVar("T")
 
@@ -81,6 +90,32 @@ def parse_spec(
         value = parse(text.encode() or b'""', f"--set {path}")
         root = _changed(root, path, replace(value, typed=text))
     return _spec(root, source)
+
+
+def parse_retry_limits(changes: Mapping[str, str]) -> RetryLimits:
+    """Parse values by task file path, such as `{"run.timeout": "2h"}`. Raises CallerError."""
+    found = Violations()
+    values: dict[str, Any] = {}
+    for path, text in changes.items():
+        if path not in _RETRY_LIMITS:
+            raise invalid(
+                path,
+                f"a retry can change only {', '.join(_RETRY_LIMITS)}",
+                remedy="For other changes, use submit --resume-from.",
+            )
+        node = replace(parse(text.encode() or b'""', f"--set {path}"), typed=text)
+        values[path] = _Walk(found).value(_RETRY_LIMITS[path], node, path)
+        if values[path] in (0, None):
+            found.add(path, "must be above 0: a retry cannot remove a limit")
+    found.raise_if_any()
+    budget = Budget(total=values.get("budget.total"), per_hour=values.get("budget.per_hour"))
+    return RetryLimits(
+        timeout_ms=values.get("run.timeout", 0),
+        deadline_ms=values.get("tolerance.deadline", 0),
+        memory_bytes=values.get("resources.memory", 0),
+        disk_bytes=values.get("resources.disk", 0),
+        budget=budget if budget != Budget() else None,
+    )
 
 
 def spec_of(data: Mapping[str, Any], source: str = "spec") -> TaskSpec:

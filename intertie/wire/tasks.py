@@ -6,7 +6,8 @@ from intertie.api.federation.v1 import files_pb2, task_pb2, task_service_pb2, ta
 from intertie.errors import CallerError
 from intertie.model.lending import WhatIfReclaim
 from intertie.model.names import TaskName
-from intertie.model.spec import TaskSpec
+from intertie.model.retry import RetryLimits
+from intertie.model.spec import FileRef, TaskSpec
 from intertie.model.task import Plan, Run, StoredFile, Task, TaskEvent, Verdict
 from intertie.wire.mapping import mapper
 from intertie.wire.matching import Override
@@ -40,6 +41,8 @@ EVENT = mapper(TaskEvent, task_pb2.TaskEvent)
 PLAN = mapper(Plan, task_pb2.Plan)
 VERDICT = mapper(Verdict, task_pb2.Verdict)
 WHAT_IF_RECLAIM = mapper(WhatIfReclaim, task_service_pb2.WhatIfReclaim)
+RETRY_LIMITS = mapper(RetryLimits, task_service_pb2.RetryLimits)
+FILE_REF = mapper(FileRef, task_spec_pb2.FileRef)
 STORED_FILE = mapper(StoredFile, files_pb2.StoredFile)
 
 spec_from_pb, spec_to_pb = SPEC.from_pb, SPEC.to_pb

@@ -6,28 +6,80 @@ checked against its digest before anybody reads it. Roots of peers are only read
 """
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import grpc.aio
 
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
+from intertie.api.federation.v1.task_service_pb2 import ReadTaskCheckpointRequest
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import IntertieError, Reason, error
+from intertie.model.states import RunState
 from intertie.ports import Clock, StoreUnavailableError
 from intertie.store.blob_root import BlobFile, BlobRoot
 from intertie.store.blobs import BlobStore, Upload
 from intertie.telemetry.logs import logger
 from intertie.transport.client import clock_metadata
 from intertie.transport.failure import error_from_rpc
+from regional.domain.runs.run import RegionRun
 
 FETCH_S = 3_600.0
 """Longest fetch of one blob."""
 PEER_CHUNK = 256 << 10
+_UNOBTAINABLE = {Reason.NOT_FOUND, Reason.REGION_OUT_OF_TOUCH, Reason.RESIDENCY_VIOLATION}
 
 _log = logger(__name__)
 
 Stubs = Callable[[], Sequence[BlobServiceStub]]
 """Stubs of the replicas, in the order in which they are to be tried."""
+
+
+class CheckpointRelay:
+    """Fetches checkpoint blobs from other regions through the federation.
+
+    Args:
+        blobs: the region's own blob root.
+        stub: the federation's TaskService.
+        runs: the region's live runs. A node asks only by digest, so each resuming task is tried.
+    """
+
+    def __init__(
+        self,
+        blobs: BlobStore,
+        stub: Callable[[], TaskServiceStub],
+        runs: Callable[[], Iterable[object]],
+    ) -> None:
+        self._blobs = blobs
+        self._stub = stub
+        self._runs = runs
+
+    async def fetch(self, sha256: str) -> bool:
+        """Return whether the blob was fetched. Raises IntertieError if a retry may help."""
+        runs = [run for run in self._runs() if isinstance(run, RegionRun) and not run.native]
+        for task in {r.task for r in runs if r.state is RunState.STAGING and r.checkpoint}:
+            try:
+                await self._copy(task, sha256)
+            except grpc.aio.AioRpcError as failure:
+                problem = error_from_rpc(failure)
+                if problem.reason not in _UNOBTAINABLE:
+                    raise problem from None
+                _log.info("checkpoint blob not relayed", task=task, why=problem.message)
+            else:
+                return True
+        return False
+
+    async def _copy(self, task: str, sha256: str) -> None:
+        read = self._stub().ReadTaskCheckpoint
+        # The position of the last byte gives the size.
+        request, size = ReadTaskCheckpointRequest(name=task, sha256=sha256, offset=-1), 0
+        async for chunk in read(request, timeout=FETCH_S):
+            size = chunk.offset + len(chunk.data)
+        upload = await self._blobs.begin(sha256, size, owner="relay")
+        request.offset = upload.offset
+        async for chunk in read(request, timeout=FETCH_S):
+            await upload.append(chunk.offset, chunk.data)
+        await upload.finish()
 
 
 class BlobSource:
@@ -39,6 +91,7 @@ class BlobSource:
         clock: what time it is, for the federation.
         peers: URLs of blob roots that may be read, by region.
         arrived: told how many bytes came from the federation, and within how many nanoseconds.
+        relay: the last resort, for checkpoints in regions that are not peers.
     """
 
     def __init__(
@@ -48,12 +101,14 @@ class BlobSource:
         clock: Clock,
         peers: Mapping[str, str] | None = None,
         arrived: Callable[[int, int], None] | None = None,
+        relay: CheckpointRelay | None = None,
     ) -> None:
         self._blobs = blobs
         self._stubs = stubs
         self._clock = clock
         self._peers = dict(peers or {})
         self._arrived = arrived
+        self._relay = relay
         self._fetching: dict[str, asyncio.Task[None]] = {}
 
     async def fetch(self, sha256: str) -> None:
@@ -96,7 +151,8 @@ class BlobSource:
         for peer, url in self._peers.items():
             if await self._copy_of_peer(peer, url, sha256):
                 return
-        raise problem
+        if self._relay is None or not await self._relay.fetch(sha256):
+            raise problem
 
     async def _copy(self, stub: BlobServiceStub, sha256: str) -> None:
         stats = await stub.StatBlobs(pb.StatBlobsRequest(sha256=[sha256]))

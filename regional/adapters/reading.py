@@ -18,8 +18,11 @@ from intertie.model.task import StoredFile
 from intertie.ports import Store, StoreUnavailableError
 from intertie.store.blobs import BlobStore
 from intertie.store.codec import decoder
+from intertie.values import changed
+from regional.adapters.checkpoints import CheckpointIndex
 from regional.adapters.egress import Egress
 from regional.domain.core import DONE, LISTED, RUN
+from regional.domain.runs.checkpoints import newest_checkpoint
 from regional.domain.runs.run import RegionRun
 
 MAX_CHUNK = 64 << 10
@@ -42,13 +45,22 @@ class RunReader:
         blobs: the region's blob root.
         ask_node: reads a chunk of a live log on a node.
         egress: judges whether bytes of a run may leave for whoever asks.
+        checkpoints: finds the blobs of checkpoints.
     """
 
-    def __init__(self, store: Store, blobs: BlobStore, ask_node: AskNode, egress: Egress) -> None:
+    def __init__(
+        self,
+        store: Store,
+        blobs: BlobStore,
+        ask_node: AskNode,
+        egress: Egress,
+        checkpoints: CheckpointIndex,
+    ) -> None:
         self._store = store
         self._blobs = blobs
         self._ask_node = ask_node
         self._egress = egress
+        self._checkpoints = checkpoints
         self._reading = 0
 
     async def read(self, request: ReadBytes) -> Bytes:
@@ -66,6 +78,8 @@ class RunReader:
             self._reading -= 1
 
     async def _read(self, request: ReadBytes) -> Bytes:
+        if request.checkpoint_blob:
+            return await self._checkpoint(request)
         if request.limit < 1:
             raise invalid("limit", "must be at least 1")
         if not request.path and request.stream not in STREAMS:
@@ -104,6 +118,20 @@ class RunReader:
             f"This region has no {rank}run {request.run} of {request.task}.",
             remedy="List the runs of the task.",
         )
+
+    async def _checkpoint(self, request: ReadBytes) -> Bytes:
+        run, digest = await self._run(request), request.checkpoint_blob
+        size = self._checkpoints.cached_size(run.task, digest)
+        if size is None or request.limit < 1:
+            others = [await self._run(changed(request, rank=n)) for n in range(1, run.shape.nodes)]
+            sizes = await self._checkpoints.load(run.task, newest_checkpoint([run, *others]))
+            size = sizes.get(digest)
+        if request.limit < 1:
+            return _chunk(request, b"", 0, final=True)
+        self._egress.check(run, request)
+        if size is None:
+            raise error(Reason.NOT_FOUND, f"The checkpoint of {run.task} has no blob {digest}.")
+        return await self._kept([StoredFile(path="", sha256=digest, size=size)], request)
 
     async def _live(self, run: RegionRun, request: ReadBytes) -> Bytes:
         answer = await self._ask_node(

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from intertie.api.federation.v1.audit_service_pb2_grpc import AuditServiceStub
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
 from intertie.transport.channels import Channels
 
@@ -33,6 +34,10 @@ class FederationStubs:
             self._channels.stub(endpoint, self._server_name, BlobServiceStub)
             for endpoint in self._endpoints
         ]
+
+    def tasks(self) -> TaskServiceStub:
+        """TaskService of the replica that is named first."""
+        return self._channels.stub(self._endpoints[0], self._server_name, TaskServiceStub)
 
     def audit(self) -> AuditServiceStub:
         """AuditService of the replica that is named first."""

@@ -224,6 +224,8 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         validate(spec)
         if spec.project and spec.project != self._region:
             raise invalid("spec.project", f"native tasks belong to {self._region} itself")
+        if spec.resume_from:
+            raise invalid("spec.resume_from", "works only for tasks submitted to the federation")
         if spec.array:
             raise invalid("spec.array", "native tasks are submitted one by one")
         named = [

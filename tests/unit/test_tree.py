@@ -39,7 +39,7 @@ def checkout(tmp_path: Path) -> Path:
 
 async def test_a_tree_arrives_as_it_left_and_can_be_downloaded_again(tmp_path: Path) -> None:
     tree = TreeReader(make_tree(tmp_path / "from"))
-    manifest = encode_manifest(Manifest(step=1, files=tree.with_digests(tree.scan().entries)))
+    manifest = encode_manifest(Manifest(files=tree.with_digests(tree.scan().entries)))
 
     async def read(entry: FileRef) -> AsyncGenerator[bytes, None]:
         yield tree.read(entry, 0, entry.size)

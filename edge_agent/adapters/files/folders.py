@@ -62,6 +62,11 @@ class RunFolders:
         """Where a notice of a stop appears."""
         return f"{self.root}/control"
 
+    @property
+    def restored(self) -> str:
+        """The agent's private record of the checkpoint that the run started from."""
+        return f"{self.root}/{LOGS}/restored.json"
+
     def log(self, stream: str) -> str:
         """Base path of the segments of a stream."""
         return f"{self.root}/{LOGS}/{stream}"

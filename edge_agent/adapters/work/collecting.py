@@ -44,18 +44,15 @@ class Collector:
         outputs = await self._outputs(place, order.order)
         logs = await self._logs(folders, outputs.warnings)
         tail = await asyncio.to_thread(_last_words, folders)
-        saved = None
-        if order.above_step is not None:
-            saved = await self._checkpoints.save(
-                order.key, order.slot, order.above_step, order.order.disk
-            )
+        snapshotter = self._checkpoints.of(order.key, order.slot)
+        saved, warnings = await snapshotter.final(order.snapshot, order.end)
         return Collected(
             key=order.key,
             outputs=outputs.files,
             logs=logs,
             saved=saved,
             fault=_message(outputs.errors),
-            warning=_message(outputs.warnings),
+            warning=_message([*warnings, *outputs.warnings]),
             tail=tail,
         )
 

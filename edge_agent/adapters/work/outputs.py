@@ -51,7 +51,7 @@ def read_outputs(tree: TreeReader, start: StartRun) -> Outputs:
     # Any rank of a gang may write an output, so there the region checks.
     if start.nodes == 1 and (missing := missing_outputs(start.outputs, paths)):
         result.errors.append(missing)
-    manifest = encode_manifest(Manifest(step=0, files=entries))
+    manifest = encode_manifest(Manifest(files=entries))
     if len(manifest) > MAX_BYTES or len(entries) > MAX_FILES:
         raise RefusedError(f"the list of {len(entries)} files is too long")
     is_ambiguous = any(path.startswith(BUNDLE_PREFIX) for path in paths)

@@ -13,14 +13,19 @@ from edge_agent.adapters.files.cache import BlobCache
 from edge_agent.adapters.files.folders import Folders
 from edge_agent.adapters.files.trees import Trees
 from edge_agent.adapters.region.blobs import RegionBlobs
+from edge_agent.adapters.work.checkpoints import Restored
 from edge_agent.domain.events import Stage, Staged, StagingFailed
-from intertie.errors import IntertieError, Reason
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.agentlink import StartRun
+from intertie.model.checkpoint import merge_trees
 from intertie.model.manifest import MAX_BYTES, decode_manifest
 from intertie.model.spec import FileRef
-from intertie.model.task import CheckpointRef
+from intertie.model.task import CheckpointRef, Snapshot
 from intertie.telemetry.logs import logger
 from intertie.tree.writer import TreeWriter
 from intertie.values import changed
+
+_DAMAGED = frozenset({Reason.NOT_FOUND, Reason.DIGEST_MISMATCH, Reason.INVALID_FIELD})
 
 _log = logger(__name__)
 
@@ -50,27 +55,51 @@ class Stager:
         uid = self._folders.uid(order.slot)
         start = order.order
         await self._fill(Path(folders.work), start.files, uid)
-        resumed = await self._restore(start.checkpoint, Path(folders.checkpoint), uid)
-        return Staged(key=order.key, resumed_step=resumed)
+        if start.checkpoint is None:
+            return Staged(key=order.key, resumed_step=0)
+        restored = await self._restore(start, start.checkpoint, Path(folders.checkpoint), uid)
+        await asyncio.to_thread(restored.write, folders)
+        return Staged(key=order.key, resumed_step=restored.step)
 
-    async def _restore(self, ref: CheckpointRef | None, folder: Path, uid: int | None) -> int:
-        """Bring the checkpoint here; its step.
+    async def _restore(
+        self, order: StartRun, ref: CheckpointRef, root: Path, uid: int | None
+    ) -> Restored:
+        """Restore the newest snapshot that is available in full.
 
-        0 where there is none, or where neither this region nor whom it may ask has it: what ran in
-        a region that is lost with all it kept begins anew, for it would never run else.
+        Without one the task starts over, or it could never outlive the loss of its region. A task
+        that was asked to resume from another task fails instead.
         """
-        if ref is None:
-            return 0
-        try:
-            manifest = decode_manifest(await self._blobs.get(ref.manifest, MAX_BYTES))
-            files = [changed(f, path=f"{manifest.step}/{f.path}") for f in manifest.files]
-            await self._fill(folder, files, uid)
-        except IntertieError as fault:
-            if fault.reason is not Reason.NOT_FOUND:
-                raise
-            _log.warning("checkpoint is not to be had", step=ref.step, why=fault.message)
-            return 0
-        return manifest.step
+        warnings: list[str] = []
+        for snapshot in ref.snapshots:
+            try:
+                restored = await self._restore_snapshot(order, snapshot, root, uid)
+            except IntertieError as problem:
+                if problem.reason not in _DAMAGED:
+                    raise
+                _log.warning("snapshot not restored", task=order.task, why=problem.message)
+                warnings.append(
+                    f"snapshot {snapshot.step} could not be restored: {problem.message}"
+                )
+            else:
+                return changed(restored, warnings=tuple(warnings))
+        if ref.is_inherited:
+            raise error(Reason.NOT_FOUND, f"resume_from: {warnings[0]}")
+        return Restored(warnings=(*warnings, "the run started with an empty directory"))
+
+    async def _restore_snapshot(
+        self, order: StartRun, snapshot: Snapshot, root: Path, uid: int | None
+    ) -> Restored:
+        ranks = [decode_manifest(await self._blobs.get(m, MAX_BYTES)) for m in snapshot.manifests]
+        # A smaller gang shares out the ranks that it no longer has, so no file loses its owner.
+        own = merge_trees(rank.files for rank in ranks[order.rank :: order.nodes])
+        files = merge_trees([own, *(rank.files for rank in ranks)])
+        await self._fill(root, files, uid)
+        return Restored(
+            step=snapshot.step,
+            own=tuple(own),
+            borrowed=tuple(set(files) - set(own)),
+            provisional=any(rank.provisional for rank in ranks),
+        )
 
     async def _fill(self, root: Path, entries: Sequence[FileRef], uid: int | None) -> None:
         writer = TreeWriter(root, entries, uid)

@@ -136,7 +136,11 @@ class Classes:
         """The class of a task as it is now: with what its runs have used up, and have shown."""
         assert task.spec is not None, "a live task holds its spec"
         ran_ms = max(run.ran_ms for run in task.runs) if task.runs else 0
-        return self.of(task.spec, task.excluded, task.project, task.attempts, ran_ms)
+        spec, origin = task.spec, task.checkpoint_origin
+        if origin is not None and not spec.placement.prefer:
+            # Resuming in the checkpoint's region needs no transfer.
+            spec = changed(spec, placement=changed(spec.placement, prefer=(origin.region,)))
+        return self.of(spec, task.excluded, task.project, task.attempts, ran_ms)
 
     def of(
         self,

@@ -125,7 +125,8 @@ class Router:
         ref = task.checkpoint
         if ref is None:
             return None
-        lies = next((run.region for run in task.runs if run.n == ref.token.epoch.n), "")
+        origin = task.checkpoint_origin
+        lies = origin.region if origin is not None else ""
         if lies == region:
             return ref
         stops = (Stop("region", self.places.get(region, "")),)

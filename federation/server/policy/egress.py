@@ -39,6 +39,8 @@ class Egress:
 
     def reader(self, who: Identity) -> str:
         """Where a caller reads; empty if that is not declared."""
+        if who.role is Role.SCHEDULER:
+            return self.place_of(who.region or "")
         if who.role is Role.ADMIN:
             return self.readers.get(f"admin/{who.name}", "")
         return self.readers.get(who.project or "", "")

@@ -1,21 +1,30 @@
-"""What people decide about tasks after failures: retry a parked one, vouch for the death of a run.
+"""What people decide about tasks after failures: retry one, vouch for the death of a run.
 
 From a request to an event, and from its durable answer back. Checks here are of the request alone.
 """
 
+import asyncio
+from weakref import WeakValueDictionary
+
+from federation.domain.blobs import digests_of
 from federation.domain.core import REQUESTS
 from federation.domain.recovery.fence import FenceRun
-from federation.domain.recovery.retries import RetryTask, not_parked
+from federation.domain.recovery.retries import RetryTask
+from federation.server.task.checkpoints import Checkpoints
 from federation.server.task.reads import Tasks
-from federation.server.task.submit import MAX_REASON, check_request_id
+from federation.server.task.submit import MAX_REASON, Uploads, check_request_id
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.drive.effects import Replayed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.names import TaskName
+from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.pki.identity import Identity
+from intertie.pki.spiffe import Role
 from intertie.store.pump import Make, Pump
+from intertie.transport.layers.authorization import denied
 from intertie.wire.canonical import request_digest
+from intertie.wire.tasks import RETRY_LIMITS
 
 MIN_ATTESTATION = 8
 """A word for which somebody answers says how it is known."""
@@ -27,18 +36,28 @@ class AfterFailure:
     Args:
         pump: the core.
         tasks: reads, for what a replayed request made.
+        uploads: whether the files of a failed task are still stored.
+        checkpoints: the same for its checkpoint.
     """
 
-    def __init__(self, pump: Pump, tasks: Tasks) -> None:
+    def __init__(
+        self, pump: Pump, tasks: Tasks, uploads: Uploads, checkpoints: Checkpoints
+    ) -> None:
         self._pump = pump
         self._tasks = tasks
+        self._uploads = uploads
+        self._checkpoints = checkpoints
+        self._retrying: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def retry(self, request: pb.RetryTaskRequest, caller: Identity) -> Task:
-        """Have a parked task tried again."""
+        """Retry a failed or parked task."""
         name = TaskName.parse(request.name)
         check_request_id(request.request_id)
         if len(request.reason) > MAX_REASON:
             raise invalid("reason", f"is over {MAX_REASON} characters")
+        limits = RETRY_LIMITS.from_pb(request.limits)
+        if request.limits.ListFields() and caller.role is not Role.PROJECT:
+            raise denied(f"Only project {name.project}, which pays, may raise a task's limits.")
         digest = request_digest(request)
 
         def make(ticket: int) -> RetryTask:
@@ -51,9 +70,32 @@ class AfterFailure:
                 request_id=request.request_id,
                 request_digest=digest,
                 etag=request.etag,
+                failed=failed,
+                limits=limits,
+                previous_checkpoint=request.previous_checkpoint,
             )
 
-        return await self._decided(name, make, request.request_id, digest)
+        # The core trusts the row that is read here, so no other retry may get in between.
+        async with self._retrying.setdefault(name.id, asyncio.Lock()):
+            failed = await self._failed(name)
+            return await self._decided(name, make, request.request_id, digest)
+
+    async def _failed(self, name: TaskName) -> Task | None:
+        """Return the task if it is FAILED. Raises NOT_FOUND if what it needs has expired."""
+        task = await self._tasks.get(name)
+        if task.state is not TaskState.FAILED or task.spec is None:
+            return None
+        if await self._uploads.missing(task.project, digests_of(task.spec)):
+            raise error(
+                Reason.NOT_FOUND,
+                f"The uploaded files of {name} have expired.",
+                remedy=f"Submit its task file again with --resume-from {task.id}.",
+            )
+        if task.checkpoint_origin is not None:
+            await self._checkpoints.retain(task)
+        if (await self._tasks.get(name)).version != task.version:
+            return None  # A retry whose caller disconnected was still being committed.
+        return task
 
     async def fence(self, request: pb.FenceRunRequest, caller: Identity) -> Task:
         """Vouch that no process of a task's newest run lives."""
@@ -99,5 +141,10 @@ class AfterFailure:
 def _over(task: Task) -> IntertieError:
     """The task is not live: it has ended, or moved since the core was asked."""
     if task.is_final:
-        return not_parked(task)
+        return error(
+            Reason.WRONG_STATE,
+            f"{task.name} has ended: it is {task.state.value}.",
+            remedy="Use task retry for a FAILED task, and submit --resume-from for any other.",
+            metadata={"resource": str(task.name), "state": task.state.value},
+        )
     return error(Reason.STORE_UNAVAILABLE, f"{task.name} is being loaded.", remedy="Try again.")

@@ -47,8 +47,8 @@ class Tasks:
         task = self._live(name.id)
         if task is None and name.shard in self._pump.heads:
             body = await self._pump.store.get(name.shard, DONE, name.id)
-            # It may have ended between the two looks, never the other way round.
-            task = self._whole(decode_task(body)) if body is not None else None
+            # It may have ended, or been retried, between the two reads.
+            task = self._whole(decode_task(body)) if body is not None else self._live(name.id)
         if task is None or task.project != name.project:
             raise not_found(name)
         return task

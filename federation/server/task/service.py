@@ -7,6 +7,7 @@ from federation.domain.events import AskPlan
 from federation.domain.origins import unknown_regions
 from federation.server.policy.ingress import Ingress
 from federation.server.task.after_failure import AfterFailure
+from federation.server.task.checkpoints import Checkpoints
 from federation.server.task.files import Files
 from federation.server.task.lists import Lists
 from federation.server.task.reads import Tasks, parse_project
@@ -44,6 +45,8 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         tasks: Tasks,
         submissions: Submissions,
         ingress: Ingress,
+        after_failure: AfterFailure,
+        checkpoints: Checkpoints,
         lists: Lists,
         watches: Watches,
         files: Files,
@@ -53,8 +56,9 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         self._clock = clock
         self._tasks = tasks
         self._submissions = submissions
-        self._after_failure = AfterFailure(pump, tasks)
         self._ingress = ingress
+        self._after_failure = after_failure
+        self._checkpoints = checkpoints
         self._lists = lists
         self._watches = watches
         self._files = files
@@ -169,3 +173,8 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         self, request: pb.ReadTaskOutputRequest, context: Context
     ) -> AsyncIterator[pb.ReadTaskOutputResponse]:
         return self._files.output(request)
+
+    def ReadTaskCheckpoint(
+        self, request: pb.ReadTaskCheckpointRequest, context: Context
+    ) -> AsyncIterator[pb.ReadTaskCheckpointResponse]:
+        return self._checkpoints.read(request)

@@ -13,6 +13,7 @@ from federation.domain.blobs import blobs_of, digests_of
 from federation.domain.core import REQUESTS
 from federation.domain.events import CancelTask, CreateTask
 from federation.server.policy.ingress import Ingress
+from federation.server.task.checkpoints import Checkpoints
 from federation.server.task.reads import Tasks, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.drive.effects import Replayed
@@ -58,6 +59,7 @@ class Submissions:
         pump: the core.
         tasks: reads, for what a replayed request made.
         uploads: a task names only what its project has uploaded.
+        checkpoints: resolves `resume_from`.
         clock: the time, for tasks that are checked and not created.
         ids: makes the ids of tasks.
         ingress: decides whether the replicas may store a payload.
@@ -68,6 +70,7 @@ class Submissions:
         pump: Pump,
         tasks: Tasks,
         uploads: Uploads,
+        checkpoints: Checkpoints,
         clock: Clock,
         ids: IdSource,
         ingress: Ingress,
@@ -75,6 +78,7 @@ class Submissions:
         self._pump = pump
         self._tasks = tasks
         self._uploads = uploads
+        self._checkpoints = checkpoints
         self._clock = clock
         self._ids = ids
         self._ingress = ingress
@@ -97,12 +101,21 @@ class Submissions:
         (spec,) = await self._uploaded(project, [request.request_id], [asked], pending)
         if isinstance(spec, IntertieError):
             raise spec
+        source = await self._source(project, request.request_id, spec)
         if request.validate_only:
             return self._checked(request, project, spec, principal)
         digest = request_digest(request)
         must_match = request.fail_if_unmatched
         make, claim = self._question(
-            project, request.request_id, digest, spec, str(caller), principal, relays, must_match
+            project,
+            request.request_id,
+            digest,
+            spec,
+            str(caller),
+            principal,
+            relays,
+            source,
+            must_match,
         )
         return await self._made(await self._pump.ask(make, claim))
 
@@ -216,6 +229,15 @@ class Submissions:
                 await asyncio.sleep(0)
         return specs
 
+    async def _source(self, project: str, request_id: str, spec: TaskSpec) -> Task | None:
+        """The task to resume from. A repeated request needs none: it is answered with its task."""
+        if not spec.resume_from:
+            return None
+        check_request_id(request_id)
+        if await self._pump.store.claims([(REQUESTS, f"{project}/{request_id}")]):
+            return None
+        return await self._checkpoints.source(project, spec)
+
     async def _item(
         self,
         item: pb.BatchCreateTasksItem,
@@ -229,7 +251,10 @@ class Submissions:
         try:
             relays = await self._ingress.check(project, spec)
             digest = request_digest(item)
-            return self._question(project, item.request_id, digest, spec, actor, principal, relays)
+            source = await self._source(project, item.request_id, spec)
+            return self._question(
+                project, item.request_id, digest, spec, actor, principal, relays, source
+            )
         except IntertieError as problem:
             return problem
 
@@ -242,6 +267,7 @@ class Submissions:
         actor: str,
         principal: str,
         relays: tuple[str, ...],
+        source: Task | None,
         must_match: bool = False,
     ) -> Question:
         check_request_id(request_id)
@@ -266,6 +292,7 @@ class Submissions:
                 request_digest=digest,
                 fail_if_unmatched=must_match,
                 relays=relays,
+                source=source,
             )
 
         return make, (REQUESTS, f"{project}/{request_id}", digest)

@@ -55,8 +55,8 @@ SIGTERM, and SIGKILL when the notice is over that the owner gives: save what you
 `resources` are those of each node. The ranks meet at `MASTER_ADDR` and `MASTER_PORT`, a port of the
 first rank's node that the region chose; `PET_*` tell torchrun the same, so that `[torchrun,
 train.py]` needs no options. The outputs of all ranks are kept ([files.md](files.md)).
-Checkpoints are those of rank 0, and each rank finds the
-newest checkpoint when it starts anew. When one rank fails or loses its node the others get SIGTERM
+On the next attempt, each rank finds the checkpoint files of all ranks
+([checkpoints.md](checkpoints.md)). When one rank fails or loses its node the others get SIGTERM
 and the grace period; the task ends as that rank did, or starts anew with all its ranks. `intertie
 task logs --rank 1` prints what a rank wrote.
 """

@@ -32,12 +32,17 @@ class Given:
 
 def read_task(file: str, changes: Sequence[str] | None) -> Given:
     """Read and check a task file."""
-    pairs = dict(_pair(change) for change in changes or ())
+    pairs = parse_changes(changes)
     if file == "-":
         data = sys.stdin.buffer.read(MAX_BYTES + 1)
         return Given(parse_spec(data, "stdin", pairs), Path())
     path = Path(file)
     return Given(load_spec(path, pairs), path.parent)
+
+
+def parse_changes(changes: Sequence[str] | None) -> dict[str, str]:
+    """Split the KEY=VALUE arguments of --set."""
+    return dict(_pair(change) for change in changes or ())
 
 
 def _pair(change: str) -> tuple[str, str]:

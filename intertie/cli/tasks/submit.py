@@ -18,6 +18,7 @@ from intertie.cli.tasks.files import write_chunk
 from intertie.cli.tasks.log_tail import failed_rank, show_stderr_tail
 from intertie.cli.tasks.plan_view import warn_about
 from intertie.cli.tasks.repeating import RequestId, following, new_request_id, repeatable
+from intertie.cli.tasks.resolve import resolve
 from intertie.cli.tasks.specs import Changes, Given, TaskFile, read_task
 from intertie.cli.tasks.views import TASK, TASKS
 from intertie.errors import IntertieError, invalid
@@ -28,6 +29,7 @@ from intertie.sdk.calls.uploading import OnProgress
 from intertie.sdk.calls.uploading import Progress as Sent
 from intertie.sdk.client import Client
 from intertie.sdk.protojson import json_of
+from intertie.values import changed
 
 
 @dataclass(slots=True)
@@ -50,6 +52,10 @@ def submit(
     file: TaskFile,
     changes: Changes = None,
     name: Annotated[str, typer.Option("--name", help="Display name, instead of the file's.")] = "",
+    resume_from: Annotated[
+        str,
+        typer.Option("--resume-from", metavar="TASK", help="Start from this task's checkpoint."),
+    ] = "",
     project: Project = "",
     count: Annotated[int, typer.Option("--count", min=1, max=100_000, help="How many.")] = 1,
     wait: Annotated[bool, typer.Option("--wait", help="Wait until it has ended.")] = False,
@@ -80,6 +86,9 @@ def submit(
     given = read_task(file, [*(changes or ()), *([f"name={name}"] if name else ())])
     if follow and (count > 1 or given.spec.array > 1):
         raise invalid("--follow", "follows one task", remedy="Use intertie task logs for each.")
+    if source := resume_from or given.spec.resume_from:
+        source = run(_full_name(ctx, project, source))
+        given = Given(changed(given.spec, resume_from=source), given.base)
     if validate_only:
         _validate(ctx, given, project, output, must_match=fail_if_unmatched)
         return
@@ -94,6 +103,11 @@ def submit(
 
     ended = run(all_of_it(), lambda: goes_on(work.names))
     raise typer.Exit(worst(ended, propagate=propagate))
+
+
+async def _full_name(ctx: typer.Context, project: str, task: str) -> str:
+    async with open_client(ctx, project) as client:
+        return str((await resolve(client, task)).name)
 
 
 def _validate(

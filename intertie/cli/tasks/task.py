@@ -10,7 +10,7 @@ from intertie.cli.calling import open_client, run
 from intertie.cli.lazy import Entry, LazyGroup
 from intertie.cli.options import Format, Output, Project, TaskId
 from intertie.cli.printing import json_line, lines
-from intertie.cli.tasks import after_failure
+from intertie.cli.tasks import after_failure, checkpoint
 from intertie.cli.tasks.ending import goes_on, wait_for, worst
 from intertie.cli.tasks.plan_view import show_plan
 from intertie.cli.tasks.resolve import resolve
@@ -34,6 +34,7 @@ class _Commands(LazyGroup):
 
 
 app = typer.Typer(cls=_Commands, no_args_is_help=True, help="See, watch, explain and end tasks.")
+app.command("checkpoint")(checkpoint.checkpoint)
 app.command("retry")(after_failure.retry)
 app.command("fence")(after_failure.fence)
 

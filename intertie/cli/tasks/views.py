@@ -50,7 +50,7 @@ def _failed(task: Task) -> str:
 
 def _checkpoint(task: Task) -> str:
     found = task.checkpoint
-    return f"step {found.step}, {size(found.size)}" if found else ""
+    return f"snapshot {found.step}, {size(found.size)}" if found else ""
 
 
 TASKS: View[Task] = View(
@@ -122,7 +122,7 @@ RUNS: View[Run] = View(
         Column("EXIT", lambda run: number(run.exit_code)),
         Column("USEFUL", lambda run: duration(run.useful_ms)),
         Column("LOST", lambda run: duration(run.lost_ms)),
-        Column("RESUMED", lambda run: f"step {run.resumed_step}" if run.resumed_step else ""),
+        Column("RESUMED", lambda run: f"snapshot {run.resumed_step}" if run.resumed_step else ""),
         Column("WHY", lambda run: _run_why(run), brief=True),
         Column("TOKEN", lambda run: str(run.token), wide=True),
         Column("PLACEMENTS", lambda run: str(run.placements), wide=True),

@@ -11,6 +11,7 @@ from intertie.model.spec import CheckpointSpec, Kind, TaskSpec
 from intertie.values import changed
 
 CHECKPOINT_INTERVAL_MS = 600_000
+CHECKPOINT_SETTLE_MS = 2_000
 
 _SAVES_STATE = frozenset({Kind.TRAINING, Kind.FINE_TUNING})
 

@@ -111,6 +111,7 @@ def _checkpoint(spec: TaskSpec, found: Violations) -> None:
     if checkpoint is None:
         return
     check_duration("checkpoint.interval", checkpoint.interval, found)
+    check_duration("checkpoint.settle", checkpoint.settle, found)
     check_duration("checkpoint.write_time", checkpoint.write_time, found)
     if not 0 <= checkpoint.size <= limits.MAX_BYTES:
         found.add("checkpoint.size", f"{checkpoint.size} is not between 0 and 1 PiB")

@@ -251,6 +251,5 @@ class AgentPart:
         self.host.push(CheckpointLooked(key=look.key, saved=saved))
 
     def _collected(self, collect: Collect) -> None:
-        above = collect.above_step
-        saved = self.keeper.newest_step(collect.key, above) if above is not None else None
+        saved = self.keeper.newest_step(collect.key, collect.snapshot.above_step)
         self.host.push(Collected(key=collect.key, saved=saved))

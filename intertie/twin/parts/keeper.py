@@ -193,7 +193,8 @@ class Keeper:
         if base + steps <= above:
             return None
         written_ns = proc.started_ns + steps * proc.behaviour.step_ms * MS
-        return SavedCheckpoint(step=base + steps, manifest="ab" * 32, size=1, written_ns=written_ns)
+        step = base + steps
+        return SavedCheckpoint(step=step, manifest=f"{step:064x}", size=1, written_ns=written_ns)
 
     def _launch(self, launch: Launch) -> None:
         key, now_ns = launch.key, self.agent.clock.boot_ns

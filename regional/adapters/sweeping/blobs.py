@@ -1,8 +1,8 @@
 """Judges which blobs of a region's root its runs need.
 
 Of a live run: its files and data, and its checkpoint. Of an ended one, as long as it is kept: its
-logs and outputs, and its checkpoint unless it succeeded, for the task may come back and go on from
-there. Whoever asks for a blob meanwhile renews it (`intertie.transport.blobs`), and what a node
+logs and outputs, and both snapshots of its checkpoint, which this or another task may resume
+from. Whoever asks for a blob meanwhile renews it (`intertie.transport.blobs`), and what a node
 lacks is fetched from the federation again. Must not delete anything itself.
 """
 
@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from intertie.errors import IntertieError, Reason
 from intertie.model.inputs import staged_files
 from intertie.model.manifest import MAX_BYTES, decode_manifest
-from intertie.model.states import Outcome
 from intertie.ports import Store
 from intertie.store.blobs import BlobStore
 from intertie.store.codec import decoder
@@ -57,8 +56,8 @@ class BlobNeeds:
             async for row in self._store.scan(SHARD, kind):
                 run = _decode(row.body)
                 needed.update(_own(run))
-                if run.checkpoint is not None and run.outcome is not Outcome.SUCCEEDED:
-                    manifests.add(run.checkpoint.manifest)
+                if run.checkpoint is not None:
+                    manifests.update(*(s.manifests for s in run.checkpoint.snapshots))
         for manifest in manifests:
             needed.update(await self._files_of(manifest))
         return frozenset(bytes.fromhex(sha256) for sha256 in needed | manifests)

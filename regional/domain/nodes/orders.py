@@ -6,7 +6,9 @@ from collections.abc import Callable
 
 from intertie.model.agentlink import StartRun, StopRun
 from intertie.model.inputs import items_of, path_of, staged_files, variable_of
+from intertie.model.spec import CheckpointSpec
 from intertie.model.states import Outcome
+from intertie.model.validate.defaults import CHECKPOINT_INTERVAL_MS, CHECKPOINT_SETTLE_MS
 from regional.domain.runs.run import RegionRun
 
 MAX_NOTICE_MS = 600_000
@@ -22,9 +24,10 @@ def start_order(run: RegionRun, lease_ms: int, paths: Areas) -> StartRun:
     assert run.token.sub > 0, "a placement has a token of its own"
     assert run.is_move or not lease_ms, "only `move` runs live on a lease"
     spec, files = run.spec, staged_files(run.spec)
-    keeps = run.rank == 0  # the first rank writes what is kept of all: checkpoints
     variant = spec.run.variants[run.variant] if 0 <= run.variant < len(spec.run.variants) else None
     command = variant.command if variant is not None and variant.command else spec.run.command
+    checkpoint = spec.checkpoint or CheckpointSpec()
+    interval_ms = checkpoint.interval or CHECKPOINT_INTERVAL_MS
     return StartRun(
         task=run.task,
         run=run.token.epoch.n,
@@ -44,7 +47,8 @@ def start_order(run: RegionRun, lease_ms: int, paths: Areas) -> StartRun:
         timeout_ms=_time_limit(run),
         is_move=run.is_move,
         lease_ms=lease_ms,
-        checkpoint_interval_ms=spec.checkpoint.interval if spec.checkpoint and keeps else 0,
+        checkpoint_interval_ms=interval_ms,
+        checkpoint_settle_ms=checkpoint.settle or min(CHECKPOINT_SETTLE_MS, interval_ms // 2),
         checkpoint=run.checkpoint,
         within=paths(spec.residency.within),
         not_within=paths(spec.residency.not_within),

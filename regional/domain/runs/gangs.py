@@ -13,6 +13,7 @@ from intertie.model.link import DigestEntry, RunUpdate
 from intertie.model.outputs import BUNDLE_PREFIX, missing_outputs
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.values import changed
+from regional.domain.runs.checkpoints import newest_checkpoint
 from regional.domain.runs.classify import Cause
 from regional.domain.runs.run import RegionRun, StopOrder
 
@@ -123,7 +124,7 @@ def update_of(ranks: Sequence[RegionRun]) -> RunUpdate:
         lost_ms=head.lost_ms,
         reclaimed_ms=head.reclaimed_ms,
         resumed_step=head.resumed_step,
-        checkpoint=head.checkpoint,
+        checkpoint=newest_checkpoint(ranks),
         outputs=tuple(changed(file, rank=run.rank) for run in ranks for file in run.outputs),
         logs=head.logs,
         excluded=excluded_by(ranks),

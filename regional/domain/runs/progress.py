@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 from intertie.drive.effects import Record
 from intertie.model.agentlink import AckUsage, CheckpointOffer, CheckpointVerdict, UsageSample
-from intertie.model.task import CheckpointRef
 from intertie.values import changed
 from regional.domain.nodes.pool import Node
 from regional.domain.runs import usage
+from regional.domain.runs.checkpoints import complete_round, next_checkpoint
 from regional.domain.runs.run import RegionRun, moved, passed_ms
 
 if TYPE_CHECKING:
@@ -80,33 +80,48 @@ class Progress:
         run = core.downward.run_of(node, offer.task, offer.token)
         if run is None and core.restored.waits:
             return  # it is offered again
-        old = run.checkpoint if run is not None else None
-        stale = run is None or not run.is_live
-        if stale or (old is not None and (old.token, old.step) >= (offer.token, offer.step)):
-            reason = "STALE_TOKEN" if stale else ""
-            self._verdict(node.id, offer, committed=not stale, reason=reason)
+        if run is None or not run.is_live:
+            self._verdict(node.id, offer, committed=False, reason="STALE_TOKEN")
             return
-        assert run is not None, "checked above"
-        ref = CheckpointRef(
-            step=offer.step,
-            manifest=offer.manifest,
-            size=offer.size,
-            token=offer.token,
-            committed_ms=core.now.utc_ms,
-        )
-        assert run.node == node.id, "only the node that runs it commits its checkpoints"
-        for rank in core.ranks(run):  # all of them go on from it
+        if run.offer is None or offer.step > run.offer.step:
+            after = changed(run, offer=offer, offer_pending=True, revision=run.revision + 1)
+            core.change(run, after)
+            self._commit(after, final=offer.final)
+            core.upward.tell(after)
+        elif not run.offer_pending:
+            self._acknowledge(run, offer)
+        elif self._commit(run, final=run.offer.final):  # The missing rank has since succeeded.
+            core.upward.tell(run)
+
+    def _commit(self, run: RegionRun, *, final: bool) -> bool:
+        """Commit the pending offers of all ranks; False if one is still missing."""
+        core = self._core
+        ranks = core.ranks(run)
+        offers = complete_round(ranks, final=final)
+        if not offers:
+            return False
+        ref = next_checkpoint(run, offers, core.now.utc_ms)
+        written_ms = max(offer.written_boot_ms for offer in offers) if ref is not None else 0
+        for rank, offer in zip(ranks, offers, strict=True):
+            if not rank.is_live:
+                continue
             longest_ms = usage.longest_ms(rank, core.now, core.timing)
             after = changed(
                 rank,
-                checkpoint=ref,
-                kept_ms=max(rank.kept_ms, min(offer.written_boot_ms, longest_ms)),
+                checkpoint=ref or rank.checkpoint,
+                offer_pending=False,
+                kept_ms=max(rank.kept_ms, min(written_ms, longest_ms)),
                 revision=rank.revision + 1,
             )
-            if rank.is_live:
-                core.change(rank, after)
-        core.upward.tell(run)
-        self._verdict(node.id, offer, committed=True)
+            core.change(rank, after)
+            if after.node:
+                self._acknowledge(after, offer)
+        return True
+
+    def _acknowledge(self, run: RegionRun, offer: CheckpointOffer) -> None:
+        ref = run.checkpoint
+        committed = ref is not None and (ref.token, ref.step) >= (offer.token, offer.step)
+        self._verdict(run.node, offer, committed=committed, reason="" if committed else "UNCHANGED")
 
     def _verdict(
         self, node: str, offer: CheckpointOffer, *, committed: bool, reason: str = ""

@@ -9,6 +9,7 @@ node that was given up cannot act any longer.
 from collections.abc import Iterator, Mapping
 
 from intertie.metering.intervals import split_run_time
+from intertie.model.agentlink import CheckpointOffer
 from intertie.model.failure import Attestation, Failure
 from intertie.model.names import order_of_id
 from intertie.model.pool import Shape
@@ -105,6 +106,9 @@ class RegionRun(Value, frozen=True, kw_only=True):
     cause: str = ""
     message: str = ""
     checkpoint: CheckpointRef | None = None
+    offer: CheckpointOffer | None = None
+    """The newest snapshot of this rank; `offer_pending` while it waits for the other ranks'."""
+    offer_pending: bool = False
     resumed_step: int = 0
     placed_ms: int = 0
     done_ms: int = 0
@@ -256,6 +260,9 @@ def placed(
         placed_at=f"{_boot(now)}/{now.boot_ns}",
         placed_ms=0,
         kept_ms=0,
+        offer=None,
+        offer_pending=False,
+        resumed_step=0,
         intervals=0,
         staging_ms=0,
         metered_until_ms=max(run.metered_until_ms, metered_ms),

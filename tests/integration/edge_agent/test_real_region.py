@@ -26,6 +26,7 @@ from intertie.telemetry.registry import Metrics
 from intertie.testing.waiting import eventually
 from intertie.transport.channels import Channels
 from intertie.wire.tasks import spec_to_pb
+from regional.adapters.checkpoints import CheckpointIndex
 from regional.adapters.egress import Egress
 from regional.adapters.log.store import LogStore
 from regional.adapters.reading import RunReader
@@ -124,7 +125,8 @@ class Pool:
         )
         assert self.region._pump is not None
         egress = Egress(self.region._pump, "DE", self.region._clock)
-        reader = RunReader(self.region._store, blobs, self.region.nodes.read, egress)
+        index = CheckpointIndex(blobs, self.region._clock)
+        reader = RunReader(self.region._store, blobs, self.region.nodes.read, egress, index)
         answer = await reader.read(question)
         assert isinstance(answer, Bytes)
         return answer

@@ -90,11 +90,9 @@ async def test_a_path_that_leads_outside_is_refused_by_the_node(site: Any, agent
 
 async def test_a_checkpoint_is_restored_before_the_task_starts(site: Any, agent: Any) -> None:
     state = await site.region.blobs.put(b"state of step 7")
-    manifest = Manifest(
-        step=7, files=(FileRef(path="model/a.npz", sha256=state, size=15, mode=0o600),)
-    )
+    manifest = Manifest(files=(FileRef(path="model/a.npz", sha256=state, size=15, mode=0o600),))
     order = site.order(
-        'cat "$INTERTIE_CHECKPOINT_DIR/7/model/a.npz"; touch "$INTERTIE_CHECKPOINT_DIR/x"',
+        'cat "$INTERTIE_CHECKPOINT_DIR/model/a.npz"; touch "$INTERTIE_CHECKPOINT_DIR/x"',
         shell=True,
     )
     ref = CheckpointRef(

@@ -80,7 +80,7 @@ async def test_blobs_go_when_no_run_needs_them_any_longer(
 
     weights = await put(b"weights")
     ref = FileRef(path="weights", sha256=weights, size=7, mode=0o644)
-    manifest = await put(encode_manifest(Manifest(step=3, files=(ref,))))
+    manifest = await put(encode_manifest(Manifest(files=(ref,))))
     stray = await put(b"stray")
 
     region = await place.start()
@@ -110,4 +110,4 @@ async def test_blobs_go_when_no_run_needs_them_any_longer(
         return bool(await rows(region, DONE))
 
     await eventually(is_closed, what="the run is closed")
-    assert await free(weights), "a run that succeeded goes on nowhere"
+    assert not await free(weights), "another task may resume from a run that succeeded"

@@ -169,7 +169,7 @@ def test_an_end_is_told_after_collecting_and_forgotten_after_the_answer(desk: An
     process = desk.runs(order)
     desk.clock.advance(2.5)
     desk.exits(process, log_bytes=10)
-    assert desk.outward[-1] == Collect(key_of(order), order, 0, None)
+    assert [type(effect) for effect in desk.outward[-1:]] == [Collect]
     assert all(u.state is not RunState.ENDED for u in desk.updates(order))
     desk.tell(Collected(key=key_of(order), outputs=(FILE,), logs=()))
     end = desk.end(order)
@@ -209,7 +209,7 @@ def test_the_last_checkpoint_of_a_failed_run_goes_before_its_end(desk: Any) -> N
     desk.clock.advance(10)
     written_ns = desk.clock.now().boot_ns - 1_000_000_000
     desk.exits(process, exit_code=143, evidence={"stopped": "1"})
-    assert desk.outward[-1].above_step == 0
+    assert desk.outward[-1].snapshot.above_step == 0
     saved = SavedCheckpoint(step=7, manifest="cd" * 32, size=5, written_ns=written_ns)
     desk.tell(Collected(key=key_of(order), saved=saved))
     kinds = [type(m) for m in desk.said[-2:]]
@@ -218,10 +218,10 @@ def test_the_last_checkpoint_of_a_failed_run_goes_before_its_end(desk: Any) -> N
     assert desk.said[-1].state is RunState.ENDED
 
 
-def test_a_successful_run_needs_no_last_checkpoint(desk: Any) -> None:
+def test_a_successful_run_gets_a_final_snapshot(desk: Any) -> None:
     order = desk.start(checkpoint_interval_ms=60_000)
     desk.exits(desk.runs(order))
-    assert not any(isinstance(e, Collect) for e in desk.outward)
+    assert any(isinstance(e, Collect) for e in desk.outward)
 
 
 def test_nothing_is_told_of_a_run_that_the_region_does_not_answer_for_but_its_end(

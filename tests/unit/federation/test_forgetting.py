@@ -2,8 +2,6 @@
 
 from typing import Any
 
-import pytest
-
 from federation.domain.core import DONE, GRANT, LIVE, SPEC
 from federation.domain.forgetting import ForgetTasks, created_ms_of
 from intertie.drive.effects import Erase, Reply
@@ -25,8 +23,7 @@ def test_a_final_task_goes_and_its_grant_stays(room: Any, pick: Any) -> None:
 
 def test_a_live_task_is_never_forgotten(room: Any) -> None:
     task = room.submit()
-    with pytest.raises(AssertionError, match="live"):
-        forget(room, tasks=(task.id,))
+    assert not any(isinstance(effect, Erase) for effect in forget(room, tasks=(task.id,)))
     assert (LIVE, task.id) in room.rows
 
 

@@ -25,14 +25,14 @@ REFS = st.builds(
 )
 MANIFESTS = st.builds(
     Manifest,
-    step=st.integers(0, 2**62),
+    provisional=st.booleans(),
     files=st.lists(REFS, max_size=5, unique_by=lambda ref: ref.path).map(tuple),
 )
 
 
 def body(**changes: Any) -> bytes:
     entry = {"mode": 420, "path": "model.npz", "sha256": SHA, "size": 3}
-    whole: dict[str, Any] = {"files": [entry], "step": 7, "version": 1}
+    whole: dict[str, Any] = {"files": [entry], "version": 1}
     for name, value in changes.items():
         (whole if name in whole else entry)[name] = value
     return json.dumps(whole).encode()
@@ -41,22 +41,22 @@ def body(**changes: Any) -> bytes:
 @given(MANIFESTS)
 def test_a_manifest_comes_back_with_its_files_in_order(manifest: Manifest) -> None:
     again = decode_manifest(encode_manifest(manifest))
-    assert again.step == manifest.step
+    assert again.provisional == manifest.provisional
     assert again.files == tuple(sorted(manifest.files, key=lambda ref: ref.path))
     assert again.size == sum(ref.size for ref in manifest.files)
 
 
 @given(MANIFESTS)
 def test_equal_checkpoints_have_equal_bytes_whatever_the_order_of_files(manifest: Manifest) -> None:
-    turned = Manifest(step=manifest.step, files=manifest.files[::-1])
+    turned = Manifest(provisional=manifest.provisional, files=manifest.files[::-1])
     assert encode_manifest(manifest) == encode_manifest(turned)
 
 
 def test_the_bytes_of_a_manifest_are_fixed_for_ever() -> None:
     files = (FileRef(path="model.npz", sha256=SHA, size=3, mode=0o644),)
-    assert encode_manifest(Manifest(step=7, files=files)) == (
+    assert encode_manifest(Manifest(files=files)) == (
         b'{"files":[{"mode":420,"path":"model.npz","sha256":"' + SHA.encode() + b'","size":3}],'
-        b'"step":7,"version":1}'
+        b'"version":1}'
     )
 
 
@@ -70,8 +70,6 @@ def test_the_bytes_of_a_manifest_are_fixed_for_ever() -> None:
         (b'{"files":[]}', "manifest"),
         (b" " * (MAX_BYTES + 1), "manifest"),
         (body(version=2), "manifest.version"),
-        (body(step=-1), "manifest"),
-        (body(step=True), "manifest"),
         (body(files={}), "manifest"),
         (body(files=[{}] * 100_001), "manifest.files"),
         (body(files=[1]), "manifest.files[0]"),

@@ -169,20 +169,24 @@ class UsageSample(_message.Message):
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., interval: _Optional[int] = ..., start_ms: _Optional[int] = ..., end_ms: _Optional[int] = ..., boot_ms: _Optional[int] = ..., cpu_used_ms: _Optional[int] = ..., memory_peak_bytes: _Optional[int] = ..., final: bool = ...) -> None: ...
 
 class CheckpointOffer(_message.Message):
-    __slots__ = ("task", "token", "step", "manifest", "size_bytes", "written_boot_ms")
+    __slots__ = ("task", "token", "step", "manifest", "size_bytes", "written_boot_ms", "final", "logs_only")
     TASK_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     STEP_FIELD_NUMBER: _ClassVar[int]
     MANIFEST_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     WRITTEN_BOOT_MS_FIELD_NUMBER: _ClassVar[int]
+    FINAL_FIELD_NUMBER: _ClassVar[int]
+    LOGS_ONLY_FIELD_NUMBER: _ClassVar[int]
     task: str
     token: _token_pb2.Token
     step: int
     manifest: str
     size_bytes: int
     written_boot_ms: int
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., written_boot_ms: _Optional[int] = ...) -> None: ...
+    final: bool
+    logs_only: bool
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., written_boot_ms: _Optional[int] = ..., final: bool = ..., logs_only: bool = ...) -> None: ...
 
 class AgentByteChunk(_message.Message):
     __slots__ = ("id", "data", "offset", "next_offset", "final", "error", "error_message")
@@ -233,7 +237,7 @@ class AgentLease(_message.Message):
     def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ...) -> None: ...
 
 class StartRun(_message.Message):
-    __slots__ = ("task", "run", "token", "index", "rank", "nodes", "command", "shell", "env", "files", "outputs", "cpu_millis", "memory_bytes", "disk_bytes", "devices", "timeout_ms", "is_move", "lease_ms", "checkpoint_interval_ms", "checkpoint", "within", "not_within", "master", "started_ms")
+    __slots__ = ("task", "run", "token", "index", "rank", "nodes", "command", "shell", "env", "files", "outputs", "cpu_millis", "memory_bytes", "disk_bytes", "devices", "timeout_ms", "is_move", "lease_ms", "checkpoint_interval_ms", "checkpoint", "within", "not_within", "master", "started_ms", "checkpoint_settle_ms")
     class EnvEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -265,6 +269,7 @@ class StartRun(_message.Message):
     NOT_WITHIN_FIELD_NUMBER: _ClassVar[int]
     MASTER_FIELD_NUMBER: _ClassVar[int]
     STARTED_MS_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_SETTLE_MS_FIELD_NUMBER: _ClassVar[int]
     task: str
     run: int
     token: _token_pb2.Token
@@ -289,7 +294,8 @@ class StartRun(_message.Message):
     not_within: _containers.RepeatedScalarFieldContainer[str]
     master: str
     started_ms: int
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., index: _Optional[int] = ..., rank: _Optional[int] = ..., nodes: _Optional[int] = ..., command: _Optional[_Iterable[str]] = ..., shell: bool = ..., env: _Optional[_Mapping[str, str]] = ..., files: _Optional[_Iterable[_Union[_task_spec_pb2.FileRef, _Mapping]]] = ..., outputs: _Optional[_Iterable[str]] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., devices: _Optional[_Iterable[int]] = ..., timeout_ms: _Optional[int] = ..., is_move: bool = ..., lease_ms: _Optional[int] = ..., checkpoint_interval_ms: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., master: _Optional[str] = ..., started_ms: _Optional[int] = ...) -> None: ...
+    checkpoint_settle_ms: int
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., index: _Optional[int] = ..., rank: _Optional[int] = ..., nodes: _Optional[int] = ..., command: _Optional[_Iterable[str]] = ..., shell: bool = ..., env: _Optional[_Mapping[str, str]] = ..., files: _Optional[_Iterable[_Union[_task_spec_pb2.FileRef, _Mapping]]] = ..., outputs: _Optional[_Iterable[str]] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., devices: _Optional[_Iterable[int]] = ..., timeout_ms: _Optional[int] = ..., is_move: bool = ..., lease_ms: _Optional[int] = ..., checkpoint_interval_ms: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., master: _Optional[str] = ..., started_ms: _Optional[int] = ..., checkpoint_settle_ms: _Optional[int] = ...) -> None: ...
 
 class StopRun(_message.Message):
     __slots__ = ("task", "token", "outcome", "reason", "notice_ms")

@@ -1,7 +1,8 @@
 from intertie.api.federation.v1 import token_pb2 as _token_pb2
+from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from collections.abc import Mapping as _Mapping
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
 from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
@@ -31,15 +32,39 @@ class StoredFile(_message.Message):
     def __init__(self, path: _Optional[str] = ..., sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., start: _Optional[int] = ..., mode: _Optional[int] = ..., mtime_ns: _Optional[int] = ..., directory: bool = ..., symlink: _Optional[str] = ..., hardlink: _Optional[str] = ..., rank: _Optional[int] = ...) -> None: ...
 
 class CheckpointRef(_message.Message):
-    __slots__ = ("step", "manifest", "size_bytes", "token", "committed_ms")
+    __slots__ = ("step", "manifest", "size_bytes", "token", "committed_ms", "other_ranks", "previous")
     STEP_FIELD_NUMBER: _ClassVar[int]
     MANIFEST_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     COMMITTED_MS_FIELD_NUMBER: _ClassVar[int]
+    OTHER_RANKS_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_FIELD_NUMBER: _ClassVar[int]
     step: int
     manifest: str
     size_bytes: int
     token: _token_pb2.Token
     committed_ms: int
-    def __init__(self, step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., committed_ms: _Optional[int] = ...) -> None: ...
+    other_ranks: _containers.RepeatedScalarFieldContainer[str]
+    previous: Snapshot
+    def __init__(self, step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., committed_ms: _Optional[int] = ..., other_ranks: _Optional[_Iterable[str]] = ..., previous: _Optional[_Union[Snapshot, _Mapping]] = ...) -> None: ...
+
+class Snapshot(_message.Message):
+    __slots__ = ("step", "manifests", "size_bytes")
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    MANIFESTS_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    step: int
+    manifests: _containers.RepeatedScalarFieldContainer[str]
+    size_bytes: int
+    def __init__(self, step: _Optional[int] = ..., manifests: _Optional[_Iterable[str]] = ..., size_bytes: _Optional[int] = ...) -> None: ...
+
+class CheckpointOrigin(_message.Message):
+    __slots__ = ("task", "run", "region")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    run: int
+    region: str
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., region: _Optional[str] = ...) -> None: ...

@@ -392,7 +392,7 @@ class DigestRequest(_message.Message):
     def __init__(self, id: _Optional[int] = ...) -> None: ...
 
 class ReadBytes(_message.Message):
-    __slots__ = ("id", "task", "run", "rank", "stream", "path", "offset", "limit", "wait_ms", "relay", "reader")
+    __slots__ = ("id", "task", "run", "rank", "stream", "path", "offset", "limit", "wait_ms", "relay", "reader", "checkpoint_blob")
     ID_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
@@ -404,6 +404,7 @@ class ReadBytes(_message.Message):
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     RELAY_FIELD_NUMBER: _ClassVar[int]
     READER_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_BLOB_FIELD_NUMBER: _ClassVar[int]
     id: int
     task: str
     run: int
@@ -415,7 +416,8 @@ class ReadBytes(_message.Message):
     wait_ms: int
     relay: str
     reader: str
-    def __init__(self, id: _Optional[int] = ..., task: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., path: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ..., relay: _Optional[str] = ..., reader: _Optional[str] = ...) -> None: ...
+    checkpoint_blob: str
+    def __init__(self, id: _Optional[int] = ..., task: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., path: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ..., relay: _Optional[str] = ..., reader: _Optional[str] = ..., checkpoint_blob: _Optional[str] = ...) -> None: ...
 
 class PolicyUpdate(_message.Message):
     __slots__ = ("revision", "sha256", "body")

@@ -114,16 +114,52 @@ class CancelTaskRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ...) -> None: ...
 
 class RetryTaskRequest(_message.Message):
-    __slots__ = ("name", "reason", "request_id", "etag")
+    __slots__ = ("name", "reason", "request_id", "etag", "limits", "previous_checkpoint")
     NAME_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     ETAG_FIELD_NUMBER: _ClassVar[int]
+    LIMITS_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     name: str
     reason: str
     request_id: str
     etag: str
-    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ...) -> None: ...
+    limits: RetryLimits
+    previous_checkpoint: bool
+    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., limits: _Optional[_Union[RetryLimits, _Mapping]] = ..., previous_checkpoint: bool = ...) -> None: ...
+
+class RetryLimits(_message.Message):
+    __slots__ = ("timeout_ms", "deadline_ms", "memory_bytes", "disk_bytes", "budget")
+    TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DISK_BYTES_FIELD_NUMBER: _ClassVar[int]
+    BUDGET_FIELD_NUMBER: _ClassVar[int]
+    timeout_ms: int
+    deadline_ms: int
+    memory_bytes: int
+    disk_bytes: int
+    budget: _task_spec_pb2.Budget
+    def __init__(self, timeout_ms: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., budget: _Optional[_Union[_task_spec_pb2.Budget, _Mapping]] = ...) -> None: ...
+
+class ReadTaskCheckpointRequest(_message.Message):
+    __slots__ = ("name", "sha256", "offset")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    sha256: str
+    offset: int
+    def __init__(self, name: _Optional[str] = ..., sha256: _Optional[str] = ..., offset: _Optional[int] = ...) -> None: ...
+
+class ReadTaskCheckpointResponse(_message.Message):
+    __slots__ = ("data", "offset")
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    data: bytes
+    offset: int
+    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ...) -> None: ...
 
 class FenceRunRequest(_message.Message):
     __slots__ = ("name", "attestation", "request_id", "etag")

@@ -121,6 +121,11 @@ class TaskServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ReadTaskOutputRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ReadTaskOutputResponse.FromString,
                 _registered_method=True)
+        self.ReadTaskCheckpoint = channel.unary_stream(
+                '/intertie.api.federation.v1.TaskService/ReadTaskCheckpoint',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ReadTaskCheckpointRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ReadTaskCheckpointResponse.FromString,
+                _registered_method=True)
 
 
 class TaskServiceServicer(object):
@@ -171,7 +176,7 @@ class TaskServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def RetryTask(self, request, context):
-        """Has a PARKED task tried again, with all its attempts; or a PENDING one where it was excluded.
+        """Restarts a FAILED or PARKED task from its checkpoint, or lifts the exclusions of a PENDING one.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -243,6 +248,13 @@ class TaskServiceServicer(object):
 
     def ReadTaskOutput(self, request, context):
         """Streams one result.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadTaskCheckpoint(self, request, context):
+        """Streams a manifest or file of a task's checkpoint, to a user or to the region that runs the task.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -335,6 +347,11 @@ def add_TaskServiceServicer_to_server(servicer, server):
                     servicer.ReadTaskOutput,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ReadTaskOutputRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ReadTaskOutputResponse.SerializeToString,
+            ),
+            'ReadTaskCheckpoint': grpc.unary_stream_rpc_method_handler(
+                    servicer.ReadTaskCheckpoint,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ReadTaskCheckpointRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ReadTaskCheckpointResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -797,6 +814,33 @@ class TaskService(object):
             '/intertie.api.federation.v1.TaskService/ReadTaskOutput',
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ReadTaskOutputRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ReadTaskOutputResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadTaskCheckpoint(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/intertie.api.federation.v1.TaskService/ReadTaskCheckpoint',
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ReadTaskCheckpointRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ReadTaskCheckpointResponse.FromString,
             options,
             channel_credentials,
             insecure,

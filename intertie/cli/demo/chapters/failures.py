@@ -12,8 +12,8 @@ from intertie.model.task import Run, Task
 from intertie.sdk.resources import PoolRun
 
 TRAINING = "campus-training"
-FIRST_STEP = 5
-"""Nothing is killed before this step is committed: there must be something to lose."""
+FIRST_SNAPSHOT = 2
+"""Nothing is killed before this snapshot is committed: there must be something to lose."""
 
 ALONE_S = 7.0
 """For so long a node works on while its region is away: the lease of 10 s, less kill and margin."""
@@ -33,7 +33,7 @@ async def lose_the_node(scene: Scene) -> None:
     tell = scene.tell
     tell.heading("A node is lost: agent, keeper and tasks at once")
     name = scene.names[TRAINING][0]
-    before = await _checkpointed(scene, name, FIRST_STEP)
+    before = await _checkpointed(scene, name, FIRST_SNAPSHOT)
     tell.check(before.region == EDGE, f"{TRAINING} runs on {before.node}, {_saved(before)}")
     await asyncio.to_thread(scene.cluster.kill, before.node)
     killed_s = tell.seconds()
@@ -114,7 +114,7 @@ async def _is_superseded(scene: Scene, lost: Lost, name: str) -> None:
 
 
 async def _checkpointed(scene: Scene, name: str, step: int) -> Run:
-    """The training's run once it has committed a step."""
+    """The training's run once it has committed a snapshot."""
 
     def is_so(task: Task) -> bool:
         run = task.run
@@ -123,21 +123,21 @@ async def _checkpointed(scene: Scene, name: str, step: int) -> Run:
         running = run is not None and run.state is RunState.RUNNING
         return running and saved is not None and saved.step >= step
 
-    task = await scene.until_task(name, is_so, f"a committed checkpoint of step {step}")
+    task = await scene.until_task(name, is_so, f"committed snapshot {step}")
     assert task.run is not None, "awaited"
     return task.run
 
 
 def _saved(run: Run) -> str:
     assert run.checkpoint is not None, "awaited"
-    return f"checkpoint of step {run.checkpoint.step} committed under token {run.checkpoint.token}"
+    return f"snapshot {run.checkpoint.step} committed under token {run.checkpoint.token}"
 
 
 def _check_resumed(scene: Scene, before: Run, after: Run) -> None:
     assert before.checkpoint is not None, "awaited before the loss"
     scene.tell.check(
         after.resumed_step >= before.checkpoint.step,
-        f"it resumed from step {after.resumed_step}, a committed checkpoint",
+        f"it resumed from committed snapshot {after.resumed_step}",
     )
 
 

@@ -54,7 +54,7 @@ async def _moved(scene: Scene, name: str) -> None:
     kept = left.checkpoint.step if left.checkpoint is not None else 0
     scene.tell.check(
         kept and after.resumed_step >= kept,
-        f"it goes on in {after.region} from step {after.resumed_step}",
+        f"it goes on in {after.region} from snapshot {after.resumed_step}",
     )
 
 

@@ -1,0 +1,199 @@
+"""Decide whether a checkpoint directory is safe to snapshot (docs/checkpoints.md).
+
+Frameworks do not announce that a checkpoint is complete, so this is a heuristic over what the agent
+observes. All instants are UTC milliseconds, like the timestamps of files.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Sequence
+from functools import reduce
+from operator import and_
+
+from intertie.model.spec import FileRef
+from intertie.model.texts import abbreviated
+from intertie.values import Value
+
+_LOG = re.compile(r"tfevents|\.(log|lock)$|(^|[/_])(logs?|metrics)\.(txt|csv|jsonl)$|(^|/)wandb/")
+_STEP = re.compile(r"(?:checkpoint|ckpt|step|epoch|iter)[-_=]?(\d+)|^(\d+)(?:\.tmp)?/")
+_TEMPORARY = (".tmp", ".part", ".partial")
+_SIGTERM, _EXIT_SIGNALLED = 15, 128
+_SIGNAL_DELAY_MS = 50
+"""A process that SIGTERM kills may still write for this long after the stop notice."""
+
+
+class Observed(Value, frozen=True, kw_only=True):
+    """An entry of the directory.
+
+    `changed_ms` is its last change, 0 if it is as it was restored. It was last seen open for
+    writing from `opened_ms` until `closed_ms` (infinite while it is open). `intact` is whether it
+    has the length that its format requires, None for an unknown format.
+    """
+
+    entry: FileRef
+    changed_ms: float
+    opened_ms: float = 0
+    closed_ms: float = 0
+    intact: bool | None = None
+
+    def open_at(self, at_ms: float) -> bool:
+        """Whether it may have been open for writing at that instant."""
+        return self.opened_ms <= at_ms <= self.closed_ms
+
+
+class Exit(Value, frozen=True, kw_only=True):
+    """How the run ended. `stopped_ms` is when it got SIGTERM, if it did.
+
+    `forced`: a process was killed for its memory use, or at the end of the grace period.
+    """
+
+    at_ms: float
+    code: int | None
+    signal: int = 0
+    stopped_ms: float | None = None
+    forced: bool = False
+
+
+class Selection(Value, frozen=True, kw_only=True):
+    """What to save. `files` is None if nothing may be saved; `warning` is for the user.
+
+    A `provisional` snapshot had not settled. It is kept only for lack of a better one.
+    """
+
+    files: tuple[Observed, ...] | None
+    warning: str = ""
+    provisional: bool = False
+
+
+def is_log(path: str) -> bool:
+    """Whether a file is typically open or growing all the time, and so delays no snapshot."""
+    return _LOG.search(path) is not None
+
+
+class SnapshotPolicy(Value, frozen=True, kw_only=True):
+    """The rules for one run.
+
+    `has_good`: a snapshot exists that is not provisional. `in_gang`: an unfinished step cannot be
+    left out, because the other ranks would keep their part of it.
+    """
+
+    settle_ms: int
+    has_good: bool
+    in_gang: bool = False
+
+    def while_running(
+        self, files: Sequence[Observed], now_ms: float, removed_ms: float
+    ) -> Selection:
+        """Select from a live directory, from which something was last removed at `removed_ms`."""
+        return self._select(files, now_ms, removed_ms, killed=False)
+
+    def after_exit(self, files: Sequence[Observed], end: Exit, removed_ms: float) -> Selection:
+        """Select from the directory of a run whose processes are all dead."""
+        if end.code == 0 and end.stopped_ms is None and not end.forced:
+            return Selection(files=tuple(files))
+        state = [file for file in files if not is_log(file.entry.path)]
+        if _finished_saving(state, end) and not any(f.intact is False for f in state):
+            return self._select(files, float("inf"), removed_ms, killed=False)
+        # A program that went on writing after SIGTERM was killed only at the end.
+        killed_ms = end.at_ms
+        if end.stopped_ms is not None and not _wrote_after(state, end.stopped_ms):
+            killed_ms = end.stopped_ms
+        return self._select(files, killed_ms, removed_ms, killed=True)
+
+    def _select(
+        self, files: Sequence[Observed], at_ms: float, removed_ms: float, *, killed: bool
+    ) -> Selection:
+        since_ms = at_ms - self.settle_ms
+        state = [file for file in files if not is_log(file.entry.path)]
+        written = [file for file in state if file.changed_ms]
+        torn = {
+            file
+            for file in written
+            if file.intact is False or (file.closed_ms >= at_ms and not (killed and file.intact))
+        }
+        recent = {file for file in written if max(file.changed_ms, file.closed_ms) > since_ms}
+        is_deleting = removed_ms > since_ms and not recent
+        steps, omitted, warning = _steps(state), set[Observed](), ""
+        if len(steps) > 1:
+            newest = steps[-1]
+            is_recent = bool(newest & recent)
+            unproven = killed and is_recent and self.has_good and not any(f.intact for f in newest)
+            if newest & torn or unproven or _is_partial(newest, steps[:-1], is_recent):
+                omitted, warning = newest, f"left out the incomplete {_paths(newest)}"
+            # Earlier steps show what a complete one looks like, so none has to settle.
+            recent = recent.difference(*steps)
+        if self.in_gang and (omitted or torn):
+            return Selection(files=None, warning=f"{_paths(omitted | torn)} was incomplete")
+        if torn := torn - omitted:
+            temporary = {file for file in torn if file.entry.path.endswith(_TEMPORARY)}
+            if torn != temporary and (self.has_good or not killed):
+                return Selection(files=None, warning=f"{_paths(torn)} was incomplete")
+            omitted, recent = omitted | torn, (recent | torn) - temporary
+            warning = f"left out the incomplete {_paths(omitted)}"
+        kept = tuple(file for file in files if file not in omitted)
+        # Lightning keeps the whole state in each .ckpt file.
+        recent = {f for f in recent if not (f.intact and f.entry.path.endswith(".ckpt"))}
+        others = {f for f in state if f.intact or (f.entry.is_file and not killed)}
+        others = others.difference(omitted, *steps)
+        is_single_file = recent == others and len(recent) == 1 and all(f.intact for f in recent)
+        if not is_deleting and (not recent or is_single_file):
+            return Selection(files=kept, warning=warning)
+        unsettled = "the task was killed less than checkpoint.settle after the last change"
+        if killed and not self.has_good:
+            warning = "; ".join(filter(None, (warning, f"it may be incomplete: {unsettled}")))
+            return Selection(files=kept, warning=warning, provisional=True)
+        return Selection(files=None, warning=unsettled)
+
+
+def _finished_saving(state: Sequence[Observed], end: Exit) -> bool:
+    """Whether the program, rather than a signal, chose when to stop writing."""
+    signal = end.signal or max(0, (end.code or 0) - _EXIT_SIGNALLED)  # as a shell reports it
+    if end.forced or (0 < signal < 32 and signal != _SIGTERM):
+        return False
+    if end.stopped_ms is None:
+        return signal != _SIGTERM and not any(f.open_at(end.at_ms) and not f.intact for f in state)
+    interrupted = any(f.open_at(end.stopped_ms) and not f.intact for f in state)
+    handled = end.code in (0, _EXIT_SIGNALLED + _SIGTERM) and not interrupted
+    return handled or _wrote_after(state, end.stopped_ms)
+
+
+def _wrote_after(state: Sequence[Observed], stopped_ms: float) -> bool:
+    """Whether a writer survived SIGTERM. The exit status may be that of a shell or launcher."""
+    return any(
+        f.changed_ms > stopped_ms + (_SIGNAL_DELAY_MS if f.open_at(stopped_ms) else 0)
+        for f in state
+    )
+
+
+def _steps(state: Sequence[Observed]) -> list[set[Observed]]:
+    """Group entries such as `checkpoint-500/*` by their step number, last written last."""
+    steps: dict[int, set[Observed]] = {}
+    for file in state:
+        if found := _STEP.findall(file.entry.path + "/" * file.entry.directory):
+            steps.setdefault(int("".join(found[-1])), set()).add(file)
+    order = sorted(steps, key=lambda n: (max(f.changed_ms for f in steps[n]), n))
+    return [steps[n] for n in order]
+
+
+def _is_partial(step: set[Observed], earlier: Sequence[set[Observed]], is_recent: bool) -> bool:
+    """Whether a step lacks what all earlier steps have."""
+
+    def names(files: set[Observed]) -> Counter[str]:
+        return Counter(re.sub(r"\d+", "", f.entry.path) for f in files if f.entry.is_file)
+
+    def size(files: set[Observed]) -> int:
+        return sum(file.entry.size for file in files)
+
+    missing = reduce(and_, map(names, earlier)) - names(step)
+    if is_recent:
+        return bool(missing) or size(step) < 0.9 * min(map(size, earlier))
+    # After a long pause, only a directory that has nothing but a part of the usual files counts.
+    is_subset = bool(missing) and names(step) < names(earlier[-1])
+    return is_subset and all(
+        f.changed_ms and (f.entry.directory or _STEP.search(f.entry.path.rpartition("/")[0] + "/"))
+        for f in step
+    )
+
+
+def _paths(files: set[Observed]) -> str:
+    return abbreviated(sorted(repr(file.entry.path) for file in files))

@@ -1,0 +1,48 @@
+"""Start a task from the checkpoint of another task (`resume_from`)."""
+
+from collections.abc import Sequence
+
+from federation.domain.routing.router import Router
+from intertie.errors import Reason, error
+from intertie.model.inputs import FEDERATION
+from intertie.model.jurisdiction import covering
+from intertie.model.spec import TaskSpec
+from intertie.model.task import FIRST_EPOCH, Task
+from intertie.model.token import Token
+from intertie.ports import Now
+from intertie.residency import Want, want_of
+from intertie.values import changed
+
+
+def check_residency(source: Task, spec: TaskSpec) -> None:
+    """Raise RESIDENCY_VIOLATION unless `spec` is at least as restricted as the source task."""
+    assert source.spec is not None, "the server resolves shared specs"
+    old, new = want_of(source.spec), want_of(spec)
+    missing = []
+    if old.within and not (new.within and all(covering(old.within, a) for a in new.within)):
+        missing.append(f"residency.within: [{', '.join(old.within)}]")
+    if not all(covering(new.not_within, area) for area in old.not_within):
+        missing.append(f"residency.not_within: [{', '.join(old.not_within)}]")
+    missing += [f"residency.data_class: {name}" for name in sorted(_classes(old) - _classes(new))]
+    if missing:
+        raise error(
+            Reason.RESIDENCY_VIOLATION,
+            f"resume_from: the checkpoint of {source.name} is more restricted than this task.",
+            remedy=f"Set {' and '.join(missing)}.",
+        )
+
+
+def _classes(want: Want) -> set[str]:
+    return {want.data_class, *(item.data_class for item in want.sources)} - {""}
+
+
+def resuming(tasks: Sequence[Task], source: Task, router: Router, now: Now) -> list[Task]:
+    """Give new tasks of one spec the source's checkpoint, and exclude regions it may not enter."""
+    assert source.checkpoint is not None, "the server refuses a source without a checkpoint"
+    checkpoint = changed(source.checkpoint, token=Token(FIRST_EPOCH, 0))
+    tasks = [
+        changed(t, checkpoint=checkpoint, resumed_from=source.checkpoint_origin) for t in tasks
+    ]
+    regions = router.places.keys() - {FEDERATION}
+    forbidden = sorted(r for r in regions if not router.checkpoint_for(tasks[0], r, now))
+    return [changed(task, excluded=tuple(forbidden)) for task in tasks]

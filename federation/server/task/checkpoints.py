@@ -1,0 +1,104 @@
+"""Access to checkpoints, which regions store and the federation only relays."""
+
+from collections.abc import AsyncIterator
+
+from federation.domain.resume import check_residency
+from federation.server.policy.egress import Egress
+from federation.server.task.files import CHUNK, Relay
+from federation.server.task.reads import Tasks, not_found
+from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.errors import Reason, error, invalid
+from intertie.model.link import ReadBytes
+from intertie.model.names import TaskName
+from intertie.model.spec import TaskSpec
+from intertie.model.task import Task
+from intertie.pki.spiffe import Role
+from intertie.store.blobs import check_digests
+from intertie.transport.call import caller
+from intertie.values import changed
+
+
+class Checkpoints:
+    """Serves ReadTaskCheckpoint, and checks a checkpoint before a task comes to depend on it."""
+
+    def __init__(self, tasks: Tasks, relay: Relay, egress: Egress) -> None:
+        self._tasks = tasks
+        self._relay = relay
+        self._egress = egress
+
+    async def read(
+        self, request: pb.ReadTaskCheckpointRequest
+    ) -> AsyncIterator[pb.ReadTaskCheckpointResponse]:
+        """Stream one blob. A region may read only for a task that is assigned to it."""
+        name, who = TaskName.parse(request.name), caller()
+        check_digests([request.sha256])
+        task = await self._tasks.get(name)
+        if who.role is Role.SCHEDULER and (task.is_final or who.region not in task.regions):
+            raise not_found(name)
+        region, read = _locate(task)
+        self._egress.check(task, region, who)
+        read = changed(
+            read,
+            checkpoint_blob=request.sha256,
+            offset=request.offset,
+            limit=CHUNK,
+            relay=self._egress.relays()[-1].path,
+            reader=self._egress.reader(who),
+        )
+        while True:
+            chunk = await self._relay.read(region, read)
+            if chunk.data:
+                yield pb.ReadTaskCheckpointResponse(data=chunk.data, offset=chunk.offset)
+            if chunk.final or not chunk.data:
+                return
+            read = changed(read, offset=chunk.next_offset)
+
+    async def retain(self, task: Task) -> None:
+        """Restart the retention period of a task's checkpoint.
+
+        Raises:
+            IntertieError: NOT_FOUND if there is none or it has expired; REGION_OUT_OF_TOUCH.
+        """
+        await self._relay.read(*_locate(task))
+
+    async def source(self, project: str, spec: TaskSpec) -> Task:
+        """Return the task that `spec.resume_from` names, and retain its checkpoint.
+
+        Raises:
+            IntertieError: as `retain`; INVALID_FIELD for another project; RESIDENCY_VIOLATION.
+        """
+        prefix = "" if "/" in spec.resume_from else f"projects/{project}/tasks/"
+        name = TaskName.parse(prefix + spec.resume_from, "resume_from")
+        if name.project != project:
+            raise invalid(
+                "resume_from",
+                f"{name} belongs to another project",
+                remedy=f"Name a task of project {project}.",
+            )
+        source = await self._tasks.get(name)
+        check_residency(source, spec)
+        await self.retain(source)
+        return source
+
+
+def _locate(task: Task) -> tuple[str, ReadBytes]:
+    """Return the region that stores the checkpoint, and a request for none of its bytes."""
+    origin = task.checkpoint_origin
+    if origin is None or task.checkpoint is None:
+        raise error(
+            Reason.NOT_FOUND,
+            f"{task.name} has no checkpoint.",
+            remedy="A task gets one by writing to $INTERTIE_CHECKPOINT_DIR (docs/checkpoints.md).",
+        )
+    return origin.region, ReadBytes(
+        id=0,
+        task=origin.task,
+        run=origin.run,
+        rank=0,
+        stream="",
+        path="",
+        offset=0,
+        limit=0,
+        wait_ms=0,
+        checkpoint_blob=task.checkpoint.manifest,
+    )

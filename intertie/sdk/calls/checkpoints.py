@@ -1,0 +1,79 @@
+"""List and download the checkpoint of a task."""
+
+import hashlib
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+
+from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
+from intertie.errors import Reason, error, invalid
+from intertie.model.checkpoint import merge_trees
+from intertie.model.manifest import MAX_BYTES, decode_manifest
+from intertie.model.spec import FileRef
+from intertie.model.task import Task
+from intertie.sdk.connection import Connection
+from intertie.values import Value
+
+
+class Checkpoint(Value, frozen=True, kw_only=True):
+    """A snapshot as one rank would find it in its checkpoint directory.
+
+    `task` is a full name and `snapshot` a sequence number. `shadowed` lists the paths of which
+    another rank has a different version.
+    """
+
+    task: str
+    snapshot: int
+    files: tuple[FileRef, ...]
+    shadowed: tuple[str, ...]
+
+
+async def read_checkpoint(
+    connection: Connection, task: Task, *, rank: int, previous: bool
+) -> Checkpoint:
+    """Fetch and merge the manifests of a snapshot; see `Client.get_checkpoint`."""
+    snapshots = task.checkpoint.snapshots[previous:] if task.checkpoint else ()
+    if not snapshots:
+        raise error(
+            Reason.NOT_FOUND,
+            f"{task.name} has no {'previous snapshot' if previous else 'checkpoint'}.",
+            remedy="A task gets one by writing to $INTERTIE_CHECKPOINT_DIR (docs/checkpoints.md).",
+        )
+    name, manifests = str(task.name), snapshots[0].manifests
+    if not 0 <= rank < len(manifests):
+        raise invalid("rank", f"{rank} is not between 0 and {len(manifests) - 1}")
+    trees = [await _manifest(connection, name, digest) for digest in manifests]
+    files = merge_trees([trees[rank], *trees])
+    versions = {(f.path, f.sha256, f.symlink) for tree in trees for f in tree if not f.directory}
+    versions -= {(f.path, f.sha256, f.symlink) for f in files}
+    shadowed = tuple(sorted({path for path, _, _ in versions}))
+    return Checkpoint(task=name, snapshot=snapshots[0].step, files=tuple(files), shadowed=shadowed)
+
+
+async def _manifest(connection: Connection, name: str, sha256: str) -> tuple[FileRef, ...]:
+    data = bytearray()
+    async with aclosing(read_blob(connection, name, sha256)) as chunks:
+        async for chunk in chunks:
+            data += chunk
+            if len(data) > MAX_BYTES:
+                break
+    if hashlib.sha256(data).hexdigest() != sha256:
+        raise error(
+            Reason.DIGEST_MISMATCH,
+            f"The checkpoint manifest of {name} does not match its digest.",
+            remedy="Try the previous snapshot, and report this to the region's operator.",
+        )
+    return decode_manifest(bytes(data)).files
+
+
+async def read_blob(connection: Connection, name: str, sha256: str) -> AsyncGenerator[bytes, None]:
+    """Stream a blob of a task's checkpoint, resuming after broken connections. Unverified."""
+    request = pb.ReadTaskCheckpointRequest(name=name, sha256=sha256)
+    stream = connection.resumed(
+        lambda: connection.stream(TaskServiceStub, "ReadTaskCheckpoint", request),
+        patience_s=connection.patience.retry_s,
+    )
+    async with aclosing(stream) as responses:
+        async for response in responses:
+            request.offset += len(response.data)
+            yield response.data

@@ -1,0 +1,50 @@
+"""Find the blobs of a task's checkpoint, so that a digest alone gives no access to a blob."""
+
+from collections import OrderedDict
+from collections.abc import Mapping
+
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.manifest import MAX_BYTES, decode_manifest
+from intertie.model.task import CheckpointRef
+from intertie.ports import Clock
+from intertie.store.blobs import BlobStore
+from intertie.transport.blobs import RENEW_MS
+
+MAX_CACHED_BLOBS = 250_000
+
+
+class CheckpointIndex:
+    """Caches manifests. A download can therefore finish while the task commits newer snapshots."""
+
+    def __init__(self, blobs: BlobStore, clock: Clock) -> None:
+        self._blobs = blobs
+        self._clock = clock
+        self._sizes: OrderedDict[tuple[str, str], int] = OrderedDict()
+
+    def cached_size(self, task: str, sha256: str) -> int | None:
+        """Return the bytes of a blob of a loaded checkpoint of the task, None for any other."""
+        return self._sizes.get((task, sha256))
+
+    async def load(self, task: str, ref: CheckpointRef | None) -> Mapping[str, int]:
+        """Return the size of each blob of both snapshots, and restart their retention period.
+
+        Raises:
+            IntertieError: NOT_FOUND if no manifest is stored here.
+        """
+        sizes: dict[str, int] = {}
+        for digest in {m for s in ref.snapshots for m in s.manifests} if ref else ():
+            try:
+                data = await self._blobs.get(digest, MAX_BYTES)
+                sizes |= {f.sha256: f.size for f in decode_manifest(data).files if f.is_file}
+                sizes[digest] = len(data)
+            except IntertieError as problem:
+                if problem.reason not in (Reason.NOT_FOUND, Reason.INVALID_FIELD):
+                    raise
+        if not sizes:
+            raise error(Reason.NOT_FOUND, f"The region no longer has the checkpoint of {task}.")
+        for digest, size in sizes.items():
+            await self._blobs.renew(digest, self._clock.now().utc_ms - RENEW_MS)
+            self._sizes[task, digest] = size
+        while len(self._sizes) > MAX_CACHED_BLOBS:
+            self._sizes.popitem(last=False)
+        return sizes

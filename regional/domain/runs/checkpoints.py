@@ -1,0 +1,61 @@
+"""Combine the snapshots of a run's ranks into one checkpoint (docs/checkpoints.md).
+
+A checkpoint must not mix one rank's new files with another rank's old ones. So it is committed only
+when every rank has offered a snapshot, either all while running or all after their end. An agent
+takes no further snapshot before it gets the verdict, which keeps the ranks in step.
+"""
+
+from collections.abc import Sequence
+
+from intertie.model.agentlink import CheckpointOffer
+from intertie.model.manifest import EMPTY_MANIFEST
+from intertie.model.states import Outcome
+from intertie.model.task import CheckpointRef
+from regional.domain.runs.run import RegionRun
+
+
+def complete_round(ranks: Sequence[RegionRun], *, final: bool) -> list[CheckpointOffer]:
+    """Return one offer per rank, or nothing while a rank's offer is missing."""
+    offers = []
+    for rank in ranks:
+        if rank.offer is None:
+            return []
+        is_current = rank.offer_pending and rank.offer.final == final
+        if not is_current and rank.outcome is not Outcome.SUCCEEDED:
+            return []
+        offers.append(rank.offer)
+    return offers
+
+
+def next_checkpoint(
+    run: RegionRun, offers: Sequence[CheckpointOffer], now_ms: int
+) -> CheckpointRef | None:
+    """Return the checkpoint of a complete round; None if a gang has saved nothing new."""
+    manifests = tuple(offer.manifest for offer in offers)
+    step, old, previous = max(offer.step for offer in offers), run.checkpoint, None
+    if old is not None:
+        previous = old.snapshots[0]
+        if old.token == run.token:
+            step = max(step, old.step + 1)
+        elif old.previous is not None and old.previous.step == run.resumed_step:
+            previous = old.previous  # The newer one could not be restored.
+    unchanged = previous is not None and previous.manifests == manifests
+    if len(offers) > 1 and (unchanged or set(manifests) == {EMPTY_MANIFEST}):
+        return None
+    if old is not None and all(offer.logs_only for offer in offers):
+        previous = old.previous
+    return CheckpointRef(
+        step=step,
+        manifest=manifests[0],
+        other_ranks=manifests[1:],
+        size=sum(offer.size for offer in offers),
+        token=run.token,
+        committed_ms=now_ms,
+        previous=previous,
+    )
+
+
+def newest_checkpoint(ranks: Sequence[RegionRun]) -> CheckpointRef | None:
+    """Return the run's checkpoint. The row of a rank that ended early holds an older one."""
+    refs = (rank.checkpoint for rank in ranks if rank.checkpoint is not None)
+    return max(refs, key=lambda ref: (ref.token, ref.step), default=None)

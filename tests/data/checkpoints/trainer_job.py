@@ -1,0 +1,28 @@
+"""Rotate checkpoint-N directories with the Hugging Face Trainer."""
+
+import os
+import time
+
+import transformers as hf
+from transformers.trainer_utils import get_last_checkpoint
+
+directory = os.environ["INTERTIE_CHECKPOINT_DIR"]
+
+
+def report(step):
+    print(f"step={step} ")
+    time.sleep(0.3 if os.environ["INTERTIE_RUN"] == "1" else 0)
+
+
+class Report(hf.TrainerCallback):
+    def on_step_begin(self, args, state, control, **kwargs):
+        report(state.global_step)
+
+
+config = hf.GPT2Config(vocab_size=32, n_positions=8, n_embd=16, n_layer=1, n_head=1)
+hf.Trainer(
+    model=hf.GPT2LMHeadModel(config),
+    args=hf.TrainingArguments(directory, max_steps=100, save_steps=10, save_total_limit=2),
+    train_dataset=[{"input_ids": [1, 2, 3], "labels": [1, 2, 3]}] * 80,
+    callbacks=[Report()],
+).train(resume_from_checkpoint=get_last_checkpoint(directory))
