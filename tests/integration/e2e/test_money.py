@@ -53,6 +53,10 @@ async def test_a_task_is_stopped_within_its_budget_and_keeps_its_checkpoint(
     billed = sum(EUR_PER_HOUR[r["meter"]] * r["quantity"] / 3_600_000 for r in records)
     assert 0 < billed <= Decimal("0.0001")
 
+    retry = each_cluster.cli("task", "retry", task.id, "--set", "budget.total=0.001 EUR")
+    assert retry.returncode == 0, retry.stderr
+    assert (await each_person.ended(task, 120)).state is TaskState.SUCCEEDED
+
 
 async def test_an_operator_cannot_adjust_usage_beyond_the_duration_of_the_run(
     cluster: RealCluster, person: Person, tmp_path: Path

@@ -3,13 +3,15 @@
 import pytest
 
 from federation.domain.ledger import RESERVATION, SETTLEMENT, Reservation
+from federation.domain.recovery.retries import RetryTask
 from intertie.billing.prices import PriceList
 from intertie.metering.grant import parse_grant
 from intertie.metering.observation import Observation
 from intertie.model.link import DigestEntry, GrantRenewal, GrantRequest
 from intertie.model.money import Money
+from intertie.model.retry import RetryLimits
 from intertie.model.spec import Budget, RunSpec
-from intertie.model.states import FailureClass, Outcome, TaskState, WaitReason
+from intertie.model.states import FailureClass, OnDisconnect, Outcome, TaskState, WaitReason
 from intertie.model.task import Run
 from tests.unit.federation.conftest import Room, make_spec, sends
 
@@ -125,3 +127,35 @@ def test_a_late_report_of_the_end_does_not_extend_a_timeout(room: Room) -> None:
     room.wait(3_600)
     room.end(task)
     assert observed(room, task.runs[0]).billable_ms == 65_000
+
+
+def test_a_duplicate_run_is_paid_from_what_the_first_run_leaves(room: Room) -> None:
+    room.running(make_spec(budget=total(400), on_disconnect=OnDisconnect.DUPLICATE))
+    room.attach("us")
+    room.lose()
+    room.wait(5)
+    (second,) = room.place("us")
+    assert parse_grant(second.grant).budget_ms == 99_999
+
+
+def test_spent_money_still_counts_after_a_retry_with_a_larger_budget(room: Room) -> None:
+    task = room.running(make_spec(budget=total(20)))
+    room.wait(15)
+    room.end(task, Outcome.PREEMPTED, FailureClass.BUDGET, run_ms=15_000)
+    room.restart()
+    room.attach()
+    room.give(
+        RetryTask(
+            ticket=1,
+            id=task.id,
+            project=task.project,
+            reason="",
+            actor="ann",
+            request_id="retry",
+            request_digest="d",
+            failed=room.task(task),
+            limits=RetryLimits(budget=total(25)),
+        )
+    )
+    (assigned,) = room.place_again()  # The room takes the restarted core's first offer as answered.
+    assert parse_grant(assigned.grant).budget_ms == 9_998
