@@ -350,7 +350,8 @@ class Processes:
         if "superseded" in over.evidence:
             return False
         order = self._core.orders[run.key]
-        saves = bool(run.checkpoint_interval_ms)
+        # Even with an empty directory: a gang needs every rank, and a failed restore is reported.
+        saves = order.nodes > 1 or order.checkpoint is not None
         return bool(order.outputs or end.has_outputs or end.log_bytes or saves or end.lost)
 
     def _collect(self, run: NodeRun) -> None:

@@ -144,14 +144,19 @@ class Folders:
         return slot if slot >= 0 else None
 
     def has_outputs(self, key: RunKey) -> bool:
-        """Return False if the run's output directory is known to be empty or absent."""
-        try:
-            with os.scandir(self.of(key).out) as entries:
-                return any(entries)
-        except OSError as problem:
-            return not isinstance(problem, FileNotFoundError)
+        """Return False if the run's output and checkpoint directories are empty or absent."""
+        folders = self.of(key)
+        return _has_entries(folders.out) or _has_entries(folders.checkpoint)
 
     def of(self, key: RunKey) -> RunFolders:
         """The folders of a run. Raises INVALID_FIELD for a task name that is none."""
         name = f"{TaskName.parse(key.task, 'task').id}-{key.token}"
         return RunFolders(f"{self.runs}/{name}")
+
+
+def _has_entries(directory: str) -> bool:
+    try:
+        with os.scandir(directory) as entries:
+            return any(entries)
+    except OSError as problem:
+        return not isinstance(problem, FileNotFoundError)

@@ -53,7 +53,7 @@ class Supervision:
         process: starts the keeper.
         tell: takes events for the core.
         slot: whose user a run is, by its folder.
-        has_outputs: whether a run wrote to its output directory.
+        has_outputs: whether a run wrote to its output or checkpoint directory.
         pings: how often to ask whether it still answers.
     """
 

@@ -332,6 +332,7 @@ class Keeper:
             evidence=evidence,
             cpu_ms=ran_ns // MS // 2,
             memory_peak=1 << 20,
+            has_outputs=bool(proc.behaviour.step_ms),
             lost=by == "lost",
         )
         self.needs_boot = self.needs_boot or (proc.end.lost and proc.unkillable)

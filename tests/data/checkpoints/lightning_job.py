@@ -1,7 +1,7 @@
 """Save with Lightning, whose logger writes to the same directory all the time."""
 
 import os
-import time
+import signal
 
 import lightning
 import torch
@@ -12,7 +12,8 @@ directory = os.environ["INTERTIE_CHECKPOINT_DIR"]
 
 def report(step):
     print(f"step={step} ")
-    time.sleep(0.3 if os.environ["INTERTIE_RUN"] == "1" else 0)
+    if step == 35 and os.environ["INTERTIE_RUN"] == "1":
+        signal.pause()  # until the test evicts the task
 
 
 class Model(lightning.LightningModule):

@@ -1,7 +1,7 @@
 """Overwrite one file with torch.save."""
 
 import os
-import time
+import signal
 from pathlib import Path
 
 import torch
@@ -11,7 +11,8 @@ directory = os.environ["INTERTIE_CHECKPOINT_DIR"]
 
 def report(step):
     print(f"step={step} ")
-    time.sleep(0.3 if os.environ["INTERTIE_RUN"] == "1" else 0)
+    if step == 35 and os.environ["INTERTIE_RUN"] == "1":
+        signal.pause()  # until the test evicts the task
 
 
 path = Path(directory, "last.pt")

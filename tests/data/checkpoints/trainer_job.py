@@ -1,7 +1,7 @@
 """Rotate checkpoint-N directories with the Hugging Face Trainer."""
 
 import os
-import time
+import signal
 
 import transformers as hf
 from transformers.trainer_utils import get_last_checkpoint
@@ -11,7 +11,8 @@ directory = os.environ["INTERTIE_CHECKPOINT_DIR"]
 
 def report(step):
     print(f"step={step} ")
-    time.sleep(0.3 if os.environ["INTERTIE_RUN"] == "1" else 0)
+    if step == 35 and os.environ["INTERTIE_RUN"] == "1":
+        signal.pause()  # until the test evicts the task
 
 
 class Report(hf.TrainerCallback):

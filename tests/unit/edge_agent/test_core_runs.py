@@ -208,7 +208,7 @@ def test_the_last_checkpoint_of_a_failed_run_goes_before_its_end(desk: Any) -> N
     process = desk.runs(order)
     desk.clock.advance(10)
     written_ns = desk.clock.now().boot_ns - 1_000_000_000
-    desk.exits(process, exit_code=143, evidence={"stopped": "1"})
+    desk.exits(process, exit_code=143, evidence={"stopped": "1"}, has_outputs=True)
     assert desk.outward[-1].snapshot.above_step == 0
     saved = SavedCheckpoint(step=7, manifest="cd" * 32, size=5, written_ns=written_ns)
     desk.tell(Collected(key=key_of(order), saved=saved))
@@ -220,7 +220,7 @@ def test_the_last_checkpoint_of_a_failed_run_goes_before_its_end(desk: Any) -> N
 
 def test_a_successful_run_gets_a_final_snapshot(desk: Any) -> None:
     order = desk.start(checkpoint_interval_ms=60_000)
-    desk.exits(desk.runs(order))
+    desk.exits(desk.runs(order), has_outputs=True)
     assert any(isinstance(e, Collect) for e in desk.outward)
 
 
