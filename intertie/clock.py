@@ -43,13 +43,17 @@ class SystemIds:
     """Identifiers from the operating system's generator."""
 
     def uuid7(self) -> str:
-        """A UUIDv7 (RFC 9562 section 5.7): 48 bits of milliseconds, 74 bits of randomness."""
+        """A UUIDv7 (RFC 9562 section 5.7) with 62 random bits.
+
+        It has 12 bits for fractions of a millisecond (section 6.2, method 3), so that the tasks of
+        a batch are listed in the order of their creation.
+        """
         try:
             drawn = _drawn.pop()  # one step, so two threads never get the same
         except IndexError:
             drawn = _draw()
-        when, variant = f"{time.time_ns() // 1_000_000:012x}", _VARIANTS[drawn[0]]
-        return f"{when[:8]}-{when[8:]}-7{drawn[1:4]}-{variant}{drawn[4:7]}-{drawn[7:19]}"
+        when, variant = f"{(time.time_ns() << 12) // 1_000_000:015x}", _VARIANTS[drawn[0]]
+        return f"{when[:8]}-{when[8:12]}-7{when[12:]}-{variant}{drawn[4:7]}-{drawn[7:19]}"
 
     def token_hex(self, n_bytes: int) -> str:
         """Unpredictable bytes as hex."""

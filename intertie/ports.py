@@ -181,6 +181,10 @@ class Store(Protocol):
         """
         ...
 
+    async def count_rows(self, kinds: tuple[str, str], scope: str) -> int:
+        """How many rows `list_rows` has of two kinds together, read at one instant."""
+        ...
+
     async def list_rows(
         self,
         kind: str,

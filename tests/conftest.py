@@ -4,6 +4,7 @@ import asyncio
 import os
 import re
 import signal
+import urllib.request
 from pathlib import Path
 
 import pytest
@@ -30,6 +31,7 @@ SHELL_SETTINGS = re.compile(
 )
 for variable in list(filter(SHELL_SETTINGS.fullmatch, os.environ)):
     del os.environ[variable]
+urllib.request.install_opener(urllib.request.build_opener(urllib.request.ProxyHandler({})))
 os.umask(0o022)
 
 # Without this pytest-asyncio asks for the present event loop before its first test, which makes one

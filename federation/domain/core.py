@@ -160,8 +160,7 @@ class FederationCore:
 
     def _load(self, loaded: Sequence[Loaded]) -> None:
         specs = {row.key: row.value for row in loaded if row.kind == SPEC}
-        # All depend on the generation, and tasks on the rest.
-        for row in sorted(loaded, key=lambda row: (row.kind == LIVE, row.kind != GENERATION)):
+        for row in sorted(loaded, key=_load_order):
             if isinstance(row.value, RegionRecord):
                 record = self.records[row.key] = self.recovery.recall.with_lost_leases(row.value)
                 self.router.places[row.key] = record.jurisdiction
@@ -542,3 +541,10 @@ def _stage(task: Task) -> tuple[object, ...]:
     """What is worth an event: where a run is or may be, and how far; not each checkpoint of it."""
     run = task.run
     return () if run is None else (run.token, run.state, run.node, task.excluded)
+
+
+def _load_order(row: Loaded) -> tuple[int, str, int]:
+    """All rows depend on the generation, and tasks on the rest. An array is queued by index."""
+    if isinstance(row.value, Task):
+        return 2, row.value.group or row.key, row.value.index
+    return int(row.kind != GENERATION), "", 0

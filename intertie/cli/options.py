@@ -39,3 +39,17 @@ class Globals:
     context: str = ""
     traceback: bool = False
     patience: str = ""
+
+
+def is_given(ctx: typer.Context, parameter: str) -> bool:
+    """Whether the command line sets a parameter, named as in the command's function."""
+    source = ctx.get_parameter_source(parameter)
+    return source is not None and source.name == "COMMANDLINE"
+
+
+def reject_options(ctx: typer.Context, *options: str, why: str) -> None:
+    """Raise a usage error if any of `options` was given: it "has no effect <why>"."""
+    parameters = {flag: str(param.name) for param in ctx.command.params for flag in param.opts}
+    for option in options:
+        if is_given(ctx, parameters[option]):
+            ctx.fail(f"{option} has no effect {why}.")

@@ -261,12 +261,25 @@ class Client(ServiceClient):
         request = pb.GetTaskRequest(name=name)
         return task_from_pb(await self.connection.unary(TaskServiceStub, "GetTask", request))
 
-    async def list_tasks(self, filter: str = "") -> AsyncIterator[Task]:  # noqa: A002 - AIP-160's word
-        """Tasks of the project that match an AIP-160 filter, newest first."""
-        request = pb.ListTasksRequest(parent=self._parent, page_size=PAGE, filter=filter)
+    async def list_tasks(
+        self,
+        filter: str = "",  # noqa: A002 - AIP-160's word
+        *,
+        limit: int | None = None,
+    ) -> AsyncIterator[Task]:
+        """Tasks that match an AIP-160 filter, up to `limit`: newest first, arrays by index."""
+        size = min(limit or PAGE, PAGE)
+        request = pb.ListTasksRequest(parent=self._parent, page_size=size, filter=filter)
         async for page in self._pages("ListTasks", request):
-            for task in page.tasks:
+            for task in page.tasks[:limit]:
                 yield task_from_pb(task)
+            if limit is not None and (limit := limit - len(page.tasks)) <= 0:
+                return
+
+    async def count_tasks(self, filter: str = "") -> int:  # noqa: A002 - AIP-160's word
+        """The number of tasks of the project that match an AIP-160 filter."""
+        request = pb.ListTasksRequest(parent=self._parent, filter=filter, count_only=True)
+        return sum([page.count async for page in self._pages("ListTasks", request)])
 
     async def cancel_task(self, name: str, reason: str = "", *, etag: str = "") -> Task:
         """Ask that a task end; it is CANCELLING until its region confirms."""

@@ -224,7 +224,7 @@ class Connection:
             raise self._error(failure) from failure
 
     def _error(self, failure: grpc.aio.AioRpcError) -> IntertieError:
-        return unanswered(error_from_rpc(failure), self.endpoint.target)
+        return unanswered(error_from_rpc(failure, [self.endpoint.target]), self.endpoint.target)
 
     def _stub(self, make: MakeStub) -> Any:  # noqa: ANN401 - a generated stub
         if not self._looking:

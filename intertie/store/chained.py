@@ -68,6 +68,10 @@ class ChainedStore:
         """See `Store.scan`."""
         return self.inner.scan(shard, kind)
 
+    async def count_rows(self, kinds: tuple[str, str], scope: str) -> int:
+        """See `Store.count_rows`."""
+        return await self.inner.count_rows(kinds, scope)
+
     async def list_rows(
         self,
         kind: str,

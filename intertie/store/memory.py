@@ -106,6 +106,10 @@ class MemoryStore:
         for _, row in sorted(self._open().rows.get((shard, kind), {}).items()):
             yield row
 
+    async def count_rows(self, kinds: tuple[str, str], scope: str) -> int:
+        """See `Store.count_rows`."""
+        return sum(len(self._open().lists.get((kind, scope), ())) for kind in kinds)
+
     async def list_rows(
         self,
         kind: str,

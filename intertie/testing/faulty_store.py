@@ -109,6 +109,10 @@ class FaultyStore:
         async for row in self._reach().scan(shard, kind):
             yield row
 
+    async def count_rows(self, kinds: tuple[str, str], scope: str) -> int:
+        """See `Store.count_rows`."""
+        return await self._reach().count_rows(kinds, scope)
+
     async def list_rows(
         self,
         kind: str,

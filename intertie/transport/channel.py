@@ -10,6 +10,7 @@ import grpc.aio
 
 from intertie.ports import Clock
 from intertie.transport.client import DEFAULT_DEADLINE_S, ClientDefaults
+from intertie.transport.proxy import proxy_for
 
 MAX_ANSWER_BYTES = 64 << 20
 """Pages are far smaller; but one task tells up to 32 runs, each with the list of its outputs."""
@@ -44,7 +45,9 @@ def open_channel(
         clock: told to the server with each call.
         options: bounds and timings.
     """
+    proxy = proxy_for(target)
     arguments: list[tuple[str, str | int]] = [
+        ("grpc.http_proxy", proxy.url) if proxy else ("grpc.enable_http_proxy", 0),
         ("grpc.ssl_target_name_override", server_name),
         ("grpc.max_receive_message_length", MAX_ANSWER_BYTES),
         ("grpc.max_send_message_length", options.max_message_bytes),

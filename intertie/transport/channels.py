@@ -89,7 +89,7 @@ class Channels:
 
     def told(self, failure: grpc.aio.AioRpcError) -> IntertieError:
         """The error of a failed call; that our certificate has ended, if that may be why."""
-        problem = error_from_rpc(failure)
+        problem = error_from_rpc(failure, [target for target, _ in self._open])
         if problem.reason not in (Reason.UNREACHABLE, Reason.CERTIFICATE_EXPIRED):
             return problem
         return ended(self._identity, self._clock.now()) or problem

@@ -17,6 +17,7 @@ from google.rpc import status_pb2
 from grpc._cython import cygrpc  # type: ignore[attr-defined] # made by Cython, without types
 
 from intertie.errors import IntertieError, Reason, error
+from intertie.transport.proxy import proxy_for
 from intertie.transport.status import DETAILS_KEY, error_of
 
 C = TypeVar("C")
@@ -34,8 +35,11 @@ _CAUSES = {
 _TLS_WORDS = ("CERTIFICATE_VERIFY_FAILED", "Hostname Verification", "handshake", "SSL", "TLS")
 
 
-def error_from_rpc(failure: grpc.aio.AioRpcError) -> IntertieError:
-    """The error that a failed call tells. Raise it `from` the failure."""
+def error_from_rpc(failure: grpc.aio.AioRpcError, targets: Iterable[str] = ()) -> IntertieError:
+    """The error that a failed call tells. Raise it `from` the failure.
+
+    A connection error names the proxy, if one of the dialled `targets` has one.
+    """
     status = _status(failure)
     if status is not None:
         return error_of(status)
@@ -44,6 +48,9 @@ def error_from_rpc(failure: grpc.aio.AioRpcError) -> IntertieError:
         return error(Reason.TOO_LARGE, text, remedy="Send smaller messages.")
     status = status_pb2.Status(code=failure.code().value[0], message=text)
     told = error_of(status)
+    for target in targets if told.reason is Reason.UNREACHABLE else ():
+        if proxy := proxy_for(target):
+            return proxy.unreachable(target, text.rpartition("last error: ")[2])
     return error(told.reason, text, remedy=_remedy(told.reason, text))
 
 
@@ -74,7 +81,7 @@ def unanswered(problem: IntertieError, target: str) -> IntertieError:
     """The same in a few words, if nothing answered at an address; what TLS says stays whole."""
     text = problem.message.lower()
     is_whole = any(word in problem.message for word in _TLS_WORDS)
-    if problem.reason is not Reason.UNREACHABLE or is_whole:
+    if problem.reason is not Reason.UNREACHABLE or is_whole or proxy_for(target):
         return problem
     for words, cause in _CAUSES.items():
         if words in text:

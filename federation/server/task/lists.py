@@ -6,6 +6,7 @@ to fill one page: a filter that matches little gives short pages, not slow ones.
 
 from collections.abc import Sequence
 
+from federation.domain.core import DONE, LIVE
 from federation.server.task.filters import Filter, parse_filter
 from federation.server.task.reads import Tasks, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
@@ -43,6 +44,10 @@ class Lists:
         size = page_size(request.page_size, 50)
         bound = (project, request.filter)
         before = self._opened("tasks", bound, request.page_token)
+        if request.count_only:
+            count, before = await self._count(project, wanted, before)
+            token = self._sealed("tasks", bound, before)
+            return pb.ListTasksResponse(count=count, next_page_token=token)
         found, before = await self._matching(project, wanted, size, before)
         tasks = fitting(task_to_pb(self._tasks.shown(task)) for task in found)
         if len(tasks) < len(found):
@@ -66,6 +71,13 @@ class Lists:
                 except CallerError:
                     remedy = "Use the whole GROUP of `intertie task list -o wide`."
                     raise invalid("filter", f"{value[:60]!r} is no group", remedy=remedy) from None
+
+    async def _count(self, project: str, wanted: Filter, before: str) -> tuple[int, str]:
+        """The number of matches in one page, and where the next begins."""
+        if not wanted.comparisons and not before:
+            return await self._store.count_rows((LIVE, DONE), project), ""
+        found, before = await self._matching(project, wanted, MAX_PAGE, before)
+        return len(found), before
 
     async def _matching(
         self, project: str, wanted: Filter, size: int, before: str

@@ -274,7 +274,8 @@ class Submissions:
         shard = shard_of(project, request_id)
         uuid7 = self._ids.uuid7
         if spec.array:
-            ids = tuple(task_id(shard, uuid7()) for _ in range(spec.array))
+            # Lists run from the highest ID down; this puts the members in the order of their index.
+            ids = tuple(sorted((task_id(shard, uuid7()) for _ in range(spec.array)), reverse=True))
             sha256 = spec_sha256(spec)
         else:
             ids, sha256 = (task_id(shard, uuid7()),), ""

@@ -22,7 +22,7 @@ from intertie.audit.export import (
 )
 from intertie.audit.verify import Report, Verifier
 from intertie.cli.calling import open_audit, run
-from intertie.cli.options import Format, Output
+from intertie.cli.options import Format, Output, is_given, reject_options
 from intertie.cli.printing import Column, View, facts, lines, notice, structured, table
 from intertie.cli.shown import instant
 from intertie.clock import SystemClock
@@ -98,6 +98,8 @@ def list_(
     _ENTRIES.many(entries, output)
     if not entries:
         notice(f"No entry of the last {since} matches.")
+    elif not is_given(ctx, "since"):
+        notice(f"Showing the last {since}. Use --since 30d to look further back.")
 
 
 @app.command()
@@ -152,6 +154,7 @@ def verify(
     anything is wrong.
     """
     if file is not None:
+        reject_options(ctx, "--region", why="with FILE")
         header, report, told = _verify_file(file, against or [])
     else:
         header, report, told = run(_verify_service(ctx, region, against or []))

@@ -10,6 +10,7 @@ from intertie.cli.dev.cluster import AGENTS, Cluster, Store
 from intertie.cli.dev.configs import isolation
 from intertie.cli.dev.delays import tell_delays
 from intertie.cli.dev.plan import read_plan
+from intertie.cli.dev.readiness import wait_connected
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import lines, structured, table
 from intertie.errors import Reason, error
@@ -69,6 +70,8 @@ def up(
     with _err.status("starting") as status:
         cluster = Cluster(state, lambda text: status.update(text))
         cluster.up(agents, plan, shared)
+        status.update("waiting for regions and nodes to connect")
+        wait_connected(cluster)
     context = cluster.layout.context_file
     lines([f"The federation runs: {len(cluster.names)} processes below {cluster.layout.root}."])
     if note := isolation():

@@ -103,9 +103,9 @@ class Processes:
     def wait_healthy(self, process: Process, within_s: float = HEALTH_S) -> None:
         """Wait until it answers; UNREACHABLE with the end of its log if it does not."""
         if not _retry(lambda: not process.is_alive or _is_healthy(process), within_s):
-            raise self._unhealthy(process, f"did not become healthy within {within_s:g} s")
+            raise self.startup_error(process.name, f"did not become healthy within {within_s:g} s")
         if not process.is_alive:
-            raise self._unhealthy(process, "ended at once")
+            raise self.startup_error(process.name, "ended at once")
 
     def stop(self, name: str, *, kill: bool = False) -> None:
         """End one: in good order, or as a crash does."""
@@ -131,13 +131,14 @@ class Processes:
             temporary.write_text(json.dumps(kept, indent=2) + "\n", encoding="utf-8")
             temporary.replace(file)
 
-    def _unhealthy(self, process: Process, what: str) -> IntertieError:
-        log = self._layout.log(process.name)
+    def startup_error(self, name: str, what: str) -> IntertieError:
+        """The error "<name> <what>", with the last lines of that process's log."""
+        log = self._layout.log(name)
         lines = log.read_text(encoding="utf-8", errors="replace").splitlines()
         tail = [line[:400] for line in lines[-8:]]
         return error(
             Reason.UNREACHABLE,
-            f"{process.name} {what}. The end of {log}:\n" + "\n".join(tail),
+            f"{name} {what}. The end of {log}:\n" + "\n".join(tail),
             remedy="The others are left as they are: repair it and repeat the command to go on.",
         )
 

@@ -21,6 +21,9 @@ contexts are in `~/.config/intertie/config.toml`, or in the file that `INTERTIE_
 - Control characters in names, paths and messages are shown as escapes (`\\x1b`, `\\n`,
   `\\u202e`); JSON and YAML keep the exact value. Piped task logs are unchanged. On a terminal they
   keep colours and progress bars, and other control sequences are shown as escapes.
+- A list that is incomplete says so on stderr, in every format. On a terminal, long messages in a
+  table end in `...`; `-o wide` shows them in full.
+- A member of an array is named `NAME[INDEX]`.
 - A task is meant by its full name, its id, its display name, or a unique beginning of one of
   them; everything else by its id or its full name: `eu` or `regions/eu`.
 - An error is one line `error: ...`, mostly with a line `remedy: ...`; exit codes are in

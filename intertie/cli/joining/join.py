@@ -12,6 +12,7 @@ from intertie.cli.joining.checks import Wish, check_join
 from intertie.cli.joining.node import default_node, join_node
 from intertie.cli.joining.people import join_person
 from intertie.cli.joining.region import RegionPlan, join_region
+from intertie.cli.options import reject_options
 from intertie.errors import invalid
 from intertie.model.jurisdiction import Jurisdiction
 from intertie.pki.join.strings import Purpose, parse_join_string
@@ -54,6 +55,7 @@ NodeId = Annotated[
 
 
 def join(
+    ctx: typer.Context,
     token: Token,
     endpoint: Endpoint,
     directory: Directory = None,
@@ -71,6 +73,7 @@ def join(
     """Join with a token. The same command may be run again: nothing is done twice."""
     token = sys.stdin.readline() if token == STDIN else token
     shown = parse_join_string(token, "TOKEN")
+    _check_options(ctx, shown.purpose)
     if shown.purpose in (Purpose.REGION, Purpose.NODE) and directory is None and not check:
         raise invalid(
             "--dir",
@@ -108,3 +111,14 @@ def join(
                 await join_person(joiner, directory, context)
 
     run(go(), lambda: INTERRUPTED)
+
+
+def _check_options(ctx: typer.Context, purpose: Purpose) -> None:
+    why = f"with a token for the role {purpose}"
+    if purpose is not Purpose.REGION:
+        options = ("--jurisdiction", "--host", "--listen", "--join-listen", "--no-wait")
+        reject_options(ctx, *options, why=why)
+    if purpose is not Purpose.NODE:
+        reject_options(ctx, "--node", why=why)
+    if purpose in (Purpose.REGION, Purpose.NODE):
+        reject_options(ctx, "--context", why=why)

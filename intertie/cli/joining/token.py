@@ -5,8 +5,8 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.calling import open_admin, open_operator, run
-from intertie.cli.options import Format, Output
+from intertie.cli.calling import open_admin, open_operator, region_of, run
+from intertie.cli.options import Format, Output, reject_options
 from intertie.cli.printing import Column, View, facts, lines, notice, structured
 from intertie.cli.shown import age, instant
 from intertie.clock import SystemClock
@@ -92,6 +92,9 @@ def create(
     if (max_uses != 1 or networks) and role is not TokenRole.NODE:
         raise invalid("--max-uses", "and --network are for node tokens.")
     if role is TokenRole.NODE:
+        reject_options(ctx, "--project", why="for a node token")
+        if region != region_of(ctx):
+            reject_options(ctx, "--region", why="for a node token: --context selects the region")
         show(run(_of_node(ctx, max_uses, networks or [], ttl_ms, name)), output)
         return
 

@@ -136,11 +136,12 @@ def replace(
             standing = etag or (await client.get()).etag
             rehearsal = await client.rehearse(policy)
             here = sum(each.assigned and not each.allowed_then for each in rehearsal.changes)
+            count = f"at least {here}" if rehearsal.total > len(rehearsal.changes) else here
             if rehearsal.total:
                 notice(
-                    f"{rehearsal.total} verdicts about {rehearsal.tasks} live tasks change; {here} "
-                    "tasks are where they may not be any more: what waits there is sent back, what "
-                    f"runs there {_RUNS[policy.on_deny]} (intertie policy rehearse)."
+                    f"{rehearsal.total} verdicts about {rehearsal.tasks} live tasks change; {count}"
+                    " tasks are where they may not be any more: what waits there is sent back, what"
+                    f" runs there {_RUNS[policy.on_deny]} (intertie policy rehearse)."
                 )
             return await client.set(policy, etag=standing, reason=reason)
 
@@ -160,6 +161,8 @@ def rehearse(
         async with client:
             rehearsal = await client.rehearse(policy)
         _CHANGES.many(rehearsal.changes, output)
+        if rehearsal.total > len(rehearsal.changes):
+            notice(f"Showing {len(rehearsal.changes)} of {rehearsal.total} changes, the maximum.")
         notice(
             f"{rehearsal.total} verdicts about {rehearsal.tasks} live tasks change; what runs "
             f"where it may not be any more {_RUNS[policy.on_deny]}."

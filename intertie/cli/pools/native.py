@@ -11,7 +11,7 @@ from typing import Annotated
 import typer
 
 from intertie.cli.calling import open_pool, run
-from intertie.cli.options import Format, Output
+from intertie.cli.options import Format, Output, reject_options
 from intertie.cli.pools.views import RUNS
 from intertie.cli.printing import lines, notice
 from intertie.cli.tasks.repeating import RequestId, new_request_id, repeatable
@@ -77,6 +77,10 @@ def submit_native(
     Its files go to the region alone. With --wait the exit code is 0 if it succeeded, 10 failed,
     11 cancelled or evicted, 13 over its time. Ctrl-C leaves it running.
     """
+    if not wait:
+        reject_options(ctx, "--timeout", "--propagate-exit-code", why="without --wait")
+    if quiet and output is not Format.NAME:
+        reject_options(ctx, "--output", why="with --quiet")
     given = read_task(file, changes)
     request_id = request_id or new_request_id()
     names: list[str] = []

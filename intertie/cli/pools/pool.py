@@ -1,5 +1,6 @@
 """`intertie node ...`, `run ...` and `pool ...`: for a region's operator, on its own server."""
 
+import re
 from typing import Annotated
 
 import typer
@@ -29,7 +30,12 @@ def list_nodes(ctx: typer.Context, output: Output = Format.TABLE) -> None:
         async with open_pool(ctx) as client:
             return [node async for node in client.list_nodes()]
 
-    NODES.many(run(ask()), output)
+    NODES.many(sorted(run(ask()), key=_natural_order), output)
+
+
+def _natural_order(node: Node) -> str:
+    """Sorts node-2 before node-10."""
+    return re.sub(r"[0-9]+", lambda number: number[0].zfill(20), node.id)
 
 
 @nodes.command("show")
@@ -165,12 +171,14 @@ def fence(
 def _meant(text: str, live: list[str]) -> str:
     found = sorted({task for task in live if text in (task, task.rpartition("/")[2])})
     found = found or sorted({t for t in live if t.rpartition("/")[2].startswith(text)})
-    if not found:
+    if not found or not text:
         raise error(
             Reason.NOT_FOUND,
             f"No live run is of a task {text!r}.",
             remedy="List them: intertie run list --live.",
         )
     if len(found) > 1:
-        raise invalid("TASK", f"{text!r} is not unique: {', '.join(found[:8])}")
+        raise invalid(
+            "TASK", f"{text!r} is not unique: {len(found)} tasks match, such as {found[0]}"
+        )
     return found[0]

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from intertie.cli.calling import open_client, run
-from intertie.cli.options import Format, Output, Project
+from intertie.cli.options import Format, Output, Project, reject_options
 from intertie.cli.tasks.plan_view import show_plan
 from intertie.cli.tasks.specs import Changes, TaskFile, read_task
 from intertie.model.lending import WhatIfReclaim
@@ -43,6 +43,8 @@ def read_supposed(texts: list[str]) -> Supposed:
         elif name == "reclaim" and id_ and amount:
             supposed.reclaims.append(_reclaim(id_, amount))
         elif name == "policy" and value:
+            if supposed.policy:
+                raise typer.BadParameter("give only one policy", param_hint="--what-if")
             supposed.policy = load_policy(Path(value)).canonical
         else:
             raise _unknown(text)
@@ -80,6 +82,8 @@ def plan(
 
     Nothing is submitted.
     """
+    if wide and output is not Format.WIDE:
+        reject_options(ctx, "--output", why="with --wide")
     given = read_task(file, changes)
     supposed = read_supposed(what_if or [])
 

@@ -2,13 +2,14 @@
 
 import re
 
-from intertie.errors import IntertieError, Reason, error
+from intertie.cli.tasks.views import display_name
+from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.names import TaskName
 from intertie.model.task import Task
 from intertie.sdk.client import Client
 
 _ID = re.compile(r"[0-9a-f]{2}-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-MAX_LOOKED_AT = 20_000
+_ARRAY_MEMBER = re.compile(r"(.*)\[([0-9]{1,9})\]")
 MAX_NAMED = 8
 
 
@@ -18,12 +19,13 @@ async def resolve(client: Client, text: str) -> Task:
     Raises:
         IntertieError: NOT_FOUND, or INVALID_FIELD that names the candidates.
     """
+    if not text:  # an unset shell variable must not select a task
+        raise invalid("ID", "is empty", remedy="Give the name or ID of a task.")
     if text.startswith("projects/"):
         return await client.get_task(str(TaskName.parse(text)))
     if _ID.fullmatch(text):
         return await client.get_task(f"projects/{client.project}/tasks/{text}")
-    named = [task async for task in client.list_tasks(f"display_name = {_quoted(text)}")]
-    found = named or await _beginning(client, text)
+    found = await _named(client, text) or await _beginning(client, text)
     if not found:
         raise error(
             Reason.NOT_FOUND,
@@ -35,23 +37,28 @@ async def resolve(client: Client, text: str) -> Task:
     return found[0]
 
 
+async def _named(client: Client, text: str) -> list[Task]:
+    """Tasks with this display name, which is `name[index]` for a member of an array."""
+    exact = client.list_tasks(f"display_name = {quoted(text)}", limit=MAX_NAMED + 1)
+    found = [task async for task in exact]
+    if member := _ARRAY_MEMBER.fullmatch(text):
+        members = client.list_tasks(f"display_name = {quoted(member[1])}")
+        found += [task async for task in members if task.group and task.index == int(member[2])]
+    return found
+
+
 async def _beginning(client: Client, text: str) -> list[Task]:
     found: list[Task] = []
-    looked_at = 0
     async for task in client.list_tasks():
         if task.id.startswith(text) or (task.spec and task.spec.name.startswith(text)):
             found.append(task)
-        looked_at += 1
-        if looked_at == MAX_LOOKED_AT or len(found) > MAX_NAMED:
+        if len(found) > MAX_NAMED:
             break
     return found
 
 
 def _ambiguous(text: str, found: list[Task]) -> IntertieError:
-    named = [
-        f"{task.id} ({task.spec.name or '-' if task.spec else '-'}, {task.state})"
-        for task in found[:MAX_NAMED]
-    ]
+    named = [f"{task.id} ({display_name(task) or '-'}, {task.state})" for task in found[:MAX_NAMED]]
     more = "" if len(found) <= MAX_NAMED else ", ..."
     return error(
         Reason.INVALID_FIELD,
@@ -60,6 +67,7 @@ def _ambiguous(text: str, found: list[Task]) -> IntertieError:
     )
 
 
-def _quoted(text: str) -> str:
+def quoted(text: str) -> str:
+    """A text as a string literal of a filter."""
     escaped = text.replace("\\", "\\\\").replace('"', '\\"')
     return f'"{escaped}"'

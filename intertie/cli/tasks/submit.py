@@ -11,7 +11,7 @@ from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
 
 from intertie.cli.calling import open_client, run
-from intertie.cli.options import Format, Output, Project
+from intertie.cli.options import Format, Output, Project, reject_options
 from intertie.cli.printing import lines, notice, progress_is_shown, structured
 from intertie.cli.tasks.ending import goes_on, has_failed, state_line, wait_for, worst
 from intertie.cli.tasks.files import write_chunk
@@ -83,6 +83,14 @@ def submit(
     With --wait the exit code is 0 if it succeeded, 10 failed, 11 cancelled, 12 parked, 13 over its
     time. Ctrl-C leaves it running.
     """
+    if validate_only:
+        reject_options(
+            ctx, "--wait", "--follow", "--count", "--request-id", why="with --validate-only"
+        )
+    if not (wait or follow):
+        reject_options(ctx, "--timeout", "--propagate-exit-code", why="without --wait")
+    if quiet and output is not Format.NAME:
+        reject_options(ctx, "--output", why="with --quiet")
     given = read_task(file, [*(changes or ()), *([f"name={name}"] if name else ())])
     if follow and (count > 1 or given.spec.array > 1):
         raise invalid("--follow", "follows one task", remedy="Use intertie task logs for each.")
@@ -183,7 +191,6 @@ async def _create_one(client: Client, work: Submission, shown: OnProgress | None
     created = [first]
     if first.group:
         created = [task async for task in client.list_tasks(f'group = "{first.group}"')]
-        created.sort(key=lambda task: task.index)
     work.names += [str(task.name) for task in created]
     return created
 
@@ -198,6 +205,9 @@ async def _create_many(client: Client, work: Submission, shown: OnProgress | Non
     results = await client.create_tasks([packed.spec] * len(further), request_ids=further)
     work.names.append(str(first.name))
     work.names += [result.task for result in results if result.task]
+    if first.group:  # so far, only the first member of each array is named
+        filters = [f'group = "{name.rpartition("/")[2]}"' for name in work.names]
+        work.names = [str(task.name) for each in filters async for task in client.list_tasks(each)]
     refused = [result.error for result in results if result.error is not None]
     if refused:
         notice(f"{len(refused)} of {work.count} tasks were refused, the others are submitted")

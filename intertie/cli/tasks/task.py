@@ -1,19 +1,19 @@
 """`intertie task ...`: what there is, what happens to it, and why."""
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import Mapping
 from contextlib import aclosing
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import typer
 
 from intertie.cli.calling import open_client, run
 from intertie.cli.lazy import Entry, LazyGroup
-from intertie.cli.options import Format, Output, Project, TaskId
-from intertie.cli.printing import json_line, lines
+from intertie.cli.options import Format, Output, Project, TaskId, reject_options
+from intertie.cli.printing import json_line, lines, notice, structured
 from intertie.cli.tasks import after_failure, checkpoint
 from intertie.cli.tasks.ending import goes_on, wait_for, worst
 from intertie.cli.tasks.plan_view import show_plan
-from intertie.cli.tasks.resolve import resolve
+from intertie.cli.tasks.resolve import quoted, resolve
 from intertie.cli.tasks.views import EVENTS, RUNS, TASK, TASKS, event_line
 from intertie.errors import invalid
 from intertie.model.states import TaskState
@@ -38,13 +38,13 @@ app.command("checkpoint")(checkpoint.checkpoint)
 app.command("retry")(after_failure.retry)
 app.command("fence")(after_failure.fence)
 
-T = TypeVar("T")
-
 
 @app.command("list")
 def list_(
     ctx: typer.Context,
-    state: Annotated[TaskState | None, typer.Option("--state", help="Only in this state.")] = None,
+    states: Annotated[
+        list[TaskState] | None, typer.Option("--state", help="Only in this state. Repeatable.")
+    ] = None,
     label: Annotated[
         list[str] | None, typer.Option("--label", metavar="KEY=VALUE", help="Repeatable.")
     ] = None,
@@ -52,23 +52,36 @@ def list_(
         str, typer.Option("--filter", help='AIP-160: region = "eu" AND kind != "generic".')
     ] = "",
     limit: Annotated[int, typer.Option("--limit", min=1, help="At most so many.")] = 100,
+    everything: Annotated[bool, typer.Option("--all", help="List all, without a limit.")] = False,
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """List tasks, newest first."""
-    parts = [f'state = "{state}"'] if state else []
+    """List tasks, newest first; the members of an array by index.
+
+    If there are more than --limit, a notice on stderr gives their number.
+    """
+    if everything:
+        reject_options(ctx, "--limit", why="with --all")
+    # The filter has no OR.
+    parts = [f'state != "{other}"' for other in TaskState if states and other not in states]
     for pair in label or []:
         key, equals, value = pair.partition("=")
         if not equals:
-            raise invalid("--label", f"{pair[:80]!r} is not KEY=VALUE", remedy="Write team=vision.")
-        parts.append(f'labels.{key} = "{value}"')
-    wanted = " AND ".join([*parts, *([expression] if expression else [])])
+            raise invalid("--label", f"{pair!r} is not KEY=VALUE", remedy="Write team=vision.")
+        parts.append(f"labels.{key} = {quoted(value)}")
+    wanted = " AND ".join([*([expression] if expression else []), *parts])
 
-    async def ask() -> list[Task]:
+    async def ask() -> tuple[list[Task], int]:
         async with open_client(ctx, project) as client:
-            return await _first(client.list_tasks(wanted), limit)
+            found = [
+                t async for t in client.list_tasks(wanted, limit=None if everything else limit)
+            ]
+            return found, await client.count_tasks(wanted) if len(found) == limit else len(found)
 
-    TASKS.many(run(ask()), output)
+    tasks, total = run(ask())
+    TASKS.many(tasks, output)
+    if total > len(tasks):
+        notice(f"Showing {len(tasks)} of {total} tasks. Use --all or --limit N to see more.")
 
 
 @app.command()
@@ -116,8 +129,11 @@ async def _watch(client: Client, names: list[str], output: Format) -> None:
 
 
 def _print_event(event: TaskEvent, output: Format) -> None:
-    if output in (Format.JSON, Format.YAML):
+    if output is Format.JSON:
         json_line(json_of(event))
+    elif output is Format.YAML:
+        lines(["---"])
+        structured(json_of(event), output)
     elif output is Format.NAME:
         lines([event.task])
     else:
@@ -175,7 +191,10 @@ def runs(
             name = str((await resolve(client, task_id)).name)
             return [item async for item in client.list_runs(name)]
 
-    RUNS.many(run(ask()), output)
+    found = run(ask())
+    RUNS.many(found, output)
+    if found and found[-1].n > len(found):
+        notice(f"Showing {len(found)} of {found[-1].n} runs. For older ones: intertie task events.")
 
 
 @app.command()
@@ -221,12 +240,3 @@ def cancel(
             return (await wait_for(client, [name], timeout_s=None, quiet=False))[0]
 
     TASKS.many([run(ask())], output)
-
-
-async def _first(items: AsyncIterator[T], limit: int) -> list[T]:
-    found: list[T] = []
-    async for item in items:
-        found.append(item)
-        if len(found) == limit:
-            break
-    return found

@@ -151,7 +151,7 @@ class Joiner:
         except grpc.aio.AioRpcError as failure:
             if _OTHER_NAME in (failure.details() or ""):
                 raise _elsewhere(self.token, self.endpoint) from failure
-            raise error_from_rpc(failure) from failure
+            raise error_from_rpc(failure, [self.endpoint]) from failure
 
 
 def _elsewhere(token: JoinString, endpoint: str) -> IntertieError:

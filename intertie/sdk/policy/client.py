@@ -83,9 +83,11 @@ class PolicyClient(ServiceClient):
                 yield VERSION.from_pb(found)
 
     async def rehearse(self, policy: Policy) -> Rehearsal:
-        """What the policy would change for live tasks."""
+        """What the policy would change for live tasks: the first 1,000 changes, and the total."""
         body = policy.canonical if policy.is_set else b""
-        answer = await self._call("RehearsePolicy", pb.RehearsePolicyRequest(body=body))
+        answer = await self._call(
+            "RehearsePolicy", pb.RehearsePolicyRequest(body=body, limit=1_000)
+        )
         changes = tuple(CHANGE.from_pb(change) for change in answer.changes)
         return Rehearsal(changes, answer.total, answer.tasks)
 

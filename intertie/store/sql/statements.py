@@ -16,6 +16,7 @@ from sqlalchemy import (
     Integer,
     bindparam,
     delete,
+    func,
     literal_column,
     select,
     tuple_,
@@ -58,6 +59,14 @@ class Statements:
         # (shard, kind, key)
         self.get = self._text(
             select(rows.c.body).where(*_of_kind(), rows.c.key == bindparam("of_key"))
+        )
+        # (kind, other kind, scope)
+        self.count_rows = self._text(
+            select(func.count()).where(
+                rows.c.kind.in_([bindparam("of_kind"), bindparam("or_kind")]),
+                rows.c.scope == bindparam("of_scope"),
+                literal_column("ord <> ''"),
+            )
         )
         of_shard = events.c.shard == bindparam("of_shard")
         after = events.c.seq > bindparam("after")

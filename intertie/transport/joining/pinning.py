@@ -8,14 +8,19 @@ root. Nothing is sent to a server before its root is known.
 import asyncio
 import socket
 import ssl
+from base64 import b64encode
+from contextlib import closing
 from dataclasses import dataclass
+from http.client import HTTPConnection, HTTPException
 from typing import Any, cast
+from urllib.parse import unquote_to_bytes
 
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.pki.authority import root_pin, trust_domain_of
+from intertie.transport.proxy import Proxy, proxy_for
 
 TIMEOUT_S = 10.0
 _DER = 2
@@ -67,18 +72,32 @@ def _chain(host: str, port: int, timeout_s: float) -> list[x509.Certificate]:
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE  # the pin decides, see above
     context.set_alpn_protocols(["h2"])
+    proxy = proxy_for(f"{host}:{port}")
     try:
         with (
-            socket.create_connection((host, port), timeout=timeout_s) as plain,
+            _connect(host, port, proxy, timeout_s) as plain,
             context.wrap_socket(plain) as secure,
         ):
             return [x509.load_der_x509_certificate(der) for der in _unverified(secure)]
-    except (OSError, ValueError) as problem:
+    except (OSError, ValueError, HTTPException) as problem:
+        if proxy is not None:
+            raise proxy.unreachable(f"{host}:{port}", str(problem)) from problem
         raise error(
             Reason.UNREACHABLE,
             f"{host}:{port} cannot be reached with TLS: {problem}.",
             remedy="Check the address, that the server runs, and that no firewall is between.",
         ) from problem
+
+
+def _connect(host: str, port: int, proxy: Proxy | None, timeout_s: float) -> socket.socket:
+    if proxy is None:
+        return socket.create_connection((host, port), timeout=timeout_s)
+    credentials = b64encode(unquote_to_bytes(proxy.userinfo)).decode()
+    headers = {"Proxy-Authorization": f"Basic {credentials}"} if credentials else {}
+    with closing(HTTPConnection(proxy.address, timeout=timeout_s)) as tunnel:
+        tunnel.set_tunnel(host, port, headers)
+        tunnel.connect()
+        return tunnel.sock.dup()
 
 
 def _unverified(secure: ssl.SSLSocket) -> list[bytes]:

@@ -86,6 +86,10 @@ class PacedStore:
             if row.shard == shard:
                 yield row
 
+    async def count_rows(self, kinds: tuple[str, str], scope: str) -> int:
+        """See `Store.count_rows`."""
+        return sum(row.scope == scope for kind in kinds for row in self._rows(kind) if row.ord)
+
     async def list_rows(
         self,
         kind: str,

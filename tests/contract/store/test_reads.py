@@ -70,6 +70,12 @@ async def test_lists_are_ordered_over_shards_and_bounded(
     assert await _names(store, **bounds) == expected
 
 
+async def test_listed_rows_are_counted(store: Store) -> None:
+    await _listed(store)
+    assert await store.count_rows(("task", "absent"), "projects/a") == len("abcde")
+    assert await store.count_rows(("absent", "task"), "projects/a") == len("abcde")
+
+
 async def test_a_listed_row_is_read_back_whole(store: Store) -> None:
     await _listed(store)
     (row,) = await store.list_rows("task", "projects/b", limit=5)

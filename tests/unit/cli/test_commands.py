@@ -140,3 +140,22 @@ def test_dev_says_what_tasks_of_ones_own_user_can_do(monkeypatch: pytest.MonkeyP
     assert configs.first_uid(1) == 0
     assert "only root" in configs.isolation()
     assert "whatever you can" in configs.isolation()
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "submit t.yaml --timeout 5",
+        "submit t.yaml --validate-only --wait",
+        "submit t.yaml -q -o json",
+        "pool submit-native t.yaml --propagate-exit-code",
+        "plan t.yaml --wide -o json",
+        "task list --all --limit 100",
+        "token create --role node --project demo",
+        "audit verify export --region",
+    ],
+)
+def test_an_option_without_effect_is_a_usage_error(line: str) -> None:
+    result = run(*line.split())
+    assert result.exit_code == 2
+    assert "has no effect" in result.stderr

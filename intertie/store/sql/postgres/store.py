@@ -88,6 +88,11 @@ class PostgresStore:
                 return
             sql, after = self._statements.scan(from_start=False), page[-1][2]
 
+    async def count_rows(self, kinds: tuple[str, str], scope: str) -> int:
+        """See `Store.count_rows`."""
+        found = await self._connections.fetch(self._statements.count_rows, *kinds, scope)
+        return int(found[0][0])
+
     async def list_rows(
         self,
         kind: str,

@@ -1,0 +1,207 @@
+"""Every command, option, setting and task file that we tell users about exists.
+
+The texts are the documentation, the examples, and all strings in the code (help, remedies).
+"""
+
+import ast
+import importlib
+import re
+import tomllib
+from collections.abc import Iterator, Mapping
+from functools import cache
+from pathlib import Path
+from typing import get_args
+
+import pytest
+import typer
+import yaml
+from pydantic import BaseModel
+from typer.core import TyperCommand, TyperGroup
+from typer.main import get_group
+
+from intertie.cli.app import COMMANDS, app
+from intertie.model.spec import TaskSpec
+from intertie.sdk.specfile import spec_of
+from intertie.values import fields, is_value
+
+ROOT = Path(__file__).resolve().parents[3]
+SERVICES = ("federation", "regional", "edge_agent")
+PACKAGES = ("intertie", *SERVICES, "bench", "tools", "certs")
+PATTERNS = (
+    *("*.md", "Makefile", "docs/**/*.md", "certs/*.md", "proto/intertie/**/*.proto"),
+    *(f"examples/**/*.{suffix}" for suffix in ("md", "yaml", "toml", "py")),
+    *(f"{package}/**/*.py" for package in PACKAGES),
+)
+CLI = get_group(app)
+Command = TyperCommand | TyperGroup
+
+_IN_TEXT = re.compile(
+    r"(?:(?<![\w./-])|(?<=bin/))intertie +(.+?)(?=[`);#]|[.,:]\s|[.,:]?$| [|&>])",
+    re.MULTILINE,
+)
+_WITHOUT_PREFIX = re.compile(rf"`((?:{'|'.join(COMMANDS)})\s+[a-z-][^`]*)`")
+_NOT_COMMANDS = ("import", "itself", "command", "high water", "federation link ended")
+"""Prose and log messages that the two patterns above match."""
+_FENCED = re.compile(r"^ *```(\w*)\n(.*?)^ *```", re.DOTALL | re.MULTILINE)
+
+
+@cache
+def texts() -> Mapping[str, str]:
+    """Text by file; of a Python file, its strings with X for each substituted value."""
+    found = {}
+    for path in sorted(path for pattern in PATTERNS for path in ROOT.glob(pattern)):
+        text = path.read_text(encoding="utf-8")
+        if path.suffix == ".py":
+            text = "\n".join(_strings(ast.parse(text)))
+        found[str(path.relative_to(ROOT))] = text.replace("\\\n", " ")
+    return found
+
+
+def _strings(node: ast.AST) -> Iterator[str]:
+    if isinstance(node, ast.JoinedStr):
+        yield "".join(str(v.value) if isinstance(v, ast.Constant) else "X" for v in node.values)
+    elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+        yield node.value
+    else:
+        for child in ast.iter_child_nodes(node):
+            yield from _strings(child)
+
+
+def blocks(*languages: str) -> Iterator[tuple[str, str]]:
+    for file, text in texts().items():
+        yield from ((file, body) for kind, body in _FENCED.findall(text) if kind in languages)
+
+
+@cache
+def _subcommand(group: TyperGroup, name: str) -> Command | None:
+    found = group.get_command(typer.Context(group), name)
+    return found if isinstance(found, Command) else None
+
+
+def usage_errors(line: str, command: Command = CLI, *, complete: bool = False) -> Iterator[str]:
+    """What the CLI would reject. Upper case is a placeholder, and `a|b` are alternatives."""
+    words = re.sub(r"\"[^\"]*\"|'[^']*'", "X", line).replace("\\|", "|").split()
+    params = command.get_params(typer.Context(command, help_option_names=["-h", "--help"]))
+    options = {flag: param for param in params for flag in (*param.opts, *param.secondary_opts)}
+    while words:
+        word = words.pop(0).strip("[]")
+        if flag := re.match(r"--?[a-z][a-z0-9-]*", word):
+            if flag[0] not in options:
+                yield f"no option {flag[0]}"
+            elif word == flag[0] and not getattr(options[word], "is_flag", False):
+                del words[:1]
+        elif isinstance(command, TyperGroup):
+            for name in word.split("|") if word.islower() else ():
+                if below := _subcommand(command, name):
+                    yield from usage_errors(" ".join(words), below, complete=complete)
+                else:
+                    yield f"no command {name}"
+            return
+    for name, param in options.items():
+        if complete and param.required and name.startswith("--") and name not in line:
+            yield f"{name} is missing"
+
+
+@pytest.mark.parametrize(
+    "line", ["pool nodes", "task list --every", "task list --context a", "run evict ID"]
+)
+def test_a_wrong_command_line_is_detected(line: str) -> None:
+    [found] = _IN_TEXT.findall(f"Try it (intertie {line}).")
+    assert list(usage_errors(found, complete=True))
+
+
+def test_every_command_and_option_exists() -> None:
+    wrong = []
+    for file, text in texts().items():
+        unwrapped = re.sub(r"`intertie\s[^`]*`", lambda span: " ".join(span[0].split()), text)
+        for line in _IN_TEXT.findall(unwrapped) + _WITHOUT_PREFIX.findall(text):
+            if not line.startswith(_NOT_COMMANDS):
+                wrong += [f"{file}: {line}: {problem}" for problem in usage_errors(line)]
+    assert not wrong, "\n".join(wrong)
+
+
+def test_commands_in_code_blocks_have_their_required_options() -> None:
+    wrong = [
+        f"{file}: {line}: {problem}"
+        for file, body in blocks("sh", "console")
+        for line in re.findall(r"^ *(?:\S*\$ )?intertie ([^#|&\n]+)", body, re.MULTILINE)
+        for problem in usage_errors(line, complete=True)
+    ]
+    assert not wrong, "\n".join(wrong)
+
+
+def test_every_make_target_module_and_script_exists() -> None:
+    targets = re.findall(r"^([\w-]+):", texts()["Makefile"], re.MULTILINE)
+    commands = [*blocks("sh", "console")]
+    commands += [(f, span) for f, t in texts().items() for span in re.findall("`(make [^`]*)`", t)]
+    wrong = [
+        f"{file}: make {target}"
+        for file, text in commands
+        for target in re.findall(r"(?:^|[$&] )make ([a-z][\w-]*)", text, re.MULTILINE)
+        if target not in targets and not file.startswith("examples/ci-build")
+    ]
+    for file, text in texts().items():
+        for module in re.findall(r"python3? -m ([a-z_]+(?:\.\w+)*)", text):
+            if module.partition(".")[0] in PACKAGES and module.islower():
+                path = ROOT / module.replace(".", "/")
+                if not (path.with_suffix(".py").exists() or (path / "__main__.py").exists()):
+                    wrong.append(f"{file}: python -m {module}")
+        named = re.findall(r"(?<![\w/])(?:examples|bench|docs)/[\w/-]+\.(?:py|yaml|toml|md)", text)
+        wrong += [
+            f"{file}: {path}" for path in named if path.islower() and not (ROOT / path).exists()
+        ]
+    assert not wrong, "\n".join(wrong)
+
+
+def _keys(model: type, prefix: str = "") -> Iterator[str]:
+    """Dotted paths of all fields of a configuration or a task."""
+    if is_value(model):
+        hints = {field.name: field.type for field in fields(model)}
+    elif isinstance(model, type) and issubclass(model, BaseModel):
+        hints = {name: field.annotation for name, field in model.model_fields.items()}
+    else:
+        return
+    for name, hint in hints.items():
+        yield prefix + name
+        for inner in get_args(hint) or (hint,):
+            yield from _keys(inner, f"{prefix}{name}.")
+
+
+@cache
+def settings() -> list[set[str]]:
+    return [set(_keys(importlib.import_module(f"{name}.config").Config)) for name in SERVICES]
+
+
+def test_every_configuration_example_fits_one_service() -> None:
+    for file, body in blocks("toml"):
+        given = tomllib.loads(body)
+        unknown = []
+        for known in settings():
+            sections = {key.rpartition(".")[0] for key in known} & given.keys()
+            inner = {
+                f"{s}.{key}" for s in sections if isinstance(given[s], dict) for key in given[s]
+            }
+            unknown.append((given.keys() | inner) - known)
+        assert not min(unknown, key=len), file
+
+
+def test_every_setting_and_task_field_in_the_documentation_exists() -> None:
+    known = set(_keys(TaskSpec)).union(*settings())
+    sections = {key.rpartition(".")[0] for key in known} - set(PACKAGES)
+    wrong = [
+        f"{file}: {section}.{key}"
+        for file, text in texts().items()
+        if file.endswith(".md") and file != "CHANGELOG.md"
+        for section, key in re.findall(r"(?:`|--set )([a-z_.]+)\.([a-z_]+)[`:= ]", text)
+        if section in sections and f"{section}.{key}" not in known
+        if key not in {"py", "md", "toml", "yaml", "json", "key", "proto"}
+    ]
+    assert not wrong, "\n".join(wrong)
+
+
+def test_every_task_file_and_fragment_is_valid() -> None:
+    files = [(file, text) for file, text in texts().items() if file.endswith(".yaml")]
+    for file, body in (*files, *blocks("yaml")):
+        given = yaml.safe_load(body)
+        if isinstance(given, dict) and given.keys() & set(_keys(TaskSpec)):
+            spec_of(given | {"run": {"command": ["true"]} | given.get("run", {})}, file)
