@@ -2,7 +2,6 @@
 version: v2
 modules:
   - path: proto
-  - path: .tools/googleapis # copied from the installed googleapis-common-protos by tools/protocol.py
 lint:
   use:
     - STANDARD
@@ -11,7 +10,7 @@ lint:
     - RPC_RESPONSE_STANDARD_NAME # Get, Create, Update and Cancel return the resource (AIP-131 to 136)
     - RPC_REQUEST_RESPONSE_UNIQUE # for the same reason
   ignore:
-    - .tools/googleapis
+    - proto/google
   ignore_only:
     ENUM_ZERO_VALUE_SUFFIX:
       - proto/intertie/api/etcd # the numbers are etcd's, and its zeros mean something
@@ -20,4 +19,4 @@ breaking:
   use:
     - FILE
   ignore:
-    - .tools/googleapis
+    - proto/google

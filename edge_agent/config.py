@@ -143,7 +143,7 @@ class Config(Settings):
     )
     state_dir: Path = Field(description="Where the agent keeps runs, logs and blobs. Absolute.")
     identity_dir: Path = Field(
-        description="Directory with key.pem, cert.pem, chain.pem and trust.pem of the node."
+        description="Directory with key.pem, cert.pem, trust.pem and region-trust.pem."
     )
     renew: bool = Field(
         default=False,

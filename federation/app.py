@@ -14,6 +14,7 @@ from federation.adapters.enrollment import Opened, open_enrollment
 from federation.adapters.grant_reads import GrantReads
 from federation.adapters.keys import Keys, load_keys
 from federation.adapters.latencies import read_latencies
+from federation.adapters.membership import RegionMembership
 from federation.adapters.mirror import Mirror
 from federation.adapters.owning import ended, extend_leases
 from federation.adapters.prices import adopt_prices, read_prices
@@ -133,6 +134,7 @@ class Application:
         self._door: Door | None = None
         self._telemetry: TelemetryServer | None = None
         self._membership: Session | None = None
+        self._region_membership: RegionMembership | None = None
         self._grant_reads: GrantReads | None = None
         self._enrollment: Opened | None = None
         self._book: PolicyBook | None = None
@@ -190,7 +192,14 @@ class Application:
         self._links.close_all(stopping)
         if self._server is not None:
             await self._server.stop(STOP_GRACE_S)
-        for part in (self._door, self._telemetry, self._ban_news, self._evidence, self._renewal):
+        for part in (
+            self._door,
+            self._telemetry,
+            self._ban_news,
+            self._evidence,
+            self._region_membership,
+            self._renewal,
+        ):
             if part is not None:
                 await part.stop()
         for sweeper in self._sweepers:
@@ -230,6 +239,7 @@ class Application:
         await self._book.open()
         if isinstance(opened.ledger, EtcdClient):
             self._book.follow(opened.ledger)
+            self._publish_membership(opened.ledger)
         origins = Origins(self._regions, config.trust_domain)
         mirror = Mirror(
             self._store,
@@ -275,6 +285,11 @@ class Application:
         self._sweep(pump, blobs, rights, auditing)
         self._join()
         _log.info("serving", address=self.address, metrics_port=self.metrics_port)
+
+    def _publish_membership(self, etcd: EtcdClient) -> None:
+        ttl_s = self.config.etcd.ttl_seconds
+        self._region_membership = RegionMembership(etcd, self._links.incarnations, ttl_s)
+        self._region_membership.start()
 
     def _sweep(self, pump: Pump, blobs: BlobStore, rights: Rights, auditing: Auditing) -> None:
         self._sweepers = (

@@ -260,7 +260,7 @@ class Config(Settings):
     )
     identity_dir: Path | None = Field(
         default=None,
-        description="key.pem cert.pem chain.pem trust.pem; <state_dir>/identity if absent.",
+        description="key.pem cert.pem trust.pem region-trust.pem; <state_dir>/identity if absent.",
     )
     keys_dir: Path | None = Field(
         default=None,

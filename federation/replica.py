@@ -16,6 +16,7 @@ from contextlib import suppress
 from typing import Any
 
 from federation.adapters.enrollment import read_authority
+from federation.adapters.etcd import connect_etcd
 from federation.adapters.keys import load_keys
 from federation.adapters.ownership import Ownership
 from federation.adapters.replica_locations import register_location
@@ -45,7 +46,6 @@ from intertie.pki.spiffe import federation_dns_name
 from intertie.ports import Clock, FencedError, IdSource, Store, StoreUnavailableError
 from intertie.store.auditing.log import AuditLog
 from intertie.store.enrollment.session import Session, remember_incarnation
-from intertie.store.etcd.channels import read_tls
 from intertie.store.etcd.client import EtcdClient
 from intertie.store.lock import StateDirLock
 from intertie.store.open import open_store
@@ -162,7 +162,7 @@ class Replica:
             taken=self._session_taken,
             body=session_body(config.replicas.address, software()),
         )
-        self._client = EtcdClient(etcd.endpoints, tls=read_tls(etcd.ca, etcd.cert, etcd.key))
+        self._client = connect_etcd(config)
         self._ownership = Ownership(
             self._client,
             self._clock,

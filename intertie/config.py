@@ -93,11 +93,11 @@ class EtcdSection(Section):
     """Membership. Without endpoints there is no session in etcd; its loss stops no task."""
 
     endpoints: tuple[str, ...] = Field(default=(), description="host:port of each etcd member.")
-    ca: Path | None = Field(default=None, description="Trust root of etcd's certificates.")
+    ca: Path | None = Field(default=None, description="etcd's own CA, never the federation's.")
     cert: Path | None = Field(default=None, description="Our client certificate.")
     key: Path | None = Field(default=None, description="Its key.")
     ttl_seconds: int = Field(
-        default=10, gt=1, description="How long our session outlives this process."
+        default=10, gt=1, le=86_400, description="How long our session outlives this process."
     )
 
     @model_validator(mode="after")

@@ -51,6 +51,7 @@ class Reason(StrEnum):
     STORE_UNAVAILABLE = "STORE_UNAVAILABLE"
     STORE_BEHIND = "STORE_BEHIND"
     NOT_OWNER = "NOT_OWNER"
+    STREAM_EXPIRED = "STREAM_EXPIRED"
     SHUTTING_DOWN = "SHUTTING_DOWN"
     UNREACHABLE = "UNREACHABLE"
     DEADLINE_EXCEEDED = "DEADLINE_EXCEEDED"
@@ -168,6 +169,9 @@ CATALOGUE: Mapping[Reason, Entry] = {
         _PRE, Exit.REFUSED, _W, "The store is older than what was given out; it only reads."
     ),
     Reason.NOT_OWNER: Entry("UNAVAILABLE", Exit.UNAVAILABLE, _W, "Another replica owns the shard."),
+    Reason.STREAM_EXPIRED: Entry(
+        "UNAVAILABLE", Exit.UNAVAILABLE, _W, "A stream outlived the certificate that opened it."
+    ),
     Reason.SHUTTING_DOWN: Entry("UNAVAILABLE", Exit.UNAVAILABLE, _W, "The process is stopping."),
     Reason.UNREACHABLE: Entry("UNAVAILABLE", Exit.UNAVAILABLE, _W, "The server is unreachable."),
     Reason.DEADLINE_EXCEEDED: Entry(

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 
 from intertie.clock import SystemClock, SystemIds
 from intertie.drive.drive import Drive, Loaded, Logged
-from intertie.errors import IntertieError, Reason, error
+from intertie.errors import Reason, error
 from intertie.metering.sequence import LogState
 from intertie.model.guard import GuardChanged
 from intertie.model.link import RegionHello
@@ -24,7 +24,6 @@ from intertie.store.codec import encode_body
 from intertie.store.enrollment.bans import BanList
 from intertie.store.enrollment.ledger import StoreLedger
 from intertie.store.enrollment.registry import Registry
-from intertie.store.enrollment.session import Session, remember_incarnation
 from intertie.store.open import open_store
 from intertie.store.pump import Pump
 from intertie.store.sweeping.sweeper import Sweeper
@@ -47,7 +46,7 @@ from regional.adapters.blob_source import BlobSource, CheckpointRelay
 from regional.adapters.checkpoints import CheckpointIndex
 from regional.adapters.egress import Egress
 from regional.adapters.enrollment import SHARD as ENROLLMENT_SHARD
-from regional.adapters.enrollment import open_authority, outwait, session_of, session_taken
+from regional.adapters.enrollment import open_authority
 from regional.adapters.federation_link import FederationLink, Peers
 from regional.adapters.keys import Keys, load_keys
 from regional.adapters.log.publisher import Publisher
@@ -111,15 +110,12 @@ class Application:
         self._ids = ids or SystemIds()
         self._rng = random.Random(self._ids.token_hex(16))
         self.incarnation = self._ids.uuid7()
-        self._fault: IntertieError | None = None
-        self._broken = asyncio.Event()
         self._store: Store | None = None
         self._pump: Pump | None = None
         self._server: Server | None = None
         self._telemetry: TelemetryServer | None = None
         self._channels: Channels | None = None
         self._source: BlobSource | None = None
-        self._session: Session | None = None
         self._sweepers: tuple[Sweeper | Auditing, ...] = ()
         self._renewal: Renewal | None = None
         self._federation_bans = FederationBans(config.state_dir, self.bans)
@@ -163,21 +159,9 @@ class Application:
         }
 
     async def ended(self) -> None:
-        """Return when the core has stopped; raises what broke it, or who took our session."""
+        """Return when the core has stopped; raises what broke it."""
         assert self._pump is not None, "not started"
-        waits = [
-            asyncio.ensure_future(self._pump.ended()),
-            asyncio.ensure_future(self._broken.wait()),
-        ]
-        try:
-            done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-            for ended in done:
-                ended.result()
-        finally:
-            for wait in waits:
-                wait.cancel()
-        if self._fault is not None:
-            raise self._fault
+        await self._pump.ended()
 
     async def stop(self) -> None:
         """Stop serving, finish the running commit, close the store. Idempotent."""
@@ -191,7 +175,6 @@ class Application:
             self.publisher,
             self._sequencer,
             self._renewal,
-            self._session,
             *self._sweepers,
             self._telemetry,
         ):
@@ -204,7 +187,7 @@ class Application:
                 await closing.close()
         self._federation = []
         self._server = self._pump = self._store = self._channels = self._source = None
-        self.publisher = self._sequencer = self._session = self._telemetry = None
+        self.publisher = self._sequencer = self._telemetry = None
         self._sweepers = ()
 
     # --- starting --------------------------------------------------------------------------------
@@ -212,11 +195,6 @@ class Application:
     async def _start(self) -> None:
         config = self.config
         store = self._store = await asyncio.to_thread(open_store, config.store_url)
-        earlier = remember_incarnation(config.state_dir, self.incarnation)
-        self._session = session_of(
-            config, self._clock, self.incarnation, earlier, self.bans, self._session_taken
-        )
-        await outwait(self._session, config)
         self._federation_bans.load()
         identity = IdentityDirectory(config.identity_path, config.trust_domain)
         channels = self._channels = Channels(identity, self._clock, self.metrics)
@@ -250,8 +228,6 @@ class Application:
         if self.publisher is not None:
             self.publisher.start()
         self._sweepers = (*sweepers(config, pump, blobs, self._clock), auditing)
-        if self._session is not None:
-            self._session.start()
         for sweeper in self._sweepers:
             sweeper.start(self._server.clock_holds)
         self._telemetry = TelemetryServer(self.metrics.registry, self._is_healthy)
@@ -487,16 +463,11 @@ class Application:
             self._sequencer.hold()
         self._dial()
 
-    def _session_taken(self) -> None:
-        self._alarm("region_session_taken")
-        self._fault = session_taken(self.config.region)
-        self._broken.set()
-
     def _alarm(self, kind: str) -> None:
         self.metrics.counter(ALARMS, kind).inc()
 
     def _upward(self) -> Upward:
-        return Upward(self._session, self._federation, self.publisher)
+        return Upward(self._federation, self.publisher)
 
     def _is_healthy(self) -> bool:
         return self._pump is not None and self._pump.is_loaded

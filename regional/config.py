@@ -11,7 +11,7 @@ from typing import Annotated, Self
 from pydantic import AfterValidator, Field, model_validator
 from pydantic_settings import SettingsConfigDict
 
-from intertie.config import NESTED, AuditSection, EtcdSection, Millis, Section, Settings, of_text
+from intertie.config import NESTED, AuditSection, Millis, Section, Settings, of_text
 from intertie.errors import IntertieError
 from intertie.metering.dsse import StatementKey
 from intertie.metering.log.note import ED25519_COSIGNATURE, Key
@@ -346,7 +346,6 @@ class Config(Settings):
     audit: AuditSection = AuditSection()
     blob: Blob = Blob()
     beacon: Beacon = Beacon()
-    etcd: EtcdSection = EtcdSection()
     enrollment: Enrollment = Enrollment()
 
     @property

@@ -1,20 +1,16 @@
 """Lint the protocol with buf, compare it with the committed baseline, or accept a new baseline.
 
-buf reads `buf.yaml`. It cannot fetch Google's protos here, so those of the installed
-googleapis-common-protos are copied to `.tools/googleapis/` first; they are never committed.
+buf reads `buf.yaml`.
 """
 
 import argparse
-import shutil
 import subprocess
 import sys
 from collections.abc import Sequence
 
-from tools.environment import ROOT, TOOLS, buf_program
-from tools.stubs import google_protos
+from tools.environment import ROOT, buf_program
 
 BASELINE = "proto/baseline/v1.binpb"
-GOOGLE_FOLDERS = ("google/rpc", "google/type", "google/api")
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -22,7 +18,6 @@ def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m tools.protocol", description=__doc__)
     parser.add_argument("action", choices=("lint", "breaking", "baseline"))
     options = parser.parse_args(arguments)
-    copy_google_protos()
     if options.action == "lint":
         return buf("lint", "proto")
     if options.action == "breaking":
@@ -37,17 +32,6 @@ def main(arguments: Sequence[str]) -> int:
 def buf(*arguments: str) -> int:
     """Run buf in the repository's root."""
     return subprocess.run([str(buf_program()), *arguments], cwd=ROOT, check=False).returncode
-
-
-def copy_google_protos() -> None:
-    """Copy what our protos may import from Google, as a module that buf can read."""
-    target = TOOLS / "googleapis"
-    for folder in GOOGLE_FOLDERS:
-        for source in sorted((google_protos() / folder).glob("*.proto")):
-            copy = target / folder / source.name
-            if not copy.exists() or copy.read_bytes() != source.read_bytes():
-                copy.parent.mkdir(parents=True, exist_ok=True)
-                shutil.copyfile(source, copy)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """Generate the Python stubs from `proto/`, or with `--check` say whether the committed ones differ.
 
 A proto's path is its Python path: `proto/intertie/api/x/v1/y.proto` becomes
-`intertie/api/x/v1/y_pb2.py`. Google's files come from installed packages and are not copied here.
+`intertie/api/x/v1/y_pb2.py`. Stubs for `proto/google` come from googleapis-common-protos.
 """
 
 import argparse
@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from importlib.resources import files
 from pathlib import Path
 
-import google.rpc
 from grpc_tools import protoc
 
 from tools.environment import ROOT
@@ -37,10 +36,10 @@ def main(arguments: Sequence[str]) -> int:
 
 def generate(target: Path) -> None:
     """Run protoc over every proto file, writing below `target`."""
-    sources = sorted(str(path.relative_to(PROTO)) for path in PROTO.rglob("*.proto"))
+    sources = sorted(str(path.relative_to(PROTO)) for path in PROTO.glob("intertie/**/*.proto"))
     if not sources:
         return
-    includes = [f"-I{PROTO}", f"-I{google_protos()}", f"-I{files('grpc_tools') / '_proto'}"]
+    includes = [f"-I{PROTO}", f"-I{files('grpc_tools') / '_proto'}"]
     outputs = [f"--{kind}_out={target}" for kind in ("python", "pyi", "grpc_python")]
     status = protoc.main(["protoc", *includes, *outputs, *sources])
     if status != 0:
@@ -52,11 +51,6 @@ def generate(target: Path) -> None:
 def defines_no_service(grpc_stub: Path) -> bool:
     """True where protoc wrote a gRPC stub for a file that defines no service."""
     return "class " not in grpc_stub.read_text(encoding="utf-8")
-
-
-def google_protos() -> Path:
-    """The folder above `google/rpc/*.proto` in the installed googleapis-common-protos."""
-    return Path(next(iter(google.rpc.__path__))).parent.parent
 
 
 def contents(base: Path) -> dict[str, str]:

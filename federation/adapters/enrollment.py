@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from cryptography import x509
 
+from federation.adapters.etcd import connect_etcd
 from federation.config import Config
 from intertie.errors import Reason, error
 from intertie.pki.authority import Authority, root_pin
@@ -15,8 +16,6 @@ from intertie.pki.load import load
 from intertie.ports import Store
 from intertie.store.enrollment.bans import BanList
 from intertie.store.enrollment.ledger import Ledger, StoreLedger
-from intertie.store.etcd.channels import read_tls
-from intertie.store.etcd.client import EtcdClient
 
 SHARD = 80
 """Of our store, where there is no etcd; far from those of tasks and of the mirror."""
@@ -41,7 +40,7 @@ async def open_enrollment(config: Config, store: Store, bans: Bans) -> Opened:
         banned = BanList(ledger, bans)
         await banned.load()
         return Opened(ledger, banned, authority, _nothing)
-    client = EtcdClient(etcd.endpoints, tls=read_tls(etcd.ca, etcd.cert, etcd.key))
+    client = connect_etcd(config)
     return Opened(client, BanList(client, bans), authority, client.close)
 
 

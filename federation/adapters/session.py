@@ -2,12 +2,11 @@
 
 from collections.abc import Callable
 
+from federation.adapters.etcd import connect_etcd
 from federation.config import Config
 from intertie.pki.bans import Bans
 from intertie.ports import Clock
 from intertie.store.enrollment.session import Session
-from intertie.store.etcd.channels import read_tls
-from intertie.store.etcd.client import EtcdClient
 
 
 def seek_session(
@@ -23,7 +22,7 @@ def seek_session(
     """Begin to seek it, in the background; see `Session` for the arguments."""
     etcd = config.etcd
     session = Session(
-        EtcdClient(etcd.endpoints, tls=read_tls(etcd.ca, etcd.cert, etcd.key)),
+        connect_etcd(config),
         clock,
         f"replicas/{config.replica}/session",
         incarnation,

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from federation.domain.events import Send
 from federation.domain.fleet import MS
 from federation.domain.lifecycle import LIVE_STATE
-from federation.domain.region_record import missing
+from federation.domain.region_record import missing, restricting_admin, restriction_error
 from intertie.drive.effects import Erase, Fail, Reply, Write
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.link import CancelRun
@@ -128,6 +128,8 @@ class Drains:
         record = core.records[event.region]
         if record.state is not RegionState.DRAINING:
             core.states.set(record, RegionState.DRAINING, event.reason, event.actor)
+        else:
+            core.write_region(changed(record, restricted_by=restricting_admin(record, event.actor)))
         assert core.records[event.region].state is RegionState.DRAINING, "no new tasks from here on"
         assert event.wait_ms >= 0, "a deadline lies ahead"
         now_ms = core.now.utc_ms
@@ -158,6 +160,9 @@ class Drains:
         if drain.state is DrainState.RUNNING:
             record = core.records[event.region]
             assert record.state is RegionState.DRAINING, "another decision would have ended it"
+            if refused := restriction_error(record, event.actor):
+                core.emit(Fail(event.ticket, refused))
+                return
             core.states.set(record, RegionState.CORDONED, event.reason, event.actor)
             drain = self.by_key[drain.key]
             assert drain.state is DrainState.CANCELLED, "another decision ends a drain"

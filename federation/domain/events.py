@@ -129,13 +129,10 @@ class Heard(Value, frozen=True, kw_only=True):
 
 
 class EtcdSeen(Value, frozen=True, kw_only=True):
-    """What etcd says: whether it answers, whether our session stands, which regions have one, and
-    the newest mark that was kept there.
-    """
+    """Whether etcd responds, whether our session exists, and the newest mark stored there."""
 
     answers: bool = True
     has_session: bool = True
-    living: frozenset[str] = frozenset()
     mark: HighWater | None = None
 
 

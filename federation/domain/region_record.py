@@ -20,7 +20,8 @@ class RegionRecord(Value, frozen=True, kw_only=True):
     `lease_ms` is the longest lease that it may hold: it grows before such a lease is granted, and
     shrinks when every longer one is over. `until_ms` is when a cordon ends by itself, 0 = never.
     `recalled` is the newest generation of the store in which it has told all that it was assigned,
-    `admitted` the one in which it was admitted.
+    `admitted` the one in which it was admitted. `restricted_by` is the administrator whose cordon
+    or drain is in force, if any.
     """
 
     id: str
@@ -37,6 +38,7 @@ class RegionRecord(Value, frozen=True, kw_only=True):
     until_ms: int = 0
     recalled: int = 1
     admitted: int = 1
+    restricted_by: str = ""
 
 
 def missing(region: str, known: Iterable[str], name: str = "") -> IntertieError:
@@ -91,4 +93,20 @@ def attached(before: RegionRecord | None, hello: RegionHello, now_ms: int) -> Re
         software=hello.software,
         log_vkeys=keys,
         seen_ms=now_ms,
+    )
+
+
+def restricting_admin(record: RegionRecord, actor: str) -> str:
+    """Return `restricted_by` after `actor`, a SPIFFE ID, has cordoned or drained the region."""
+    return actor if "/admin/" in actor else record.restricted_by
+
+
+def restriction_error(record: RegionRecord, actor: str) -> IntertieError | None:
+    """Refuse an operator who would lift or shorten an administrator's cordon or drain."""
+    if not record.restricted_by or "/operator/" not in actor:
+        return None
+    return error(
+        Reason.PERMISSION_DENIED,
+        f"{record.id} was cordoned or drained by {record.restricted_by}.",
+        remedy=f"Ask an administrator to run: intertie region uncordon {record.id}",
     )

@@ -12,7 +12,12 @@ from federation.domain.drains import CancelDrain, CreateDrain, Drain, Drains
 from federation.domain.events import LinkDown
 from federation.domain.fleet import MS
 from federation.domain.payers import region_refusal
-from federation.domain.region_record import RegionRecord, missing
+from federation.domain.region_record import (
+    RegionRecord,
+    missing,
+    restricting_admin,
+    restriction_error,
+)
 from intertie.drive.effects import Fail, Reply
 from intertie.drive.timers import earliest
 from intertie.errors import IntertieError, Reason, error
@@ -141,6 +146,9 @@ class States:
         if record is None:
             core.emit(Fail(event.ticket, missing(event.region, core.records)))
             return
+        if refused := restriction_error(record, event.actor):
+            core.emit(Fail(event.ticket, refused))
+            return
         if record.state is not event.to:
             if event.to not in REGION_TRANSITIONS[record.state]:
                 core.emit(Fail(event.ticket, _wrong(record, event.to)))
@@ -148,7 +156,10 @@ class States:
             self.set(record, event.to, event.reason, event.actor)
         if event.to is RegionState.CORDONED:
             until_ms = core.now.utc_ms + event.for_ms if event.for_ms else 0
-            core.write_region(changed(core.records[event.region], until_ms=until_ms))
+            restricted_by = restricting_admin(record, event.actor)
+            core.write_region(
+                changed(core.records[event.region], until_ms=until_ms, restricted_by=restricted_by)
+            )
             self._schedule()
         core.emit(Reply(event.ticket, core.records[event.region]))
 
@@ -164,6 +175,7 @@ class States:
             state_actor=actor,
             state_ms=core.now.utc_ms,
             until_ms=0,
+            restricted_by="" if to is RegionState.ACTIVE else restricting_admin(record, actor),
         )
         core.write_region(after)
         if record.state is RegionState.DRAINING:

@@ -1,4 +1,8 @@
-"""Certificate authorities: the federation's root and the regional CAs that it name-constrains.
+"""Certificate authorities, in two separate hierarchies (ADR 11).
+
+The federation root certifies replicas and users. The regions root certifies the name-constrained CA
+of each region, and only replicas trust it, for client certificates. A region's server is verified
+against that region's own CA (`region_trust_pem`).
 
 Keys are ECDSA P-256, which every TLS library accepts (BoringSSL offers no Ed25519 by default).
 The constraint holds a region to its own trust domain for URIs and host names. BoringSSL cannot
@@ -7,11 +11,12 @@ Must not write files and must not issue leaves (`issue`).
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from ipaddress import ip_address, ip_network
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
@@ -27,7 +32,9 @@ ALL_ADDRESSES = (ip_network("0.0.0.0/0"), ip_network("::/0"))
 class Authority:
     """A CA: its key, its certificate, and the certificates above it except the root itself.
 
-    `federation` is the federation's trust domain; `region` is None for the root.
+    `federation` is the federation's trust domain; `region` is None for the federation's CAs.
+    `root` is the federation root, also in a region's CA, which does not chain to it.
+    `region_issuer` is set in the federation's CAs: their counterpart under the regions root.
     """
 
     key: ec.EllipticCurvePrivateKey
@@ -36,6 +43,7 @@ class Authority:
     root: x509.Certificate
     federation: str
     region: str | None
+    region_issuer: "Authority | None" = None
 
     @property
     def trust_domain(self) -> str:
@@ -58,10 +66,14 @@ def utc(ms: int) -> datetime:
 def create_root(
     federation: str, now: Now, *, key: ec.EllipticCurvePrivateKey | None = None
 ) -> Authority:
-    """Make the root of a federation."""
+    """Create the federation root, with the regions root as its `region_issuer`."""
     check_trust_domain(federation)
-    key = key or new_key()
-    name = _name(f"root of {federation}")
+    root = _root("root", federation, key or new_key(), now)
+    return replace(root, region_issuer=_root("regions root", federation, new_key(), now))
+
+
+def _root(title: str, federation: str, key: ec.EllipticCurvePrivateKey, now: Now) -> Authority:
+    name = _name(f"{title} of {federation}")
     builder = _ca(name, name, key.public_key(), now, CA_LIFE_MS, path_length=2)
     # X509-SVID section 4.2: a signing certificate may name its trust domain. Whoever joins with
     # nothing but the hash of this key learns the domain from it, and from no leaf.
@@ -79,9 +91,20 @@ def create_intermediate(root: Authority, now: Now) -> Authority:
     """
     assert root.region is None, "only the root makes intermediates"
     assert not root.chain, "an intermediate below an intermediate"
+    issuer = _intermediate("regions signer", region_issuer(root), now)
+    return replace(_intermediate("signer", root, now), region_issuer=issuer)
+
+
+def region_issuer(authority: Authority) -> Authority:
+    """Return the CA that certifies regions on behalf of the federation's root or intermediate."""
+    assert authority.region_issuer is not None, "only the federation's CAs certify regions"
+    return authority.region_issuer
+
+
+def _intermediate(title: str, root: Authority, now: Now) -> Authority:
     key = new_key()
     builder = _ca(
-        _name(f"signer of {root.federation}"),
+        _name(f"{title} of {root.federation}"),
         root.cert.subject,
         key.public_key(),
         now,
@@ -102,7 +125,7 @@ def create_regional(
     hosts: Sequence[str] = (),
     key: ec.EllipticCurvePrivateKey | None = None,
 ) -> Authority:
-    """Make a regional CA under `root`, held by the region's operator.
+    """Make a regional CA under the regions root, held by the region's operator.
 
     Args:
         root: the federation's root, or its intermediate.
@@ -114,7 +137,8 @@ def create_regional(
     assert root.region is None, "only the root makes regional CAs"
     key = key or new_key()
     cert = sign_regional(root, region, key.public_key(), now, hosts=hosts)
-    return Authority(key, cert, (cert, *root.chain), root.root, root.federation, region)
+    chain = (cert, *region_issuer(root).chain)
+    return Authority(key, cert, chain, root.root, root.federation, region)
 
 
 def sign_regional(
@@ -127,9 +151,10 @@ def sign_regional(
 ) -> x509.Certificate:
     """Certify a region's CA key, which may have been made elsewhere."""
     domain = region_trust_domain(region, root.federation)
+    issuer = region_issuer(root)
     builder = _ca(
         _name(f"CA of {domain}"),
-        root.cert.subject,
+        issuer.cert.subject,
         public_key,
         now,
         REGIONAL_CA_LIFE_MS,
@@ -137,9 +162,45 @@ def sign_regional(
     )
     builder = builder.add_extension(_constraint(domain, hosts), critical=True)
     builder = builder.add_extension(
-        x509.AuthorityKeyIdentifier.from_issuer_public_key(root.key.public_key()), critical=False
+        x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer.key.public_key()), critical=False
     )
-    return builder.sign(root.key, hashes.SHA256())
+    return builder.sign(issuer.key, hashes.SHA256())
+
+
+def region_trust_pem(authority: Authority) -> bytes:
+    """Return the trust anchor for regional identities, as PEM.
+
+    For the federation's CA this is the regions root. For a region's CA it is a self-signed copy of
+    its own certificate, because not every TLS library accepts an intermediate as an anchor.
+    """
+    if authority.region is None:
+        return region_issuer(authority).root.public_bytes(serialization.Encoding.PEM)
+    cert = authority.cert
+    # Like the federation root, it gives a joining node the federation's trust domain.
+    uri = x509.UniformResourceIdentifier(f"spiffe://{authority.federation}")
+    builder = (
+        x509.CertificateBuilder()
+        .subject_name(cert.subject)
+        .issuer_name(cert.subject)
+        .public_key(authority.key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(cert.not_valid_before_utc)
+        .not_valid_after(cert.not_valid_after_utc)
+        .add_extension(x509.SubjectAlternativeName([uri]), critical=False)
+    )
+    for extension in cert.extensions:
+        if not isinstance(extension.value, x509.AuthorityKeyIdentifier):
+            builder = builder.add_extension(extension.value, extension.critical)
+    return builder.sign(authority.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+
+
+def is_issued_by(cert: x509.Certificate, issuer: x509.Certificate) -> bool:
+    """Whether `cert` names `issuer` and carries its signature. Checks nothing else."""
+    try:
+        cert.verify_directly_issued_by(issuer)
+    except (ValueError, TypeError, InvalidSignature):
+        return False
+    return True
 
 
 def root_pin(root: x509.Certificate) -> str:

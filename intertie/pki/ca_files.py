@@ -1,8 +1,10 @@
 """A certificate authority on disk, held by whoever runs it: `ca-key.pem ca.pem chain.pem root.pem`.
 
+A CA of the federation keeps the CA that certifies regions in the subdirectory `regions/`.
 Must not issue anything; `authority` makes a CA, this writes and reads it.
 """
 
+from dataclasses import replace
 from pathlib import Path
 
 from cryptography import x509
@@ -20,6 +22,7 @@ from intertie.pki.load import key_to_pem, load_tls_key
 from intertie.pki.spiffe import check_trust_domain, region_trust_domain
 
 CA_KEY, CA_CERT, CHAIN, ROOT_CERT = "ca-key.pem", "ca.pem", "chain.pem", "root.pem"
+REGION_ISSUER = "regions"
 _RESTORE = "Restore the directory of the CA, or make it anew with intertie ca init."
 
 
@@ -32,6 +35,8 @@ def write_authority(path: Path, authority: Authority) -> None:
     make_private_directory(path)
     write_private(path / CA_KEY, key_to_pem(authority.key), replace=False)
     write_certificates(path, authority)
+    if authority.region_issuer is not None:
+        write_authority(path / REGION_ISSUER, authority.region_issuer)
 
 
 def write_certificates(path: Path, authority: Authority) -> None:
@@ -50,14 +55,24 @@ def load_authority(path: Path, federation: str, region: str | None = None) -> Au
     check_trust_domain(federation)
     if region is not None:
         region_trust_domain(region, federation)
+        return _load(path, federation, region)
+    authority = _load(path, federation, None)
+    if not (path / REGION_ISSUER).is_dir():
+        raise unusable(
+            path,
+            f"is not a CA of the federation: it has no directory {REGION_ISSUER}/",
+            f"For the CA of a region, pass --region. Otherwise: {_RESTORE}",
+        )
+    return replace(authority, region_issuer=_load(path / REGION_ISSUER, federation, None))
+
+
+def _load(path: Path, federation: str, region: str | None) -> Authority:
     key = load_tls_key(path / CA_KEY, read_private(path / CA_KEY))
     cert = _certificate(path / CA_CERT)
     chain = _chain(path / CHAIN)
     root = _certificate(path / ROOT_CERT)
     if key.public_key() != cert.public_key():
         raise unusable(path / CA_KEY, f"is not the key of {path / CA_CERT}", _RESTORE)
-    if not chain and cert != root:
-        chain = (cert,)  # written by a version that kept no chain
     return Authority(key, cert, chain, root, federation, region)
 
 

@@ -65,6 +65,21 @@ class PeerCheck:
                 remedy="Ask an administrator of the federation.",
             )
 
+    def check_stream(self, identity: Identity, now: Now) -> None:
+        """Like `still_good`, for an open stream.
+
+        Raises:
+            IntertieError: STREAM_EXPIRED instead of CERTIFICATE_EXPIRED. Clients retry it, because
+                they have usually renewed their certificate since they opened the stream.
+        """
+        if now.utc_ms >= identity.not_after_ms:
+            raise error(
+                Reason.STREAM_EXPIRED,
+                f"The certificate with which {identity} opened this stream has expired.",
+                remedy="Reconnect with the renewed certificate.",
+            )
+        self.still_good(identity, now)
+
     def _read_or_problem(self, leaf_pem: bytes) -> Identity | tuple[str, str]:
         # A problem is kept too: a peer that retries with a bad leaf must not cost a parse a try.
         try:

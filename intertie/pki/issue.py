@@ -15,9 +15,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from intertie.errors import Reason, error, invalid
-from intertie.pki.authority import Authority, is_address, utc
+from intertie.pki.authority import Authority, is_address, region_trust_pem, utc
 from intertie.pki.profile import BACKDATE_MS, LEAF_LIFE_MS
-from intertie.pki.spiffe import SERVING_ROLES, SpiffeId
+from intertie.pki.spiffe import SERVING_ROLES, Role, SpiffeId
 from intertie.ports import Now
 
 MAX_CSR_BYTES = 16 * 1024
@@ -32,6 +32,7 @@ class Issued:
     trust_pem: bytes
     serial: str
     not_after_ms: int
+    region_trust_pem: bytes = b""
 
 
 def public_key_of_csr(csr_pem: bytes) -> ec.EllipticCurvePublicKey:
@@ -93,12 +94,14 @@ def issue(
     if since_ms is not None:
         begin_ms = min(begin_ms, since_ms)
     cert = build_leaf(authority, spiffe_id, public_key, (begin_ms, now.utc_ms + life_ms), hosts)
+    has_regional_peers = spiffe_id.region is not None or spiffe_id.role is Role.FEDERATION
     return Issued(
         cert_pem=_pem(cert),
         chain_pem=b"".join(_pem(above) for above in authority.chain),
         trust_pem=_pem(authority.root),
         serial=f"{cert.serial_number:x}",
         not_after_ms=(now.utc_ms + life_ms) // 1000 * 1000,
+        region_trust_pem=region_trust_pem(authority) if has_regional_peers else b"",
     )
 
 

@@ -1,4 +1,9 @@
-"""An identity on disk: `key.pem cert.pem chain.pem trust.pem` in one directory.
+"""An identity on disk, in one directory.
+
+    key.pem           the private key
+    cert.pem          the certificate, followed by its intermediates
+    trust.pem         the federation root
+    region-trust.pem  members of a region: that region's CA; replicas: the regions root
 
 Every error names the file and what to do about it. Rotation replaces the files one by one, the
 certificate last; a reader that sees a key and a certificate which do not match keeps what it has.
@@ -22,8 +27,9 @@ from intertie.pki.files import (
 )
 from intertie.pki.identity import Identity
 from intertie.pki.issue import Issued
+from intertie.pki.spiffe import Role
 
-KEY, CERT, CHAIN, TRUST = "key.pem", "cert.pem", "chain.pem", "trust.pem"
+KEY, CERT, TRUST, REGION_TRUST = "key.pem", "cert.pem", "trust.pem", "region-trust.pem"
 _ISSUE = "Issue the identity again (intertie ca issue)."
 
 
@@ -33,14 +39,9 @@ class Credentials:
 
     key_pem: bytes
     cert_pem: bytes
-    chain_pem: bytes
     trust_pem: bytes
+    region_trust_pem: bytes
     identity: Identity
-
-    @property
-    def cert_chain_pem(self) -> bytes:
-        """Leaf first, then what is above it up to but without the root."""
-        return self.cert_pem + self.chain_pem
 
 
 class IdentityDirectory:
@@ -77,7 +78,7 @@ class IdentityDirectory:
 
     def _read_stamp(self) -> tuple[tuple[int, int], ...]:
         stamps = []
-        for name in (CERT, TRUST):
+        for name in (CERT, TRUST, REGION_TRUST):
             try:
                 status = (self.path / name).stat()
             except OSError:
@@ -95,15 +96,17 @@ def load(path: Path, federation: str) -> Credentials:
     """
     key_pem = read_private(path / KEY)
     cert_pem = read_public(path / CERT)
-    chain_pem = read_public(path / CHAIN) if (path / CHAIN).exists() else b""
     trust_pem = read_public(path / TRUST)
     leaf = _certificates(path / CERT, cert_pem)[0]
-    if chain_pem.strip():
-        _certificates(path / CHAIN, chain_pem)
     _certificates(path / TRUST, trust_pem)
     if load_tls_key(path / KEY, key_pem).public_key() != leaf.public_key():
         raise unusable(path / KEY, f"is not the key of {path / CERT}", _ISSUE)
-    return Credentials(key_pem, cert_pem, chain_pem, trust_pem, read_leaf(cert_pem, federation))
+    identity = read_leaf(cert_pem, federation)
+    region_trust_pem = b""
+    if identity.region is not None or identity.role is Role.FEDERATION:
+        region_trust_pem = read_public(path / REGION_TRUST)
+        _certificates(path / REGION_TRUST, region_trust_pem)
+    return Credentials(key_pem, cert_pem, trust_pem, region_trust_pem, identity)
 
 
 def load_tls_key(path: Path, pem: bytes) -> ec.EllipticCurvePrivateKey:
@@ -118,12 +121,13 @@ def load_tls_key(path: Path, pem: bytes) -> ec.EllipticCurvePrivateKey:
 
 
 def write_identity(path: Path, key: ec.EllipticCurvePrivateKey, issued: Issued) -> None:
-    """Write or rotate the four files; the certificate last, as its change is what readers watch."""
+    """Write or rotate the files; the certificate last, as its change is what readers watch."""
     make_private_directory(path)
     write_private(path / TRUST, issued.trust_pem)
-    write_private(path / CHAIN, issued.chain_pem)
+    if issued.region_trust_pem:
+        write_private(path / REGION_TRUST, issued.region_trust_pem)
     write_private(path / KEY, key_to_pem(key))
-    write_private(path / CERT, issued.cert_pem)
+    write_private(path / CERT, issued.cert_pem + issued.chain_pem)
 
 
 def key_to_pem(key: ec.EllipticCurvePrivateKey) -> bytes:

@@ -36,6 +36,8 @@ LEAF_LIFE_MS: Mapping[Role, int] = {
 def renew_at_ms(not_before_ms: int, not_after_ms: int, random: Random) -> int:
     """When to renew: between half and two thirds of the life after issue, spread by chance."""
     issued_ms = not_before_ms + BACKDATE_MS
+    if issued_ms >= not_after_ms:  # a short certificate from a CA that does not backdate
+        issued_ms = not_before_ms
     life_ms = not_after_ms - issued_ms
     assert life_ms > 0, "a certificate ends after it was issued"
     return issued_ms + round(life_ms * random.uniform(1 / 2, 2 / 3))

@@ -23,14 +23,14 @@ from tenacity import (
 )
 
 from intertie.clock import SystemClock
-from intertie.errors import IntertieError
+from intertie.errors import IntertieError, Reason
 from intertie.pki.join.again import ended
 from intertie.pki.load import IdentityDirectory
 from intertie.ports import Clock
 from intertie.sdk.membership.renewing import OwnRenewal
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
-from intertie.transport.failure import error_from_rpc, told_why, unanswered
+from intertie.transport.failure import told_why, unanswered
 
 M = TypeVar("M")
 
@@ -39,6 +39,8 @@ OnRetry = Callable[[IntertieError], None]
 
 _UNTRUSTED = ("CERTIFICATE_VERIFY_FAILED", "Hostname Verification")
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.1, 2.0
+_HEALTHY_NS = 60 * 10**9
+"""A stream that stayed open this long was working, even if it had nothing to deliver."""
 
 # Finished grpc.aio calls sit in reference cycles. Unless they are collected before the interpreter
 # finalizes, gRPC delays the exit of the user's program by two seconds (see process/leaving.py).
@@ -52,7 +54,7 @@ class Endpoint:
     Args:
         target: `host:port`.
         server_name: DNS name in the server's certificate, whatever is dialled.
-        identity: directory with key.pem, cert.pem, chain.pem, trust.pem.
+        identity: directory with key.pem, cert.pem, trust.pem.
         trust_domain: the federation's trust domain.
     """
 
@@ -191,6 +193,7 @@ class Connection:
         give_up_ns: int | None = None
         pause_s = _FIRST_PAUSE_S
         while True:
+            opened_ns = self.clock.now().boot_ns
             try:
                 async with aclosing(reopen()) as stream:
                     async for message in stream:
@@ -200,6 +203,12 @@ class Connection:
                     return
             except IntertieError as problem:
                 now_ns = self.clock.now().boot_ns
+                if problem.reason is Reason.STREAM_EXPIRED:  # routine, not an outage
+                    give_up_ns = None
+                    await asyncio.sleep(_FIRST_PAUSE_S)
+                    continue
+                if now_ns - opened_ns > _HEALTHY_NS:
+                    give_up_ns = None
                 give_up_ns = give_up_ns or now_ns + patience_ns
                 if not is_unavailable(problem) or now_ns >= give_up_ns:
                     raise
@@ -224,7 +233,7 @@ class Connection:
             raise self._error(failure) from failure
 
     def _error(self, failure: grpc.aio.AioRpcError) -> IntertieError:
-        return unanswered(error_from_rpc(failure, [self.endpoint.target]), self.endpoint.target)
+        return unanswered(self._channels.told(failure), self.endpoint.target)
 
     def _stub(self, make: MakeStub) -> Any:  # noqa: ANN401 - a generated stub
         if not self._looking:

@@ -5,7 +5,7 @@
     [contexts.dev]
     endpoint = "127.0.0.1:7400"          # the federation
     trust_domain = "intertie.example"
-    identity = "~/.config/intertie/dev"  # key.pem cert.pem chain.pem trust.pem
+    identity = "~/.config/intertie/dev"  # key.pem cert.pem trust.pem
     project = "vision"                   # only if the identity does not say one
 
     [contexts.dev.region]                # only for operators
@@ -50,7 +50,6 @@ class RegionAccess:
     id: str
     endpoint: str
     identity: str
-    server_name: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,7 +91,7 @@ class Context:
         scheduler = parse(f"spiffe://{domain}/scheduler", self.trust_domain)
         return Endpoint(
             target=self.region.endpoint,
-            server_name=self.region.server_name or scheduler.dns_name,
+            server_name=scheduler.dns_name,
             identity=Path(self.region.identity).expanduser(),
             trust_domain=self.trust_domain,
         )
@@ -217,7 +216,7 @@ def _lines(contexts: Contexts) -> Iterator[str]:
         if context.region is not None:
             yield ""
             yield f"[contexts.{_quoted(name)}.region]"
-            for key in ("id", "endpoint", "server_name", "identity"):
+            for key in ("id", "endpoint", "identity"):
                 if getattr(context.region, key):
                     yield f"{key} = {_quoted(getattr(context.region, key))}"
         if context.beacons:

@@ -6,6 +6,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from ipaddress import ip_address
 from pathlib import Path
 
 from cryptography import x509
@@ -14,7 +15,14 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from intertie.clock import SystemClock
-from intertie.pki.authority import Authority, create_regional, create_root, new_key, utc
+from intertie.pki.authority import (
+    Authority,
+    create_regional,
+    create_root,
+    new_key,
+    region_trust_pem,
+    utc,
+)
 from intertie.pki.bans import Bans
 from intertie.pki.check import PeerCheck
 from intertie.pki.issue import Issued, issue
@@ -36,6 +44,8 @@ class Forgery:
 
     uris: Sequence[str]
     dns: Sequence[str] = ()
+    addresses: Sequence[str] = ()
+    common_name: str = "Forger"
     ca: bool = False
     starts_in_ms: int = -BACKDATE_MS
     ends_in_ms: int = HOUR_MS
@@ -113,6 +123,7 @@ class FederationPki:
             trust_pem=self.root.root.public_bytes(serialization.Encoding.PEM),
             serial=f"{cert.serial_number:x}",
             not_after_ms=0,
+            region_trust_pem=region_trust_pem(authority),
         )
         return self._written(key, issued, None)
 
@@ -151,6 +162,7 @@ def _forged(
 ) -> x509.Certificate:
     names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri) for uri in forgery.uris]
     names += [x509.DNSName(name) for name in forgery.dns]
+    names += [x509.IPAddress(ip_address(address)) for address in forgery.addresses]
     usage = x509.KeyUsage(
         digital_signature=True,
         content_commitment=False,
@@ -164,7 +176,7 @@ def _forged(
     )
     builder = (
         x509.CertificateBuilder()
-        .subject_name(x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "Forger")]))
+        .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, forgery.common_name)]))
         .issuer_name(authority.cert.subject)
         .public_key(public_key)
         .serial_number(x509.random_serial_number())

@@ -1,12 +1,14 @@
 """Channels that outlive certificates: built anew when the identity rotates, old ones closed.
 
 gRPC has no reload on the client's side, and an expired client goes on working on an open connection
-until the server cuts it. So the directory is looked at every `LOOK_S` seconds; whoever asks for a
-channel afterwards gets one with the new leaf, and calls on the old one have `GRACE_S` to end.
+until the server cuts it. The directory is checked every `LOOK_S` seconds, and new calls use the new
+certificate. A replaced channel stays open until its certificate has expired: closing it would raise
+CancelledError in its callers, whereas the server ends their streams with a retryable error.
 """
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -15,6 +17,7 @@ import grpc.aio
 from intertie.errors import IntertieError, Reason
 from intertie.pki.join.again import ended
 from intertie.pki.load import IdentityDirectory
+from intertie.pki.profile import MAX_SKEW_MS
 from intertie.ports import Clock
 from intertie.telemetry.logs import logger
 from intertie.telemetry.metrics import CERTIFICATE_END, CHANNELS_REBUILT
@@ -26,7 +29,7 @@ if TYPE_CHECKING:  # clients do not load prometheus_client
     from intertie.telemetry.registry import Metrics
 
 LOOK_S = 10.0
-GRACE_S = 30.0
+
 
 Stub = TypeVar("Stub")
 
@@ -47,7 +50,6 @@ class Channels:
         clock: told to servers with each call.
         metrics: where rebuilding is counted; clients have none.
         options: bounds and timings of the channels.
-        grace_s: how long calls on a replaced channel may last.
     """
 
     def __init__(
@@ -57,17 +59,16 @@ class Channels:
         metrics: "Metrics | None" = None,
         *,
         options: ChannelOptions = ChannelOptions(),
-        grace_s: float = GRACE_S,
     ) -> None:
         self._identity = identity
         self._clock = clock
         self._metrics = metrics
         self._options = options
-        self._grace_s = grace_s
         self._credentials = identity.current
         self._tell_end()
         self._open: dict[tuple[str, str], _Open] = {}
-        self._closing: set[asyncio.Task[None]] = set()
+        self._replaced: dict[grpc.aio.Channel, int] = {}
+        """When to close each replaced channel, in UTC milliseconds."""
         self._looking: asyncio.Task[None] | None = None
 
     def start(self, look_s: float = LOOK_S) -> None:
@@ -90,8 +91,13 @@ class Channels:
     def told(self, failure: grpc.aio.AioRpcError) -> IntertieError:
         """The error of a failed call; that our certificate has ended, if that may be why."""
         problem = error_from_rpc(failure, [target for target, _ in self._open])
-        if problem.reason not in (Reason.UNREACHABLE, Reason.CERTIFICATE_EXPIRED):
+        if problem.reason not in (
+            Reason.UNREACHABLE,
+            Reason.CERTIFICATE_EXPIRED,
+            Reason.STREAM_EXPIRED,
+        ):
             return problem
+        self._refresh_if_expired()
         return ended(self._identity, self._clock.now()) or problem
 
     def refresh(self) -> bool:
@@ -103,15 +109,15 @@ class Channels:
         self._identity.refresh()
         if self._identity.current is self._credentials:
             return False
+        # The server's clock may be behind ours.
+        close_ms = self._credentials.identity.not_after_ms + MAX_SKEW_MS
         self._credentials = self._identity.current
         self._tell_end()
         replaced, self._open = self._open, {}
         for entry in replaced.values():
             if self._metrics is not None:
                 self._metrics.counter(CHANNELS_REBUILT).inc()
-            task = asyncio.create_task(entry.channel.close(self._grace_s))
-            self._closing.add(task)
-            task.add_done_callback(self._closing.discard)
+            self._replaced[entry.channel] = close_ms
         return True
 
     async def close(self) -> None:
@@ -119,10 +125,8 @@ class Channels:
         if self._looking is not None:
             self._looking.cancel()
             await asyncio.gather(self._looking, return_exceptions=True)
-        for task in self._closing:
-            task.cancel()
-        await asyncio.gather(*self._closing, return_exceptions=True)
-        channels = [entry.channel for entry in self._open.values()]
+        channels = [*self._replaced, *(entry.channel for entry in self._open.values())]
+        self._replaced.clear()
         self._open.clear()
         await asyncio.gather(*(channel.close() for channel in channels))
 
@@ -131,14 +135,21 @@ class Channels:
         if self._metrics is not None:
             self._metrics.gauge(CERTIFICATE_END).set(end_s)
 
+    def _refresh_if_expired(self) -> None:
+        """Pick up a renewal that happened since the last periodic check."""
+        if self._clock.now().utc_ms >= self._credentials.identity.not_after_ms:
+            with suppress(IntertieError):  # the periodic check logs it
+                self.refresh()
+
     def _entry(self, target: str, server_name: str) -> _Open:
+        self._refresh_if_expired()
         key = (target, server_name)
         entry = self._open.get(key)
         if entry is None:
             channel = open_channel(
                 target,
                 server_name,
-                channel_credentials(self._credentials),
+                channel_credentials(self._credentials, server_name),
                 self._clock,
                 self._options,
             )
@@ -148,6 +159,10 @@ class Channels:
     async def _look(self, look_s: float) -> None:
         while True:
             await asyncio.sleep(look_s)
+            for channel, close_ms in tuple(self._replaced.items()):
+                if self._clock.now().utc_ms >= close_ms:
+                    await channel.close()
+                    del self._replaced[channel]
             try:
                 self.refresh()
             except IntertieError as problem:

@@ -55,12 +55,20 @@ def server_credentials(
     )
 
 
-def channel_credentials(credentials: Credentials) -> grpc.ChannelCredentials:
-    """Mutual TLS as a client."""
+def channel_credentials(credentials: Credentials, server_name: str = "") -> grpc.ChannelCredentials:
+    """Mutual TLS as a client, with exactly one trust anchor.
+
+    Args:
+        credentials: the client's identity.
+        server_name: the name to verify. The scheduler of the client's own region is verified
+            against that region's CA, any other server against the federation root.
+    """
+    own = credentials.identity.spiffe_id
+    is_own_region = own and own.region and server_name == f"scheduler.{own.trust_domain}"
     return grpc.ssl_channel_credentials(
-        root_certificates=credentials.trust_pem,
+        root_certificates=credentials.region_trust_pem if is_own_region else credentials.trust_pem,
         private_key=credentials.key_pem,
-        certificate_chain=credentials.cert_chain_pem,
+        certificate_chain=credentials.cert_pem,
     )
 
 
@@ -72,10 +80,12 @@ def anonymous_credentials(trust_pem: bytes) -> grpc.ChannelCredentials:
 def _configuration(
     credentials: Credentials, *, anonymous: bool
 ) -> grpc.ServerCertificateConfiguration:
-    chain_pem = credentials.cert_chain_pem
+    chain_pem = credentials.cert_pem
     if anonymous:  # whoever joins has no root yet, only the hash of its key
-        chain_pem += credentials.trust_pem
+        is_region = credentials.identity.region is not None
+        chain_pem += credentials.region_trust_pem if is_region else credentials.trust_pem
+    client_roots = credentials.trust_pem + credentials.region_trust_pem
     return grpc.ssl_server_certificate_configuration(
         [(credentials.key_pem, chain_pem)],
-        root_certificates=None if anonymous else credentials.trust_pem,
+        root_certificates=None if anonymous else client_roots,
     )

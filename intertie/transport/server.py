@@ -35,12 +35,15 @@ from intertie.transport.layers.metrics import MetricsLayer
 from intertie.transport.layers.streams import OpenStreams
 from intertie.transport.methods import METHODS
 
+MAX_CONNECTION_AGE_MS = 7 * 24 * 3_600_000
+"""gRPC options are 32-bit integers, which hold 24.8 days, and gRPC adds up to 10% of jitter."""
+
 
 @dataclass(frozen=True, slots=True)
 class ServerOptions:
     """Bounds and timings of a server; the defaults are those of the documentation.
 
-    `max_connection_age_ms` None means half the life of our own certificate.
+    `max_connection_age_ms` None means half the life of our own certificate, at most 7 days.
     """
 
     max_message_bytes: int = 4 * 1024 * 1024
@@ -190,7 +193,7 @@ def _channel_arguments(
         ("grpc.keepalive_permit_without_calls", 1),
         ("grpc.http2.max_pings_without_data", 0),
         ("grpc.http2.min_ping_interval_without_data_ms", options.min_ping_interval_ms),
-        ("grpc.max_connection_age_ms", age_ms),
+        ("grpc.max_connection_age_ms", min(age_ms, MAX_CONNECTION_AGE_MS)),
         ("grpc.max_connection_age_grace_ms", options.connection_age_grace_ms),
     ]
 

@@ -86,12 +86,15 @@ def request_to_pb(request: JoinRequest) -> pb.Join:
     return message
 
 
-def credentials_to_pb(issuance: Issuance, trust_pem: bytes) -> pb.Credentials:
+def credentials_to_pb(
+    issuance: Issuance, trust_pem: bytes, region_trust_pem: bytes = b""
+) -> pb.Credentials:
     """A certificate with what must travel with it."""
     message = pb.Credentials(
         cert_pem=issuance.cert_pem.encode(),
         chain_pem=issuance.chain_pem.encode(),
         trust_pem=trust_pem,
+        region_trust_pem=region_trust_pem,
         serial=issuance.serial,
     )
     fill_timestamp(issuance.expires_ms, message.expire_time)
@@ -108,6 +111,7 @@ def issued_from_pb(message: pb.Credentials) -> Issued:
         cert_pem=message.cert_pem,
         chain_pem=message.chain_pem,
         trust_pem=message.trust_pem,
+        region_trust_pem=message.region_trust_pem,
         serial=message.serial,
         not_after_ms=not_after_ms,
     )

@@ -170,7 +170,7 @@ class FederationLink:
             except IntertieError as problem:
                 self._say(problem)
             except asyncio.CancelledError:
-                # grpc.aio raises it too when a channel is closed because its certificate rotated.
+                # grpc.aio raises it too when the channel is closed under a call.
                 task = asyncio.current_task()
                 if task is None or task.cancelling():
                     raise

@@ -135,6 +135,6 @@ class AgentLinkServicer(pb_grpc.AgentLinkServiceServicer):
             message = agent_message_from_pb(envelope)
             check_message(message)
             if isinstance(message, AgentBytes):
-                self._links.answered(message)
+                self._links.answered(link.hello.node, message)
             else:
                 self._core.tell(NodeSaid(link=link.number, node=link.hello.node, message=message))

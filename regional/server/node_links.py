@@ -53,7 +53,7 @@ class NodeLinks:
         self._alarm = alarm
         self._by_node: dict[str, NodeLink] = {}
         self._numbers = itertools.count(1)
-        self._reads: dict[int, asyncio.Future[AgentBytes]] = {}
+        self._reads: dict[tuple[str, int], asyncio.Future[AgentBytes]] = {}
         self._read_ids = itertools.count(1)
 
     def __len__(self) -> int:
@@ -133,7 +133,7 @@ class NodeLinks:
             raise _out_of_touch(node)
         id_ = next(self._read_ids)
         future: asyncio.Future[AgentBytes] = asyncio.get_running_loop().create_future()
-        self._reads[id_] = future
+        self._reads[node, id_] = future
         link.outbox.put(
             scheduler_message_to_pb(
                 AgentRead(
@@ -153,11 +153,11 @@ class NodeLinks:
         except TimeoutError:
             raise _out_of_touch(node) from None
         finally:
-            del self._reads[id_]
+            del self._reads[node, id_]
 
-    def answered(self, chunk: AgentBytes) -> None:
-        """A node's answer; one that nobody waits for any more is dropped."""
-        future = self._reads.get(chunk.id)
+    def answered(self, node: str, chunk: AgentBytes) -> None:
+        """Deliver a reply, unless the request has timed out or was sent to another node."""
+        future = self._reads.get((node, chunk.id))
         if future is not None and not future.done():
             future.set_result(chunk)
 

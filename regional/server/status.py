@@ -8,10 +8,9 @@ from intertie.drive.drive import unconfirmed
 from intertie.model.condition import Condition
 from intertie.model.states import Reachability
 from intertie.ports import Clock, Now
-from intertie.store.enrollment.session import Session
 from intertie.store.pump import Pump
 from intertie.telemetry.registry import Metrics
-from intertie.transport.conditions import etcd, own
+from intertie.transport.conditions import own
 from intertie.transport.conditions.service import StatusServicer
 from intertie.transport.server import Server
 from regional.config import Config
@@ -57,7 +56,6 @@ class Publisher(Protocol):
 class Upward(NamedTuple):
     """What there is at present of the way to the federation."""
 
-    session: Session | None
     links: Sequence[FederationLink]
     publisher: Publisher | None
 
@@ -94,8 +92,6 @@ def add_status(
 
     sources: Sequence[Callable[[Now], Awaitable[Iterable[Condition]]]] = (
         own.store(id_, pump),
-        etcd.session(id_, lambda: upward().session),
-        etcd.members(id_, config.etcd),
         own.certificate(id_, server.identity),
         own.clock(id_, server.agreement),
         own.backup(id_, config.state_dir, pump.store),

@@ -11,6 +11,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from federation.adapters.etcd import connect_etcd
 from federation.adapters.restoring.evidence import KEY, mark_of
 from federation.config import Config
 from federation.domain.core import REGION
@@ -27,8 +28,6 @@ from intertie.ports import Clock, Put, ShardCommit, Store
 from intertie.store.auditing.log import AuditLog
 from intertie.store.codec import decoder, encode
 from intertie.store.enrollment.registry import Registry
-from intertie.store.etcd.channels import read_tls
-from intertie.store.etcd.client import EtcdClient
 from intertie.store.open import open_store
 from intertie.values import changed
 
@@ -99,7 +98,7 @@ async def _in_etcd(config: Config, clock: Clock) -> tuple[HighWater | None, list
     etcd = config.etcd
     if not etcd.endpoints:
         return None, []
-    client = EtcdClient(etcd.endpoints, tls=read_tls(etcd.ca, etcd.cert, etcd.key))
+    client = connect_etcd(config)
     try:
         asked = await Registry(client, clock).requests()
         return mark_of(await client.get(KEY)), [a for a in asked if a.state is JoinState.APPROVED]

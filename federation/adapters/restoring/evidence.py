@@ -1,7 +1,7 @@
-"""What etcd knows that we cannot know alone: how far our store once was, and who lives.
+"""What etcd knows that we cannot know alone: how far our store once was.
 
 Every beat it is asked for the newest mark that was kept of our store (see
-`domain.recovery.generation`), for the sessions of regions, and for our own; a newer mark of ours is
+`domain.recovery.generation`) and for our own session; a newer mark of ours is
 kept there. So a store that was restored is noticed at its start, though no region has attached
 since. Loss of etcd hinders nothing but what the guard holds back. Must not judge what it sees.
 """
@@ -25,7 +25,6 @@ KEY = "federation/high_water"
 EVERY_S = 2.0
 FIRST_S = 2.0
 """How long a start waits for the first answer."""
-_REGIONS, _SESSION = "regions/", "/session"
 
 _decode = decoder(HighWater)
 _log = logger(__name__)
@@ -35,7 +34,7 @@ class EtcdEvidence:
     """See the module's text. `replica`: whose session is ours."""
 
     def __init__(self, replica: str) -> None:
-        self._session = f"replicas/{replica}{_SESSION}"
+        self._session = f"replicas/{replica}/session"
         self._key = b""
         self._tell: Callable[[object], None] = lambda _: None
         self._newest: HighWater | None = None
@@ -92,19 +91,13 @@ class EtcdEvidence:
             entry = await etcd.get(KEY)
             kept = mark_of(entry)
             await self._keep(etcd, entry, kept)
-            regions = await etcd.list(_REGIONS)
             has_session = await etcd.get(self._session) is not None
         except WorldError as fault:
             if self._seen is None or self._seen.answers:
                 _log.warning("etcd gives no evidence", fault=str(fault))
             return EtcdSeen(answers=False)
         self._had_session = self._had_session or has_session
-        living = (e.key.removeprefix(_REGIONS) for e in regions.entries if e.key.endswith(_SESSION))
-        return EtcdSeen(
-            has_session=has_session or not self._had_session,
-            living=frozenset(region.removesuffix(_SESSION) for region in living),
-            mark=kept,
-        )
+        return EtcdSeen(has_session=has_session or not self._had_session, mark=kept)
 
     async def _keep(self, etcd: Membership, entry: Entry | None, kept: HighWater | None) -> None:
         """Write our newest mark, but never over one of ours that is beyond it."""

@@ -4,7 +4,6 @@ Feeds `intertie.failure.guard` with what is seen here, looks every second while 
 tells people. What it knows is of this life only: a restart waits a whole lease anyway.
 """
 
-from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from federation.domain.events import EtcdSeen
@@ -70,7 +69,7 @@ class RegionGuard:
             return
         silent = self._silent()
         attached = sum(bool(m.link) for m in self._core.fleet.members.values())
-        if fault := self._fault(silent, attached):
+        if fault := self._fault():
             self._guard.fault(fault, now_ns)
         self._guard.look(silent, attached + len(silent), now_ns)
         if self._guard.frozen is not None:
@@ -82,19 +81,12 @@ class RegionGuard:
         self._seen = seen
         self.tick()
 
-    def _fault(self, silent: Collection[str], attached: int) -> str:
-        """What etcd says for a fault of our own; empty if nothing.
-
-        Regions that live in etcd are not dead. One of them may be cut off; if it is most of all, it
-        is we who are.
-        """
+    def _fault(self) -> str:
+        """What etcd says for a fault of our own; empty if nothing."""
         if not self._seen.answers:
             return "etcd does not answer us"
         if not self._seen.has_session:
             return "our session in etcd is lost"
-        living, members = self._seen.living.intersection(silent), attached + len(silent)
-        if len(living) > 1 and 2 * len(living) > members:
-            return f"{len(living)} of {members} regions are silent here, and live in etcd"
         return ""
 
     def acknowledge(self, event: AcknowledgeGuard) -> None:

@@ -7,7 +7,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from intertie.errors import invalid
-from intertie.pki.authority import Authority, root_pin, sign_regional
+from intertie.pki.authority import Authority, region_issuer, root_pin, sign_regional
 from intertie.pki.issue import issue
 from intertie.pki.join.issued import Issuance
 from intertie.pki.join.publickeys import key_digest, key_from_text
@@ -32,7 +32,8 @@ class Signer:
         self.trust_domain = authority.federation
         self.trust_pem = authority.root.public_bytes(serialization.Encoding.PEM)
         self._chain_pem = "".join(
-            cert.public_bytes(serialization.Encoding.PEM).decode() for cert in authority.chain
+            cert.public_bytes(serialization.Encoding.PEM).decode()
+            for cert in region_issuer(authority).chain
         )
 
     def region(self, request: JoinRequest) -> Issuance:

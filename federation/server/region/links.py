@@ -66,6 +66,10 @@ class Links:
         """The link that a region has now."""
         return self._by_region.get(region)
 
+    def incarnations(self) -> dict[str, str]:
+        """Return the incarnation of each connected and admitted region, by region ID."""
+        return {link.hello.region: link.hello.incarnation for link in self if link.is_welcomed}
+
     def passed_by(self, region: str) -> str | None:
         """Where the replica is that passes the link of a region on to us, None if none does."""
         link = self._by_region.get(region)

@@ -343,7 +343,7 @@ def etcd_argv(layout: Layout, description: Description, name: str) -> list[str]:
     """One member of etcd, with TLS and client certificates, on loopback."""
     client, peer, metrics = description.etcds[name]
     identity = layout.identity("etcd")
-    url, peer_url = f"https://127.0.0.1:{client}", f"http://127.0.0.1:{peer}"
+    url, peer_url = f"https://127.0.0.1:{client}", f"https://127.0.0.1:{peer}"
     members = {member: ports[1] for member, ports in description.etcds.items()}
     flags = {
         "name": name,
@@ -352,12 +352,17 @@ def etcd_argv(layout: Layout, description: Description, name: str) -> list[str]:
         "advertise-client-urls": url,
         "listen-peer-urls": peer_url,
         "initial-advertise-peer-urls": peer_url,
-        "initial-cluster": ",".join(f"{m}=http://127.0.0.1:{p}" for m, p in members.items()),
+        "initial-cluster": ",".join(f"{m}=https://127.0.0.1:{p}" for m, p in members.items()),
         "listen-metrics-urls": f"http://127.0.0.1:{metrics}",
         "cert-file": str(identity / "cert.pem"),
         "key-file": str(identity / "key.pem"),
         "trusted-ca-file": str(identity / "trust.pem"),
         "client-cert-auth": "true",
+        # The peer port serves the key-value API too, and tasks can reach loopback.
+        "peer-cert-file": str(identity / "cert.pem"),
+        "peer-key-file": str(identity / "key.pem"),
+        "peer-trusted-ca-file": str(identity / "trust.pem"),
+        "peer-client-cert-auth": "true",
         "log-level": "warn",
         "logger": "zap",
     }

@@ -124,7 +124,6 @@ def region(layout: Layout, description: Description, name: str) -> dict[str, Tab
         "peer_blobs": {peer: str(layout.process(peer) / "blobs") for peer in own.reads},
         **_beacon(own),
         **_region_enrollment(layout, own),
-        "etcd": _etcd(layout, description),
     }
 
 

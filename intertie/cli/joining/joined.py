@@ -1,13 +1,12 @@
 """What a join was given, checked and written: a key that never leaves, certificates, contexts.
 
 A key is on disk before its request is sent, so an answer that was lost is asked for again with the
-same key. Nothing is believed that does not come from the pinned root.
+same key. Certificates and trust anchors come from a server that the token's pin has verified.
 """
 
 from pathlib import Path
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from intertie.errors import IntertieError, Reason, error
@@ -31,18 +30,17 @@ def identity_key(directory: Path) -> tuple[ec.EllipticCurvePrivateKey, bool]:
     return key_at(directory / KEY)
 
 
-def write_leaf(
-    directory: Path, key: ec.EllipticCurvePrivateKey, given: Credentials, joiner: Joiner
-) -> None:
+def write_leaf(directory: Path, key: ec.EllipticCurvePrivateKey, given: Credentials) -> None:
     """Check and write an identity."""
-    _chain_of(given, key, joiner)
+    _chain_of(given, key)
     write_identity(
         directory,
         key,
         Issued(
             cert_pem=given.cert_pem,
             chain_pem=given.chain_pem,
-            trust_pem=joiner.pinned.root_pem,
+            trust_pem=given.trust_pem,
+            region_trust_pem=given.region_trust_pem,
             serial=given.serial,
             not_after_ms=given.expires_ms,
         ),
@@ -57,7 +55,7 @@ def write_ca(
     region: str,
 ) -> Authority:
     """Check and write a region's CA beside its key."""
-    chain = _chain_of(given, key, joiner)
+    chain = _chain_of(given, key)
     root = x509.load_pem_x509_certificate(joiner.pinned.root_pem)
     authority = Authority(key, chain[0], tuple(chain), root, joiner.pinned.trust_domain, region)
     write_certificates(directory, authority)
@@ -96,17 +94,12 @@ def write_context(
     return told
 
 
-def _chain_of(
-    given: Credentials, key: ec.EllipticCurvePrivateKey, joiner: Joiner
-) -> list[x509.Certificate]:
-    """The certificate and those above it, each signed by the next, the last by the pinned root."""
+def _chain_of(given: Credentials, key: ec.EllipticCurvePrivateKey) -> list[x509.Certificate]:
+    """The certificate for `key`, followed by its intermediates."""
     try:
         chain = x509.load_pem_x509_certificates(given.cert_pem + given.chain_pem)
-        above = [*chain[1:], x509.load_pem_x509_certificate(joiner.pinned.root_pem)]
-        for cert, issuer in zip(chain, above, strict=True):
-            cert.verify_directly_issued_by(issuer)
-    except (ValueError, TypeError, InvalidSignature) as problem:
-        raise _unusable("does not come from the root that the token names") from problem
+    except ValueError as problem:
+        raise _unusable("cannot be parsed") from problem
     if chain[0].public_key() != key.public_key():
         raise _unusable("is for another key than ours")
     return chain

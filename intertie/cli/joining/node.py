@@ -39,7 +39,7 @@ async def join_node(joiner: Joiner, directory: Path, node: str, tell: Tell = lin
     given = await joiner.enroll(node, create_csr(key))
     if given.credentials is None:
         raise error(Reason.INTERNAL, "The region took the node and gave no certificate.")
-    write_leaf(identity, key, given.credentials, joiner)
+    write_leaf(identity, key, given.credentials)
     config = directory / "config.toml"
     base = directory.absolute()
     task_path, python_note = _task_python()

@@ -20,7 +20,7 @@ async def join_person(joiner: Joiner, directory: Path | None, context: str) -> N
     join = await joiner.request_join(create_csr(key))
     if join.credentials is None or join.federation is None:
         raise error(Reason.INTERNAL, "The federation approved the join and gave no certificate.")
-    write_leaf(directory, key, join.credentials, joiner)
+    write_leaf(directory, key, join.credentials)
     name = context or parse(join.subject, joiner.pinned.trust_domain).name
     existing = load_contexts(missing_ok=True).by_name.get(name)
     if not context and existing and existing.endpoint not in join.federation.endpoints:

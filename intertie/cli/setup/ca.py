@@ -87,7 +87,7 @@ def issue(
     life: Annotated[str, typer.Option("--life", help="A shorter life: 1h, for instance.")] = "",
     trust_domain: Domain = DEFAULT_TRUST_DOMAIN,
 ) -> None:
-    """Issue an identity: key.pem, cert.pem, chain.pem and trust.pem in one directory."""
+    """Issue an identity: key.pem, cert.pem and trust.pem in one directory."""
     authority = load_authority(ca, trust_domain, region or None)
     identity = parse(spiffe_id, trust_domain)
     key = new_key()

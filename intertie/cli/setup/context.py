@@ -75,9 +75,7 @@ def use(name: Annotated[str, typer.Argument(metavar="NAME")]) -> None:
 def add(
     name: Annotated[str, typer.Argument(metavar="NAME")],
     endpoint: Annotated[str, typer.Option(metavar="HOST:PORT", help="The federation.")],
-    identity: Annotated[
-        Path, typer.Option(metavar="DIR", help="key.pem, cert.pem, chain.pem, trust.pem.")
-    ],
+    identity: Annotated[Path, typer.Option(metavar="DIR", help="key.pem, cert.pem, trust.pem.")],
     trust_domain: Annotated[str, typer.Option(help="Of the federation.")] = DEFAULT_TRUST_DOMAIN,
     server_name: Annotated[
         str, typer.Option(help="In the server's certificate, if not federation.<trust domain>.")

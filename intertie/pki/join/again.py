@@ -27,7 +27,7 @@ _TOKENS: Mapping[Role, str] = {
 def ended(directory: IdentityDirectory, now: Now) -> IntertieError | None:
     """CERTIFICATE_EXPIRED if our certificate, or that of the region's CA above it, has ended."""
     own = directory.current
-    leaf, *above = x509.load_pem_x509_certificates(own.cert_chain_pem)
+    leaf, *above = x509.load_pem_x509_certificates(own.cert_pem)
     if own.identity.region and (over := _first_over(above, now)):
         return _error(
             f"The certificate of the CA of {own.identity.region}",

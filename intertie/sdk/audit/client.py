@@ -1,6 +1,7 @@
 """The client of an audit log, of a federation's for admins, of a region's for its operators."""
 
 from collections.abc import AsyncIterator
+from functools import partial
 
 from intertie.api.federation.v1 import audit_service_pb2 as pb
 from intertie.api.federation.v1.audit_service_pb2_grpc import AuditServiceStub
@@ -37,8 +38,17 @@ class AuditClient(ServiceClient):
     ) -> AsyncIterator[ExportHeader | StoredEvent]:
         """All chained logs: first whose they are and where they end, then entry by entry."""
         request = pb.ExportLogsRequest(audit_only=audit_only)
-        async for part in self.connection.stream(AuditServiceStub, "ExportLogs", request):
-            if part.HasField("header"):
-                yield HEADER.from_pb(part.header)
-            for entry in part.entries:
-                yield EVENT.from_pb(entry)
+        reopen = partial(self.connection.stream, AuditServiceStub, "ExportLogs", request)
+        header: ExportHeader | None = None
+        remaining: dict[int, range] = {}
+        # A reopened export starts over. Skip what was delivered, and what the first header lacks.
+        parts = self.connection.resumed(reopen, patience_s=self.connection.patience.retry_s)
+        async for part in parts:
+            if header is None:
+                header = HEADER.from_pb(part.header)
+                remaining = {head.shard: range(head.seq + 1) for head in header.heads}
+                yield header
+            for event in map(EVENT.from_pb, part.entries):
+                if event.seq in remaining.get(event.shard, ()):
+                    remaining[event.shard] = range(event.seq + 1, remaining[event.shard].stop)
+                    yield event

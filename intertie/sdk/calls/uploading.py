@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from tenacity import AsyncRetrying, retry_if_exception, stop_after_delay, wait_random_exponential
+from tenacity import AsyncRetrying, RetryCallState, retry_if_exception, wait_random_exponential
 
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
@@ -71,6 +71,16 @@ class Uploader:
     async def _file(self, ref: FileRef, path: Path) -> None:
         """One file, again from where it stands after UNAVAILABLE or a surprise about that place."""
         sent = 0
+        clock = self._connection.clock
+        max_sent, progress_ns = 0, clock.now().boot_ns
+
+        def is_stalled(_: RetryCallState) -> bool:
+            # Count from the last progress: a large upload can take longer than the timeout.
+            nonlocal max_sent, progress_ns
+            now_ns = clock.now().boot_ns
+            if sent > max_sent:
+                max_sent, progress_ns = sent, now_ns
+            return (now_ns - progress_ns) / 1e9 >= self._connection.patience.stream_s
 
         async def attempt() -> None:
             nonlocal sent
@@ -93,7 +103,7 @@ class Uploader:
         retrying = AsyncRetrying(
             retry=retry_if_exception(_goes_on),
             wait=wait_random_exponential(0.1, 2.0),
-            stop=stop_after_delay(self._connection.patience.stream_s),
+            stop=is_stalled,
             reraise=True,
         )
         try:

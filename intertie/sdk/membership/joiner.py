@@ -15,7 +15,6 @@ from intertie.api.regional.v1.enrollment_service_pb2_grpc import (
     EnrollmentServiceStub as RegionalEnrollmentServiceStub,
 )
 from intertie.clock import SystemClock
-from intertie.errors import IntertieError, Reason, error
 from intertie.pki.join.strings import JoinString, Purpose, parse_join_string
 from intertie.pki.spiffe import federation_dns_name, parse, region_trust_domain
 from intertie.ports import Clock
@@ -25,9 +24,6 @@ from intertie.transport.credentials import anonymous_credentials
 from intertie.transport.failure import error_from_rpc
 from intertie.transport.joining.pinning import Pinned, fetch_pinned
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
-
-_OTHER_NAME = "Hostname Verification"
-"""In what gRPC says of a server that proves another name than the one that was asked for."""
 
 
 class Joiner:
@@ -149,19 +145,7 @@ class Joiner:
         try:
             return await call
         except grpc.aio.AioRpcError as failure:
-            if _OTHER_NAME in (failure.details() or ""):
-                raise _elsewhere(self.token, self.endpoint) from failure
             raise error_from_rpc(failure, [self.endpoint]) from failure
-
-
-def _elsewhere(token: JoinString, endpoint: str) -> IntertieError:
-    """The server is of this federation, and not the one that the token is for."""
-    made = f"region {token.region}" if token.region else "the federation"
-    return error(
-        Reason.IDENTITY_INVALID,
-        f"{endpoint} is not a server of {made}, which made the token.",
-        remedy="Give the --endpoint that `intertie token create` printed with the token.",
-    )
 
 
 def server_name(token: JoinString, trust_domain: str) -> str:

@@ -87,7 +87,8 @@ class OwnRenewal:
                 self._channels.refresh()
             except (IntertieError, OSError):
                 self._busy = False
-                await asyncio.sleep(AGAIN_S)
+                left_ms = self._identity.current.identity.not_after_ms - self._clock.now().utc_ms
+                await asyncio.sleep(min(AGAIN_S, max(LOOK_S, left_ms / 1000 / 4)))
             finally:
                 self._busy = False
 

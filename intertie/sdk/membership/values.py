@@ -47,6 +47,7 @@ class Credentials(Value, frozen=True, kw_only=True):
     cert_pem: bytes
     chain_pem: bytes = b""
     trust_pem: bytes = b""
+    region_trust_pem: bytes = b""
     serial: str = ""
     expires_ms: int = 0
 

@@ -1,6 +1,6 @@
-"""A service in etcd: a session key holds its incarnation, and the ban list is followed.
+"""A replica in etcd: a session key holds its incarnation, and the ban list is followed.
 
-The key is `regions/<id>/session` or `replicas/<id>/session`. Another live incarnation there is
+The key is `replicas/<id>/session`. Another live incarnation there is
 refused with an alarm. A process that was killed takes its own session over at once, because the
 state directory, which only one process can lock, remembers its incarnations. One that was
 restored remembers none, and waits for the session to end. Loss of etcd stops nothing: links, runs,

@@ -17,7 +17,7 @@ import grpc
 import grpc.aio
 from google.protobuf.message import Message
 
-from intertie.pki.files import read_private
+from intertie.pki.files import read_private, read_public
 
 Req = TypeVar("Req", bound=Message)
 Resp = TypeVar("Resp", bound=Message)
@@ -270,4 +270,4 @@ def read_tls(ca: Path | None, cert: Path | None, key: Path | None) -> Tls | None
     """The client's certificate from files; None if none are given."""
     if ca is None or cert is None or key is None:
         return None
-    return Tls(root=ca.read_bytes(), certificate=cert.read_bytes(), key=read_private(key))
+    return Tls(root=read_public(ca), certificate=read_public(cert), key=read_private(key))

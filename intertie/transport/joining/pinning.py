@@ -19,7 +19,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.pki.authority import root_pin, trust_domain_of
+from intertie.pki.authority import is_issued_by, root_pin, trust_domain_of
 from intertie.transport.proxy import Proxy, proxy_for
 
 TIMEOUT_S = 10.0
@@ -49,7 +49,9 @@ async def fetch_pinned(target: str, pin: str, timeout_s: float = TIMEOUT_S) -> P
 def pinned_in(chain: list[x509.Certificate], pin: str, target: str) -> Pinned:
     """The certificate with the pinned key; it must be a root that names its trust domain."""
     for cert in chain:
-        if root_pin(cert) != pin:
+        # The pin covers only the key. Without the self-signature, anyone could put that key into
+        # a certificate with a trust domain of their choice.
+        if root_pin(cert) != pin or not is_issued_by(cert, cert):
             continue
         trust_domain = trust_domain_of(cert)
         if trust_domain is None:
@@ -114,6 +116,6 @@ def _mistrusted(target: str, why: str) -> IntertieError:
     return error(
         Reason.IDENTITY_INVALID,
         f"{target} is not trusted: {why}.",
-        remedy="Check the address, its port (that for joining was printed with the token), and the "
-        "token; if they are right, somebody may be between you and the server.",
+        remedy="Use the --endpoint printed with the token: nodes join at their region, all "
+        "others at the federation. If it is right, somebody may be between you and the server.",
     )

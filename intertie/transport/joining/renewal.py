@@ -11,6 +11,7 @@ did: whatever the date is, peers accept it. A regular one follows once the clock
 import asyncio
 import random
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 
 from cryptography import x509
 
@@ -94,6 +95,8 @@ class Renewal:
         path = self._identity.path
         key, _ = await asyncio.to_thread(key_at, path / PENDING)
         issued = await self._ask(create_csr(key))
+        # A region renews its operators, and must not be able to replace their federation root.
+        issued = replace(issued, trust_pem=self._identity.current.trust_pem)
         await asyncio.to_thread(write_identity, path, key, issued)
         await asyncio.to_thread((path / PENDING).unlink, missing_ok=True)
         self._identity.refresh()

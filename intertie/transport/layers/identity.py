@@ -58,9 +58,9 @@ class IdentityLayer:
     def message(self, call: Call) -> None:
         """Check again what may have changed since the stream opened."""
         now = self._clock.now()
-        self._check.still_good(call.peer, now)
+        self._check.check_stream(call.peer, now)
         if call.identity is not call.peer:
-            self._check.still_good(call.identity, now)
+            self._check.check_stream(call.identity, now)
 
     def leave(self, call: Call, code: str) -> None:
         """Nothing to undo: the caller is bound to the call's own task."""

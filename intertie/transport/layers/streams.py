@@ -55,8 +55,8 @@ class OpenStreams:
         now = self._clock.now()
         for call in tuple(self._calls):
             try:
-                self._check.still_good(call.peer, now)
-                self._check.still_good(call.identity, now)
+                self._check.check_stream(call.peer, now)
+                self._check.check_stream(call.identity, now)
             except IntertieError as problem:
                 self._cut(call, problem)
 

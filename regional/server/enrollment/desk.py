@@ -9,8 +9,9 @@ from dataclasses import dataclass, field
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from intertie.api.federation.v1 import join_pb2
 from intertie.errors import Reason, error, invalid
-from intertie.pki.authority import Authority, root_pin
+from intertie.pki.authority import Authority, region_trust_pem, root_pin
 from intertie.pki.issue import issue
 from intertie.pki.join.guesses import Guesses
 from intertie.pki.join.issued import Issuance
@@ -19,6 +20,7 @@ from intertie.pki.spiffe import Role, SpiffeId, parse
 from intertie.ports import Clock, IdSource
 from intertie.store.enrollment.bans import BanList
 from intertie.store.enrollment.registry import Registry
+from intertie.wire.join import credentials_to_pb
 from regional.config import Config
 
 
@@ -69,13 +71,13 @@ class Desk:
 
     @property
     def pin(self) -> str:
-        """Of the federation's root."""
-        return root_pin(self.authority.root)
+        """The hash of this region's CA key, by which a joining node verifies the server."""
+        return root_pin(self.authority.cert)
 
-    @property
-    def trust_pem(self) -> bytes:
-        """The federation's root."""
-        return self.authority.root.public_bytes(serialization.Encoding.PEM)
+    def credentials(self, issuance: Issuance) -> join_pb2.Credentials:
+        """Return a certificate with the trust anchors of the federation and of this region."""
+        root_pem = self.authority.root.public_bytes(serialization.Encoding.PEM)
+        return credentials_to_pb(issuance, root_pem, region_trust_pem(self.authority))
 
     def node(self, id_: str) -> SpiffeId:
         """The SPIFFE ID of a node. Raises IDENTITY_INVALID for what is no node id."""

@@ -31,7 +31,7 @@ from intertie.telemetry.logs import logger
 from intertie.transport.call import Context, caller
 from intertie.transport.joining.peers import peer_address
 from intertie.transport.versions import agree
-from intertie.wire.join import ban_to_pb, credentials_to_pb, serial_of, token_to_pb
+from intertie.wire.join import ban_to_pb, serial_of, token_to_pb
 from intertie.wire.scalars import FaultError, ms_of_duration
 from intertie.wire.tokens import Tokens
 from regional.server.enrollment.desk import Desk
@@ -149,7 +149,7 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
             endpoints=site.endpoints,
         )
         if issuance is not None:
-            message.credentials.CopyFrom(credentials_to_pb(issuance, self._desk.trust_pem))
+            message.credentials.CopyFrom(self._desk.credentials(issuance))
         return message
 
     def _tell(self, problem: IntertieError, shown: JoinString, address: str) -> NoReturn:
@@ -164,7 +164,7 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
         key = public_key_of_csr(request.csr_pem)
         issuance = await desk.registry.renew(who, key_digest(key), lambda: desk.leaf(str(who), key))
         _log.info("certificate renewed", subject=str(who), serial=issuance.serial)
-        return credentials_to_pb(issuance, desk.trust_pem)
+        return desk.credentials(issuance)
 
     # --- bans ------------------------------------------------------------------------------------
 

@@ -35,9 +35,9 @@ async def session(cluster: Any) -> bytes | None:
 async def test_the_loss_of_etcd_stops_no_task_and_forgets_no_member(
     person: Any, cluster: Any
 ) -> None:
-    cluster.change("region", "etcd", ttl_seconds=TTL_S)
-    cluster.crash("region")
-    cluster.start("region")
+    cluster.change("federation", "etcd", ttl_seconds=TTL_S)
+    cluster.crash("federation")
+    cluster.start("federation")
     held = await eventually(lambda: session(cluster), 20, 0.2, what="a session")
     task = await person.submit("sleep 1000", move=True)
     run = await person.running(task)

@@ -93,7 +93,7 @@ async def test_servers_answer_health_checks_and_reflection(cluster: Any, server:
             cluster.description.region.grpc,
         ),
     }[server]
-    credentials = channel_credentials(load(cluster.layout.identity(person), TRUST_DOMAIN))
+    credentials = channel_credentials(load(cluster.layout.identity(person), TRUST_DOMAIN), name)
     channel = open_channel(f"127.0.0.1:{port}", name, credentials, SystemClock())
     async with channel:
         health = health_pb2_grpc.HealthStub(channel)

@@ -97,7 +97,7 @@ async def test_an_agent_with_a_certificate_of_another_region_is_refused(
     agent = site.agent(identity_dir=str(stranger))
     await agent.up()
     await eventually(lambda: agent.live.link.fault is not None)
-    assert agent.live.link.fault.reason is Reason.PERMISSION_DENIED
+    assert agent.live.link.fault.reason is Reason.UNREACHABLE
 
 
 @pytest.fixture

@@ -181,4 +181,4 @@ def test_a_node_token_is_taken_back(place: Any, tmp_path: Path) -> None:
     told = place.join_node(token, tmp_path / "n1", region, "n1", expect=6)
     assert "was taken back" in told.output
     wrong = place.join(token, "--dir", str(tmp_path / "n1"), expect=6)
-    assert "is not a server of region eu, which made the token" in wrong.output
+    assert "nodes join at their region" in wrong.output

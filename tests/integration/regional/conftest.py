@@ -18,6 +18,7 @@ from intertie.config import load
 from intertie.metering.log.note import Key
 from intertie.model.spec import RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect
+from intertie.pki.authority import region_trust_pem
 from intertie.pki.load import IdentityDirectory
 from intertie.store.blobs import BlobStore
 from intertie.telemetry.registry import Metrics
@@ -137,8 +138,13 @@ class Place:
         return started
 
     def identity_channels(self, text: str) -> Channels:
-        """Channels of some identity."""
-        channels = Channels(self.pki.identity(text), self.clock, Metrics())
+        """Channels of some identity. Outsiders trust the region too, so that it must refuse."""
+        identity = self.pki.identity(text)
+        with (identity.path / "trust.pem").open("ab") as trust:
+            trust.write(region_trust_pem(self.pki.regions["eu"]))
+        channels = Channels(
+            IdentityDirectory(identity.path, identity.federation), self.clock, Metrics()
+        )
         self.channels.append(channels)
         return channels
 

@@ -82,7 +82,6 @@ async def test_the_same_agent_attaching_again_replaces_its_earlier_stream(place:
     ("identity", "hello", "reason"),
     [
         ("eu:node/n2", HELLO, Reason.PERMISSION_DENIED),
-        ("us:node/n1", HELLO, Reason.PERMISSION_DENIED),
         ("eu:operator/o1", HELLO, Reason.PERMISSION_DENIED),
         ("project/vision/ann", HELLO, Reason.PERMISSION_DENIED),
         ("eu:node/n1", changed(HELLO, protocol_min=7, protocol_max=9), Reason.VERSION_UNSUPPORTED),

@@ -39,7 +39,7 @@ def _native(spec: TaskSpec, n: int = 1) -> pb.CreateNativeTaskRequest:
 
 @pytest.mark.parametrize(
     "identity",
-    ["eu:node/n1", "us:operator/o1", "admin/root", "project/vision/ann", "billing/b1"],
+    ["eu:node/n1", "admin/root", "project/vision/ann", "billing/b1"],
 )
 async def test_only_the_operator_of_the_region_may_see_the_pool(place: Any, identity: str) -> None:
     await place.start()

@@ -238,7 +238,7 @@ async def test_a_node_uploads_to_its_region_and_a_project_may_not(place: Any) ->
     assert error_from_rpc(failure.value).reason is Reason.PERMISSION_DENIED
     with pytest.raises(grpc.aio.AioRpcError) as failure:
         await upload("us:node/n1")
-    assert error_from_rpc(failure.value).reason is Reason.PERMISSION_DENIED
+    assert error_from_rpc(failure.value).reason is Reason.UNREACHABLE
     with pytest.raises(grpc.aio.AioRpcError) as failure:
         await upload("us:operator/o1")
-    assert error_from_rpc(failure.value).reason is Reason.PERMISSION_DENIED
+    assert error_from_rpc(failure.value).reason is Reason.UNREACHABLE

@@ -1,4 +1,4 @@
-"""Two schedulers with one region id: etcd lets one live, a successor of a killed one goes on."""
+"""Sessions of replicas in etcd, and what keeps two schedulers from sharing state."""
 
 from pathlib import Path
 from typing import Any
@@ -21,7 +21,7 @@ def _session(
     session = Session(
         etcd,
         SystemClock(),
-        "regions/eu/session",
+        "replicas/r/session",
         incarnation,
         bans=Bans() if bans is None else bans,
         earlier=earlier,
@@ -32,7 +32,7 @@ def _session(
     return session, taken
 
 
-async def test_a_second_scheduler_of_a_region_is_refused_with_an_alarm() -> None:
+async def test_a_second_process_of_a_replica_is_refused_with_an_alarm() -> None:
     etcd = MemoryEtcd(SystemClock())
     first, first_taken = _session(etcd, "r1")
     await eventually(lambda: first.is_held, what="the session")
@@ -60,7 +60,7 @@ async def test_a_successor_from_the_same_state_directory_takes_over_at_once(
     await killed.stop()
 
 
-async def test_a_region_follows_the_ban_list() -> None:
+async def test_a_replica_follows_the_ban_list() -> None:
     etcd, bans = MemoryEtcd(SystemClock()), Bans()
     session, _ = _session(etcd, "r1", bans=bans)
     node = "spiffe://eu.intertie.example/node/n1"
@@ -110,7 +110,7 @@ async def test_a_lost_log_key_is_not_replaced_in_silence(place: Any, spec: Any) 
 
 
 async def test_a_session_that_nobody_renews_is_waited_out_and_one_that_lives_is_not() -> None:
-    etcd, key = MemoryEtcd(SystemClock()), "regions/eu/session"
+    etcd, key = MemoryEtcd(SystemClock()), "replicas/r/session"
     await etcd.txn((), (Write(key, b"crashed", (await etcd.grant(2)).lease),))
     taken: list[bool] = []
     same: Any = {"bans": Bans(), "earlier": (), "taken": lambda: taken.append(True)}

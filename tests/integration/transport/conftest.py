@@ -12,6 +12,7 @@ import pytest
 
 from intertie.clock import SystemClock, SystemIds
 from intertie.errors import IntertieError
+from intertie.pki.identity import ANONYMOUS
 from intertie.pki.load import IdentityDirectory, load
 from intertie.pki.spiffe import Role
 from intertie.ports import Clock
@@ -137,7 +138,7 @@ class Bench:
     ) -> grpc.aio.Channel:
         if credentials is None:
             path = client if isinstance(client, Path) else self.pki.directory(client)
-            credentials = channel_credentials(load_raw(path))
+            credentials = channel_credentials(load_raw(path), name)
         channel = open_channel(
             target, name, credentials, clock or SystemClock(), options or ChannelOptions()
         )
@@ -163,12 +164,13 @@ def load_raw(path: Path) -> Any:
         @dataclass
         class Raw:
             key_pem: bytes
-            cert_chain_pem: bytes
+            cert_pem: bytes
             trust_pem: bytes
+            identity = ANONYMOUS
 
         return Raw(
             (path / "key.pem").read_bytes(),
-            (path / "cert.pem").read_bytes() + (path / "chain.pem").read_bytes(),
+            (path / "cert.pem").read_bytes(),
             (path / "trust.pem").read_bytes(),
         )
 

@@ -7,7 +7,7 @@ import pytest
 
 from intertie.clock import SystemClock
 from intertie.errors import IntertieError, Reason
-from intertie.pki.authority import create_regional, create_root, new_key
+from intertie.pki.authority import create_regional, create_root, new_key, region_trust_pem
 from intertie.pki.issue import issue
 from intertie.pki.load import write_identity
 from intertie.pki.profile import HOUR_MS, MINUTE_MS
@@ -37,9 +37,10 @@ async def test_a_region_serves_under_its_own_name(bench: Any, call: Say) -> None
     target = await bench.serve("eu:scheduler", home_region="eu")
     name = "scheduler.eu.intertie.example"
     assert (await call(bench.channel(target, "eu:node/n1", name=name))).startswith(b"hello")
-    reason, text = await reason_of(call(bench.channel(target, "us:node/n1", name=name)))
-    assert reason is Reason.PERMISSION_DENIED
-    assert "does not belong to region eu" in text
+    stranger = bench.pki.directory("us:node/n1")
+    (stranger / "trust.pem").write_bytes(region_trust_pem(bench.pki.regions["eu"]))
+    reason, _ = await reason_of(call(bench.channel(target, stranger, name=name)))
+    assert reason is Reason.UNREACHABLE
 
 
 @pytest.mark.parametrize(
@@ -184,7 +185,9 @@ async def test_a_region_serves_under_the_hosts_that_the_root_allowed(
     key = new_key()
     path = pki.path / "scheduler"
     write_identity(path, key, issue(authority, spiffe_id, key.public_key(), now, hosts=(used,)))
-    channel = bench.channel(await bench.serve(path), name=used)
+    client = pki.directory("admin/ann")
+    (client / "trust.pem").write_bytes(region_trust_pem(authority))
+    channel = bench.channel(await bench.serve(path), client, name=used)
     if works:
         assert await call(channel)
     else:

@@ -119,7 +119,7 @@ async def test_channels_are_rebuilt_with_a_new_leaf_and_old_calls_may_end(bench:
     target = await bench.serve()
     path: Path = bench.pki.directory("eu:node/n1")
     channels = Channels(
-        IdentityDirectory(path, bench.pki.trust_domain), SystemClock(), bench.metrics, grace_s=5.0
+        IdentityDirectory(path, bench.pki.trust_domain), SystemClock(), bench.metrics
     )
     channels.start(look_s=0.02)
     try:

@@ -106,7 +106,7 @@ async def test_a_message_after_the_certificate_s_end_cuts_the_stream(bench: Any)
     assert await stream.read() == b"one"
     clock.ahead_ms = HOUR_MS + 1000
     await stream.write(b"two")
-    assert await cut_reason(stream.read()) is Reason.CERTIFICATE_EXPIRED
+    assert await cut_reason(stream.read()) is Reason.STREAM_EXPIRED
 
 
 async def test_an_idle_stream_ends_with_its_certificate(bench: Any) -> None:
@@ -117,7 +117,7 @@ async def test_an_idle_stream_ends_with_its_certificate(bench: Any) -> None:
     clock.ahead_ms = HOUR_MS + 1000
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await asyncio.wait_for(stream.read(), PATIENCE_S)
-    assert error_from_rpc(caught.value).reason is Reason.CERTIFICATE_EXPIRED
+    assert error_from_rpc(caught.value).reason is Reason.STREAM_EXPIRED
 
 
 async def test_a_client_that_cancels_is_a_cancellation_to_the_handler(bench: Any) -> None:

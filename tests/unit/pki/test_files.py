@@ -25,14 +25,14 @@ def test_an_identity_is_written_closed_and_loads_back(pki: FederationPki) -> Non
     assert {file.name for file in path.iterdir()} == {
         "key.pem",
         "cert.pem",
-        "chain.pem",
+        "region-trust.pem",
         "trust.pem",
     }
     assert all(stat.S_IMODE(file.stat().st_mode) == 0o600 for file in path.iterdir())
     assert stat.S_IMODE(path.stat().st_mode) == 0o700
     credentials = load(path, TD)
     assert str(credentials.identity) == "spiffe://eu.intertie.example/node/n1"
-    assert credentials.cert_chain_pem.count(b"BEGIN CERTIFICATE") == 2
+    assert credentials.cert_pem.count(b"BEGIN CERTIFICATE") == 2
 
 
 def _open_key(path: Path) -> None:
@@ -62,7 +62,7 @@ def _broken(name: str) -> Callable[[Path], None]:
         (_other_key, r"key\.pem is not the key of .*cert\.pem"),
         (_broken("key.pem"), r"key\.pem holds no private key"),
         (_broken("cert.pem"), r"cert\.pem holds no certificate"),
-        (_broken("chain.pem"), r"chain\.pem holds no certificate"),
+        (_broken("region-trust.pem"), r"region-trust\.pem holds no certificate"),
         (_broken("trust.pem"), r"trust\.pem holds no certificate"),
     ],
 )

@@ -76,7 +76,7 @@ def test_a_bad_value_is_named_by_its_key(changes: dict[str, str], field: str) ->
         ({"timing__agent_lease": "11s", "timing__beat": "1s"}, "timing.agent_lease"),
         ({"federation__grant_keys": "[]"}, "federation.grant_keys"),
         ({"federation__witnesses": "[]"}, "federation.witnesses"),
-        ({"etcd__ca": "ca.pem"}, "ca, cert and key"),
+        ({"etcd__ca": "ca.pem"}, "etcd: is no setting"),
     ],
 )
 def test_values_that_do_not_fit_together_are_refused(changes: dict[str, str], word: str) -> None:

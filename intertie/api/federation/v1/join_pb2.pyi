@@ -67,18 +67,20 @@ class JoinToken(_message.Message):
     def __init__(self, name: _Optional[str] = ..., purpose: _Optional[_Union[JoinPurpose, str]] = ..., token: _Optional[str] = ..., subject: _Optional[str] = ..., expire_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., max_uses: _Optional[int] = ..., uses: _Optional[int] = ..., pre_approved: bool = ..., networks: _Optional[_Iterable[str]] = ..., creator: _Optional[str] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., revoked: bool = ..., endpoints: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Credentials(_message.Message):
-    __slots__ = ("cert_pem", "chain_pem", "trust_pem", "serial", "expire_time")
+    __slots__ = ("cert_pem", "chain_pem", "trust_pem", "serial", "expire_time", "region_trust_pem")
     CERT_PEM_FIELD_NUMBER: _ClassVar[int]
     CHAIN_PEM_FIELD_NUMBER: _ClassVar[int]
     TRUST_PEM_FIELD_NUMBER: _ClassVar[int]
     SERIAL_FIELD_NUMBER: _ClassVar[int]
     EXPIRE_TIME_FIELD_NUMBER: _ClassVar[int]
+    REGION_TRUST_PEM_FIELD_NUMBER: _ClassVar[int]
     cert_pem: bytes
     chain_pem: bytes
     trust_pem: bytes
     serial: str
     expire_time: _timestamp_pb2.Timestamp
-    def __init__(self, cert_pem: _Optional[bytes] = ..., chain_pem: _Optional[bytes] = ..., trust_pem: _Optional[bytes] = ..., serial: _Optional[str] = ..., expire_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+    region_trust_pem: bytes
+    def __init__(self, cert_pem: _Optional[bytes] = ..., chain_pem: _Optional[bytes] = ..., trust_pem: _Optional[bytes] = ..., serial: _Optional[str] = ..., expire_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., region_trust_pem: _Optional[bytes] = ...) -> None: ...
 
 class FederationAccess(_message.Message):
     __slots__ = ("trust_domain", "endpoints", "grant_keys", "witnesses", "price_version")

@@ -61,7 +61,6 @@ class Wires:
         links = [(name, port) for name in shown.replicas for port in behind]
         behind |= {ports.grpc: name for name, ports in shown.replicas.items()}
         links += [(REPLICAS, ports.grpc) for ports in shown.replicas.values()]
-        links += [(name, ports[0]) for name in shown.regions for ports in shown.etcds.values()]
         for name, region in shown.regions.items():
             behind[region.ports.grpc] = name
             links += [(agent, region.ports.grpc) for agent in region.agents]

@@ -68,7 +68,6 @@ CHANGES: Mapping[str, Any] = {
     "region": {
         "timing": {"agent_lease": "6s", "unknown_after": "2s"},
         "log": {"heartbeat": "1s"},
-        "etcd": {"ttl_seconds": 3},
     },
 }
 REGION = """

@@ -70,7 +70,7 @@ async def _region_is_restored(operator: Operator) -> None:
     cluster.crash("region")
     (operator.root / "unheard.end").touch()
     await operator.restores("region")
-    cluster.start("region")  # once, while etcd has the session of the one that crashed
+    cluster.start("region")
     assert await operator.ends("unheard") == (TaskState.FAILED, 3)
     await person.running(operator.tasks["lives"])
 
@@ -100,7 +100,6 @@ async def test_tasks_run_once_and_are_priced_though_region_and_federation_were_r
     new_cluster: Any, person_of: Any
 ) -> None:
     cluster = new_cluster()
-    cluster.change("region", "etcd", ttl_seconds=6)
     try:
         cluster.up(1)
         async with person_of(cluster) as person:

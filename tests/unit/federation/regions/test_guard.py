@@ -125,8 +125,8 @@ def test_a_pause_of_our_own_moves_nothing_before_what_queued_is_heard(
     [
         (EtcdSeen(answers=False), 1, True),
         (EtcdSeen(has_session=False), 1, True),
-        (EtcdSeen(living=frozenset(REGIONS[:1])), 1, False),
-        (EtcdSeen(living=frozenset(REGIONS[:2])), 2, False),
+        (EtcdSeen(), 1, False),
+        (EtcdSeen(), 2, False),
     ],
     ids=["no-etcd", "no-session", "one-cut-off", "two-of-five-cut-off"],
 )
@@ -142,15 +142,3 @@ def test_what_etcd_says_of_us_counts_as_a_fault_of_our_own(
     room.wait(8)
     assert not _status(room).frozen
     assert _states(room, placed)[0] is TaskState.PENDING
-
-
-def test_two_silent_regions_of_three_that_live_in_etcd_are_not_dead(room: Any, only: Any) -> None:
-    tasks = [room.running(only(region), region) for region in REGIONS[:3]]
-    room.give(EtcdSeen(living=frozenset(REGIONS[:3])))
-    for region in REGIONS[:3]:
-        room.renew(region)
-    for region in REGIONS[:2]:
-        room.lose(region)
-    room.wait(LEASE_OVER_S)
-    assert "2 of 3 regions are silent here, and live in etcd" in _status(room).reason
-    assert _states(room, tasks[:2]) == [TaskState.UNKNOWN] * 2

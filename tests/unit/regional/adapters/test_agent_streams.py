@@ -7,7 +7,7 @@ from typing import Any
 
 from intertie.api.agent.v1 import link_service_pb2 as pb
 from intertie.clock import SystemClock
-from intertie.model.agentlink import AgentHello
+from intertie.model.agentlink import AgentBytes, AgentHello, AgentRead
 from intertie.model.pool import NodeCapability
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import Role
@@ -69,3 +69,15 @@ async def test_a_node_is_gone_also_when_its_stream_is_cancelled_twice() -> None:
     await asyncio.wait([serving])
     assert [type(event) for event in ears.told] == [NodeUp, NodeDown]
     assert len(links) == 0
+
+
+async def test_a_node_cannot_answer_a_log_read_sent_to_another_node() -> None:
+    links = NodeLinks(SystemClock(), silence_ms=1_000, most=10, alarm=lambda _: None)
+    links.open(HELLO)
+    request = AgentRead(id=0, task="t", run=1, stream="stdout", offset=0, limit=9, wait_ms=0)
+    reading = asyncio.create_task(links.read("n1", request))
+    await asyncio.sleep(0)
+    for node in ("n2", "n1"):
+        reply = AgentBytes(id=1, data=node.encode(), offset=0, next_offset=2, final=True)
+        links.answered(node, reply)
+    assert (await reading).data == b"n1"

@@ -1,0 +1,86 @@
+"""Connect a replica to etcd. Whoever can write to etcd administers the federation (ADR 11)."""
+
+import asyncio
+from ipaddress import ip_address
+
+from cryptography import x509
+
+from federation.config import Config
+from intertie.config import EtcdSection
+from intertie.errors import IntertieError, Reason, error
+from intertie.pki.authority import is_address, is_issued_by
+from intertie.pki.load import load
+from intertie.store.etcd.channels import Tls, read_tls
+from intertie.store.etcd.client import EtcdClient
+from intertie.telemetry.logs import logger
+
+RELOAD_S = 10.0
+_REMEDY = "Give etcd its own CA and set etcd.ca, etcd.cert and etcd.key (docs/operations.md#etcd)."
+
+_log = logger(__name__)
+
+
+def connect_etcd(config: Config) -> EtcdClient:
+    """Return a client that follows renewals of its certificate files. The caller closes it.
+
+    Raises:
+        IntertieError: CONFIG_INVALID if the configuration shows that members can access etcd.
+    """
+    etcd = config.etcd
+    tls = read_tls(etcd.ca, etcd.cert, etcd.key)
+    if tls is not None:
+        _check_separate_ca(config, tls)
+        return _ReloadingClient(etcd, tls)
+    for endpoint in etcd.endpoints:
+        host = endpoint.rpartition(":")[0].strip("[]")
+        if host != "localhost" and not (is_address(host) and ip_address(host).is_loopback):
+            raise _invalid(f"etcd.endpoints: {endpoint} is not on loopback, so it requires TLS.")
+    _log.warning("etcd is used without TLS: every local process can administer the federation")
+    return EtcdClient(etcd.endpoints)
+
+
+def _check_separate_ca(config: Config, tls: Tls) -> None:
+    own = load(config.identity, config.trust_domain)
+    issuers = x509.load_pem_x509_certificates(own.cert_pem + own.trust_pem + own.region_trust_pem)
+    for field, pem in (("etcd.ca", tls.root), ("etcd.cert", tls.certificate)):
+        try:
+            certificates = x509.load_pem_x509_certificates(pem)
+        except ValueError as problem:
+            raise _invalid(f"{field}: the file holds no certificate in PEM.") from problem
+        if any(is_issued_by(cert, issuer) for cert in certificates for issuer in issuers):
+            raise _invalid(
+                f"{field}: comes from the federation's CA, so etcd would also accept the"
+                " certificates of users or regions."
+            )
+
+
+def _invalid(message: str) -> IntertieError:
+    return error(Reason.CONFIG_INVALID, message, remedy=_REMEDY)
+
+
+class _ReloadingClient(EtcdClient):
+    """Reconnects when the certificate files change; gRPC cannot reload a client certificate."""
+
+    def __init__(self, etcd: EtcdSection, tls: Tls) -> None:
+        super().__init__(etcd.endpoints, tls=tls)
+        self._reloader = asyncio.create_task(self._reload(etcd, tls), name="etcd certificate")
+
+    async def close(self) -> None:
+        self._reloader.cancel()
+        await asyncio.wait([self._reloader])
+        await super().close()
+
+    async def _reload(self, etcd: EtcdSection, current: Tls) -> None:
+        previous: Tls | None = current
+        while True:
+            await asyncio.sleep(RELOAD_S)
+            try:
+                found = read_tls(etcd.ca, etcd.cert, etcd.key)
+            except IntertieError as problem:
+                _log.warning("etcd certificate not reloaded", problem=str(problem))
+                continue
+            # Key and certificate are replaced one after the other: wait for two equal reads.
+            if found is not None and found == previous and found != current:
+                current = found
+                await self.replace_tls(found)
+            previous = found
