@@ -113,7 +113,7 @@ def test_a_wrong_command_line_is_detected(line: str) -> None:
 def test_every_command_and_option_exists() -> None:
     wrong = []
     for file, text in texts().items():
-        unwrapped = re.sub(r"`intertie\s[^`]*`", lambda span: " ".join(span[0].split()), text)
+        unwrapped = re.sub(r"`intertie\s[^`]*`", lambda span: str(span[0]).replace("\n", " "), text)
         for line in _IN_TEXT.findall(unwrapped) + _WITHOUT_PREFIX.findall(text):
             if not line.startswith(_NOT_COMMANDS):
                 wrong += [f"{file}: {line}: {problem}" for problem in usage_errors(line)]
