@@ -17,7 +17,7 @@ from bench.studies import stale
 from bench.week.__main__ import UNITS, results, table
 from bench.week.world import AbsentError, load
 
-FOLDER = Path(__file__).resolve().parents[1] / "docs" / "figures"
+DIRECTORY = Path(__file__).resolve().parents[1] / "docs" / "figures"
 Rows = Mapping[str, Mapping[str, float]]
 
 mpl.use("svg")
@@ -26,7 +26,7 @@ mpl.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "intertie", "font.s
 
 def main(names: Sequence[str]) -> int:
     """Make the figures that are named, or all."""
-    FOLDER.mkdir(exist_ok=True)
+    DIRECTORY.mkdir(exist_ok=True)
     for name in names or FIGURES:
         try:
             FIGURES[name]()
@@ -80,14 +80,14 @@ def _plot(parts: int) -> tuple[Figure, Sequence[Axes]]:
 
 
 def _save(name: str, figure: Figure) -> None:
-    figure.savefig(FOLDER / f"{name}.svg", metadata={"Date": None})
+    figure.savefig(DIRECTORY / f"{name}.svg", metadata={"Date": None})
     print(f"docs/figures/{name}.svg, docs/figures/{name}.csv")
 
 
 def _table(name: str, rows: Rows) -> None:
     """Write a table, and print it for a page."""
     columns = list(next(iter(rows.values())))
-    with (FOLDER / f"{name}.csv").open("w", encoding="utf-8", newline="") as file:
+    with (DIRECTORY / f"{name}.csv").open("w", encoding="utf-8", newline="") as file:
         into = csv.writer(file, lineterminator="\n")
         into.writerow(["router", *columns])
         for router, row in rows.items():

@@ -110,7 +110,7 @@ class Replica:
     """A federation replica in a process of its own, with certificates for its callers."""
 
     pki: FederationPki
-    folder: Path
+    directory: Path
     address: str
     process: asyncio.subprocess.Process
     _channels: list[grpc.aio.Channel] = field(default_factory=list)
@@ -142,16 +142,16 @@ class Replica:
 async def replica(
     settings: Sequence[str] = (), regions: Sequence[str] = ("eu",)
 ) -> AsyncIterator[Replica]:
-    """A replica over SQLite with synchronous=FULL, in a temporary folder, with mutual TLS.
+    """A replica over SQLite with synchronous=FULL, in a temporary directory, with mutual TLS.
 
     `regions` are those that can have certificates.
     """
     with tempfile.TemporaryDirectory(prefix="intertie-bench-") as name:
-        folder = Path(name)
-        pki = federation_pki(folder / "pki", regions=regions)
-        pki.directory("federation/r1", path=folder / "state" / "identity")
+        directory = Path(name)
+        pki = federation_pki(directory / "pki", regions=regions)
+        pki.directory("federation/r1", path=directory / "state" / "identity")
         flags = [
-            f"state_dir={folder / 'state'}",
+            f"state_dir={directory / 'state'}",
             "listen=127.0.0.1:0",
             "log_level=WARNING",
             "limits.calls_per_second=1000000.0",
@@ -168,7 +168,7 @@ async def replica(
         try:
             assert process.stdout is not None
             line = await asyncio.wait_for(process.stdout.readline(), START_S)
-            made = Replica(pki, folder, json.loads(line)["address"], process)
+            made = Replica(pki, directory, json.loads(line)["address"], process)
             try:
                 yield made
             finally:

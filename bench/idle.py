@@ -14,7 +14,7 @@ from intertie.sdk.client import Client
 
 SETTLE_S = 10.0
 WATCH_S = 30.0
-BOUNDS_MIB = {"federation": 120, "region": 100, "agent-1": 70, "agent-1/keeper": 15}
+BOUNDS_MIB = {"federation": 120, "region": 100, "agent-1": 70, "agent-1/supervisor": 15}
 
 
 async def first_task(cluster: Cluster) -> None:

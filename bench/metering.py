@@ -129,7 +129,7 @@ def bodies_of(number: int, grant_sha256: str = "ab" * 32) -> list[Body]:
 
 @asynccontextmanager
 async def pending_store(count: int) -> AsyncIterator[tuple[Store, dict[int, ShardHead]]]:
-    """A store in a temporary folder that holds this many pending records."""
+    """A store in a temporary directory that holds this many pending records."""
     with tempfile.TemporaryDirectory(prefix="intertie-bench-") as name:
         store = open_store(f"sqlite:///{Path(name) / 'store.sqlite'}")
         heads = {shard: await store.acquire(shard) for shard in (SHARD, LOG_SHARD)}

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from intertie.cli.dev.cluster import Cluster, keeper_pids
+from intertie.cli.dev.cluster import Cluster, supervisor_pids
 
 TICKS = os.sysconf("SC_CLK_TCK")
 
@@ -25,24 +25,24 @@ class Usage:
 
 @contextmanager
 def federation(agents: int = 2, kind: type[Cluster] = Cluster) -> Iterator[Cluster]:
-    """A fresh federation in a temporary folder, stopped at the end."""
-    folder = Path(tempfile.mkdtemp(prefix="it-bench-"))
-    folder.chmod(0o711)
-    cluster = kind(folder)
+    """A fresh federation in a temporary directory, stopped at the end."""
+    directory = Path(tempfile.mkdtemp(prefix="it-bench-"))
+    directory.chmod(0o711)
+    cluster = kind(directory)
     try:
         cluster.up(agents)
         yield cluster
     finally:
         cluster.down()
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)
 
 
 def pids(cluster: Cluster) -> dict[str, int]:
-    """All processes by name; keepers are `agent-1/keeper`."""
+    """All processes by name; supervisors are `agent-1/supervisor`."""
     found = {name: process.pid for name, process in cluster.processes.alive().items()}
     for name in cluster.description.agents:
-        for pid in keeper_pids(cluster.layout.process(name)):
-            found[f"{name}/keeper"] = pid
+        for pid in supervisor_pids(cluster.layout.process(name)):
+            found[f"{name}/supervisor"] = pid
     return found
 
 

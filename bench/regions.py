@@ -70,7 +70,7 @@ class QuickRegion(FakeRegion):
 
 def main() -> None:
     """All figures."""
-    fake_region.BEAT_S = 2.0  # as a region by its defaults; tests beat faster
+    fake_region.HEARTBEAT_S = 2.0  # as a region by its defaults; tests heartbeat faster
     asyncio.run(measure(report("regions", __doc__ or "")))
 
 

@@ -21,7 +21,7 @@ from pathlib import Path
 
 from bench.harness import Figure, Report, quantile, report
 from federation.domain.fleet import Fleet, Timing
-from federation.domain.routing.demand import Demand
+from federation.domain.routing.demand import SchedulingClass
 from federation.domain.routing.draw import draw_cumulated
 from federation.domain.routing.router import Router
 from intertie.clock import SystemClock
@@ -177,7 +177,7 @@ class Place:
     def route(self, batch: list[TaskSpec]) -> int:
         """Class, filter, weight and draw for each of a batch; how many were drawn for."""
         router, fleet, rng = self.router, self.fleet, self.rng
-        by_class: dict[Demand, list[TaskSpec]] = {}
+        by_class: dict[SchedulingClass, list[TaskSpec]] = {}
         of = router.classes.of
         for spec in batch:
             by_class.setdefault(of(spec), []).append(spec)

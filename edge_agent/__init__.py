@@ -1,4 +1,4 @@
-"""The edge agent of a node: `link` talks to the region, `keeper` parents the tasks.
+"""The edge agent of a node: `link` talks to the region, `supervisor` parents the tasks.
 
-This file stays empty of imports: the keeper imports the standard library only.
+This file stays empty of imports: the supervisor imports the standard library only.
 """

@@ -1,7 +1,8 @@
 """Runs an edge agent's link: `python -m edge_agent --config FILE [--check]`.
 
 The configuration is read and checked first; then this process becomes the link by executing itself
-anew with the plain values, so that the libraries that read configuration do not stay in its memory.
+again with the plain values, so that the libraries that read configuration do not stay in its
+memory.
 """
 
 import os

@@ -1,7 +1,8 @@
-"""An edge agent's link, wired: core, journal, keeper, region. In-process in tests, else `__main__`.
+"""An edge agent's link, wired: core, journal, supervisor, region. In-process in tests, else
+`__main__`.
 
-The keeper comes first, so that the hello to the region names the runs that really are here. Must
-not hold any rule of its own, and must not stop the keeper when it stops: tasks go on.
+The supervisor comes first, so that the hello to the region names the runs that really are here.
+Must not hold any rule of its own, and must not stop the supervisor when it stops: tasks go on.
 """
 
 import asyncio
@@ -12,9 +13,9 @@ from pathlib import Path
 
 from edge_agent.adapters.capability import bounded, probe
 from edge_agent.adapters.files.cache import BlobCache
-from edge_agent.adapters.files.folders import Folders, RunFolders
+from edge_agent.adapters.files.directories import Directories, RunDirectories
 from edge_agent.adapters.files.trees import Trees
-from edge_agent.adapters.keeping.process import KeeperProcess
+from edge_agent.adapters.keeping.process import SupervisorProcess
 from edge_agent.adapters.keeping.supervision import Supervision
 from edge_agent.adapters.machine import machine_id
 from edge_agent.adapters.outward import Outward, Parts, TaskSettings
@@ -40,7 +41,7 @@ from intertie.store.journal import JournalStore
 from intertie.store.pump import Pump
 from intertie.telemetry.http import TelemetryServer
 from intertie.telemetry.logs import logger
-from intertie.telemetry.metrics import AGENT_ATTACHED, AGENT_KEEPER_STARTS, AGENT_RUNS, BUILD
+from intertie.telemetry.metrics import AGENT_ATTACHED, AGENT_RUNS, AGENT_SUPERVISOR_STARTS, BUILD
 from intertie.telemetry.registry import Metrics
 from intertie.transport.channels import Channels
 from intertie.transport.joining.renewal import Renewal
@@ -76,14 +77,14 @@ class Application:
         self._rng = random.Random(ids.token_hex(16))
         self.incarnation = ids.uuid7()
         self._boot_id = self._clock.now().boot_id
-        self.folders = Folders(Path(settings.state_dir), settings.first_uid)
+        self.directories = Directories(Path(settings.state_dir), settings.first_uid)
         self._store: JournalStore | None = None
         self._pump: Pump | None = None
         self._channels: Channels | None = None
         self._renewal: Renewal | None = None
         self._telemetry: TelemetryServer | None = None
         self._outward: Outward | None = None
-        self._process: KeeperProcess | None = None
+        self._process: SupervisorProcess | None = None
         self._trees: Trees | None = None
         self.keeping: Supervision | None = None
         self.link: RegionLink | None = None
@@ -93,7 +94,7 @@ class Application:
     async def start(self) -> None:
         """Open everything and dial; what was opened before an error is closed again.
 
-        Returns when the keeper serves; the region may still be away.
+        Returns when the supervisor serves; the region may still be away.
         """
         try:
             await self._start()
@@ -122,7 +123,7 @@ class Application:
                 wait.cancel()
 
     async def stop(self) -> None:
-        """Hang up and close the store; the keeper and its tasks go on. Idempotent."""
+        """Hang up and close the store; the supervisor and its tasks go on. Idempotent."""
         for part in (
             self._renewal,
             self.link,
@@ -142,11 +143,11 @@ class Application:
         self._channels = self._store = self._trees = None
 
     async def _start(self) -> None:
-        settings, folders = self.settings, self.folders
-        await asyncio.to_thread(folders.prepare)
-        self._store = await asyncio.to_thread(JournalStore, folders.link)
+        settings, directories = self.settings, self.directories
+        await asyncio.to_thread(directories.prepare)
+        self._store = await asyncio.to_thread(JournalStore, directories.link)
         if self._capability is None:
-            self._capability = await asyncio.to_thread(probe, folders.state)
+            self._capability = await asyncio.to_thread(probe, directories.state)
         self._capability = bounded(
             self._capability,
             cpu=settings.cpu,
@@ -162,7 +163,7 @@ class Application:
         await self._pump.start()
         self.keeping.start()
         await self.keeping.ready()
-        await self._pump.room(0)  # the core has heard what the keeper has: the hello names it
+        await self._pump.room(0)  # the core has heard what the supervisor has: the hello names it
         kept = {run.key for run in self._runs()} | self.keeping.known
         await asyncio.to_thread(self._trees.discard_unknown, kept)
         self.link.start()
@@ -172,7 +173,7 @@ class Application:
         _log.info("serving", node=settings.node, metrics_port=self.metrics_port)
 
     async def _wire(self, store: JournalStore, capability: NodeCapability) -> None:
-        settings, folders = self.settings, self.folders
+        settings, directories = self.settings, self.directories
         identity = IdentityDirectory(Path(settings.identity_dir), settings.trust_domain)
         channels = self._channels = Channels(identity, self._clock, self.metrics)
         channels.start()
@@ -187,16 +188,16 @@ class Application:
                 SAMPLE: decoder(UsageSample),
             },
             release=self._release,
-            anew=self._begin_anew,
+            again=self._begin_anew,
         )
-        process = KeeperProcess(
-            folders.keeper,
+        process = SupervisorProcess(
+            directories.supervisor,
             cgroup=settings.cgroup,
             kill_ms=settings.kill_ms,
             node=f"{settings.trust_domain}/{settings.region}/{settings.node}@{settings.scheduler}",
         )
         self._process = process
-        self.keeping = Supervision(process, pump.tell, folders.slot, folders.has_outputs)
+        self.keeping = Supervision(process, pump.tell, directories.slot, directories.has_outputs)
         connection = Connection(
             channels,
             scheduler=settings.scheduler,
@@ -208,19 +209,19 @@ class Application:
             self._renewal.start()
         self.link = self._make_link(connection, capability, pump)
         blobs = connection.blobs(self._rng)
-        trees = self._trees = Trees(folders)
+        trees = self._trees = Trees(directories)
         await asyncio.to_thread(trees.start)
-        cache = BlobCache(folders.cache, settings.cache_bytes)
+        cache = BlobCache(directories.cache, settings.cache_bytes)
         await asyncio.to_thread(cache.load)
-        checkpoints = Checkpoints(folders, blobs, self._clock)
+        checkpoints = Checkpoints(directories, blobs, self._clock)
         parts = Parts(
-            folders=folders,
+            directories=directories,
             keeping=self.keeping,
             link=self.link,
             trees=trees,
-            stager=Stager(folders, trees, cache, blobs),
+            stager=Stager(directories, trees, cache, blobs),
             checkpoints=checkpoints,
-            collector=Collector(folders, blobs, checkpoints),
+            collector=Collector(directories, blobs, checkpoints),
         )
         devices = {device.index: device for device in capability.devices}
         self._outward = Outward(parts, self._task_settings(), devices, pump.tell)
@@ -260,7 +261,7 @@ class Application:
     # --- the core --------------------------------------------------------------------------------
 
     def _begin_anew(self) -> None:
-        """A fresh core knows its rows only: everything else introduces itself anew."""
+        """A fresh core knows its rows only: everything else introduces itself again."""
         if self._outward is not None:
             self._outward.drop_work()
         if self.keeping is not None:
@@ -307,17 +308,17 @@ class Application:
             protocol_max=PROTOCOL_MAX,
             capability=capability,
             runs=tuple(listed),
-            keeper_incarnation=self.keeping.incarnation,
+            supervisor_incarnation=self.keeping.incarnation,
             address=self.settings.address,
             machine=machine_id(self.keeping.journal),
         )
 
-    def _find_logs(self, task: str, n: int) -> tuple[RunFolders, bool] | None:
+    def _find_logs(self, task: str, n: int) -> tuple[RunDirectories, bool] | None:
         runs = [run for run in self._runs() if run.key.task == task and run.n == n]
         if not runs:
             return None
         run = max(runs, key=lambda each: each.key.token)
-        return self.folders.of(RunKey(task, run.key.token)), run.is_live
+        return self.directories.of(RunKey(task, run.key.token)), run.is_live
 
     # --- what is shown ---------------------------------------------------------------------------
 
@@ -337,7 +338,7 @@ class Application:
         self.metrics.gauge(BUILD, software(), "agent").set(1)
         self.metrics.gauge(AGENT_RUNS).set_function(self._count_runs)
         self.metrics.gauge(AGENT_ATTACHED).set_function(lambda: float(link.is_up.is_set()))
-        self.metrics.gauge(AGENT_KEEPER_STARTS).set_function(lambda: float(process.starts))
+        self.metrics.gauge(AGENT_SUPERVISOR_STARTS).set_function(lambda: float(process.starts))
 
     def _count_runs(self) -> float:
         return float(self._pump.drive.view.count(RUN)) if self._pump is not None else 0.0

@@ -88,7 +88,9 @@ class TimingSection(Section):
         description="Between SIGTERM and SIGKILL at a task's own timeout.",
     )
     reconnect: Millis = Field(
-        default=of_text("200ms"), gt=0, description="First pause before the region is dialled anew."
+        default=of_text("200ms"),
+        gt=0,
+        description="First pause before the region is dialled again.",
     )
     reconnect_most: Millis = Field(
         default=of_text("5s"), gt=0, description="Longest such pause; it doubles up to this."
@@ -155,7 +157,7 @@ class Config(Settings):
     log_level: str = Field(default="INFO", pattern="^(DEBUG|INFO|WARNING|ERROR)$")
     task_path: str = Field(
         default="",
-        description="Folders that come first in the PATH of tasks, separated by colons. Users of "
+        description="Directories that come first in the PATH of tasks, separated by colons. Users of "
         "tasks must be able to enter them.",
     )
     uid_base: int = Field(

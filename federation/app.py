@@ -335,9 +335,9 @@ class Application:
         )
 
         async def admit(asked: JoinRequest, actor: str) -> None:
-            def make(ticket: int) -> AdmitRegion:
+            def make(correlation_id: int) -> AdmitRegion:
                 return AdmitRegion(
-                    ticket=ticket,
+                    correlation_id=correlation_id,
                     region=asked.region,
                     jurisdiction=asked.jurisdiction,
                     actor=actor,
@@ -415,14 +415,14 @@ class Application:
             shards=range(SHARDS),
             decoders=DECODERS,
             release=released,
-            anew=self._begin_anew,
+            again=self._begin_anew,
             reloaded=self._changes.wake,
             gives_way=self.config.is_shared,
         )
         return pump
 
     def _begin_anew(self) -> None:
-        """A core that was loaded anew knows no link: regions attach again."""
+        """A core that was loaded again knows no link: regions attach again."""
         self._links.close_all(unconfirmed())
         self._evidence.tell_again()
 

@@ -26,7 +26,7 @@ RENEWALS = 6
 class TimingSection(Section):
     """How long things last. Durations such as `90s` or `5m`."""
 
-    beat: Millis = Field(
+    heartbeat: Millis = Field(
         default=of_text("2s"), gt=0, description="How often a region speaks, at least."
     )
     lease: Millis = Field(
@@ -68,12 +68,16 @@ class TimingSection(Section):
 
     @model_validator(mode="after")
     def _fit_together(self) -> "TimingSection":
-        if self.lease < RENEWALS * self.beat:
-            raise ValueError(f"lease must be at least {RENEWALS} beats: a region renews that often")
-        if self.unknown_after < 2 * self.beat:
-            raise ValueError("unknown_after must be at least 2 beats: one late word is no silence")
-        if self.summary_max_age < 2 * self.beat:
-            raise ValueError("summary_max_age must be at least 2 beats")
+        if self.lease < RENEWALS * self.heartbeat:
+            raise ValueError(
+                f"lease must be at least {RENEWALS} heartbeats: a region renews that often"
+            )
+        if self.unknown_after < 2 * self.heartbeat:
+            raise ValueError(
+                "unknown_after must be at least 2 heartbeats: one late word is no silence"
+            )
+        if self.summary_max_age < 2 * self.heartbeat:
+            raise ValueError("summary_max_age must be at least 2 heartbeats")
         if self.hold <= self.offer_wait:
             raise ValueError("hold must be above offer_wait: else offers end before they are taken")
         if self.grant_ahead < 2 * self.digest_every:
@@ -284,7 +288,8 @@ class Config(Settings):
         "the state directory if empty.",
     )
     blobs: str = Field(
-        default="", description="Folder or fsspec URL of the blob root; <state_dir>/blobs if empty."
+        default="",
+        description="Directory or fsspec URL of the blob root; <state_dir>/blobs if empty.",
     )
     prices_file: Path | None = Field(
         default=None, description="Price list as JSON; without one nothing has a price."

@@ -46,8 +46,8 @@ class Reason(StrEnum):
     QUOTA_EXCEEDED = "QUOTA_EXCEEDED"
     DIGEST_MISMATCH = "DIGEST_MISMATCH"
     OFFSET_MISMATCH = "OFFSET_MISMATCH"
-    REGION_OUT_OF_TOUCH = "REGION_OUT_OF_TOUCH"
-    NODE_OUT_OF_TOUCH = "NODE_OUT_OF_TOUCH"
+    REGION_UNREACHABLE = "REGION_UNREACHABLE"
+    NODE_UNREACHABLE = "NODE_UNREACHABLE"
     STORE_UNAVAILABLE = "STORE_UNAVAILABLE"
     STORE_BEHIND = "STORE_BEHIND"
     NOT_OWNER = "NOT_OWNER"
@@ -78,7 +78,7 @@ class Exit:
     CONFLICT = 7
     TASK_FAILED = 10
     TASK_CANCELLED = 11
-    TASK_PARKED = 12
+    TASK_HELD = 12
     TASK_TIMED_OUT = 13
 
 
@@ -156,10 +156,10 @@ CATALOGUE: Mapping[Reason, Entry] = {
     Reason.OFFSET_MISMATCH: Entry(
         "OUT_OF_RANGE", Exit.ERROR, _C, "An upload or read is at another offset."
     ),
-    Reason.REGION_OUT_OF_TOUCH: Entry(
+    Reason.REGION_UNREACHABLE: Entry(
         "UNAVAILABLE", Exit.UNAVAILABLE, _W, "The region cannot be reached now."
     ),
-    Reason.NODE_OUT_OF_TOUCH: Entry(
+    Reason.NODE_UNREACHABLE: Entry(
         "UNAVAILABLE", Exit.UNAVAILABLE, _W, "The node cannot be reached now."
     ),
     Reason.STORE_UNAVAILABLE: Entry(

@@ -158,7 +158,7 @@ class Store(Protocol):
         """Bump the shard's epoch and return its head; whoever held it before is fenced.
 
         With `held`, only if the shard still is at that epoch, else FencedError: so an owner that
-        takes its shard anew does not take it from its successor.
+        takes its shard again does not take it from its successor.
         """
         ...
 

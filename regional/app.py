@@ -76,8 +76,8 @@ from regional.server.status import Upward, add_status
 
 STOP_GRACE_S = 2.0
 SHARDS = (SHARD, LOG_SHARD)
-SILENT_BEATS = 3
-"""Beats that a node may miss before another process may take its id over."""
+SILENT_HEARTBEATS = 3
+"""Heartbeats that a node may miss before another process may take its id over."""
 
 _log = logger(__name__)
 
@@ -125,7 +125,7 @@ class Application:
         self._federation: list[FederationLink] = []
         self.nodes = NodeLinks(
             self._clock,
-            silence_ms=SILENT_BEATS * config.timing.beat,
+            silence_ms=SILENT_HEARTBEATS * config.timing.heartbeat,
             most=config.max_nodes,
             alarm=self._alarm,
         )
@@ -243,15 +243,15 @@ class Application:
             shards=SHARDS,
             decoders=DECODERS,
             release=self._release,
-            anew=self._begin_anew,
+            again=self._begin_anew,
         )
 
     def _begin_anew(self) -> None:
         """The links of before belong to the core of before: everybody attaches again."""
-        anew = error(Reason.STORE_UNAVAILABLE, "The scheduler loaded its state anew.")
-        self.nodes.close_all(anew)
+        again = error(Reason.STORE_UNAVAILABLE, "The scheduler loaded its state again.")
+        self.nodes.close_all(again)
         for link in self._federation:
-            link.hang_up(anew)
+            link.hang_up(again)
 
     def _make_core(self, loaded: Iterable[Loaded], now: Now) -> RegionCore:
         config = self.config

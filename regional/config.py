@@ -136,7 +136,9 @@ class Timings(Section):
         gt=0,
         description="How long a node may run `move` tasks without an answer.",
     )
-    beat: Millis = Field(default=of_text("2s"), gt=0, description="How often an agent beats.")
+    heartbeat: Millis = Field(
+        default=of_text("2s"), gt=0, description="How often an agent heartbeats."
+    )
     kill: Millis = Field(
         default=of_text("10s"), gt=0, description="Within which a kill on a node is verified."
     )
@@ -313,7 +315,8 @@ class Config(Settings):
         "the state directory if empty.",
     )
     blobs: str = Field(
-        default="", description="Folder or fsspec URL of the blob root; <state_dir>/blobs if empty."
+        default="",
+        description="Directory or fsspec URL of the blob root; <state_dir>/blobs if empty.",
     )
     peer_blobs: dict[str, str] = Field(
         default_factory=dict,
@@ -390,7 +393,7 @@ class Config(Settings):
         timing = self.timing
         return Timing(
             agent_lease_ms=timing.agent_lease,
-            beat_ms=timing.beat,
+            heartbeat_ms=timing.heartbeat,
             kill_ms=timing.kill,
             delta_ms=timing.delta,
             drift=timing.drift,
@@ -418,8 +421,8 @@ class Config(Settings):
     @model_validator(mode="after")
     def _fit_together(self) -> Self:
         timing = self.timing
-        if timing.beat * 3 > timing.agent_lease:
-            message = "timing.beat: is over a third of timing.agent_lease, one lost beat ends runs"
+        if timing.heartbeat * 3 > timing.agent_lease:
+            message = "timing.heartbeat: is over a third of timing.agent_lease, one lost heartbeat ends runs"
             raise ValueError(message)
         if timing.kill + timing.delta >= timing.agent_lease:
             message = (

@@ -69,18 +69,18 @@ def test_a_region_loads_nothing_that_only_others_need() -> None:
     assert not loaded & {"numpy", "asyncpg", "sqlalchemy.dialects.postgresql", "rich.console"}
 
 
-def test_the_keeper_imports_the_standard_library_only() -> None:
+def test_the_supervisor_imports_the_standard_library_only() -> None:
     allowed = sys.stdlib_module_names
-    for path in sorted((ROOT / "edge_agent" / "keeper").rglob("*.py")):
+    for path in sorted((ROOT / "edge_agent" / "supervisor").rglob("*.py")):
         for name in imported_modules(path):
-            inside = name.startswith("edge_agent.keeper.")
+            inside = name.startswith("edge_agent.supervisor.")
             assert inside or name.split(".")[0] in allowed, f"{path.name} imports {name}"
 
 
-def test_the_keeper_runs_without_any_installed_package() -> None:
+def test_the_supervisor_runs_without_any_installed_package() -> None:
     modules = [
         ".".join(path.relative_to(ROOT).with_suffix("").parts)
-        for path in sorted((ROOT / "edge_agent" / "keeper").glob("*.py"))
+        for path in sorted((ROOT / "edge_agent" / "supervisor").glob("*.py"))
         if path.stem not in {"__init__", "__main__"}
     ]
     program = f"import sys; sys.path.insert(0, {str(ROOT)!r})\n"
@@ -88,9 +88,9 @@ def test_the_keeper_runs_without_any_installed_package() -> None:
     run_python("-I", "-S", "-c", program)
 
 
-def test_the_keeper_uses_no_thread_and_no_event_loop() -> None:
+def test_the_supervisor_uses_no_thread_and_no_event_loop() -> None:
     banned = {"threading", "asyncio", "concurrent", "multiprocessing", "queue", "_thread"}
-    for path in sorted((ROOT / "edge_agent" / "keeper").rglob("*.py")):
+    for path in sorted((ROOT / "edge_agent" / "supervisor").rglob("*.py")):
         found = {name.split(".")[0] for name in imported_modules(path)} & banned
         assert not found, f"{path.name} imports {found}"
 

@@ -33,10 +33,10 @@ def tracked() -> tuple[str, ...]:
     )
 
 
-def python_files(*folders: str) -> Iterator[tuple[str, str]]:
-    """Name and text of every Python file below `folders` that is written by hand."""
+def python_files(*directories: str) -> Iterator[tuple[str, str]]:
+    """Name and text of every Python file below `directories` that is written by hand."""
     for name in tracked():
-        wanted = name.endswith(".py") and name.startswith(tuple(f"{f}/" for f in folders))
+        wanted = name.endswith(".py") and name.startswith(tuple(f"{f}/" for f in directories))
         if wanted and not name.startswith(GENERATED):
             yield name, (ROOT / name).read_text(encoding="utf-8")
 
@@ -124,7 +124,7 @@ def test_no_file_names_a_path_of_one_machine() -> None:
         for number, line in enumerate((ROOT / name).read_text("utf-8", "replace").splitlines(), 1)
         if machine_path.search(line)
     ]
-    complain(offences, "use a path relative to the file, a temporary folder or a setting")
+    complain(offences, "use a path relative to the file, a temporary directory or a setting")
 
 
 def test_tests_wait_for_conditions_and_never_sleep() -> None:
@@ -148,18 +148,18 @@ def test_production_code_waits_in_no_way_that_swallows_a_cancellation() -> None:
     complain(offences, "use asyncio.timeout: in Python 3.11 wait_for may lose a cancellation")
 
 
-def test_the_protocol_folder_holds_no_python() -> None:
+def test_the_protocol_directory_holds_no_python() -> None:
     offences = [name for name in tracked() if name.startswith("proto/") and name.endswith(".py")]
     complain(offences, "an __init__.py in proto/ would hide Google's proto-plus")
 
 
-def test_every_folder_of_production_code_is_a_package() -> None:
-    folders = {
+def test_every_directory_of_production_code_is_a_package() -> None:
+    directories = {
         parent
         for name in tracked()
         if name.endswith(".py") and name.startswith(tuple(f"{p}/" for p in PRODUCTION))
         for parent in Path(name).parents
         if parent != Path()
     }
-    offences = [str(f) for f in sorted(folders) if not (ROOT / f / "__init__.py").exists()]
+    offences = [str(f) for f in sorted(directories) if not (ROOT / f / "__init__.py").exists()]
     complain(offences, "add an __init__.py with one sentence")

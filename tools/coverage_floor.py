@@ -49,8 +49,8 @@ def measured_files() -> dict[str, Any]:
     coverage = [sys.executable, "-m", "coverage"]
     if any(data.parent.glob(f"{data.name}.*")):
         subprocess.run([*coverage, "combine", "--quiet"], cwd=ROOT, check=True)
-    with tempfile.TemporaryDirectory() as folder:
-        report = Path(folder) / "coverage.json"
+    with tempfile.TemporaryDirectory() as directory:
+        report = Path(directory) / "coverage.json"
         command = [*coverage, "json", "--quiet", "--fail-under=0", "-o", str(report)]
         subprocess.run(command, cwd=ROOT, check=True)
         files: dict[str, Any] = json.loads(report.read_bytes())["files"]

@@ -129,7 +129,7 @@ def install_debian_packages(packages: list[str]) -> None:
 def install_python_packages() -> None:
     """Install this project and the pinned tools into `.venv/`, unless the stamp says done.
 
-    A `.venv/` of another interpreter is made anew: it would keep running that one.
+    A `.venv/` of another interpreter is made again: it would keep running that one.
     """
     stamp = VENV / "intertie.stamp"
     wanted = environment_digest()

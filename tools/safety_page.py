@@ -1,4 +1,4 @@
-"""Prints docs/safety.md with its generated parts made anew: the tables of checkers and mutants.
+"""Prints docs/safety.md with its generated parts made again: the tables of checkers and mutants.
 
 The page is written by hand; what stands between `<!-- begin NAME -->` and `<!-- end NAME -->` is
 not.

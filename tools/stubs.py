@@ -24,9 +24,9 @@ def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m tools.stubs", description=__doc__)
     parser.add_argument("--check", action="store_true", help="compare, write nothing")
     options = parser.parse_args(arguments)
-    with tempfile.TemporaryDirectory() as folder:
-        generate(Path(folder))
-        wanted = contents(Path(folder))
+    with tempfile.TemporaryDirectory() as directory:
+        generate(Path(directory))
+        wanted = contents(Path(directory))
     present = contents(ROOT)
     if options.check:
         return compare(wanted, present)
@@ -88,17 +88,17 @@ def write(wanted: dict[str, str], present: dict[str, str]) -> None:
         target.parent.mkdir(parents=True, exist_ok=True)
         if present.get(path) != text:
             target.write_text(text, encoding="utf-8")
-        for folder in target.relative_to(ROOT).parents:
-            mark_package(ROOT / folder)
+        for directory in target.relative_to(ROOT).parents:
+            mark_package(ROOT / directory)
 
 
-def mark_package(folder: Path) -> None:
-    """Make `folder` a package where it is none yet."""
-    if folder == ROOT or (folder / "__init__.py").exists():
+def mark_package(directory: Path) -> None:
+    """Make `directory` a package where it is none yet."""
+    if directory == ROOT or (directory / "__init__.py").exists():
         return
-    name = ".".join(folder.relative_to(ROOT).parts)
+    name = ".".join(directory.relative_to(ROOT).parts)
     text = f'"""Generated protobuf stubs: {name}."""\n'
-    (folder / "__init__.py").write_text(text, encoding="utf-8")
+    (directory / "__init__.py").write_text(text, encoding="utf-8")
 
 
 if __name__ == "__main__":

@@ -13,7 +13,7 @@ from bench.week.place import Attempt
 from bench.week.simulate import CHECKPOINT_S, REPLICAS, Week
 from bench.week.world import EU, NODE_DEVICES, Job, Site, is_near, may_be
 from federation.domain.fleet import Fleet, Timing
-from federation.domain.routing.demand import Demand
+from federation.domain.routing.demand import SchedulingClass
 from federation.domain.routing.expected.rank import bearable, ranked
 from federation.domain.routing.known.latency import KnownLatencies, Measured
 from federation.domain.routing.known.prices import Prices
@@ -53,7 +53,7 @@ CPU, MEMORY = 4_000, 16 << 30
 class Round:
     """The offers that an attempt waits for: (offer, node that is held or -1) by region."""
 
-    demand: Demand
+    demand: SchedulingClass
     asked: int
     spared: int
     offers: dict[str, tuple[Offer, int]] = field(default_factory=dict)

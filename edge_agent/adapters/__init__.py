@@ -1,1 +1,1 @@
-"""The agent's way to the world: the region link, the keeper, probes, files."""
+"""The agent's way to the world: the region link, the supervisor, probes, files."""

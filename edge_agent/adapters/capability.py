@@ -13,13 +13,13 @@ from intertie.values import changed
 TIMEOUT_S = 60.0
 
 
-def probe(folder: Path, timeout_s: float = TIMEOUT_S) -> NodeCapability:
-    """Probe the node; `folder` chooses the disk. Blocks for a second or two.
+def probe(directory: Path, timeout_s: float = TIMEOUT_S) -> NodeCapability:
+    """Probe the node; `directory` chooses the disk. Blocks for a second or two.
 
     Raises:
         IntertieError: INTERNAL, with what the probes said.
     """
-    command = [sys.executable, "-m", "edge_agent.adapters.probing", str(folder)]
+    command = [sys.executable, "-m", "edge_agent.adapters.probing", str(directory)]
     try:
         done = subprocess.run(command, capture_output=True, timeout=timeout_s, check=True)
         return msgspec.json.decode(done.stdout, type=NodeCapability)

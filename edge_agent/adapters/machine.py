@@ -13,7 +13,7 @@ def machine_id(journal: str, root: Path = Path("/")) -> str:
     """A digest, for what it is made of is not to be told (machine-id(5)).
 
     The firmware's UUID (SMBIOS) does not travel with a disk, but only root reads it and not every
-    machine has one. Without it the installation has to be the same, and the keeper's `journal`:
+    machine has one. Without it the installation has to be the same, and the supervisor's `journal`:
     machines made from one image may share a machine-id. Some boards share a UUID, so the host's
     name counts in any case.
     """

@@ -7,9 +7,9 @@ import asyncio
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 
-from edge_agent.adapters.files.folders import Folders, RunFolders
+from edge_agent.adapters.files.directories import Directories, RunDirectories
 from edge_agent.adapters.files.trees import Trees
-from edge_agent.adapters.keeping.reading import keeper_token, run_name
+from edge_agent.adapters.keeping.reading import run_name, supervisor_token
 from edge_agent.adapters.keeping.supervision import Supervision
 from edge_agent.adapters.region.link import RegionLink
 from edge_agent.adapters.work.accounts import create_account
@@ -38,8 +38,8 @@ from edge_agent.domain.events import (
     Stage,
     ToRegion,
 )
-from edge_agent.keeper.protocol import OWN_MOUNTS
-from edge_agent.keeper.spec import Limits, StartSpec
+from edge_agent.supervisor.protocol import OWN_MOUNTS
+from edge_agent.supervisor.spec import Limits, StartSpec
 from intertie.errors import IntertieError
 from intertie.model.agentlink import StartRun
 from intertie.model.pool import Device
@@ -60,7 +60,7 @@ class TaskSettings:
 class Parts:
     """What effects are carried out with."""
 
-    folders: Folders
+    directories: Directories
     trees: Trees
     keeping: Supervision
     link: RegionLink
@@ -134,7 +134,7 @@ class Outward:
         await asyncio.shield(self._broken)
 
     async def stop(self) -> None:
-        """End all work here; tasks go on under their keeper."""
+        """End all work here; tasks go on under their supervisor."""
         self._broken.cancel()
         self._parts.checkpoints.close()
         running = list(self._work.values())
@@ -146,39 +146,39 @@ class Outward:
 
     def _launch(self, effect: Launch) -> None:
         try:
-            folders = self._parts.trees.make(effect.key, effect.slot)
-            spec = self._spec(effect, folders)
+            directories = self._parts.trees.make(effect.key, effect.slot)
+            spec = self._spec(effect, directories)
         except (IntertieError, OSError) as fault:
             refused = LaunchRefused(
-                key=effect.key, retry=False, evidence={"staging": f"its folders: {fault}"}
+                key=effect.key, retry=False, evidence={"staging": f"its directories: {fault}"}
             )
             self._tell(refused)
             return
-        self._parts.keeping.launch(effect.key, spec, effect.keeper)
+        self._parts.keeping.launch(effect.key, spec, effect.supervisor)
 
-    def _spec(self, effect: Launch, folders: RunFolders) -> StartSpec:
+    def _spec(self, effect: Launch, directories: RunDirectories) -> StartSpec:
         order, settings = effect.order, self._settings
-        uid = self._parts.folders.uid(effect.slot)
+        uid = self._parts.directories.uid(effect.slot)
         hello = self._parts.keeping.hello
         can_mount = hello is not None and OWN_MOUNTS in hello.features
-        view = self._view(order, folders) if can_mount else View()
-        account = create_account(uid, folders, can_mount=can_mount)
+        view = self._view(order, directories) if can_mount else View()
+        account = create_account(uid, directories, can_mount=can_mount)
         environment = task_environment(
             order,
-            folders,
-            path=(*settings.task_path, SYSTEM_PATH, str(self._parts.folders.bin)),
+            directories,
+            path=(*settings.task_path, SYSTEM_PATH, str(self._parts.directories.bin)),
             user=account.name,
             devices=self._devices,
             port=meeting_port(settings.uid_base, effect.slot),
         )
         return StartSpec(
             run=run_name(order.task, order.run),
-            token=keeper_token(order.token),
+            token=supervisor_token(order.token),
             argv=task_argv(order),
             env=environment,
-            cwd=folders.work,
-            stdout=folders.log("stdout"),
-            stderr=folders.log("stderr"),
+            cwd=directories.work,
+            stdout=directories.log("stdout"),
+            stderr=directories.log("stderr"),
             log_bytes=settings.log_bytes,
             uid=uid,
             gid=uid,
@@ -191,19 +191,19 @@ class Outward:
             timeout_ms=order.timeout_ms or None,
             deadline_boot_ns=effect.deadline_ns,
             grace_ms=settings.grace_ms,
-            control_dir=folders.control,
-            disk_dirs=tuple(folders.of_task()),
+            control_dir=directories.control,
+            disk_dirs=tuple(directories.of_task()),
             tmp_dir=view.tmp_dir,
             shm_bytes=view.shm_bytes,
             hidden=view.hidden,
             etc_dir=account.etc_dir,
-            tmp_link=folders.scratch,
+            tmp_link=directories.scratch,
         )
 
-    def _view(self, order: StartRun, folders: RunFolders) -> View:
+    def _view(self, order: StartRun, directories: RunDirectories) -> View:
         allotted = [self._devices[index] for index in order.devices if index in self._devices]
         outside = self._settings.task_path
-        return own_view(folders.scratch, order.memory, allotted, outside=outside)
+        return own_view(directories.scratch, order.memory, allotted, outside=outside)
 
     def _forget(self, key: RunKey, n: int) -> None:
         self._end(key)

@@ -1,4 +1,4 @@
-"""Prints what this node can do, as JSON: `python -m edge_agent.adapters.probing FOLDER`.
+"""Prints what this node can do, as JSON: `python -m edge_agent.adapters.probing DIRECTORY`.
 
 A process apart: probes may hang on a sick device, and their libraries would stay in the link's
 memory for ever.
@@ -13,7 +13,7 @@ from edge_agent.adapters.probes import node_capability, probe_node
 
 
 def main() -> None:
-    """Probe; the folder chooses the disk."""
+    """Probe; the directory chooses the disk."""
     capability = node_capability(probe_node(Path(sys.argv[1])))
     sys.stdout.buffer.write(msgspec.json.encode(capability))
 

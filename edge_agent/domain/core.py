@@ -2,7 +2,7 @@
 
 `handle(event, now)` is the only mutator; what it returns is made durable before anything leaves
 (`intertie.drive`). A fresh core knows the rows and nothing else: whoever makes it must tell it of
-the keeper (`KeeperUp`) and of the region (`RegionUp`) afterwards.
+the supervisor (`SupervisorUp`) and of the region (`RegionUp`) afterwards.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -11,13 +11,11 @@ from typing import Any
 from edge_agent.domain import usage
 from edge_agent.domain.agenda import Agenda
 from edge_agent.domain.events import (
-    BeatSent,
     CheckpointLooked,
     Collected,
     Extend,
     HaltMissed,
-    KeeperDown,
-    KeeperUp,
+    HeartbeatSent,
     LaunchRefused,
     Measured,
     ProcessSeen,
@@ -27,6 +25,8 @@ from edge_agent.domain.events import (
     RunKey,
     Staged,
     StagingFailed,
+    SupervisorDown,
+    SupervisorUp,
 )
 from edge_agent.domain.lease import Lease, Reserve
 from edge_agent.domain.orders import Orders
@@ -85,9 +85,9 @@ class AgentCore:
             RegionUp: self._region_up,
             RegionDown: self._region_down,
             RegionSaid: self._region_said,
-            BeatSent: lambda event: self.lease.sent(event.seq, event.sent_ns),
-            KeeperUp: self.processes.keeper_up,
-            KeeperDown: self.processes.keeper_down,
+            HeartbeatSent: lambda event: self.lease.sent(event.seq, event.sent_ns),
+            SupervisorUp: self.processes.supervisor_up,
+            SupervisorDown: self.processes.supervisor_down,
             ProcessSeen: lambda event: self.processes.seen(event.process),
             LaunchRefused: self.processes.launch_refused,
             HaltMissed: lambda event: self.processes.halt_missed(event.key),
@@ -133,7 +133,7 @@ class AgentCore:
     def _region_up(self, event: RegionUp) -> None:
         self.jurisdiction = event.jurisdiction
         self.lease.agree(event.reserve)
-        self.lease.link_began(event.beat_ms)
+        self.lease.link_began(event.heartbeat_ms)
         self.telling.attached(event.link)
 
     def _region_down(self, event: RegionDown) -> None:

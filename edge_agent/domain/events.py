@@ -35,7 +35,7 @@ class RegionUp(Value, frozen=True, kw_only=True):
     link: int
     jurisdiction: str
     reserve: Reserve
-    beat_ms: int
+    heartbeat_ms: int
 
 
 class RegionDown(Value, frozen=True, kw_only=True):
@@ -51,14 +51,17 @@ class RegionSaid(Value, frozen=True, kw_only=True):
     message: FromRegionToAgent
 
 
-class BeatSent(Value, frozen=True, kw_only=True):
-    """The shell sends beat `seq`; `sent_ns` was read before it left, so no lease counts longer."""
+class HeartbeatSent(Value, frozen=True, kw_only=True):
+    """The shell sends heartbeat `seq`; `sent_ns` was read before it left, so no lease counts
+    longer.
+    """
 
     seq: int
     sent_ns: int
 
 
-# --- the keeper ----------------------------------------------------------------------------------
+# --- the supervisor
+# ----------------------------------------------------------------------------------
 
 
 class ProcessEnd(Value, frozen=True, kw_only=True):
@@ -80,7 +83,7 @@ class ProcessEnd(Value, frozen=True, kw_only=True):
 
 
 class Process(Value, frozen=True, kw_only=True):
-    """What the keeper says of a run. `started_ns` is None until there was a process."""
+    """What the supervisor says of a run. `started_ns` is None until there was a process."""
 
     key: RunKey
     n: int
@@ -94,25 +97,25 @@ class Process(Value, frozen=True, kw_only=True):
     """Whose user it runs as; None if that is not known."""
 
 
-class KeeperUp(Value, frozen=True, kw_only=True):
-    """A keeper answers; these are all runs that it knows."""
+class SupervisorUp(Value, frozen=True, kw_only=True):
+    """A supervisor answers; these are all runs that it knows."""
 
     incarnation: str
     processes: tuple[Process, ...]
 
 
-class KeeperDown(Value, frozen=True):
-    """The keeper is gone or does not answer. Its tasks die with it."""
+class SupervisorDown(Value, frozen=True):
+    """The supervisor is gone or does not answer. Its tasks die with it."""
 
 
 class ProcessSeen(Value, frozen=True):
-    """A reply or a notification of the keeper."""
+    """A reply or a notification of the supervisor."""
 
     process: Process
 
 
 class LaunchRefused(Value, frozen=True, kw_only=True):
-    """The keeper did not start a run. `retry` = it may later; else `evidence` says why never."""
+    """The supervisor did not start a run. `retry` = it may later; else `evidence` says why never."""
 
     key: RunKey
     retry: bool
@@ -120,7 +123,7 @@ class LaunchRefused(Value, frozen=True, kw_only=True):
 
 
 class HaltMissed(Value, frozen=True):
-    """The keeper has no run to stop under this key."""
+    """The supervisor has no run to stop under this key."""
 
     key: RunKey
 
@@ -218,7 +221,7 @@ class Launch(Value, frozen=True):
     order: StartRun
     slot: int
     deadline_ns: int | None
-    keeper: str
+    supervisor: str
     """The life that it is for. A later one must not get it: the run is lost by then."""
 
 
@@ -268,7 +271,9 @@ class Collect(Value, frozen=True):
 
 
 class Forget(Value, frozen=True):
-    """Outward: nothing of the run is needed here any longer: keeper's record, folders, logs."""
+    """Outward: nothing of the run is needed here any longer: supervisor's record, directories,
+    logs.
+    """
 
     key: RunKey
     n: int

@@ -1,19 +1,19 @@
 """The node's lease, as its holder counts it (safety.md).
 
-    stop_at = t_SEND(beat) + lease - T_kill - delta
+    stop_at = t_SEND(heartbeat) + lease - T_kill - delta
 
-counted on the boot clock from when the answered beat was *sent*: the region counts from when it
-heard it, which is later. T_kill and delta are those that the region counts with. A start that
-carries a lease counts from the last answered beat as well, since the region counts from the last
-one that it heard. Without an answered beat there is no lease.
+counted on the boot clock from when the answered heartbeat was *sent*: the region counts from when
+it heard it, which is later. T_kill and delta are those that the region counts with. A start that
+carries a lease counts from the last answered heartbeat as well, since the region counts from the
+last one that it heard. Without an answered heartbeat there is no lease.
 """
 
 from intertie.errors import Reason, error
 from intertie.values import Value
 
 MAX_UNANSWERED = 64
-RECENT_BEATS = 3
-"""For so many beats from its sending, an answered one lets runs begin."""
+RECENT_HEARTBEATS = 3
+"""For so many heartbeats from its sending, an answered one lets runs begin."""
 MS = 1_000_000
 
 
@@ -64,27 +64,29 @@ class Lease:
         """From now on the region counts with these; what was granted before stands."""
         self._reserve = reserve
 
-    def link_began(self, beat_ms: int) -> None:
+    def link_began(self, heartbeat_ms: int) -> None:
         """Answers on an earlier link say nothing of what was given up since."""
-        self._recent_ns = RECENT_BEATS * beat_ms * MS
+        self._recent_ns = RECENT_HEARTBEATS * heartbeat_ms * MS
         self._in_touch_until_ns = 0
 
     def sent(self, seq: int, sent_ns: int) -> None:
-        """A beat leaves."""
-        assert seq not in self._sent, f"beat {seq} was sent before"
-        assert sent_ns >= self._answered_ns, f"beat {seq} was sent before one that was answered"
+        """A heartbeat leaves."""
+        assert seq not in self._sent, f"heartbeat {seq} was sent before"
+        assert sent_ns >= self._answered_ns, (
+            f"heartbeat {seq} was sent before one that was answered"
+        )
         self._sent[seq] = sent_ns
         while len(self._sent) > MAX_UNANSWERED:
             del self._sent[min(self._sent)]
 
     def granted(self, seq: int, lease_ms: int) -> bool:
-        """The answer to a beat; True if the lease is longer than before."""
+        """The answer to a heartbeat; True if the lease is longer than before."""
         sent_ns = self._sent.pop(seq, None)
         if sent_ns is None:
             return False
         for old in [other for other in self._sent if other < seq]:
             del self._sent[old]
-        assert sent_ns >= self._answered_ns, "beats are answered in the order they were sent"
+        assert sent_ns >= self._answered_ns, "heartbeats are answered in the order they were sent"
         self._answered_ns = sent_ns
         self._in_touch_until_ns = sent_ns + self._recent_ns
         return self._reach(lease_ms)
@@ -94,12 +96,12 @@ class Lease:
         return bool(self._answered_ns) and self._reach(lease_ms)
 
     def link_broke(self) -> None:
-        """Beats that were not answered never will be; what was granted stands."""
+        """Heartbeats that were not answered never will be; what was granted stands."""
         self._sent.clear()
         self._in_touch_until_ns = 0
 
     def is_in_touch(self, now_ns: int) -> bool:
-        """Whether a recent beat was answered on the present link, be it with a lease of 0 ms."""
+        """Whether a recent heartbeat was answered on the present link, be it with a lease of 0 ms."""
         return now_ns < self._in_touch_until_ns
 
     def holds(self, now_ns: int) -> bool:

@@ -77,7 +77,7 @@ class Orders:
         if slot is None:
             self.refuse(key, {"staging": "all slots of the node are taken"})
             return
-        run = accepted(order, slot, core.processes.keeper_for(key))
+        run = accepted(order, slot, core.processes.supervisor_for(key))
         core.accept(order, run)
         if found is not None:  # it runs, or has ended: our journal was lost
             core.processes.seen(found)
@@ -171,7 +171,7 @@ class Orders:
         self.halt(run, stop)
 
     def halt(self, run: NodeRun, stop: Stop) -> None:
-        """Have the keeper stop it; a shorter notice hastens a stop that is under way."""
+        """Have the supervisor stop it; a shorter notice hastens a stop that is under way."""
         self._core.emit(
             Halt(key=run.key, n=run.n, reason=stop.reason[:200] or "1", notice_ms=stop.notice_ms)
         )

@@ -1,7 +1,7 @@
-"""What the keeper does and tells: starts, ends, measurements, and its own death.
+"""What the supervisor does and tells: starts, ends, measurements, and its own death.
 
-The keeper's word is the truth about processes; the rows here are the truth about what the region
-was promised. Whenever a keeper answers anew, the two are compared.
+The supervisor's word is the truth about processes; the rows here are the truth about what the
+region was promised. Whenever a supervisor answers again, the two are compared.
 """
 
 from typing import TYPE_CHECKING
@@ -13,8 +13,6 @@ from edge_agent.domain.events import (
     Collected,
     Forget,
     Halt,
-    KeeperDown,
-    KeeperUp,
     Launch,
     LaunchRefused,
     Measure,
@@ -22,6 +20,8 @@ from edge_agent.domain.events import (
     Process,
     ProcessEnd,
     RunKey,
+    SupervisorDown,
+    SupervisorUp,
 )
 from edge_agent.domain.orders import evidence_of
 from edge_agent.domain.run import MS, End, NodeRun, Phase, Stop, after_boot, moved
@@ -43,39 +43,40 @@ class Processes:
     def __init__(self, core: "AgentCore") -> None:
         self._core = core
         self._is_up = False
-        self._keeper = ""
+        self._supervisor = ""
         self._for_next: set[RunKey] = set()
         self._down_ns = 0
         self._launched: set[RunKey] = set()
         self._collecting: set[RunKey] = set()
         self.found: dict[RunKey, Process] = {}
-        """Runs of the keeper that our journal lacks: it was lost. The next hello names them, and
-        the region sends the order again, or stops them.
+        """Runs of the supervisor that our journal lacks: it was lost. The next hello names them,
+        and the region sends the order again, or stops them.
         """
         self._halted: set[RunKey] = set()
         """Those of them that the region stops; it is told of their end."""
 
     def may_exist(self, run: NodeRun) -> bool:
-        """Whether the keeper may have a process of a live run.
+        """Whether the supervisor may have a process of a live run.
 
-        Until a keeper has answered this core, one that was to start may have been launched by the
-        core before it, which a failed commit discarded.
+        Until a supervisor has answered this core, one that was to start may have been launched by
+        the core before it, which a failed commit discarded.
         """
         unasked = not self._is_up and run.phase is Phase.STARTING
         return unasked or run.key in self._launched or run.phase in _STARTED
 
-    # --- the keeper ------------------------------------------------------------------------------
+    # --- the supervisor
+    # ------------------------------------------------------------------------------
 
-    def keeper_for(self, key: RunKey) -> str:
-        """The life of the keeper that is to start a new run; empty = the next one that answers."""
+    def supervisor_for(self, key: RunKey) -> str:
+        """The life of the supervisor that is to start a new run; empty = the next one that answers."""
         if not self._is_up:
             self._for_next.add(key)
-        return self._keeper if self._is_up else ""
+        return self._supervisor if self._is_up else ""
 
-    def keeper_up(self, event: KeeperUp) -> None:
-        """Compare what the keeper has with what should be."""
+    def supervisor_up(self, event: SupervisorUp) -> None:
+        """Compare what the supervisor has with what should be."""
         core = self._core
-        self._is_up, self._keeper = True, event.incarnation
+        self._is_up, self._supervisor = True, event.incarnation
         self._launched.clear()
         present = {process.key: process for process in event.processes}
         for run in list(core.runs.values()):
@@ -90,18 +91,18 @@ class Processes:
         self._for_next.clear()
         self._down_ns = 0
 
-    def keeper_down(self, _: KeeperDown) -> None:
-        """Its tasks die with it; their end is told when a keeper answers again."""
+    def supervisor_down(self, _: SupervisorDown) -> None:
+        """Its tasks die with it; their end is told when a supervisor answers again."""
         if self._is_up:
             self._is_up, self._down_ns = False, self._core.now.boot_ns
 
     def _absent(self, run: NodeRun) -> None:
-        """The keeper has nothing of this run."""
+        """The supervisor has nothing of this run."""
         if run.key in self._for_next:
-            run = changed(run, keeper=self._keeper)
+            run = changed(run, supervisor=self._supervisor)
             self._core.put(run)
         match run.phase:
-            case Phase.STAGING | Phase.STARTING if run.keeper != self._keeper:
+            case Phase.STAGING | Phase.STARTING if run.supervisor != self._supervisor:
                 self._gone(run)  # while the node was dead, somebody may have vouched for its death
             case Phase.STAGING:
                 self._core.order_book.stage(run)
@@ -113,7 +114,7 @@ class Processes:
                 self._collect(run)
 
     def _gone(self, run: NodeRun) -> None:
-        """The keeper's record of a started run is gone: all that is known is that it is over."""
+        """The supervisor's record of a started run is gone: all that is known is that it is over."""
         end = ProcessEnd(at_ns=self._core.now.boot_ns, evidence={"lost": "1"}, lost=True)
         if run.started_ns:
             self._died(run, end)
@@ -179,7 +180,7 @@ class Processes:
     # --- starting --------------------------------------------------------------------------------
 
     def launch(self, run: NodeRun) -> None:
-        """Start a staged run; a `move` run only under a lease. Each answered beat tries again."""
+        """Start a staged run; a `move` run only under a lease. Each answered heartbeat tries again."""
         core = self._core
         if not core.lease.is_in_touch(core.now.boot_ns):
             return  # somebody may have seen no process, and vouched for its death (safety.md)
@@ -189,10 +190,10 @@ class Processes:
         deadline = core.lease.stop_at_ns if run.is_move else None
         assert deadline is None or deadline > core.now.boot_ns, f"{run.key}: no lease"
         self._launched.add(run.key)
-        core.emit(Launch(run.key, core.orders[run.key], run.slot, deadline, self._keeper))
+        core.emit(Launch(run.key, core.orders[run.key], run.slot, deadline, self._supervisor))
 
     def launch_refused(self, event: LaunchRefused) -> None:
-        """The keeper did not take it."""
+        """The supervisor did not take it."""
         core = self._core
         self._launched.discard(event.key)
         run = core.runs.get(event.key)

@@ -1,12 +1,13 @@
 """A run as its node keeps it, and how it moves: pure functions from a run to the changed run.
 
 **Phases.** STAGING: accepted, files and checkpoint are on their way. STARTING: handed to the
-keeper, or (`move`) waiting for a lease to start under. RUNNING: the keeper has seen the program
-run. STOPPING: a stop was ordered. COLLECTING: every process is dead, that is verified; outputs and
-logs go to the region's blob root. ENDED: the region is told until it acknowledges; then the row is
-erased.
+supervisor, or (`move`) waiting for a lease to start under. RUNNING: the supervisor has seen the
+program run. STOPPING: a stop was ordered. COLLECTING: every process is dead, that is verified;
+outputs and logs go to the region's blob root. ENDED: the region is told until it acknowledges; then
+the row is erased.
 
-What is persisted is what the keeper cannot tell again: the order, the stop, the samples, the end.
+What is persisted is what the supervisor cannot tell again: the order, the stop, the samples, the
+end.
 """
 
 from collections.abc import Mapping
@@ -83,7 +84,7 @@ class End(Value, frozen=True, kw_only=True):
 
 
 class NodeRun(Value, frozen=True, kw_only=True):
-    """One run. `slot` names its user and ports on this node, `keeper` the life it is meant for.
+    """One run. `slot` names its user and ports on this node, `supervisor` the life it is meant for.
 
     Time runs on a line of its own: UTC at the start plus the boot clock since, so that no step of
     the wall clock makes an interval longer, shorter or twice. `sampled_ms` and `sampled_cpu_ms` are
@@ -96,7 +97,7 @@ class NodeRun(Value, frozen=True, kw_only=True):
     is_move: bool
     checkpoint_interval_ms: int
     phase: Phase
-    keeper: str = ""
+    supervisor: str = ""
     pid: int = 0
     boot_id: str = ""
     started_ns: int = 0
@@ -142,14 +143,14 @@ def after_boot(run: NodeRun, boot_id: str) -> NodeRun:
     return changed(run, end=changed(end, evidence=left))
 
 
-def accepted(order: StartRun, slot: int, keeper: str) -> NodeRun:
+def accepted(order: StartRun, slot: int, supervisor: str) -> NodeRun:
     """A run as it begins here. Without files and checkpoint there is nothing to stage."""
     bare = not order.files and order.checkpoint is None
     return NodeRun(
         key=RunKey(order.task, order.token),
         n=order.run,
         slot=slot,
-        keeper=keeper,
+        supervisor=supervisor,
         is_move=order.is_move,
         checkpoint_interval_ms=order.checkpoint_interval_ms,
         phase=Phase.STARTING if bare else Phase.STAGING,

@@ -1,7 +1,7 @@
 """Slots: small numbers that tell the live runs of a node apart (users, ports).
 
 Given out round robin, so that what a run may have left under its user's name outside of its own
-folders is not the next run's at once.
+directories is not the next run's at once.
 """
 
 

@@ -10,7 +10,7 @@ import time
 
 import numpy as np
 
-PATIENCE_S = 60.0
+WAIT_TIMEOUT_S = 60.0
 
 
 class Ranks:
@@ -29,7 +29,7 @@ class Ranks:
             return
         found = {}
         with socket.create_server(place, backlog=self.count) as door:
-            door.settimeout(PATIENCE_S)
+            door.settimeout(WAIT_TIMEOUT_S)
             while len(found) < self.count - 1:
                 other, _ = door.accept()
                 found[_receive(other, 1)[0]] = other
@@ -53,10 +53,10 @@ class Ranks:
 
 def _dial(place: tuple[str, int]) -> socket.socket:
     """The first rank may start a little later than this one."""
-    give_up_at = time.monotonic() + PATIENCE_S
+    give_up_at = time.monotonic() + WAIT_TIMEOUT_S
     while True:
         try:
-            return socket.create_connection(place, timeout=PATIENCE_S)
+            return socket.create_connection(place, timeout=WAIT_TIMEOUT_S)
         except OSError:
             if time.monotonic() > give_up_at:
                 raise

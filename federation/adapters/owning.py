@@ -47,7 +47,9 @@ async def extend_leases(pump: Pump) -> None:
     """Before a planned stop: let no `move` run end while we are away. Nothing hinders the stop."""
     try:
         async with asyncio.timeout(EXTEND_S):
-            extended = await pump.ask(lambda ticket: PlannedStop(ticket=ticket))
+            extended = await pump.ask(
+                lambda correlation_id: PlannedStop(correlation_id=correlation_id)
+            )
     except (TimeoutError, IntertieError) as problem:
         _log.warning("leases not extended", why=str(problem))
     else:
@@ -72,10 +74,10 @@ async def _until_lost(pump: Pump, patience_s: float) -> None:
 async def _check_owner(pump: Pump) -> None:
     head = pump.heads.get(_FIRST)
     if head is None or not pump.is_loaded:
-        return  # the pump finds out by itself when it takes its shards anew
+        return  # the pump finds out by itself when it takes its shards again
     try:
         await pump.store.commit([ShardCommit(_FIRST, head.epoch, 0)])
     except FencedError:
-        # Unless it was the pump itself that has just taken its shards anew.
+        # Unless it was the pump itself that has just taken its shards again.
         if pump.is_loaded and pump.heads[_FIRST].epoch == head.epoch:
             raise

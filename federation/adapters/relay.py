@@ -35,7 +35,7 @@ class Relay:
         """Ask a region and wait for its answer.
 
         Raises:
-            IntertieError: REGION_OUT_OF_TOUCH, RATE_LIMITED, or the region's own error.
+            IntertieError: REGION_UNREACHABLE, RATE_LIMITED, or the region's own error.
         """
         if len(self._open) >= MAX_OPEN:
             raise error(
@@ -50,11 +50,11 @@ class Relay:
         self._open[number] = (region, future)
         try:
             if not self._send(region, changed(question, id=number)):
-                raise _out_of_touch(region)
+                raise _unreachable(region)
             async with asyncio.timeout(self._within_s + question.wait_ms / 1000):
                 answer = await future
         except TimeoutError:
-            raise _out_of_touch(region) from None
+            raise _unreachable(region) from None
         finally:
             del self._open[number]
         if answer.error:
@@ -68,9 +68,9 @@ class Relay:
             asked[1].set_result(chunk)
 
 
-def _out_of_touch(region: str) -> IntertieError:
+def _unreachable(region: str) -> IntertieError:
     return error(
-        Reason.REGION_OUT_OF_TOUCH,
+        Reason.REGION_UNREACHABLE,
         f"{region} cannot be reached now.",
         remedy="Try again when it is back; what it keeps is not lost.",
         metadata={"region": region},

@@ -47,17 +47,17 @@ def wait_of(core: "FederationCore", task: Task, now: Now) -> Wait | None:
 
 def explain(core: "FederationCore", task: Task, now: Now) -> Plan:
     """Per region why a live task may or may not run there, and what would change it."""
-    demand = core.router.classes.of_task(task)
-    verdicts = tuple(core.router.verdicts(demand, now))
+    scheduling_class = core.router.classes.of_task(task)
+    verdicts = tuple(core.router.verdicts(scheduling_class, now))
     wait, remedy = wait_of(core, task, now), ""
     if task.state is not TaskState.PENDING:
         # These predict a run that starts now, and this task is not about to start one.
         verdicts = tuple(changed(v, success_ms=0, cost=None, assumed=()) for v in verdicts)
-        remedy = task.parked.remedy if task.parked is not None else ""
+        remedy = task.held.remedy if task.held is not None else ""
     elif (wait and wait.reason is WaitReason.NO_CAPACITY) or not any(
         v.feasible and v.units_now for v in verdicts
     ):
-        remedy = remedy_for(demand, verdicts, core.fleet.members, core.at_region)
+        remedy = remedy_for(scheduling_class, verdicts, core.fleet.members, core.at_region)
         verdicts = tuple(changed(v, units_now=0) for v in verdicts)
     assert task.spec is not None, "a live task holds its spec"
     return Plan(
@@ -73,8 +73,8 @@ def explain(core: "FederationCore", task: Task, now: Now) -> Plan:
 
 def _progress(task: Task, now: Now) -> str:
     """Compare the time since the start of a running task with its estimate."""
-    if task.parked is not None:
-        return task.parked.reason
+    if task.held is not None:
+        return task.held.reason
     run = task.run
     if task.state is not TaskState.RUNNING or run is None or not run.started_ms:
         return ""
@@ -132,7 +132,7 @@ def _doubled(core: "FederationCore", task: Task, run: Run) -> Wait | None:
         why = f" ({seeking.detail})" if seeking is not None and seeking.detail else ""
         return Wait(
             reason=WaitReason.STALE,
-            detail=f"run {run.n} at {run.region} is out of touch, and may live",
+            detail=f"run {run.n} at {run.region} is unreachable, and may live",
             since_ms=task.updated_ms,
             next=f"a second run starts elsewhere{why} unless it is back; the first result counts",
             next_ms=seeking.next_ms if seeking is not None else 0,
@@ -156,7 +156,7 @@ def _cancelling(core: "FederationCore", task: Task) -> Wait:
     if core.fleet.lost_since(task.region) is not None:
         return Wait(
             reason=WaitReason.STALE,
-            detail=f"{task.region} is out of touch; it hears of the cancellation when it is back",
+            detail=f"{task.region} is unreachable; it hears of the cancellation when it is back",
             since_ms=task.updated_ms,
             next="waits until the region reconnects",
         )
@@ -189,7 +189,7 @@ def _left_behind(task: Task) -> Wait:
 
 def _unknown(core: "FederationCore", task: Task, now: Now) -> Wait:
     assert task.spec is not None, "a live task holds its spec"
-    detail = f"{task.region} is out of touch; nothing was restarted"
+    detail = f"{task.region} is unreachable; nothing was restarted"
     if core.fleet.lost_since(task.region) is None:
         # Its store was restored, or it answers in a moment: whatever it forgot may still run.
         detail = f"{task.region} is in touch and does not report the run; nothing was restarted"

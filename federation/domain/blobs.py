@@ -150,7 +150,7 @@ class Blobs:
         """Write a row, or when it was last asked for."""
         owner = self._owner(event.sha256, event.project, event.size)
         self._write(owner)
-        self._core.emit(Reply(event.ticket, owner))
+        self._core.emit(Reply(event.correlation_id, owner))
 
     def _forget(self, event: ForgetBlob) -> None:
         """Erase rows, unless a live task needs the blob."""
@@ -159,7 +159,7 @@ class Blobs:
             for project in event.projects:
                 key = blob_key(event.sha256, project)
                 self._core.emit(Erase(blob_shard(event.sha256), BLOB, key))
-        self._core.emit(Reply(event.ticket, is_free))
+        self._core.emit(Reply(event.correlation_id, is_free))
 
     def _adopt(self, event: AdoptBlobs) -> None:
         """Write the rows of what live tasks need, once for a store."""
@@ -172,7 +172,7 @@ class Blobs:
             self._write(owner)
         space, name, digest = ADOPTED
         self._core.emit(Reserve(0, space, name, digest, ""))
-        self._core.emit(Reply(event.ticket, None))
+        self._core.emit(Reply(event.correlation_id, None))
 
     def _owner(self, sha256: str, project: str, size: int) -> BlobOwner:
         now_ms = self._core.now.utc_ms

@@ -44,7 +44,7 @@ from federation.domain.recovery.retries import RetryTask
 from federation.domain.region_record import RegionRecord, attached
 from federation.domain.regions import Regions
 from federation.domain.resume import resuming
-from federation.domain.routing.demand import Demand
+from federation.domain.routing.demand import SchedulingClass
 from federation.domain.routing.known.latency import UNMEASURED, Latencies
 from federation.domain.routing.known.prices import Prices
 from federation.domain.routing.router import Router
@@ -275,7 +275,7 @@ class FederationCore:
     def _create(self, event: CreateTask) -> None:
         refusal = self.refusal(event.project, event.spec, len(event.ids), event.fail_if_unmatched)
         if refusal is not None:
-            self.emit(Fail(event.ticket, refusal))
+            self.emit(Fail(event.correlation_id, refusal))
             return
         assert len(event.ids) == max(1, event.spec.array), "an id for each task of an array"
         made = [self._new(event, index, id_) for index, id_ in enumerate(event.ids)]
@@ -296,7 +296,7 @@ class FederationCore:
             self._write(task)
             self._record(None, task, "SUBMITTED", event.actor)
         self.reserve(event, made[0])
-        self.emit(Reply(event.ticket, made[0]))
+        self.emit(Reply(event.correlation_id, made[0]))
 
     def refusal(
         self, project: str, spec: TaskSpec, count: int, must_match: bool
@@ -315,8 +315,12 @@ class FederationCore:
             )
         if not must_match:
             return None
-        demand = self.router.classes.of(spec, (), project)
-        return None if self.offers.has_match(demand) else self.offers.unmatched(demand)
+        scheduling_class = self.router.classes.of(spec, (), project)
+        return (
+            None
+            if self.offers.has_match(scheduling_class)
+            else self.offers.unmatched(scheduling_class)
+        )
 
     def asked_for(
         self, event: CancelTask | RetryTask | FenceRun, ended: Task | None = None
@@ -324,10 +328,10 @@ class FederationCore:
         """The live task that a request names, or else `ended`; None if the request was refused."""
         task = self.tasks.get(event.id, ended)
         if task is None or task.project != event.project:
-            self.emit(Fail(event.ticket, not_live(event.project, event.id)))
+            self.emit(Fail(event.correlation_id, not_live(event.project, event.id)))
             return None
         if event.etag and event.etag != str(task.version):
-            self.emit(Fail(event.ticket, changed_meanwhile(task)))
+            self.emit(Fail(event.correlation_id, changed_meanwhile(task)))
             return None
         return task
 
@@ -361,14 +365,14 @@ class FederationCore:
             return
         self.reserve(event, task)
         if task.state is TaskState.CANCELLING:
-            self.emit(Reply(event.ticket, task))
+            self.emit(Reply(event.correlation_id, task))
             return
         to = TaskState.CANCELLING if task.state in _HOLDS_RUN else TaskState.CANCELLED
         after = lifecycle.moved(task, to, self.now.utc_ms, cancel_reason=event.reason)
         self.change(task, after, "CANCEL", event.actor, event.reason)
         for region in task.regions:
             self.regions.cancel(after, region)
-        self.emit(Reply(event.ticket, after))
+        self.emit(Reply(event.correlation_id, after))
 
     # --- regions ---------------------------------------------------------------------------------
 
@@ -461,16 +465,16 @@ class FederationCore:
             self.deadlines.waits(task)
             self.seek(task, self.router.classes.of_task(task))
 
-    def seek(self, task: Task, demand: Demand) -> None:
+    def seek(self, task: Task, scheduling_class: SchedulingClass) -> None:
         """Look for a region for a task: at once, or later if it was sent back before."""
         if self.recovery.recall.holds(task):
-            self.recovery.recall.hold(task, demand)
+            self.recovery.recall.hold(task, scheduling_class)
         elif task.backoff:
-            self.queue.add_later(task.id, self._sent_back(task, demand))
+            self.queue.add_later(task.id, self._sent_back(task, scheduling_class))
         else:
-            self.queue.add(task.id, demand, self.now.boot_ns)
+            self.queue.add(task.id, scheduling_class, self.now.boot_ns)
 
-    def _sent_back(self, task: Task, demand: Demand) -> SentBack:
+    def _sent_back(self, task: Task, scheduling_class: SchedulingClass) -> SentBack:
         """How long a task waits that was sent back: longer each time in a row."""
         delay_ms = min(_BACK_MS << min(task.backoff, _BACK_DOUBLINGS), _BACK_MOST_MS)
         delay_ms = int(delay_ms * (0.5 + self.rng.random()))
@@ -482,7 +486,7 @@ class FederationCore:
             next="looks for a region again",
             next_ms=self.now.utc_ms + delay_ms,
         )
-        return SentBack(demand, self.now.boot_ns + delay_ms * MS, wait)
+        return SentBack(scheduling_class, self.now.boot_ns + delay_ms * MS, wait)
 
     def _write(self, task: Task) -> None:
         shard, ord_ = shard_of_id(task.id), order_of_id(task.id)
@@ -526,7 +530,7 @@ def changed_meanwhile(task: Task) -> IntertieError:
     return error(
         Reason.ETAG_MISMATCH,
         f"{task.name} changed meanwhile.",
-        remedy="Read it again and decide anew.",
+        remedy="Read it again and decide again.",
         metadata={"etag": str(task.version)},
     )
 

@@ -6,7 +6,7 @@
 A drain goes on without whoever began it, and over restarts. From its first moment the region gets
 no new task. What may move is sent away: runs that have not begun, and those of tasks that may be
 interrupted or moved. The others are waited for, until the deadline if there is one. Nothing but the
-region's own word ends a run, so a region that is out of touch is never drained, only waited for;
+region's own word ends a run, so a region that is unreachable is never drained, only waited for;
 unfinished work is never called complete.
 """
 
@@ -73,7 +73,7 @@ class Drain(Value, frozen=True, kw_only=True):
 class CreateDrain(Value, frozen=True, kw_only=True):
     """Somebody drains a region; `id` comes from the request, so a repetition meets the first."""
 
-    ticket: int
+    correlation_id: int
     region: str
     id: str
     reason: str
@@ -85,7 +85,7 @@ class CreateDrain(Value, frozen=True, kw_only=True):
 class CancelDrain(Value, frozen=True, kw_only=True):
     """Somebody ends a drain half-way."""
 
-    ticket: int
+    correlation_id: int
     region: str
     id: str
     reason: str
@@ -119,11 +119,11 @@ class Drains:
         core, key = self._core, f"{event.region}/{event.id}"
         standing = self.by_key.get(key)
         if standing is not None:
-            core.emit(Reply(event.ticket, standing))
+            core.emit(Reply(event.correlation_id, standing))
             return
         refused = self._refusal(event.region)
         if refused is not None:
-            core.emit(Fail(event.ticket, refused))
+            core.emit(Fail(event.correlation_id, refused))
             return
         record = core.records[event.region]
         if record.state is not RegionState.DRAINING:
@@ -146,7 +146,7 @@ class Drains:
         self._write(drain)
         self._forget(event.region)
         self._work(drain)
-        core.emit(Reply(event.ticket, self.by_key[key]))
+        core.emit(Reply(event.correlation_id, self.by_key[key]))
 
     def cancel(self, event: CancelDrain) -> None:
         """End it half-way; the region stays cordoned, and what was sent away does not come back."""
@@ -155,21 +155,21 @@ class Drains:
         if drain is None:
             name = f"regions/{event.region}/drains/{event.id}"
             known = core.records if event.region not in core.records else ()
-            core.emit(Fail(event.ticket, missing(event.region, known, name)))
+            core.emit(Fail(event.correlation_id, missing(event.region, known, name)))
             return
         if drain.state is DrainState.RUNNING:
             record = core.records[event.region]
             assert record.state is RegionState.DRAINING, "another decision would have ended it"
             if refused := restriction_error(record, event.actor):
-                core.emit(Fail(event.ticket, refused))
+                core.emit(Fail(event.correlation_id, refused))
                 return
             core.states.set(record, RegionState.CORDONED, event.reason, event.actor)
             drain = self.by_key[drain.key]
             assert drain.state is DrainState.CANCELLED, "another decision ends a drain"
         elif drain.state is DrainState.DONE:
-            core.emit(Fail(event.ticket, _over(drain)))
+            core.emit(Fail(event.correlation_id, _over(drain)))
             return
-        core.emit(Reply(event.ticket, drain))
+        core.emit(Reply(event.correlation_id, drain))
 
     def overtaken(self, region: str) -> None:
         """The region is not draining any more: what runs of its drains is over."""

@@ -1,7 +1,8 @@
 """What happens to the federation: events in, outward effects out.
 
-Events come from clients (with a `ticket` for the answer), from links, and from time. Messages of
-regions are the values of `intertie.model.link`, wrapped with the link that they came by.
+Events come from clients (with a `correlation_id` for the answer), from links, and from time.
+Messages of regions are the values of `intertie.model.link`, wrapped with the link that they came
+by.
 """
 
 from collections.abc import Mapping
@@ -29,7 +30,7 @@ class CreateTask(Value, frozen=True, kw_only=True):
     usage; `actor` is the identity, for the task's own events.
     """
 
-    ticket: int
+    correlation_id: int
     project: str
     ids: tuple[str, ...]
     spec: TaskSpec
@@ -47,7 +48,7 @@ class CreateTask(Value, frozen=True, kw_only=True):
 class CancelTask(Value, frozen=True, kw_only=True):
     """A client asks that a task end."""
 
-    ticket: int
+    correlation_id: int
     id: str
     project: str
     reason: str
@@ -66,7 +67,7 @@ class PolicyChanged(Value, frozen=True, kw_only=True):
 class AskPlan(Value, frozen=True, kw_only=True):
     """A client asks what would happen to a spec, as things are or as they might be."""
 
-    ticket: int
+    correlation_id: int
     spec: TaskSpec
     project: str = ""
     what_if: WhatIf = NOTHING
@@ -75,7 +76,7 @@ class AskPlan(Value, frozen=True, kw_only=True):
 class KeepBlob(Value, frozen=True, kw_only=True):
     """A project has shown that it has a blob, or asked for its own again: keep it for a while."""
 
-    ticket: int
+    correlation_id: int
     project: str
     sha256: str
     size: int
@@ -87,7 +88,7 @@ class ForgetBlob(Value, frozen=True, kw_only=True):
     They stay while a live task needs the blob.
     """
 
-    ticket: int
+    correlation_id: int
     sha256: str
     projects: tuple[str, ...]
 
@@ -98,7 +99,7 @@ class AdoptBlobs(Value, frozen=True, kw_only=True):
     The projects of live tasks count as having uploaded what these need.
     """
 
-    ticket: int
+    correlation_id: int
 
 
 class LinkUp(Value, frozen=True, kw_only=True):
@@ -107,7 +108,7 @@ class LinkUp(Value, frozen=True, kw_only=True):
     `welcome` is sent first if the region is admitted.
     """
 
-    ticket: int
+    correlation_id: int
     link: int
     hello: RegionHello
     welcome: FederationHello

@@ -59,7 +59,7 @@ class Member(Value, frozen=True, kw_only=True):
         """What is observed of the region."""
         if self.link:
             return Reachability.REACHABLE
-        return Reachability.UNKNOWN if self.unknown else Reachability.OUT_OF_TOUCH
+        return Reachability.UNKNOWN if self.unknown else Reachability.UNREACHABLE
 
 
 class Fleet:
@@ -93,7 +93,7 @@ class Fleet:
     def detach(self, link: int, region: str) -> bool:
         """A stream ended; false if a newer one has taken its place.
 
-        The region is out of touch since it was last heard, which a frozen one was long before.
+        The region is unreachable since it was last heard, which a frozen one was long before.
         """
         member = self.members.get(region)
         if member is None or member.link != link:
@@ -156,7 +156,7 @@ class Fleet:
         self._lease_over[region] = max(over_ns, self.may_reassign_at(region))
 
     def lost_since(self, region: str) -> int | None:
-        """Since when the region is out of touch (boot_ns), None if it is attached."""
+        """Since when the region is unreachable (boot_ns), None if it is attached."""
         member = self.members.get(region)
         if member is None:
             return self.started_ns

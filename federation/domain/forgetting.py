@@ -23,7 +23,7 @@ class ForgetTasks(Value, frozen=True, kw_only=True):
     Answered with how many rows went.
     """
 
-    ticket: int
+    correlation_id: int
     shard: int
     tasks: tuple[str, ...] = ()
     specs: tuple[str, ...] = ()
@@ -32,7 +32,7 @@ class ForgetTasks(Value, frozen=True, kw_only=True):
 class ForgetDecisions(Value, frozen=True, kw_only=True):
     """Decisions of a shard are due. Answered with how many rows went."""
 
-    ticket: int
+    correlation_id: int
     shard: int
     decisions: tuple[str, ...]
 
@@ -52,7 +52,7 @@ def forget(
     if isinstance(event, ForgetDecisions):
         for key in event.decisions:
             core.emit(Erase(event.shard, DECISION, key))
-        core.emit(Reply(event.ticket, len(event.decisions)))
+        core.emit(Reply(event.correlation_id, len(event.decisions)))
         return
     for id_ in event.tasks:
         if id_ not in core.tasks:  # It may have been retried since the sweep read it.
@@ -62,4 +62,4 @@ def forget(
     for ref in specs:
         core.emit(Erase(event.shard, spec, ref))
     core.ledger.purge(event.tasks, (ref.partition("/")[0] for ref in specs))
-    core.emit(Reply(event.ticket, len(event.tasks) + len(specs)))
+    core.emit(Reply(event.correlation_id, len(event.tasks) + len(specs)))

@@ -102,7 +102,7 @@ def assigned(
 def recalled(task: Task, run: Run, now_ms: int) -> Task:
     """The task of a restored store with a run that it was given after the copy was made."""
     assert run.token.epoch > task.epoch, "epochs grow (I5)"
-    if task.state is TaskState.PARKED:
+    if task.state is TaskState.HELD:
         task = retried(task, now_ms)
     over = {
         "state": RunState.ENDED,
@@ -249,7 +249,7 @@ def shunning(task: Task, region: str, update: RunUpdate, now_ms: int) -> Task:
 def wants_another(task: Task) -> bool:
     """Whether a second run is to be started beside one that may have died (`duplicate`).
 
-    Its region is out of touch, or says that its node is. Never a third; and each is an attempt.
+    Its region is unreachable, or says that its node is. Never a third; and each is an attempt.
     """
     assert task.spec is not None, "a live task holds its spec"
     run, tolerance = task.run, task.spec.tolerance
@@ -340,20 +340,20 @@ def _after_end(
     if outcome not in NOT_THE_TASK:
         why = parking.why(changed(task, **changes), failure, now_ms)
         if why is not None:
-            changes |= {"parked": why, "message": parking.told(why), "backoff": 0}
-            return moved(task, TaskState.PARKED, now_ms, **changes)
+            changes |= {"held": why, "message": parking.told(why), "backoff": 0}
+            return moved(task, TaskState.HELD, now_ms, **changes)
     changes["exit_code"] = None
     return moved(task, TaskState.PENDING, now_ms, **changes)
 
 
 def retried(task: Task, now_ms: int) -> Task:
-    """The parked or failed task after a retry: with all its attempts, and its exclusions."""
-    assert task.state in (TaskState.PARKED, TaskState.FAILED), "only a stopped task is retried"
+    """The held or failed task after a retry: with all its attempts, and its exclusions."""
+    assert task.state in (TaskState.HELD, TaskState.FAILED), "only a stopped task is retried"
     return moved(
         changed(task, state=TaskState.PENDING, region="", ended_ms=0),
         TaskState.PENDING,
         now_ms,
-        parked=None,
+        held=None,
         message="",
         exit_code=None,
         failure_class=None,

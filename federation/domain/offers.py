@@ -19,7 +19,7 @@ from federation.domain.ledger import Shortfall
 from federation.domain.queue import Round, SentBack, Waiting
 from federation.domain.recovery.reminders import last_heard
 from federation.domain.routing.decisions import DECISION
-from federation.domain.routing.demand import Demand
+from federation.domain.routing.demand import SchedulingClass
 from federation.domain.routing.expected.quote import quote
 from federation.domain.routing.expected.rank import bearable, ranked
 from federation.domain.routing.verdicts import why_waiting
@@ -63,13 +63,13 @@ class Offers:
 
     # --- questions that change nothing -----------------------------------------------------------
 
-    def has_match(self, demand: Demand) -> bool:
+    def has_match(self, scheduling_class: SchedulingClass) -> bool:
         """Whether any of today's members could ever run it, were it reachable and free."""
-        return self._core.router.could_ever(demand, self._core.now)
+        return self._core.router.could_ever(scheduling_class, self._core.now)
 
-    def unmatched(self, demand: Demand) -> IntertieError:
+    def unmatched(self, scheduling_class: SchedulingClass) -> IntertieError:
         """The error of a client that asked to fail when nothing matches."""
-        _, detail = self._why_nothing(demand)
+        _, detail = self._why_nothing(scheduling_class)
         return error(
             Reason.NO_MATCHING_REGION,
             f"No region could ever run this: {detail}.",
@@ -81,8 +81,8 @@ class Offers:
         self._next += 1
         return f"{prefix}{self._next}"
 
-    def _why_nothing(self, demand: Demand) -> tuple[WaitReason, str]:
-        return why_waiting(self._core.router.nearest(demand, self._core.now, _TOLD))
+    def _why_nothing(self, scheduling_class: SchedulingClass) -> tuple[WaitReason, str]:
+        return why_waiting(self._core.router.nearest(scheduling_class, self._core.now, _TOLD))
 
     # --- rounds ----------------------------------------------------------------------------------
 
@@ -104,7 +104,7 @@ class Offers:
             if offer.units:
                 self._send(region, OfferRelease(id=offer.id))
             return
-        current.offers[region] = within(offer, len(waiting.demand.shapes))
+        current.offers[region] = within(offer, len(waiting.scheduling_class.shapes))
         if current.is_complete or current.late:
             self._close(waiting, current)
 
@@ -135,16 +135,16 @@ class Offers:
     def _begin(self, waiting: Waiting) -> None:
         assert waiting.round is None, "one round of a class at a time"
         assert waiting.tasks, "a round for nobody"
-        core, demand = self._core, waiting.demand
-        preferred = core.router.has_preference(demand) and not self._has_spilled(waiting)
+        core, scheduling_class = self._core, waiting.scheduling_class
+        preferred = core.router.has_preference(scheduling_class) and not self._has_spilled(waiting)
         closed = [region for region, owed in self._owed.items() if owed >= CREDITS]
         waited_ms = (core.now.boot_ns - next(iter(waiting.tasks.values()))) // MS
         drawn = core.router.draw(
-            demand, core.now, preferred=preferred, closed=closed, waited_ms=waited_ms
+            scheduling_class, core.now, preferred=preferred, closed=closed, waited_ms=waited_ms
         )
         if not drawn.regions:
             self._wait(waiting, WaitReason.NO_MATCHING_REGION, "")
-            waiting.why = partial(self._why_nothing, demand)
+            waiting.why = partial(self._why_nothing, scheduling_class)
             return
         current = Round(
             id=self.next_id("o"),
@@ -157,12 +157,12 @@ class Offers:
         self._rounds[current.id] = waiting
         request = OfferRequest(
             id=current.id,
-            shapes=demand.shapes,
+            shapes=scheduling_class.shapes,
             count=min(len(waiting.tasks), MAX_UNITS),
             hold_ms=core.timing.hold_ms,
-            within=demand.within,
-            not_within=demand.not_within,
-            excluded=demand.excluded,
+            within=scheduling_class.within,
+            not_within=scheduling_class.not_within,
+            excluded=scheduling_class.excluded,
         )
         for region in drawn.regions:
             self._owed[region] += 1
@@ -173,7 +173,7 @@ class Offers:
         if not waiting.hungry_ns:
             return False
         waited_ns = self._core.now.boot_ns - waiting.hungry_ns
-        return waited_ns >= waiting.demand.spill_after_ms * MS
+        return waited_ns >= waiting.scheduling_class.spill_after_ms * MS
 
     def _close(self, waiting: Waiting, current: Round) -> None:
         assert waiting.round is current, "the round that ends is the present one"
@@ -187,7 +187,7 @@ class Offers:
             taken = given.get(region, 0)
             if taken < offer.units:
                 self._send(region, OfferRelease(id=offer.id))
-            self._remember(waiting.demand, region, offer, taken)
+            self._remember(waiting.scheduling_class, region, offer, taken)
         if given:
             waiting.tries, waiting.due_ns, waiting.wait = 0, self._core.now.boot_ns, None
             waiting.hungry_ns = waiting.hungry_ns if not current.preferred else 0
@@ -204,21 +204,23 @@ class Offers:
             detail += f"; {current.drawn.spared} more keep runs too badly to be asked yet"
         self._wait(waiting, WaitReason.NO_CAPACITY, detail)
         if current.preferred:  # the others are tried as soon as the class would wait no longer
-            spills_ns = waiting.hungry_ns + waiting.demand.spill_after_ms * MS
+            spills_ns = waiting.hungry_ns + waiting.scheduling_class.spill_after_ms * MS
             waiting.due_ns = max(self._core.now.boot_ns, min(waiting.due_ns, spills_ns))
 
-    def _remember(self, demand: Demand, region: str, offer: Offer, taken: int) -> None:
+    def _remember(
+        self, scheduling_class: SchedulingClass, region: str, offer: Offer, taken: int
+    ) -> None:
         memory = self._core.router.rejections
         if taken:
-            memory.forgive(demand, region)
+            memory.forgive(scheduling_class, region)
         elif not offer.units_now:
-            memory.note(demand, region, self._core.now.boot_ns)
+            memory.note(scheduling_class, region, self._core.now.boot_ns)
 
     # --- the choice ------------------------------------------------------------------------------
 
     def _ranked(self, waiting: Waiting, current: Round) -> list[Lot]:
         """The lots of all offers that still stand, the best first."""
-        core, demand = self._core, waiting.demand
+        core, scheduling_class = self._core, waiting.scheduling_class
         lots: list[Lot] = []
         for region, offer in current.offers.items():
             member = core.fleet.members.get(region)
@@ -226,21 +228,23 @@ class Offers:
                 continue
             if member.state is not RegionState.ACTIVE:
                 continue  # decided since it was asked
-            if self._within_hourly_budget(demand, region, offer):
-                lots += core.router.lots(demand, member, offer, core.now)
-        if current.preferred and demand.prefer:
+            if self._within_hourly_budget(scheduling_class, region, offer):
+                lots += core.router.lots(scheduling_class, member, offer, core.now)
+        if current.preferred and scheduling_class.prefer:
             # To wait at a preferred region is not better than to wait for it here.
-            lots = [lot for lot in lots if lot.wait_ms <= demand.spill_after_ms]
+            lots = [lot for lot in lots if lot.wait_ms <= scheduling_class.spill_after_ms]
         lots = bearable(lots, len(current.regions) + current.drawn.spared)
-        return ranked(lots, demand.objective, demand.work.ms)
+        return ranked(lots, scheduling_class.objective, scheduling_class.work.ms)
 
-    def _within_hourly_budget(self, demand: Demand, region: str, offer: Offer) -> bool:
+    def _within_hourly_budget(
+        self, scheduling_class: SchedulingClass, region: str, offer: Offer
+    ) -> bool:
         """Check the offered variant, which may cost more than the one that routing checked."""
-        if demand.per_hour is None:
+        if scheduling_class.per_hour is None:
             return True
-        shape = demand.shapes[max(offer.variant, 0)]
+        shape = scheduling_class.shapes[max(offer.variant, 0)]
         price = quote(shape, self._core.router.prices.of(region), 0).per_hour
-        return price is not None and price.total_nanos <= demand.per_hour.total_nanos
+        return price is not None and price.total_nanos <= scheduling_class.per_hour.total_nanos
 
     def _choose(self, waiting: Waiting, current: Round, lots: Sequence[Lot]) -> dict[str, int]:
         """Hand out tasks lot by lot; how many each region got. The decision is kept."""
@@ -262,9 +266,9 @@ class Offers:
             id=decision,
             at_ms=core.now.utc_ms,
             seed=current.drawn.seed,
-            count=waiting.demand.draws,
-            objective=waiting.demand.objective,
-            work_ms=waiting.demand.work.ms,
+            count=waiting.scheduling_class.draws,
+            objective=waiting.scheduling_class.objective,
+            work_ms=waiting.scheduling_class.work.ms,
             inputs=core.router.inputs(),
             candidates=current.drawn.candidates,
             drawn=current.drawn.regions,

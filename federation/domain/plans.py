@@ -12,7 +12,7 @@ from federation.domain.events import AskPlan, Send
 from federation.domain.fleet import MS
 from federation.domain.offers import within
 from federation.domain.origins import unknown_origin
-from federation.domain.routing.demand import Demand
+from federation.domain.routing.demand import SchedulingClass
 from federation.domain.routing.expected.loss import patience_ms
 from federation.domain.routing.expected.rank import ranked
 from federation.domain.routing.remedies import NO_OFFER, remedy_for
@@ -34,8 +34,8 @@ if TYPE_CHECKING:
 class _Asked:
     """A plan that waits for offers."""
 
-    ticket: int
-    demand: Demand
+    correlation_id: int
+    scheduling_class: SchedulingClass
     what_if: WhatIf
     verdicts: list[Verdict]
     regions: set[str]
@@ -61,24 +61,24 @@ class Plans:
         unknown = what_if.unknown(core.fleet.members)
         if unknown:
             fault = invalid("what_if", f"there is no region {', '.join(unknown)}")
-            core.emit(Fail(event.ticket, fault))
+            core.emit(Fail(event.correlation_id, fault))
             return
         idle = what_if.idle(core.fleet.members)
         if idle:
             fault = invalid("what_if", f"{', '.join(idle)} has no devices: this changes nothing")
-            core.emit(Fail(event.ticket, fault))
+            core.emit(Fail(event.correlation_id, fault))
             return
         wrong = unknown_origin(event.spec, core.records)
         if wrong is not None:
-            core.emit(Fail(event.ticket, wrong))
+            core.emit(Fail(event.correlation_id, wrong))
             return
-        demand = core.router.classes.of(event.spec, (), event.project)
+        scheduling_class = core.router.classes.of(event.spec, (), event.project)
         facts = core.router.facts(core.now, what_if)
         members = sorted(what_if.members(core.fleet.members).items())
-        verdicts = [verdict(demand, member, facts) for _, member in members]
+        verdicts = [verdict(scheduling_class, member, facts) for _, member in members]
         asked = _Asked(
-            event.ticket,
-            demand,
+            event.correlation_id,
+            scheduling_class,
             what_if,
             verdicts,
             {v.region for v in verdicts if v.feasible and not what_if.is_about(v.region)},
@@ -90,14 +90,14 @@ class Plans:
         id_ = core.offers.next_id("p")
         self._asked[id_] = asked
         for region in sorted(asked.regions):
-            core.emit(Send(region=region, message=_question(id_, demand)))
+            core.emit(Send(region=region, message=_question(id_, scheduling_class)))
 
     def answered(self, region: str, offer: Offer) -> bool:
         """A region's offer, if it is for a plan."""
         asked = self._asked.get(offer.id)
         if asked is None or region not in asked.regions:
             return False
-        asked.offers[region] = within(offer, len(asked.demand.shapes))
+        asked.offers[region] = within(offer, len(asked.scheduling_class.shapes))
         if asked.regions <= asked.offers.keys():
             del self._asked[offer.id]
             self._answer(asked)
@@ -116,26 +116,32 @@ class Plans:
         chosen = self._chosen(asked, verdicts)
         members = asked.what_if.members(self._core.fleet.members)
         guests = self._core.at_region
-        remedy = "" if chosen else remedy_for(asked.demand, verdicts, members, guests)
-        self._core.emit(Reply(asked.ticket, Plan(verdicts=verdicts, chosen=chosen, remedy=remedy)))
+        remedy = "" if chosen else remedy_for(asked.scheduling_class, verdicts, members, guests)
+        self._core.emit(
+            Reply(asked.correlation_id, Plan(verdicts=verdicts, chosen=chosen, remedy=remedy))
+        )
 
     def _chosen(self, asked: _Asked, verdicts: tuple[Verdict, ...]) -> str:
         """Who would get it: by the same order as offers are taken in."""
-        core, demand = self._core, asked.demand
+        core, scheduling_class = self._core, asked.scheduling_class
         lots: list[Lot] = []
         for v in verdicts:
             if not v.feasible or not v.units_now:
                 continue
             offer = asked.offers.get(v.region) or _supposed(v)
-            lots += core.router.lots(demand, core.fleet.members[v.region], offer, core.now)
+            lots += core.router.lots(
+                scheduling_class, core.fleet.members[v.region], offer, core.now
+            )
         able = {v.region: v.factor("lost") for v in asked.verdicts if v.feasible}
-        preferred = [lot for lot in lots if lot.region in demand.prefer]
+        preferred = [lot for lot in lots if lot.region in scheduling_class.prefer]
         if preferred:  # the others are not even compared with, as in the router's draw
             lots = preferred
-            able = {region: lost for region, lost in able.items() if region in demand.prefer}
+            able = {
+                region: lost for region, lost in able.items() if region in scheduling_class.prefer
+            }
         least = min(able.values(), default=0.0)
-        lots = [lot for lot in lots if not patience_ms(lot.lost - least, demand.work.ms)]
-        order = ranked(lots, demand.objective, demand.work.ms)
+        lots = [lot for lot in lots if not patience_ms(lot.lost - least, scheduling_class.work.ms)]
+        order = ranked(lots, scheduling_class.objective, scheduling_class.work.ms)
         return order[0].region if order else ""
 
     def _with_offer(self, asked: _Asked, v: Verdict) -> Verdict:
@@ -176,12 +182,12 @@ def _supposed(v: Verdict) -> Offer:
     )
 
 
-def _question(id_: str, demand: Demand) -> OfferRequest:
+def _question(id_: str, scheduling_class: SchedulingClass) -> OfferRequest:
     return OfferRequest(
         id=id_,
-        shapes=demand.shapes,
+        shapes=scheduling_class.shapes,
         count=1,
         hold_ms=0,
-        within=demand.within,
-        not_within=demand.not_within,
+        within=scheduling_class.within,
+        not_within=scheduling_class.not_within,
     )

@@ -10,7 +10,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from federation.domain.routing.demand import Demand
+from federation.domain.routing.demand import SchedulingClass
 from federation.domain.routing.router import Drawn
 from intertie.model.link import Offer
 from intertie.model.states import WaitReason
@@ -54,7 +54,7 @@ class Waiting:
     `why` finds out the reason and the detail of `wait`, for most searches are never asked about.
     """
 
-    demand: Demand
+    scheduling_class: SchedulingClass
     tasks: OrderedDict[str, int] = field(default_factory=OrderedDict)
     round: Round | None = None
     due_ns: int = 0
@@ -68,7 +68,7 @@ class Waiting:
 class SentBack(Value, frozen=True):
     """A task that waits apart, until when, and what readers are told."""
 
-    demand: Demand
+    scheduling_class: SchedulingClass
     due_ns: int
     wait: Wait
 
@@ -77,17 +77,17 @@ class Queue:
     """All classes."""
 
     def __init__(self) -> None:
-        self._classes: dict[Demand, Waiting] = {}
+        self._classes: dict[SchedulingClass, Waiting] = {}
         self._of: dict[str, Waiting] = {}
         self._back: dict[str, SentBack] = {}
         self._due: list[tuple[int, str]] = []
 
-    def add(self, task: str, demand: Demand, now_ns: int) -> None:
+    def add(self, task: str, scheduling_class: SchedulingClass, now_ns: int) -> None:
         """A task waits from now on; a round of its class is due, if none has been in vain."""
         assert task not in self, f"{task} waits already"
-        waiting = self._classes.get(demand)
+        waiting = self._classes.get(scheduling_class)
         if waiting is None:
-            waiting = self._classes[demand] = Waiting(demand, due_ns=now_ns)
+            waiting = self._classes[scheduling_class] = Waiting(scheduling_class, due_ns=now_ns)
         elif waiting.tries == 0:
             waiting.due_ns = min(waiting.due_ns, now_ns)
         waiting.tasks[task] = now_ns
@@ -107,13 +107,17 @@ class Queue:
             back = self._back.get(task)
             if back is not None and back.due_ns == due_ns:
                 del self._back[task]
-                self.add(task, back.demand, now_ns)
+                self.add(task, back.scheduling_class, now_ns)
 
-    def take_back(self, task: str) -> Demand:
+    def take_back(self, task: str) -> SchedulingClass:
         """A task that waits does so no more: what it asks for."""
-        demand = self._back[task].demand if task in self._back else self._of[task].demand
+        scheduling_class = (
+            self._back[task].scheduling_class
+            if task in self._back
+            else self._of[task].scheduling_class
+        )
         self.remove(task)
-        return demand
+        return scheduling_class
 
     def remove(self, task: str) -> None:
         """A task waits no more."""
@@ -123,7 +127,7 @@ class Queue:
             return
         del waiting.tasks[task]
         if not waiting.tasks and waiting.round is None:
-            del self._classes[waiting.demand]
+            del self._classes[waiting.scheduling_class]
 
     def __contains__(self, task: str) -> bool:
         return task in self._of or task in self._back
@@ -150,7 +154,7 @@ class Queue:
         assert waiting.round is not None, "a round that ends has begun"
         waiting.round = None
         if not waiting.tasks:
-            self._classes.pop(waiting.demand, None)
+            self._classes.pop(waiting.scheduling_class, None)
 
     def hurry(self, now_ns: int) -> None:
         """Something became free or joined: classes may try at once that have not just tried."""

@@ -60,7 +60,7 @@ def refusal(record: RegionRecord | None, hello: RegionHello) -> IntertieError | 
         return error(
             Reason.PERMISSION_DENIED,
             f"{hello.region} comes with another log key than it had.",
-            remedy="Restore the region's log key; a log that starts anew under a name is a fork.",
+            remedy="Restore the region's log key; a log that starts again under a name is a fork.",
             metadata={"region": hello.region},
         )
     if record.jurisdiction and hello.jurisdiction != record.jurisdiction:

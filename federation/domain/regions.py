@@ -77,7 +77,7 @@ class Regions:
 
     @property
     def silent(self) -> AbstractSet[str]:
-        """Regions that are out of touch: they were here, or hold tasks from before a restart."""
+        """Regions that are unreachable: they were here, or hold tasks from before a restart."""
         return self._silent.keys()
 
     def look_again(self) -> None:
@@ -103,7 +103,7 @@ class Regions:
         refused = refused or core.recovery.generations.refusal(event.hello)
         refused = refused or region_refusal(region, core.projects | core.open.keys())
         if refused is not None:
-            core.emit(Fail(event.ticket, refused))
+            core.emit(Fail(event.correlation_id, refused))
             return
         welcome = changed(
             event.welcome,
@@ -111,7 +111,7 @@ class Regions:
             shard_epoch=core.shard_epochs.get(0, 0),  # where regions are, and the first to be taken
         )
         core.emit(Send(region=region, message=welcome, link=event.link))
-        core.emit(Reply(event.ticket, None))
+        core.emit(Reply(event.correlation_id, None))
         core.fleet.attach(event.link, event.hello, core.now)
         core.remember(event.hello)
         core.states.mark(region)
@@ -477,7 +477,7 @@ class Regions:
         core = self._core
         if task.state in _LIVE:
             after = lifecycle.moved(task, TaskState.UNKNOWN, core.now.utc_ms)
-            core.change(task, after, "OUT_OF_TOUCH", core.replica, f"{task.region} is silent")
+            core.change(task, after, "UNREACHABLE", core.replica, f"{task.region} is silent")
             task = after
         core.recovery.duplicates.look(task)
         is_due = is_move(task) and core.now.boot_ns >= self.move_due(task)

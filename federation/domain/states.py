@@ -33,7 +33,7 @@ _GONE = frozenset({RegionState.LEFT, RegionState.REMOVED})
 class AdmitRegion(Value, frozen=True, kw_only=True):
     """An administrator approved a region; it may attach from now on."""
 
-    ticket: int
+    correlation_id: int
     region: str
     jurisdiction: str
     actor: str
@@ -45,7 +45,7 @@ class ChangeRegion(Value, frozen=True, kw_only=True):
     `for_ms`: a cordon ends by itself after so long, 0 = never.
     """
 
-    ticket: int
+    correlation_id: int
     region: str
     to: RegionState
     reason: str
@@ -123,7 +123,7 @@ class States:
         refused = refused or self._elsewhere(record, event)
         refused = refused or region_refusal(event.region, core.projects | core.open.keys())
         if refused is not None:
-            core.emit(Fail(event.ticket, refused))
+            core.emit(Fail(event.correlation_id, refused))
             return
         if record is None:
             record = RegionRecord(
@@ -137,21 +137,21 @@ class States:
             self.set(record, RegionState.REQUESTED, "asks to join again", event.actor)
             record = core.records[event.region]
             self.set(record, RegionState.ACTIVE, "approved", event.actor)
-        core.emit(Reply(event.ticket, core.records[event.region]))
+        core.emit(Reply(event.correlation_id, core.records[event.region]))
 
     def _change(self, event: ChangeRegion) -> None:
         """Decide; the same decision again is no harm."""
         core = self._core
         record = core.records.get(event.region)
         if record is None:
-            core.emit(Fail(event.ticket, missing(event.region, core.records)))
+            core.emit(Fail(event.correlation_id, missing(event.region, core.records)))
             return
         if refused := restriction_error(record, event.actor):
-            core.emit(Fail(event.ticket, refused))
+            core.emit(Fail(event.correlation_id, refused))
             return
         if record.state is not event.to:
             if event.to not in REGION_TRANSITIONS[record.state]:
-                core.emit(Fail(event.ticket, _wrong(record, event.to)))
+                core.emit(Fail(event.correlation_id, _wrong(record, event.to)))
                 return
             self.set(record, event.to, event.reason, event.actor)
         if event.to is RegionState.CORDONED:
@@ -161,7 +161,7 @@ class States:
                 changed(core.records[event.region], until_ms=until_ms, restricted_by=restricted_by)
             )
             self._schedule()
-        core.emit(Reply(event.ticket, core.records[event.region]))
+        core.emit(Reply(event.correlation_id, core.records[event.region]))
 
     def set(self, record: RegionRecord, to: RegionState, reason: str, actor: str) -> None:
         """Move a region to a state, with all that follows at once."""

@@ -30,11 +30,11 @@ _STYLES = {
     "SUCCEEDED": "green",
     "RUNNING": "cyan",
     "FAILED": "red",
-    "PARKED": "yellow",
+    "HELD": "yellow",
     "UNKNOWN": "yellow",
     "CANCELLED": "bright_black",
     "REACHABLE": "green",
-    "OUT_OF_TOUCH": "red",
+    "UNREACHABLE": "red",
     "yes": "green",
     "no": "red",
 }

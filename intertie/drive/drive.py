@@ -176,8 +176,8 @@ class Drive:
         for event, request in self._events:
             if request is not None:
                 names[request.space, request.name] = None
-            if ticket := _ticket(event, request):
-                owed[ticket] = None
+            if correlation_id := _correlation_id(event, request):
+                owed[correlation_id] = None
             elif type(event) is Tick:
                 self._is_tick_queued = False
         # The store may be asked for the names before these are in it, and say so when they are.
@@ -232,7 +232,7 @@ class Drive:
         if self._owed:
             for effect in effects:
                 if type(effect) is Reply or type(effect) is Fail:
-                    self._owed.pop(effect.ticket, None)
+                    self._owed.pop(effect.correlation_id, None)
         return Released(effects, batch.logged)
 
     def failed(self) -> Sequence[Fail]:
@@ -245,7 +245,7 @@ class Drive:
         """
         assert self._events or self._decided, "failed without take"
         self._core = self._deadline = None
-        fails = [Fail(ticket, unconfirmed()) for ticket in self._owed]
+        fails = [Fail(correlation_id, unconfirmed()) for correlation_id in self._owed]
         self._owed.clear()
         self._events, self._earlier = [], ()
         self._decided.clear()
@@ -253,25 +253,25 @@ class Drive:
 
     def refuse_queued(self) -> Sequence[Fail]:
         """Answer everybody who waits in the queue while there is no core; keep the other events."""
-        waiting = [(e, r) for e, r in self._queue if _ticket(e, r)]
-        self._queue = [(e, r) for e, r in self._queue if not _ticket(e, r)]
-        return [Fail(_ticket(event, request), unconfirmed()) for event, request in waiting]
+        waiting = [(e, r) for e, r in self._queue if _correlation_id(e, r)]
+        self._queue = [(e, r) for e, r in self._queue if not _correlation_id(e, r)]
+        return [Fail(_correlation_id(event, request), unconfirmed()) for event, request in waiting]
 
 
-def _ticket(event: object, request: Request | None) -> int:
-    """Who waits for this event: 0 = nobody. Events of callers carry a `ticket`."""
+def _correlation_id(event: object, request: Request | None) -> int:
+    """Who waits for this event: 0 = nobody. Events of callers carry a `correlation_id`."""
     if request is not None:
-        return request.ticket
-    ticket = getattr(event, "ticket", 0)
-    assert isinstance(ticket, int)
-    return ticket
+        return request.correlation_id
+    correlation_id = getattr(event, "correlation_id", 0)
+    assert isinstance(correlation_id, int)
+    return correlation_id
 
 
 def _replay(request: Request, claim: Claim) -> Reply | Fail:
     if claim.digest == request.digest:
-        return Reply(request.ticket, Replayed(claim.result))
+        return Reply(request.correlation_id, Replayed(claim.result))
     return Fail(
-        request.ticket,
+        request.correlation_id,
         error(
             Reason.REQUEST_ID_REUSED,
             f"request_id {request.name} was used with another payload.",

@@ -60,16 +60,16 @@ class Hold(Value, frozen=True):
 
 
 class Reply(Value, frozen=True):
-    """Answer the caller that waits under `ticket`."""
+    """Answer the caller that waits under `correlation_id`."""
 
-    ticket: int
+    correlation_id: int
     value: object
 
 
 class Fail(Value, frozen=True, gc=True):
-    """Answer the caller that waits under `ticket` with an error."""
+    """Answer the caller that waits under `correlation_id` with an error."""
 
-    ticket: int
+    correlation_id: int
     error: IntertieError
 
 
@@ -85,7 +85,7 @@ class Request(Value, frozen=True):
     space: str
     name: str
     digest: str
-    ticket: int
+    correlation_id: int
 
 
 class Tick(Value, frozen=True):

@@ -7,7 +7,7 @@ The order is what makes a takeover safe: a shard is read only after its epoch wa
 last owner wrote is there by then, and what it still tries to write is refused.
 
 Who shares the store (`gives_way`) never takes a shard back from whoever took it: when it has to
-begin anew, it takes its shards only from itself. Pure; `intertie.store.pump` and the simulator
+begin again, it takes its shards only from itself. Pure; `intertie.store.pump` and the simulator
 carry it out.
 """
 

@@ -30,7 +30,7 @@ MS = 1_000_000
 class Frozen(Value, frozen=True, kw_only=True):
     """Reassignments are frozen. Instants in boot_ns.
 
-    `silent`: who was out of touch then. `held`: how many runs were due when draining began, -1
+    `silent`: who was unreachable then. `held`: how many runs were due when draining began, -1
     before; `moved`: how many of them have moved since.
     """
 
@@ -48,13 +48,13 @@ class Guard:
 
     Args:
         lease_ms: the lease of the members.
-        beat_ms: a pause of our own beyond it is a fault.
+        heartbeat_ms: a pause of our own beyond it is a fault.
     """
 
-    def __init__(self, *, lease_ms: int, beat_ms: int) -> None:
-        assert 0 < beat_ms <= lease_ms, "a beat is shorter than a lease"
+    def __init__(self, *, lease_ms: int, heartbeat_ms: int) -> None:
+        assert 0 < heartbeat_ms <= lease_ms, "a heartbeat is shorter than a lease"
         self._lease_ns = lease_ms * MS
-        self._beat_ns = beat_ms * MS
+        self._heartbeat_ns = heartbeat_ms * MS
         self._excused: set[str] = set()
         self._fault_until_ns = 0
         self._fault = ""
@@ -64,18 +64,18 @@ class Guard:
 
     def woke(self, due_ns: int | None, now_ns: int) -> None:
         """Something that was due at `due_ns` is done now: late means that we stood still."""
-        if due_ns is not None and now_ns - due_ns > self._beat_ns:
+        if due_ns is not None and now_ns - due_ns > self._heartbeat_ns:
             self.fault(f"this process stood still for {(now_ns - due_ns) / S:.1f} s", now_ns)
 
     def fault(self, reason: str, now_ns: int) -> None:
-        """There is evidence of a fault of our own: what we have heard is old for two beats."""
-        self._fault, self._fault_until_ns = reason, now_ns + 2 * self._beat_ns
+        """There is evidence of a fault of our own: what we have heard is old for two heartbeats."""
+        self._fault, self._fault_until_ns = reason, now_ns + 2 * self._heartbeat_ns
 
     def look(self, lease_over: Mapping[str, int], members: int, now_ns: int) -> None:
-        """Judge anew.
+        """Judge again.
 
         Args:
-            lease_over: of each member that is out of touch, when its lease is over (boot_ns).
+            lease_over: of each member that is unreachable, when its lease is over (boot_ns).
             members: how many there are, silent ones included.
             now_ns: the time.
         """

@@ -1,4 +1,4 @@
-"""What a person can change so that a parked task succeeds. Words only."""
+"""What a person can change so that a held task succeeds. Words only."""
 
 from collections.abc import Mapping
 

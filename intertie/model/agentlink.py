@@ -51,13 +51,13 @@ class AgentHello(Value, frozen=True, kw_only=True):
     protocol_max: int
     capability: NodeCapability
     runs: tuple[AgentRun, ...] = ()
-    keeper_incarnation: str = ""
+    supervisor_incarnation: str = ""
     features: tuple[str, ...] = ()
     address: str = ""
     machine: str = ""
 
 
-class Beat(Value, frozen=True, kw_only=True):
+class Heartbeat(Value, frozen=True, kw_only=True):
     """The node lives and asks for its lease; `seq` comes back in the AgentLease."""
 
     seq: int
@@ -69,8 +69,8 @@ class AgentRunUpdate(Value, frozen=True, kw_only=True):
     """The state of a run on the node; sent again until AckRun (for ENDED) answers.
 
     `started_ms`/`ended_ms` are UTC; `boot_ms` is the run time by the boot clock. `evidence` holds
-    what the keeper saw (oom, timeout, deadline, disk, stop reason, errno), for classification by
-    the region.
+    what the supervisor saw (oom, timeout, deadline, disk, stop reason, errno), for classification
+    by the region.
     """
 
     task: str
@@ -152,7 +152,7 @@ class AgentWelcome(Value, frozen=True, kw_only=True):
     incarnation: str
     software: str
     protocol: int
-    beat_ms: int
+    heartbeat_ms: int
     jurisdiction: str
     features: tuple[str, ...] = ()
     kill_ms: int = 0
@@ -160,7 +160,8 @@ class AgentWelcome(Value, frozen=True, kw_only=True):
 
 
 class AgentLease(Value, frozen=True, kw_only=True):
-    """Answer to a Beat: from when beat `seq` was sent, `move` runs may go on for `lease_ms`.
+    """Answer to a Heartbeat: from when heartbeat `seq` was sent, `move` runs may go on for
+    `lease_ms`.
 
     It is min(agent lease, what remains of the federation's), see safety.md; 0 = no lease now.
     """
@@ -249,7 +250,7 @@ class AgentRead(Value, frozen=True, kw_only=True):
     wait_ms: int
 
 
-FromAgent = AgentHello | Beat | AgentRunUpdate | UsageSample | CheckpointOffer | AgentBytes
+FromAgent = AgentHello | Heartbeat | AgentRunUpdate | UsageSample | CheckpointOffer | AgentBytes
 FromRegionToAgent = (
     AgentWelcome
     | AgentLease

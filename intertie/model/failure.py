@@ -1,4 +1,4 @@
-"""What failed where, why a task is parked, and who vouched that a run is dead.
+"""What failed where, why a task is held, and who vouched that a run is dead.
 
 Plain values that travel between region, federation and clients; the rules over them are in
 `intertie.failure`.
@@ -24,7 +24,7 @@ class Failure(Value, frozen=True, kw_only=True):
     run: int = 0
 
 
-class Parked(Value, frozen=True, kw_only=True):
+class Held(Value, frozen=True, kw_only=True):
     """Why a task waits for a person, what failed where, and the change that would help."""
 
     reason: str

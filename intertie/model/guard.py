@@ -6,7 +6,7 @@ from intertie.values import Value
 class GuardStatus(Value, frozen=True, kw_only=True):
     """Whether reassignments are frozen, why, and since when (UTC ms).
 
-    `silent`: who is out of touch; `held`: runs that are due and wait; `next_ms`: when they begin
+    `silent`: who is unreachable; `held`: runs that are due and wait; `next_ms`: when they begin
     to move by one hundredth a second, 0 = they do already, or nothing is frozen.
     """
 

@@ -93,7 +93,7 @@ class RunUpdate(Value, frozen=True, kw_only=True):
 
     `revision` grows with each change of the run in the region's store, so that late ones are
     dropped. An ENDED update is sent again until RunClosed answers it. `wait`: what it waits for
-    while its node is out of touch, or a gang for its nodes; `nodes` are those of a gang, by rank.
+    while its node is unreachable, or a gang for its nodes; `nodes` are those of a gang, by rank.
     `run_ms` is the metered run time of the longest rank over all placements.
     """
 

@@ -126,8 +126,8 @@ class Variant(Value, frozen=True, kw_only=True):
 class RunSpec(Value, frozen=True, kw_only=True):
     """What is run. `command` is argv; with `shell` it has one string for `bash -e -c`.
 
-    `workdir` is the folder that the client packs; after packing it is empty and `files` holds the
-    digests. `function` is the digest of a pickled call, made by the SDK only.
+    `workdir` is the directory that the client packs; after packing it is empty and `files` holds
+    the digests. `function` is the digest of a pickled call, made by the SDK only.
     """
 
     command: tuple[str, ...] = ()

@@ -2,9 +2,9 @@
 
 **Task.** PENDING waits at the federation. ASSIGNED has a durable epoch and region; whether the
 region knows is unknown until it answers, and unknown means yes. RUNNING follows the region's
-report. UNKNOWN: the region is out of touch and nothing was restarted; it leaves UNKNOWN when the
+report. UNKNOWN: the region is unreachable and nothing was restarted; it leaves UNKNOWN when the
 region answers, or to PENDING when a `move` task's window and the lease are over (never for `stay`
-without proof of death). CANCELLING waits for the region's word that nothing runs. PARKED waits for
+without proof of death). CANCELLING waits for the region's word that nothing runs. HELD waits for
 a person. The last three states are final: no report or timer changes them (invariant I3). Outside
 this table, `intertie task retry` submits a FAILED task again as PENDING, under the same name.
 
@@ -30,7 +30,7 @@ class TaskState(StrEnum):
     RUNNING = "RUNNING"
     UNKNOWN = "UNKNOWN"
     CANCELLING = "CANCELLING"
-    PARKED = "PARKED"
+    HELD = "HELD"
     SUCCEEDED = "SUCCEEDED"
     FAILED = "FAILED"
     CANCELLED = "CANCELLED"
@@ -78,7 +78,7 @@ class Reachability(StrEnum):
     """What is observed of a region or a node."""
 
     REACHABLE = "REACHABLE"
-    OUT_OF_TOUCH = "OUT_OF_TOUCH"
+    UNREACHABLE = "UNREACHABLE"
     UNKNOWN = "UNKNOWN"
 
 
@@ -117,7 +117,7 @@ class WaitReason(StrEnum):
 
 
 class OnDisconnect(StrEnum):
-    """What happens to a run whose region or node is out of touch (safety.md)."""
+    """What happens to a run whose region or node is unreachable (safety.md)."""
 
     STAY = "stay"
     MOVE = "move"
@@ -132,16 +132,16 @@ TASK_FINAL = frozenset({_T.SUCCEEDED, _T.FAILED, _T.CANCELLED})
 TASK_TRANSITIONS: Mapping[TaskState, frozenset[TaskState]] = {
     _T.PENDING: frozenset({_T.ASSIGNED, _T.FAILED, _T.CANCELLED}),
     _T.ASSIGNED: frozenset(
-        {_T.PENDING, _T.RUNNING, _T.UNKNOWN, _T.CANCELLING, _T.PARKED, _T.SUCCEEDED, _T.FAILED}
+        {_T.PENDING, _T.RUNNING, _T.UNKNOWN, _T.CANCELLING, _T.HELD, _T.SUCCEEDED, _T.FAILED}
     ),
     _T.RUNNING: frozenset(
-        {_T.PENDING, _T.ASSIGNED, _T.UNKNOWN, _T.CANCELLING, _T.PARKED, _T.SUCCEEDED, _T.FAILED}
+        {_T.PENDING, _T.ASSIGNED, _T.UNKNOWN, _T.CANCELLING, _T.HELD, _T.SUCCEEDED, _T.FAILED}
     ),
     _T.UNKNOWN: frozenset(
-        {_T.PENDING, _T.ASSIGNED, _T.RUNNING, _T.CANCELLING, _T.PARKED, _T.SUCCEEDED, _T.FAILED}
+        {_T.PENDING, _T.ASSIGNED, _T.RUNNING, _T.CANCELLING, _T.HELD, _T.SUCCEEDED, _T.FAILED}
     ),
     _T.CANCELLING: frozenset({_T.CANCELLED, _T.SUCCEEDED}),
-    _T.PARKED: frozenset({_T.PENDING, _T.CANCELLED}),
+    _T.HELD: frozenset({_T.PENDING, _T.CANCELLED}),
     _T.SUCCEEDED: frozenset(),
     _T.FAILED: frozenset(),
     _T.CANCELLED: frozenset(),

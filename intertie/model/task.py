@@ -1,7 +1,7 @@
 """Tasks, runs and their events as the federation keeps and shows them."""
 
 from intertie.model.decision import Decision
-from intertie.model.failure import Attestation, Failure, Parked
+from intertie.model.failure import Attestation, Failure, Held
 from intertie.model.money import Money
 from intertie.model.names import TaskName
 from intertie.model.spec import TaskSpec
@@ -102,7 +102,7 @@ class StoredFile(Value, frozen=True, kw_only=True):
 class Run(Value, frozen=True, kw_only=True):
     """One attempt of a task at one region. Instants in UTC ms, 0 = not yet.
 
-    `wait`: what it waits for while its node is out of touch, or a gang for its nodes; `nodes` are
+    `wait`: what it waits for while its node is unreachable, or a gang for its nodes; `nodes` are
     those of a gang, by rank.
     """
 
@@ -183,7 +183,7 @@ class Task(Value, frozen=True, kw_only=True):
     failure_class: FailureClass | None = None
     message: str = ""
     cancel_reason: str = ""
-    parked: Parked | None = None
+    held: Held | None = None
     retried_run: int = 0
     relays: tuple[str, ...] = ()
     resumed_from: CheckpointOrigin | None = None

@@ -1,4 +1,4 @@
-"""Text that becomes an argument, a variable or a file name, and paths below a folder of a task.
+"""Text that becomes an argument, a variable or a file name, and paths below a directory of a task.
 
 No NUL bytes, valid Unicode; paths are relative, plain, and the same on every machine.
 """
@@ -72,14 +72,14 @@ def _found(paths: Sequence[str]) -> Iterator[tuple[int, str]]:
         if path in seen:
             yield i, f"{path[:120]!r} is given twice"
         seen.add(path)
-        for folder in _above(path):
-            if folder in every:
-                yield i, f"{path[:120]!r} lies below {folder[:120]!r}, which is a file"
+        for directory in _above(path):
+            if directory in every:
+                yield i, f"{path[:120]!r} lies below {directory[:120]!r}, which is a file"
                 break
 
 
 def _above(path: str) -> Iterator[str]:
-    """The folders that a path lies in, the nearest first."""
+    """The directories that a path lies in, the nearest first."""
     cut = path.rfind("/")
     while cut > 0:
         yield path[:cut]

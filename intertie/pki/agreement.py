@@ -2,7 +2,7 @@
 
 A machine may boot with a wrong date. What cannot be taken back (forgetting, ending what waits too
 long) waits until a peer that proved who it is has told a clock close to ours. From then on the boot
-clock vouches: a wall clock that is set anew needs another word. Pure; must not act on anything.
+clock vouches: a wall clock that is set again needs another word. Pure; must not act on anything.
 """
 
 from collections.abc import Mapping

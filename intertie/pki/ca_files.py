@@ -23,7 +23,7 @@ from intertie.pki.spiffe import check_trust_domain, region_trust_domain
 
 CA_KEY, CA_CERT, CHAIN, ROOT_CERT = "ca-key.pem", "ca.pem", "chain.pem", "root.pem"
 REGION_ISSUER = "regions"
-_RESTORE = "Restore the directory of the CA, or make it anew with intertie ca init."
+_RESTORE = "Restore the directory of the CA, or make it again with intertie ca init."
 
 
 def write_authority(path: Path, authority: Authority) -> None:

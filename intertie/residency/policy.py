@@ -64,7 +64,7 @@ class Policy:
     """A version of the policy. Two are equal if their canonical bytes are.
 
     `on_deny` is for what runs already when this version comes: it goes on to its end, or is stopped
-    with notice (`move`) or without (`stop`), and routed anew.
+    with notice (`move`) or without (`stop`), and routed again.
     """
 
     zones: tuple[Zone, ...] = ()

@@ -184,7 +184,7 @@ class Client(ServiceClient):
 
         Args:
             spec: what to run.
-            base: the folder that `run.workdir` and `run.files` are relative to; here if absent.
+            base: the directory that `run.workdir` and `run.files` are relative to; here if absent.
             request_id: a UUID; the same id and spec give the same task. Made if absent. Of a
                 spec that is bound to `here` repeat what `located` gave, for no two measurements
                 are the same.
@@ -297,7 +297,7 @@ class Client(ServiceClient):
         limits: RetryLimits | None = None,
         previous_checkpoint: bool = False,
     ) -> Task:
-        """Restart a FAILED or PARKED task from its checkpoint, with all its attempts.
+        """Restart a FAILED or HELD task from its checkpoint, with all its attempts.
 
         Args:
             name: full name of the task; it stays the same.
@@ -317,7 +317,7 @@ class Client(ServiceClient):
         return task_from_pb(await self.connection.unary(TaskServiceStub, "RetryTask", request))
 
     async def fence_run(self, name: str, attestation: str, *, etag: str = "") -> Task:
-        """Vouch that no process of a task's newest run lives, so that it may be placed anew.
+        """Vouch that no process of a task's newest run lives, so that it may be placed again.
 
         For administrators. Refused while anything says that the run may live.
         """
@@ -339,7 +339,7 @@ class Client(ServiceClient):
 
         Args:
             spec: what would be asked for.
-            base: the folder that relative paths of the spec start from.
+            base: the directory that relative paths of the spec start from.
             regions_down: suppose that these regions are gone.
             reclaims: suppose that owners take so much back.
             policy: suppose that this policy file is in force.
@@ -395,7 +395,7 @@ class Client(ServiceClient):
     async def wait(
         self, name: str, *, timeout_s: float | None = None, on_task: OnTask | None = None
     ) -> Task:
-        """Wait until a task is final, or parked for a person to decide.
+        """Wait until a task is final, or held for a person to decide.
 
         Raises:
             IntertieError: DEADLINE_EXCEEDED after `timeout_s`; the task goes on.
@@ -525,14 +525,14 @@ class Client(ServiceClient):
         self,
         name: str,
         output: TaskOutput,
-        folder: Path,
+        directory: Path,
         on_progress: OnProgress | None = None,
         *,
         force: bool = False,
     ) -> Path:
         """Download one entry from `list_outputs`, as `download_outputs` does."""
         (path,) = await self.download_outputs(
-            name, folder, [output], force=force, on_progress=on_progress
+            name, directory, [output], force=force, on_progress=on_progress
         )
         return path
 

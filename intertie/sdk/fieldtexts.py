@@ -37,7 +37,7 @@ FIELDS: Mapping[str, str] = {
     "RunSpec.image": "Container image.",
     "RunSpec.function": "Digest of a pickled call; only the library writes it.",
     "RunSpec.variants": "What differs by hardware or software; the first that applies is taken.",
-    "RunSpec.workdir": "Folder, beside this file, that becomes the work directory. .intertieignore"
+    "RunSpec.workdir": "Directory, beside this file, that becomes the work directory. .intertieignore"
     " excludes files; where there is none, .gitignore does.",
     "RunSpec.files": "Single files beside this file, or blobs by digest, uploaded by your project.",
     "RunSpec.env": "Environment variables; names that begin with INTERTIE_ are the agent's.",
@@ -116,10 +116,10 @@ FIELDS: Mapping[str, str] = {
     "TransferBasis.expires": "When it ends.",
     "Tolerance.interruptible": "May be stopped for others and go on elsewhere: it may go to"
     " owners whose hours end before the work does, and goes first when one takes back.",
-    "Tolerance.on_disconnect": "stay: never started twice while its node is out of touch;"
+    "Tolerance.on_disconnect": "stay: never started twice while its node is unreachable;"
     " move: started elsewhere after move_after; duplicate: started a second time in another region"
-    " as soon as its node or region is out of touch, the first result counts, both are billed.",
-    "Tolerance.move_after": "How long a node may be out of touch.",
+    " as soon as its node or region is unreachable, the first result counts, both are billed.",
+    "Tolerance.move_after": "How long a node may be unreachable.",
     "Tolerance.max_attempts": "How often it is started in all.",
     "Tolerance.deadline": "Bound on the time from submission: regions that are not expected to be"
     " done by then are left out; when it passes the task ends as FAILED (TIME_LIMIT).",

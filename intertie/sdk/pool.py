@@ -77,7 +77,7 @@ class PoolClient(ServiceClient):
         return NODE.from_pb(await self._unary("ReleaseNode", request))
 
     async def fence_run(self, task: str, attestation: str) -> PoolRun:
-        """Vouch that no process of a run lives, so that it may be placed anew.
+        """Vouch that no process of a run lives, so that it may be placed again.
 
         Refused while anything says that it may live.
         """
@@ -114,7 +114,7 @@ class PoolClient(ServiceClient):
 
         Args:
             spec: what to run.
-            base: the folder that `run.workdir` and `run.files` are relative to; here if absent.
+            base: the directory that `run.workdir` and `run.files` are relative to; here if absent.
             request_id: a UUID; the same id and spec give the same run. Made if absent.
             on_progress: told how far the upload is.
         """

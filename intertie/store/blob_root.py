@@ -1,4 +1,4 @@
-"""Finished blobs in a folder or any other fsspec file system. Blocks: called on threads only.
+"""Finished blobs in a directory or any other fsspec file system. Blocks: called on threads only.
 
 A blob is there whole or not at all: it comes by a rename, and is never changed. Must be given
 checked digests; nothing else becomes part of a path.
@@ -15,7 +15,7 @@ import fsspec
 from fsspec.implementations.local import LocalFileSystem
 
 from intertie.errors import IntertieError, Reason, error
-from intertie.store.durable import sync_folder
+from intertie.store.durable import sync_directory
 
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 
@@ -39,14 +39,14 @@ class BlobFile(Protocol):
 class BlobRoot:
     """`<root>/<first two digits>/<digest>`. `url` is a path or an fsspec URL (`s3://bucket/dir`).
 
-    A root that is another's (`make=False`) is only read: its folder is never made.
+    A root that is another's (`make=False`) is only read: its directory is never made.
     """
 
     def __init__(self, url: str, *, make: bool = True) -> None:
         self._fs, self._root = fsspec.core.url_to_fs(url)
-        self.folder = Path(self._root) if isinstance(self._fs, LocalFileSystem) else None
-        if make and self.folder is not None:
-            self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self.directory = Path(self._root) if isinstance(self._fs, LocalFileSystem) else None
+        if make and self.directory is not None:
+            self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
 
     def size(self, sha256: str) -> int | None:
         """Bytes of a blob, None if it is not there."""
@@ -69,12 +69,12 @@ class BlobRoot:
     def adopt(self, staged: Path, sha256: str) -> None:
         """Take over a local file, whose bytes have this digest and are on disk."""
         path = self._path(sha256)
-        if self.folder is not None:
+        if self.directory is not None:
             target = Path(path)
             target.parent.mkdir(mode=0o700, exist_ok=True)
             staged.replace(target)
-            sync_folder(target.parent)
-            sync_folder(target.parent.parent)
+            sync_directory(target.parent)
+            sync_directory(target.parent.parent)
             return
         # Readers of a file system without atomic uploads must not see a part.
         self._fs.makedirs(self._fs._parent(path), exist_ok=True)  # noqa: SLF001 - fsspec's dirname
@@ -94,7 +94,7 @@ class BlobRoot:
         """Have a blob count as if it came now; nothing happens if it is not there."""
         path = self._path(sha256)
         with suppress(FileNotFoundError):
-            if self.folder is not None:
+            if self.directory is not None:
                 os.utime(path)
                 return
             # Stores of objects know no other way; readers must not see a part.

@@ -1,8 +1,9 @@
-"""Unfinished uploads as files of one local folder. Blocks: called on threads only.
+"""Unfinished uploads as files of one local directory. Blocks: called on threads only.
 
-All state is in the folder (a file's length is the upload's offset), so uploads survive a restart.
-The name holds the digest and a hash of the owner: nobody can spoil what another one uploads. How
-much each owner has here is counted in memory, from the folder at the start: one process writes it.
+All state is in the directory (a file's length is the upload's offset), so uploads survive a
+restart. The name holds the digest and a hash of the owner: nobody can spoil what another one
+uploads. How much each owner has here is counted in memory, from the directory at the start: one
+process writes it.
 """
 
 import hashlib
@@ -13,14 +14,14 @@ from pathlib import Path
 from intertie.errors import IntertieError, Reason, error
 
 
-class UploadFolder:
+class UploadDirectory:
     """The staging files. The caller lets one call at a time touch one file."""
 
-    def __init__(self, folder: Path) -> None:
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._directory = directory
         self._sizes: dict[str, dict[str, int]] = {}
-        for path in folder.iterdir():
+        for path in directory.iterdir():
             self._note(path.name, path.stat().st_size)
 
     def name(self, sha256: str, owner: str) -> str:
@@ -35,7 +36,7 @@ class UploadFolder:
 
     def path(self, name: str) -> Path:
         """Where the bytes are."""
-        return self._folder / name
+        return self._directory / name
 
     def offset(self, name: str) -> int | None:
         """Bytes received, None if there is no such upload."""
@@ -96,7 +97,7 @@ class UploadFolder:
     def collect(self, before_utc_ms: int) -> int:
         """Give up all that got no byte since; returns how many."""
         collected = 0
-        for path in self._folder.iterdir():
+        for path in self._directory.iterdir():
             with suppress(FileNotFoundError):  # finished or given up meanwhile
                 if path.stat().st_mtime_ns < before_utc_ms * 1_000_000:
                     self.discard(path.name)

@@ -25,7 +25,7 @@ from weakref import WeakValueDictionary
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.ports import StoreUnavailableError
 from intertie.store.blob_root import BlobRoot, is_digest
-from intertie.store.blob_uploads import UploadFolder, offset_mismatch
+from intertie.store.blob_uploads import UploadDirectory, offset_mismatch
 
 _UPLOADS = "uploads"
 
@@ -61,8 +61,8 @@ class BlobStore:
     """One blob root.
 
     Args:
-        root: a folder, or an fsspec URL.
-        staging: where unfinished uploads go; needed if `root` is no local folder, else ignored.
+        root: a directory, or an fsspec URL.
+        staging: where unfinished uploads go; needed if `root` is no local directory, else ignored.
         limits: see `BlobLimits`.
     """
 
@@ -72,10 +72,12 @@ class BlobStore:
         self.limits = limits or BlobLimits()
         with _disk():
             self._root = BlobRoot(root)
-            folder = staging if self._root.folder is None else self._root.folder / _UPLOADS
-            if folder is None:
-                raise invalid("staging", "a blob root that is no local folder needs one beside it")
-            self._uploads = UploadFolder(folder)
+            directory = staging if self._root.directory is None else self._root.directory / _UPLOADS
+            if directory is None:
+                raise invalid(
+                    "staging", "a blob root that is no local directory needs one beside it"
+                )
+            self._uploads = UploadDirectory(directory)
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._holds: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
@@ -244,7 +246,7 @@ class Upload:
     def __init__(
         self,
         root: BlobRoot,
-        uploads: UploadFolder,
+        uploads: UploadDirectory,
         limits: BlobLimits,
         name: str,
         lock: asyncio.Lock,

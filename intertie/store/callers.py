@@ -16,7 +16,7 @@ class One:
     def __init__(self) -> None:
         self.future: asyncio.Future[object] = asyncio.get_running_loop().create_future()
 
-    def answer(self, _ticket: int, answer: object) -> None:
+    def answer(self, _correlation_id: int, answer: object) -> None:
         """Tell the answer, unless the caller has gone."""
         if self.future.done():
             return
@@ -37,9 +37,9 @@ class Many:
         self._first = first
         self._left = count
 
-    def answer(self, ticket: int, answer: object) -> None:
+    def answer(self, correlation_id: int, answer: object) -> None:
         """Note the answer; with the last one the caller goes on, unless it has gone."""
-        self.answers[ticket - self._first] = answer
+        self.answers[correlation_id - self._first] = answer
         self._left -= 1
         if self._left == 0 and not self.future.done():
             self.future.set_result(None)

@@ -34,7 +34,7 @@ from intertie.ports import (
     ShardHead,
     StoreUnavailableError,
 )
-from intertie.store.durable import sync_folder
+from intertie.store.durable import sync_directory
 from intertie.store.lock import StateDirLock
 from intertie.store.memory import MemoryStore, _Shard
 
@@ -155,7 +155,7 @@ class JournalStore(MemoryStore):
         self._length += len(line)
 
     async def _mend(self) -> None:
-        """After a fault, write all that is known to be committed anew before anything else."""
+        """After a fault, write all that is known to be committed again before anything else."""
         if not self._is_sound:
             await self._on_thread(self._rewrite)
 
@@ -169,7 +169,7 @@ class JournalStore(MemoryStore):
                 _write_all(fd, data)
                 os.fsync(fd)
                 temporary.replace(self._path)
-                sync_folder(self._path.parent)
+                sync_directory(self._path.parent)
             except BaseException:
                 os.close(fd)
                 raise

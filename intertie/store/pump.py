@@ -53,8 +53,8 @@ class Pump:
         decoders: how each kind that the core needs is read back.
         release: receives outward effects and log entries, in commit order, after each commit.
             Replies to waiting callers are delivered by the pump itself.
-        anew: called before each core is made, which is done in a thread: whoever knew the one
-            before begins anew too.
+        again: called before each core is made, which is done in a thread: whoever knew the one
+            before begins again too.
         reloaded: called when a core is in place again after a commit that was not confirmed.
         gives_way: whether a shard that somebody else has taken is left to them: the loop ends, and
             `ended` raises FencedError. Otherwise it is taken back.
@@ -72,7 +72,7 @@ class Pump:
         shards: Sequence[int],
         decoders: Mapping[str, Callable[[bytes], object]],
         release: Callable[[Sequence[object], Sequence[Logged]], None],
-        anew: Callable[[], None] = lambda: None,
+        again: Callable[[], None] = lambda: None,
         reloaded: Callable[[], None] = lambda: None,
         gives_way: bool = False,
     ) -> None:
@@ -82,7 +82,7 @@ class Pump:
         self._shards = tuple(shards)
         self._decoders = decoders
         self._release = release
-        self._anew = anew
+        self._anew = again
         self._reloaded = reloaded
         self._holding = Holding(shards, gives_way=gives_way)
         self._wake = asyncio.Event()
@@ -171,10 +171,12 @@ class Pump:
             )
 
     def _push(self, caller: One | Many, make: Make, request: Named | None) -> None:
-        ticket = self._next_ticket
+        correlation_id = self._next_ticket
         self._next_ticket += 1
-        self._waiting[ticket] = caller
-        self.drive.push(make(ticket), Request(*request, ticket) if request else None)
+        self._waiting[correlation_id] = caller
+        self.drive.push(
+            make(correlation_id), Request(*request, correlation_id) if request else None
+        )
         self._wake.set()
 
     async def ended(self) -> None:
@@ -193,7 +195,7 @@ class Pump:
             raise
         except Exception as fault:
             log.critical("the core is broken", fault=repr(fault))
-            queued = {fail.ticket for fail in self.drive.refuse_queued()}
+            queued = {fail.correlation_id for fail in self.drive.refuse_queued()}
             self._refuse(self._waiting.keys() - queued, _broken)
             raise
         finally:
@@ -265,13 +267,13 @@ class Pump:
             else:
                 outward.append(effect)
                 continue
-            caller = self._waiting.pop(effect.ticket, None)
+            caller = self._waiting.pop(effect.correlation_id, None)
             if caller is not None:
-                caller.answer(effect.ticket, answer)
+                caller.answer(effect.correlation_id, answer)
         return outward
 
-    def _refuse(self, tickets: Iterable[int], why: Callable[[], IntertieError]) -> None:
-        self._deliver([Fail(ticket, why()) for ticket in tickets])
+    def _refuse(self, correlation_ids: Iterable[int], why: Callable[[], IntertieError]) -> None:
+        self._deliver([Fail(correlation_id, why()) for correlation_id in correlation_ids])
 
     async def _sleep(self) -> None:
         self._wake.clear()

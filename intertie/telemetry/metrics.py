@@ -89,8 +89,8 @@ LOG_SIZE = GaugeMetric(
 
 AGENT_RUNS = GaugeMetric("intertie_agent_runs", "Runs that the node holds, ended ones included.")
 AGENT_ATTACHED = GaugeMetric("intertie_agent_attached", "1 while the link to the region stands.")
-AGENT_KEEPER_STARTS = GaugeMetric(
-    "intertie_agent_keeper_starts", "Keepers started in this life of the agent."
+AGENT_SUPERVISOR_STARTS = GaugeMetric(
+    "intertie_agent_supervisor_starts", "Supervisors started in this life of the agent."
 )
 
 

@@ -40,7 +40,7 @@ class FakeClock:
         return self.now()
 
     def reboot(self, off_seconds: float = 30.0) -> Now:
-        """Start anew: another boot id, the boot clock from zero, UTC after the time off."""
+        """Start again: another boot id, the boot clock from zero, UTC after the time off."""
         self._boots += 1
         self._boot_ns = 0
         self._utc_ns += round(off_seconds * 1_000_000_000)

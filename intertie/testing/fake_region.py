@@ -48,14 +48,14 @@ from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.task import CheckpointRef, StoredFile
 from intertie.model.token import Token
-from intertie.testing.waiting import PATIENCE_S, eventually
+from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually
 from intertie.transport.client import clock_metadata
 from intertie.transport.failure import told_why
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
 from intertie.wire.canonical import decode_spec
 from intertie.wire.link import federation_message_from_pb, region_message_to_pb
 
-BEAT_S = 0.1
+HEARTBEAT_S = 0.1
 ROOMY = NodeClass(
     architecture="x86_64",
     nodes=100,
@@ -134,7 +134,7 @@ class FakeRegion:
         call = told_why(LinkServiceStub(self.channel).Attach(metadata=metadata))
         self._call = call
         await self._write(self._hello())
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
             first = await call.read()
         if not isinstance(first, pb.AttachResponse):
             await call  # raises the status
@@ -144,8 +144,10 @@ class FakeRegion:
             await self._on(federation_message_from_pb(envelope))
         await self.summarise()
         await self.send(LeaseRenew(seq=1))
-        await eventually(self._is_settled, PATIENCE_S, what="the lease after the hello")
-        self._beating = asyncio.create_task(self._beat(call), name=f"beat of {self.region}")
+        await eventually(self._is_settled, WAIT_TIMEOUT_S, what="the lease after the hello")
+        self._beating = asyncio.create_task(
+            self._heartbeat(call), name=f"heartbeat of {self.region}"
+        )
 
     async def detach(self) -> None:
         """Drop the link without a word; idempotent."""
@@ -164,7 +166,7 @@ class FakeRegion:
         """Wait for the federation to end the link; how it did."""
         assert self._reader is not None, "not attached"
         try:
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(WAIT_TIMEOUT_S):
                 await asyncio.shield(self._reader)
         except grpc.aio.AioRpcError as failure:
             return failure
@@ -202,7 +204,7 @@ class FakeRegion:
             begins = self.runs_at_once and run.state is RunState.QUEUED
             return None if begins else run
 
-        found = await eventually(here, PATIENCE_S, what=f"a run of {task}")
+        found = await eventually(here, WAIT_TIMEOUT_S, what=f"a run of {task}")
         assert found is not None, "eventually returns what is true"
         return found
 
@@ -258,12 +260,12 @@ class FakeRegion:
             high_water=self.high_water,
         )
 
-    async def _beat(
+    async def _heartbeat(
         self, call: grpc.aio.StreamStreamCall[pb.AttachRequest, pb.AttachResponse]
     ) -> None:
         """Speak now and then, as a region does: one that says nothing is taken for frozen."""
         while not call.done() and self._call is call:
-            await asyncio.sleep(BEAT_S)
+            await asyncio.sleep(HEARTBEAT_S)
             await self.summarise()
 
     async def _write(self, message: FromRegion) -> None:

@@ -36,14 +36,14 @@ environment: the absolute path of a file that every user may append to."""
 class Life:
     """One process of a task and the first and last instant at which it was surely alive.
 
-    `folder`: its work directory, which names its node and its token.
+    `directory`: its work directory, which names its node and its token.
     """
 
     task: str
     pid: int
     began_s: float
     seen_s: float
-    folder: str = ""
+    directory: str = ""
 
 
 def read_lives(path: Path) -> tuple[list[Life], list[str]]:
@@ -51,13 +51,13 @@ def read_lives(path: Path) -> tuple[list[Life], list[str]]:
     lives: dict[tuple[str, str, str], Life] = {}
     twice = []
     for line in path.read_text(encoding="ascii").splitlines():
-        word, task, pid, born, at, *folder = line.split()
+        word, task, pid, born, at, *directory = line.split()
         if word == "twice":
             twice.append(line)
             continue
         key = (task, pid, born)
         began_s = lives[key].began_s if key in lives else float(at)
-        lives[key] = Life(task, int(pid), began_s, float(at), "".join(folder))
+        lives[key] = Life(task, int(pid), began_s, float(at), "".join(directory))
     return list(lives.values()), twice
 
 

@@ -57,7 +57,7 @@ class Forgery:
 
 @dataclass(slots=True)
 class FederationPki:
-    """The CAs of a federation and a folder for identities."""
+    """The CAs of a federation and a directory for identities."""
 
     path: Path
     root: Authority

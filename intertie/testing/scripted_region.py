@@ -34,11 +34,11 @@ from intertie.model.agentlink import (
     AgentRead,
     AgentRunUpdate,
     AgentWelcome,
-    Beat,
     CheckpointOffer,
     CheckpointVerdict,
     FromAgent,
     FromRegionToAgent,
+    Heartbeat,
     StartRun,
     StopRun,
     UsageSample,
@@ -51,7 +51,7 @@ from intertie.pki.spiffe import Role
 from intertie.store.blobs import BlobStore
 from intertie.telemetry.registry import Metrics
 from intertie.testing.pki import FederationPki
-from intertie.testing.waiting import PATIENCE_S, eventually
+from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually
 from intertie.transport.blobs import BlobServicer, SharedBlobs
 from intertie.transport.call import Context
 from intertie.transport.methods import METHODS
@@ -96,10 +96,10 @@ class ScriptedRegion(pb_grpc.AgentLinkServiceServicer):
 
     Args:
         pki: whose regional CA issues our identity.
-        blobs: folder of the blob root.
+        blobs: directory of the blob root.
         region: our id.
-        lease_ms: what beats are answered with.
-        beat_ms: how often agents beat.
+        lease_ms: what heartbeats are answered with.
+        heartbeat_ms: how often agents heartbeat.
     """
 
     def __init__(
@@ -110,11 +110,11 @@ class ScriptedRegion(pb_grpc.AgentLinkServiceServicer):
         region: str = "eu",
         jurisdiction: str = "DE/DE-HE/fra1",
         lease_ms: int = 6_000,
-        beat_ms: int = 200,
+        heartbeat_ms: int = 200,
     ) -> None:
         self.blobs = BlobStore(str(blobs))
         self.lease_ms = lease_ms
-        self.answers_beats = True
+        self.answers_heartbeats = True
         self.acknowledges = True
         self.settles_checkpoints = True
         self.faults: list[str] = []
@@ -125,7 +125,7 @@ class ScriptedRegion(pb_grpc.AgentLinkServiceServicer):
         self._identity = pki.directory(f"{region}:scheduler")
         self._region = region
         self._jurisdiction = jurisdiction
-        self._beat_ms = beat_ms
+        self._heartbeat_ms = heartbeat_ms
         self._links: dict[str, _Link] = {}
         self._reads: dict[int, asyncio.Future[AgentBytes]] = {}
         self._ids = itertools.count(1)
@@ -205,7 +205,7 @@ class ScriptedRegion(pb_grpc.AgentLinkServiceServicer):
         self.send(
             node, AgentRead(id=number, task=order.task, run=order.run, stream=stream, **bounds)
         )
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
             return await future
 
     # --- what tests ask --------------------------------------------------------------------------
@@ -217,11 +217,13 @@ class ScriptedRegion(pb_grpc.AgentLinkServiceServicer):
 
     async def attached(self, node: str) -> None:
         """Wait for a node."""
-        await eventually(lambda: self.is_attached(node), PATIENCE_S, what=f"{node} attaches")
+        await eventually(lambda: self.is_attached(node), WAIT_TIMEOUT_S, what=f"{node} attaches")
 
     async def detached(self, node: str) -> None:
         """Wait until a node is gone."""
-        await eventually(lambda: not self.is_attached(node), PATIENCE_S, what=f"{node} detaches")
+        await eventually(
+            lambda: not self.is_attached(node), WAIT_TIMEOUT_S, what=f"{node} detaches"
+        )
 
     def book(self, order: StartRun) -> Books:
         """The books of a run."""
@@ -234,11 +236,11 @@ class ScriptedRegion(pb_grpc.AgentLinkServiceServicer):
             updates = self.book(order).updates
             return next((update for update in updates if update.state is state), None)
 
-        update = await eventually(found, PATIENCE_S, what=f"{order.task} is told {state}")
+        update = await eventually(found, WAIT_TIMEOUT_S, what=f"{order.task} is told {state}")
         assert update is not None, "eventually returns something true"
         return update
 
-    async def ended(self, order: StartRun, within_s: float = PATIENCE_S) -> AgentRunUpdate:
+    async def ended(self, order: StartRun, within_s: float = WAIT_TIMEOUT_S) -> AgentRunUpdate:
         """Wait for the end of a run."""
         book = self.book(order)
         end = await eventually(lambda: book.end, within_s, what=f"{order.task} ends")
@@ -251,7 +253,7 @@ class ScriptedRegion(pb_grpc.AgentLinkServiceServicer):
         book = self.book(order)
         await eventually(
             lambda: book.checkpoint is not None and book.checkpoint.step >= step,
-            PATIENCE_S,
+            WAIT_TIMEOUT_S,
             what=f"{order.task} commits step {step}",
         )
         assert book.checkpoint is not None, "just seen"
@@ -294,7 +296,7 @@ class ScriptedRegion(pb_grpc.AgentLinkServiceServicer):
             incarnation=f"r{self._life}",
             software="1",
             protocol=1,
-            beat_ms=self._beat_ms,
+            heartbeat_ms=self._heartbeat_ms,
             jurisdiction=self._jurisdiction,
         )
         link.outbox.put(scheduler_message_to_pb(welcome))
@@ -317,8 +319,8 @@ class ScriptedRegion(pb_grpc.AgentLinkServiceServicer):
     def _hear(self, link: _Link, message: FromAgent) -> None:
         self.heard.append(message)
         match message:
-            case Beat(seq=seq):
-                if self.answers_beats:
+            case Heartbeat(seq=seq):
+                if self.answers_heartbeats:
                     self._say(link, AgentLease(seq=seq, lease_ms=self.lease_ms))
             case AgentRunUpdate():
                 self._updated(link, message)

@@ -13,7 +13,7 @@ from typing import TypeVar, overload
 T = TypeVar("T")
 
 PAUSE_S = 0.01
-PATIENCE_S = 60.0
+WAIT_TIMEOUT_S = 60.0
 """How long tests wait for what must happen: a guard against a hang, not a claim about speed.
 
 A test that claims a time gives a bound of its own, and is marked `alone`.
@@ -41,7 +41,7 @@ async def eventually(
 ) -> T: ...
 async def eventually(
     condition: Callable[[], object],
-    within_s: float = PATIENCE_S,
+    within_s: float = WAIT_TIMEOUT_S,
     every_s: float = PAUSE_S,
     *,
     what: str = "the condition",
@@ -69,7 +69,7 @@ async def eventually(
 
 def eventually_sync(
     condition: Callable[[], T],
-    within_s: float = PATIENCE_S,
+    within_s: float = WAIT_TIMEOUT_S,
     every_s: float = PAUSE_S,
     *,
     what: str = "the condition",

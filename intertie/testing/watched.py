@@ -27,7 +27,7 @@ class Watched:
 
     @property
     def resyncs(self) -> int:
-        """How often everything was told anew."""
+        """How often everything was told again."""
         return sum(isinstance(event, Resync) for event in self.events)
 
     @property

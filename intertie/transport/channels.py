@@ -1,4 +1,4 @@
-"""Channels that outlive certificates: built anew when the identity rotates, old ones closed.
+"""Channels that outlive certificates: built again when the identity rotates, old ones closed.
 
 gRPC has no reload on the client's side, and an expired client goes on working on an open connection
 until the server cuts it. The directory is checked every `LOOK_S` seconds, and new calls use the new

@@ -22,7 +22,7 @@ _log = logger(__name__)
 def server_credentials(
     identity: IdentityDirectory, metrics: "Metrics", *, anonymous: bool = False
 ) -> grpc.ServerCredentials:
-    """Mutual TLS with the leaf of `identity`, taken anew when its files change.
+    """Mutual TLS with the leaf of `identity`, taken again when its files change.
 
     Args:
         identity: our own identity.

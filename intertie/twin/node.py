@@ -19,7 +19,7 @@ class ScriptedNode:
 
     id: str
     incarnation: str = "a1"
-    keeper: int = 1
+    supervisor: int = 1
     runs: dict[str, StartRun] = field(default_factory=dict)
     is_up: bool = True
     link: int = 0
@@ -34,7 +34,7 @@ class ScriptedNode:
     stopping: dict[str, int] = field(default_factory=dict)
 
     def begin(self, order: StartRun, now_ns: int) -> bool:
-        """Start a process, as the keeper does: once for a token, and never for an older one."""
+        """Start a process, as the supervisor does: once for a token, and never for an older one."""
         fence = self.fence.get(order.task)
         if fence is not None and order.token <= fence:
             return False
@@ -63,5 +63,5 @@ class ScriptedNode:
                 cpu=2000, memory=4 << 30, disk=10 << 30, architecture="x86_64"
             ),
             runs=held,
-            keeper_incarnation=f"k{self.keeper}",
+            supervisor_incarnation=f"k{self.supervisor}",
         )

@@ -26,9 +26,9 @@ from intertie.metering.grant import parse_grant
 from intertie.model.agentlink import (
     AckRun,
     AgentRunUpdate,
-    Beat,
     CheckpointOffer,
     FromAgent,
+    Heartbeat,
     StartRun,
     StopRun,
     UsageSample,
@@ -74,7 +74,7 @@ class World:
         self.uplink = 0
         self.is_linked = False
         self.answers: dict[int, object] = {}
-        self.tickets = 0
+        self.correlation_ids = 0
         self.renewals = 0
         self.region_life = 0
         self.federation = self._start_federation()
@@ -92,26 +92,26 @@ class World:
         return Now(self.now_ns, "boot", START_MS + elapsed)
 
     def run(self, ms: int) -> None:
-        """Let virtual time pass in steps, with beats and renewals every second."""
+        """Let virtual time pass in steps, with heartbeats and renewals every second."""
         end = self.now_ns + ms * MS
         while self.now_ns < end:
             self.now_ns += 100 * MS
             if (self.now_ns // MS) % 1_000 < 100:
-                self._beat()
+                self._heartbeat()
             for drive in (self.federation, self.region):
                 if drive.deadline is not None and drive.deadline <= self.now_ns:
                     drive.push(Tick())
             self._end_saved()
             self.settle()
 
-    def _beat(self) -> None:
+    def _heartbeat(self) -> None:
         if self.is_linked:
             self.renewals += 1
             self.region.push(RenewalSent(seq=self.renewals, sent_ns=self.now_ns))
             self._up(LeaseRenew(seq=self.renewals))
         for node in self.nodes.values():
             if node.is_up and node.link:
-                self.region.push(NodeSaid(link=node.link, node=node.id, message=Beat(seq=1)))
+                self.region.push(NodeSaid(link=node.link, node=node.id, message=Heartbeat(seq=1)))
 
     def _keep(self, value: object) -> bytes:
         """Stands for the codec: a stored body names the value it was made from."""
@@ -186,13 +186,15 @@ class World:
             protocol_max=1,
         )
         welcome = FederationHello(replica="fed-1", software="1", protocol=1, generation=1)
-        self.tickets += 1
+        self.correlation_ids += 1
         self.federation.push(
-            LinkUp(ticket=self.tickets, link=self.links, hello=hello, welcome=welcome)
+            LinkUp(
+                correlation_id=self.correlation_ids, link=self.links, hello=hello, welcome=welcome
+            )
         )
         self.region.push(FederationUp(link=self.links, replica="fed-1", reminds=True))
         self.settle()
-        self._beat()
+        self._heartbeat()
         self.settle()
 
     def unlink(self) -> None:
@@ -222,7 +224,7 @@ class World:
         self.region.push(NodeDown(link=node.link, node=name))
         node.is_up, node.link = False, 0
         node.runs.clear()
-        node.keeper += 1
+        node.supervisor += 1
         self.settle()
 
     # --- messages --------------------------------------------------------------------------------
@@ -256,10 +258,10 @@ class World:
 
     def _from_federation(self, effect: object) -> None:
         match effect:
-            case Reply(ticket, value):
-                self.answers[ticket] = value
-            case Fail(ticket, fault):
-                self.answers[ticket] = fault
+            case Reply(correlation_id, value):
+                self.answers[correlation_id] = value
+            case Fail(correlation_id, fault):
+                self.answers[correlation_id] = fault
             case ReadGrant():
                 grant = self.federation_rows["grant", effect.sha256]
                 assert isinstance(grant, bytes)
@@ -320,10 +322,10 @@ class World:
         match effect:
             case ToFederation(message=message) if self.is_linked:
                 self._up(message)
-            case Reply(ticket, value):
-                self.answers[ticket] = value
-            case Fail(ticket, fault):
-                self.answers[ticket] = fault
+            case Reply(correlation_id, value):
+                self.answers[correlation_id] = value
+            case Fail(correlation_id, fault):
+                self.answers[correlation_id] = fault
             case ToNode(node=name, message=message):
                 node = self.nodes[name]
                 if node.is_up and node.link:
@@ -437,17 +439,17 @@ class World:
 
     def ask(self, make: Callable[[int], object], request: Request | None = None) -> object:
         """Push a client's event and return the answer."""
-        self.tickets += 1
-        self.federation.push(make(self.tickets), request)
+        self.correlation_ids += 1
+        self.federation.push(make(self.correlation_ids), request)
         self.settle()
-        return self.answers.get(self.tickets)
+        return self.answers.get(self.correlation_ids)
 
     def order(self, make: Callable[[int], object], request: Request | None = None) -> object:
         """Push an order of the region's operator and return the answer."""
-        self.tickets += 1
-        self.region.push(make(self.tickets), request)
+        self.correlation_ids += 1
+        self.region.push(make(self.correlation_ids), request)
         self.settle()
-        return self.answers.get(self.tickets)
+        return self.answers.get(self.correlation_ids)
 
     def task(self, id_: str) -> Task:
         """The task as the federation last committed it: live or done."""

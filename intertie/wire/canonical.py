@@ -40,7 +40,7 @@ def read_spec(data: bytes) -> TaskSpec:
     """The spec of a client's bytes; INVALID_FIELD `spec` if something in them says nothing to us.
 
     Clients send the canonical bytes. A default that they spell out is not always noticed, for to
-    look for each costs more than all the rest, and does no harm: what travels on is encoded anew.
+    look for each costs more than all the rest, and does no harm: what travels on is encoded again.
     """
     try:
         spec = _DECODER.decode(data)

@@ -27,7 +27,7 @@ from regional.domain.runs.run import RegionRun
 FETCH_S = 3_600.0
 """Longest fetch of one blob."""
 PEER_CHUNK = 256 << 10
-_UNOBTAINABLE = {Reason.NOT_FOUND, Reason.REGION_OUT_OF_TOUCH, Reason.RESIDENCY_VIOLATION}
+_UNOBTAINABLE = {Reason.NOT_FOUND, Reason.REGION_UNREACHABLE, Reason.RESIDENCY_VIOLATION}
 
 _log = logger(__name__)
 

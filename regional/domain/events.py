@@ -80,14 +80,14 @@ class RenewalSent(Value, frozen=True, kw_only=True):
 class LogBehind(Value, frozen=True, kw_only=True):
     """The witness knows more of our log than its `size` records here: the store is an old copy."""
 
-    ticket: int
+    correlation_id: int
     size: int
 
 
 class LogRead(Value, frozen=True, kw_only=True):
     """Our log is back; `since`: what it says of our runs, by their keys; `others`: of the rest."""
 
-    ticket: int
+    correlation_id: int
     since: Mapping[str, Since]
     others: Mapping[str, Since] = field(default_factory=dict)
 
@@ -121,7 +121,7 @@ class NodeSaid(Value, frozen=True, kw_only=True):
 class CreateNative(Value, frozen=True, kw_only=True):
     """The operator submits a task of the region's own."""
 
-    ticket: int
+    correlation_id: int
     task: str
     spec: TaskSpec
     principal: str
@@ -132,7 +132,7 @@ class CreateNative(Value, frozen=True, kw_only=True):
 class Evict(Value, frozen=True, kw_only=True):
     """The operator stops a run."""
 
-    ticket: int
+    correlation_id: int
     task: str
     reason: str
     request_id: str
@@ -142,7 +142,7 @@ class Evict(Value, frozen=True, kw_only=True):
 class SetLending(Value, frozen=True, kw_only=True):
     """The operator replaces the lending policy; `revision` is the one replaced, -1 = whichever."""
 
-    ticket: int
+    correlation_id: int
     policy: Lending
     revision: int
     request_id: str
@@ -152,7 +152,7 @@ class SetLending(Value, frozen=True, kw_only=True):
 class CreateReclaim(Value, frozen=True, kw_only=True):
     """The operator takes an amount back within `deadline_ms`, for `for_ms` (0 = until returned)."""
 
-    ticket: int
+    correlation_id: int
     name: str
     quantity: Quantity
     deadline_ms: int
@@ -165,7 +165,7 @@ class CreateReclaim(Value, frozen=True, kw_only=True):
 class ReturnReclaim(Value, frozen=True, kw_only=True):
     """The operator lends again what a reclaim took back."""
 
-    ticket: int
+    correlation_id: int
     name: str
     request_id: str
     request_digest: str
@@ -174,7 +174,7 @@ class ReturnReclaim(Value, frozen=True, kw_only=True):
 class RemoveNode(Value, frozen=True, kw_only=True):
     """The operator attests that no process of a task can live on a node any longer."""
 
-    ticket: int
+    correlation_id: int
     node: str
     reason: str
     request_id: str
@@ -187,7 +187,7 @@ class Adjust(Value, frozen=True, kw_only=True):
     `run` is the key of the record's run, `closed` its row if it was closed when that was read.
     """
 
-    ticket: int
+    correlation_id: int
     original: bytes
     run: str
     closed: RegionRun | None
@@ -201,7 +201,7 @@ class Adjust(Value, frozen=True, kw_only=True):
 class QuarantineNode(Value, frozen=True, kw_only=True):
     """The operator sets a node aside: it gets no new work."""
 
-    ticket: int
+    correlation_id: int
     node: str
     reason: str
     actor: str
@@ -212,7 +212,7 @@ class QuarantineNode(Value, frozen=True, kw_only=True):
 class ReleaseNode(Value, frozen=True, kw_only=True):
     """The operator gives a node that was set aside work again."""
 
-    ticket: int
+    correlation_id: int
     node: str
     reason: str
     actor: str
@@ -223,7 +223,7 @@ class ReleaseNode(Value, frozen=True, kw_only=True):
 class FenceRun(Value, frozen=True, kw_only=True):
     """The operator vouches that no process of a run lives; `reason`: how they know."""
 
-    ticket: int
+    correlation_id: int
     task: str
     reason: str
     actor: str
@@ -234,7 +234,7 @@ class FenceRun(Value, frozen=True, kw_only=True):
 class AcknowledgeGuard(Value, frozen=True, kw_only=True):
     """The operator has looked: the silent nodes are dead indeed, what is held may move."""
 
-    ticket: int
+    correlation_id: int
     reason: str
     actor: str
     request_id: str
@@ -280,7 +280,7 @@ class HangUp(Value, frozen=True, kw_only=True):
 
 
 class TurnAway(Value, frozen=True, kw_only=True):
-    """Outward: end the link of a node whose keeper is not the one that may still have this run."""
+    """Outward: end the link of a node whose supervisor is not the one that may still have this run."""
 
     node: str
     link: int

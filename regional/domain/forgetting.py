@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 class ForgetRuns(Value, frozen=True, kw_only=True):
     """Closed runs are due, by the keys of their rows. Answered with how many there were."""
 
-    ticket: int
+    correlation_id: int
     runs: tuple[str, ...]
 
 
@@ -22,4 +22,4 @@ def forget_runs(core: "RegionCore", event: ForgetRuns, shard: int, kinds: tuple[
         assert key not in core.runs, "a run that matters is not forgotten"
         for kind in kinds:
             core.emit(Erase(shard, kind, key))
-    core.emit(Reply(event.ticket, len(event.runs)))
+    core.emit(Reply(event.correlation_id, len(event.runs)))

@@ -77,31 +77,34 @@ class Operator:
         for rank in ranks_of(run):
             self._core.change(None, rank)
         self._core.reserve(event.request_id, event.request_digest, run.key)
-        self._core.emit(Reply(event.ticket, run))
+        self._core.emit(Reply(event.correlation_id, run))
 
     def _evict(self, event: Evict) -> None:
         run = self._core.run_of(event.task)
         if run is None or not self._core.lives(run):
             self._core.emit(
-                Fail(event.ticket, error(Reason.NOT_FOUND, f"{event.task} has no live run here."))
+                Fail(
+                    event.correlation_id,
+                    error(Reason.NOT_FOUND, f"{event.task} has no live run here."),
+                )
             )
             return
         order = StopOrder(outcome=Outcome.EVICTED, reason=event.reason, cause="owner")
         after = self._core.downward.stop(run, order)
         self._core.reserve(event.request_id, event.request_digest, run.key)
-        self._core.emit(Reply(event.ticket, after))
+        self._core.emit(Reply(event.correlation_id, after))
 
     def _adjust(self, event: Adjust) -> None:
         live = self._core.runs.get(event.run)
         run = live or event.closed
         if run is None:
-            self._core.emit(Fail(event.ticket, _no_run(event.run)))
+            self._core.emit(Fail(event.correlation_id, _no_run(event.run)))
             return
         assert run.key == event.run, "a record is corrected with the sums of its own run"
         original = records.parse_record(event.original)
         refused = correction_refused(run, original, event.quantity, self._core.now.utc_ms)
         if refused is not None:
-            self._core.emit(Fail(event.ticket, refused))
+            self._core.emit(Fail(event.correlation_id, refused))
             return
         body = records.adjustment(
             event.original, n=event.n, quantity=event.quantity, reason=event.reason
@@ -113,7 +116,7 @@ class Operator:
             self._core.rewrite(after)
         self._core.pend(body)
         self._core.reserve(event.request_id, event.request_digest, body["rid"])
-        self._core.emit(Reply(event.ticket, body["rid"]))
+        self._core.emit(Reply(event.correlation_id, body["rid"]))
 
 
 def _no_run(key: str) -> IntertieError:

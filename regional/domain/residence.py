@@ -72,7 +72,7 @@ class Residence:
             self._clear(event.policy.on_deny)
 
     def _clear(self, on_deny: OnDeny) -> None:
-        """Stop what runs where it may not be any more; the federation routes it anew."""
+        """Stop what runs where it may not be any more; the federation routes it again."""
         core = self._core
         assert on_deny is not OnDeny.KEEP, "what is kept goes on"
         for run in [r for r in core.runs.values() if r.node and r.is_live and not r.native]:

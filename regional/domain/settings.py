@@ -30,14 +30,14 @@ class Timing(Value, frozen=True, kw_only=True):
     drift: float = 1e-3
     unknown_after_ms: int = 6_000
     summary_every_ms: int = 2_000
-    beat_ms: int = 2_000
+    heartbeat_ms: int = 2_000
     notice_ms: int = 10_000
     gang_hold_ms: int = 600_000
 
     @property
-    def beat_every_ms(self) -> int:
-        """How often an agent beats, and thereby renews its lease."""
-        return min(self.beat_ms, self.agent_lease_ms // 6)
+    def heartbeat_every_ms(self) -> int:
+        """How often an agent heartbeats, and thereby renews its lease."""
+        return min(self.heartbeat_ms, self.agent_lease_ms // 6)
 
     @property
     def agent_lease_over_ms(self) -> int:

@@ -198,7 +198,7 @@ class Upward:
         """How long until the next summary: 3/4 to all of the period, by region and revision.
 
         Regions that began together must not go on publishing together, or a router sees all of
-        them as old at once, and then all anew (routing.md).
+        them as old at once, and then all again (routing.md).
         """
         period = self._core.timing.summary_every_ms
         which = f"{self._core.site.region}/{self._revision}".encode()

@@ -46,7 +46,7 @@ def check_hello(hello: AgentHello, peer: Identity, jurisdiction: str) -> int:
     for name in ("incarnation", "boot_id"):
         if not 1 <= len(getattr(hello, name)) <= MAX_INCARNATION:
             raise _broken(f"hello.{name}: must have 1 to {MAX_INCARNATION} characters")
-    for name in ("keeper_incarnation", "machine"):
+    for name in ("supervisor_incarnation", "machine"):
         if len(getattr(hello, name)) > MAX_INCARNATION:
             raise _broken(f"hello.{name}: over {MAX_INCARNATION} characters")
     if _HOST.fullmatch(hello.address) is None:

@@ -48,9 +48,9 @@ class FailureMethods:
         node, actor = node_id(request.name), str(caller())
         digest = request_digest(request)
 
-        def make(ticket: int) -> events.QuarantineNode | events.ReleaseNode:
+        def make(correlation_id: int) -> events.QuarantineNode | events.ReleaseNode:
             return order(
-                ticket=ticket,
+                correlation_id=correlation_id,
                 node=node,
                 reason=request.reason,
                 actor=actor,
@@ -77,9 +77,9 @@ class FailureMethods:
             )
         digest, actor = request_digest(request), str(caller())
 
-        def make(ticket: int) -> events.FenceRun:
+        def make(correlation_id: int) -> events.FenceRun:
             return events.FenceRun(
-                ticket=ticket,
+                correlation_id=correlation_id,
                 task=request.task,
                 reason=word,
                 actor=actor,
@@ -105,9 +105,9 @@ class FailureMethods:
         check_reason(request.reason)
         digest, actor = request_digest(request), str(caller())
 
-        def make(ticket: int) -> events.AcknowledgeGuard:
+        def make(correlation_id: int) -> events.AcknowledgeGuard:
             return events.AcknowledgeGuard(
-                ticket=ticket,
+                correlation_id=correlation_id,
                 reason=request.reason,
                 actor=actor,
                 request_id=request.request_id,

@@ -98,9 +98,9 @@ class LendingMethods:
                 problem = f"unknown data class {name!r}{nearest(name, classes)}"
                 raise invalid("policy.data_classes", problem, remedy="See `intertie policy get`.")
 
-        def make(ticket: int, digest: str) -> SetLending:
+        def make(correlation_id: int, digest: str) -> SetLending:
             return SetLending(
-                ticket=ticket,
+                correlation_id=correlation_id,
                 policy=policy,
                 revision=int(request.etag) if request.etag else -1,
                 request_id=request.request_id,
@@ -135,9 +135,9 @@ class LendingMethods:
             raise invalid("lasts", "is not between 0 and 366 days")
         name = f"reclaims/{self._ids.uuid7()}"
 
-        def make(ticket: int, digest: str) -> CreateReclaim:
+        def make(correlation_id: int, digest: str) -> CreateReclaim:
             return CreateReclaim(
-                ticket=ticket,
+                correlation_id=correlation_id,
                 name=name,
                 quantity=quantity,
                 deadline_ms=deadline_ms,
@@ -192,9 +192,9 @@ class LendingMethods:
         if standing.state == lending_pb2.RECLAIM_STATE_RETURNED:
             return standing
 
-        def make(ticket: int, digest: str) -> ReturnReclaim:
+        def make(correlation_id: int, digest: str) -> ReturnReclaim:
             return ReturnReclaim(
-                ticket=ticket,
+                correlation_id=correlation_id,
                 name=request.name,
                 request_id=request.request_id,
                 request_digest=digest,
@@ -212,7 +212,9 @@ class LendingMethods:
         self, request: Message, request_id: str, make: Callable[[int, str], object]
     ) -> Awaitable[object]:
         digest = request_digest(request)
-        return self._pump.ask(lambda ticket: make(ticket, digest), (REQUESTS, request_id, digest))
+        return self._pump.ask(
+            lambda correlation_id: make(correlation_id, digest), (REQUESTS, request_id, digest)
+        )
 
 
 def check_policy(policy: Lending) -> None:

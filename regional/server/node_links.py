@@ -105,12 +105,14 @@ class NodeLinks:
             link.outbox.put(scheduler_message_to_pb(message))
 
     def turn_away(self, node: str, number: int, run: str) -> None:
-        """End a link: its agent has not the keeper that may still have a run of this node."""
+        """End a link: its agent has not the supervisor that may still have a run of this node."""
         link = self._by_node.get(node)
         if link is not None and link.number == number:
-            _log.error("ALARM: a node came with the state of another keeper", node=node, run=run)
+            _log.error(
+                "ALARM: a node came with the state of another supervisor", node=node, run=run
+            )
             self._alarm("node_session_taken")
-            link.outbox.close(_other_keeper(node, run))
+            link.outbox.close(_other_supervisor(node, run))
 
     def close_all(self, reason: IntertieError) -> None:
         """End every stream."""
@@ -126,11 +128,11 @@ class NodeLinks:
         """Ask a node for a chunk of a live log; the request's `id` is ours to choose.
 
         Raises:
-            IntertieError: NODE_OUT_OF_TOUCH.
+            IntertieError: NODE_UNREACHABLE.
         """
         link = self._by_node.get(node)
         if link is None:
-            raise _out_of_touch(node)
+            raise _unreachable(node)
         id_ = next(self._read_ids)
         future: asyncio.Future[AgentBytes] = asyncio.get_running_loop().create_future()
         self._reads[node, id_] = future
@@ -151,7 +153,7 @@ class NodeLinks:
             async with asyncio.timeout(request.wait_ms / 1000 + ANSWER_MARGIN_S):
                 return await future
         except TimeoutError:
-            raise _out_of_touch(node) from None
+            raise _unreachable(node) from None
         finally:
             del self._reads[node, id_]
 
@@ -172,10 +174,10 @@ def _taken(before: NodeLink) -> IntertieError:
     )
 
 
-def _other_keeper(node: str, run: str) -> IntertieError:
+def _other_supervisor(node: str, run: str) -> IntertieError:
     return error(
         Reason.SESSION_TAKEN,
-        f"{run} may still run under another keeper of {node}: on another machine, or with another "
+        f"{run} may still run under another supervisor of {node}: on another machine, or with another "
         "state_dir.",
         remedy="Start the agent on its former machine, with its former state_dir. If that is lost, "
         f"end what runs there and say so: intertie node remove {node} --it-is-dead.",
@@ -183,9 +185,9 @@ def _other_keeper(node: str, run: str) -> IntertieError:
     )
 
 
-def _out_of_touch(node: str) -> IntertieError:
+def _unreachable(node: str) -> IntertieError:
     return error(
-        Reason.NODE_OUT_OF_TOUCH,
+        Reason.NODE_UNREACHABLE,
         f"Node {node} does not answer.",
         remedy="Try again; the log is kept by the region when the run has ended.",
         retry_after_ms=2_000,

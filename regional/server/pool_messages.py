@@ -20,7 +20,7 @@ _WAIT = mapper(Wait, task_pb2.Wait)
 
 
 def node_to_pb(core: RegionCore, node: Node) -> pb.Node:
-    """A node, and what happens next to it if it is out of touch."""
+    """A node, and what happens next to it if it is unreachable."""
     message = pb.Node(
         name=f"nodes/{node.id}",
         reachability=f"REACHABILITY_{node.reachability.value}",

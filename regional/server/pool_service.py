@@ -135,13 +135,13 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
             raise invalid(
                 "dead",
                 "must be true: what ran there may then start elsewhere, beside it if it still runs",
-                remedy="Switch the machine off, or start it anew, before you say so.",
+                remedy="Switch the machine off, or start it again, before you say so.",
             )
         digest = request_digest(request)
 
-        def make(ticket: int) -> RemoveNode:
+        def make(correlation_id: int) -> RemoveNode:
             return RemoveNode(
-                ticket=ticket,
+                correlation_id=correlation_id,
                 node=node,
                 reason=request.reason,
                 request_id=request.request_id,
@@ -188,9 +188,9 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         id_ = task_id(shard_of(self._region, request.request_id), self._ids.uuid7())
         principal = _principal(caller())
 
-        def make(ticket: int) -> CreateNative:
+        def make(correlation_id: int) -> CreateNative:
             return CreateNative(
-                ticket=ticket,
+                correlation_id=correlation_id,
                 task=str(TaskName(self._region, id_)),
                 spec=spec,
                 principal=principal,
@@ -208,9 +208,9 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         check_reason(request.reason)
         digest = request_digest(request)
 
-        def make(ticket: int) -> Evict:
+        def make(correlation_id: int) -> Evict:
             return Evict(
-                ticket=ticket,
+                correlation_id=correlation_id,
                 task=request.task,
                 reason=request.reason,
                 request_id=request.request_id,
@@ -278,9 +278,9 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
             body = await self._store.get(SHARD, DONE, key)
             closed = _decode(body) if body is not None else None
 
-            def make(ticket: int) -> Adjust:
+            def make(correlation_id: int) -> Adjust:
                 return Adjust(
-                    ticket=ticket,
+                    correlation_id=correlation_id,
                     original=original,
                     run=key,
                     closed=closed,

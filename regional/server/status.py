@@ -140,7 +140,7 @@ def _links(id_: str, links: Sequence[FederationLink]) -> Iterable[Condition]:
         need="a link to a replica",
         have=f"{stand} of {len(links)} stand",
         holds=stand > 0,
-        runbook="A region is out of touch",
+        runbook="A region is unreachable",
     )
 
 

@@ -38,7 +38,7 @@ print(*sorted({name.split(".")[0] for name in sys.modules} & {"grpc", "google", 
 class Installed(Protocol):
     """The fixture of conftest.py."""
 
-    folder: Path
+    directory: Path
     python: Path
 
     def run(self, *command: str | Path) -> str: ...
@@ -75,5 +75,5 @@ def test_importing_the_installed_library_loads_no_grpc(installed: Installed) -> 
 
 def test_the_installed_command_tells_its_version(installed: Installed) -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    said = installed.run(installed.folder / "bin" / "intertie", "version")
+    said = installed.run(installed.directory / "bin" / "intertie", "version")
     assert project["version"] in said

@@ -36,9 +36,9 @@ def submit(world: World) -> Submit:
         count = max(1, spec.array)
         ids = tuple(_id(n * 1000 + i) for i in range(count))
 
-        def event(ticket: int) -> CreateTask:
+        def event(correlation_id: int) -> CreateTask:
             return CreateTask(
-                ticket=ticket,
+                correlation_id=correlation_id,
                 project="vision",
                 ids=ids,
                 spec=spec,

@@ -21,13 +21,13 @@ def _name(task: Task) -> str:
 
 def _retry(world: World, task: Task) -> object:
     return world.ask(
-        lambda ticket: RetryTask(
-            ticket=ticket,
+        lambda correlation_id: RetryTask(
+            correlation_id=correlation_id,
             id=task.id,
             project="vision",
             reason="repaired",
             actor="ann",
-            request_id=f"retry-{ticket}",
+            request_id=f"retry-{correlation_id}",
             request_digest="d",
         )
     )
@@ -40,7 +40,7 @@ def _fails(world: World, task: Task, evidence: dict[str, str]) -> str:
     return node
 
 
-def test_a_task_that_fails_alike_on_two_nodes_is_parked_and_runs_again_by_a_persons_word(
+def test_a_task_that_fails_alike_on_two_nodes_is_held_and_runs_again_by_a_persons_word(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
@@ -50,10 +50,10 @@ def test_a_task_that_fails_alike_on_two_nodes_is_parked_and_runs_again_by_a_pers
     world.run(5_000)
     second = _fails(world, task, {"staging": "cannot open /data/2/x: no such file", "tail": "ab"})
     after = world.task(task.id)
-    assert after.state is TaskState.PARKED, "two of three attempts, but the same failure"
-    assert after.parked is not None
-    assert "it is the task" in after.parked.reason
-    assert {failure.node for failure in after.parked.failures} == {first, second}
+    assert after.state is TaskState.HELD, "two of three attempts, but the same failure"
+    assert after.held is not None
+    assert "it is the task" in after.held.reason
+    assert {failure.node for failure in after.held.failures} == {first, second}
     world.restart_federation()
     world.run(60_000)
     assert world.where(_name(task)) == []
@@ -75,18 +75,18 @@ def test_different_tasks_that_fail_on_one_node_leave_it_without_work(
         task = submit(changed(once, name=kind))
         world.run(1_000)
         assert _fails(world, task, {"staging": f"{kind}: no driver"}) == bad
-        assert world.task(task.id).state is TaskState.PARKED
+        assert world.task(task.id).state is TaskState.HELD
     assert (QUARANTINED, bad) in world.region_rows
     waiting = submit(spec)
     world.run(20_000)
     assert world.where(_name(waiting)) == [], "no work for a node that is set aside (I12)"
     world.order(
-        lambda ticket: ReleaseNode(
-            ticket=ticket,
+        lambda correlation_id: ReleaseNode(
+            correlation_id=correlation_id,
             node=bad,
             reason="new driver",
             actor="olga",
-            request_id=f"r{ticket}",
+            request_id=f"r{correlation_id}",
             request_digest="d",
         )
     )
@@ -108,12 +108,12 @@ def test_a_fenced_run_starts_elsewhere_and_the_old_one_is_stopped_when_its_node_
     assert told is not None
     assert "vouches" in told.next
     world.order(
-        lambda ticket: FenceRun(
-            ticket=ticket,
+        lambda correlation_id: FenceRun(
+            correlation_id=correlation_id,
             task=_name(task),
             reason="I pulled the plug",
             actor="olga",
-            request_id=f"f{ticket}",
+            request_id=f"f{correlation_id}",
             request_digest="d",
         )
     )

@@ -18,11 +18,11 @@ def _name(task: Task) -> str:
 
 def _evict(world: World, task: Task) -> None:
     world.order(
-        lambda ticket: Evict(
-            ticket=ticket,
+        lambda correlation_id: Evict(
+            correlation_id=correlation_id,
             task=_name(task),
             reason="maintenance",
-            request_id=f"e{ticket}",
+            request_id=f"e{correlation_id}",
             request_digest="d",
         )
     )
@@ -30,8 +30,12 @@ def _evict(world: World, task: Task) -> None:
 
 def _remove(world: World, node: str) -> object:
     return world.order(
-        lambda ticket: RemoveNode(
-            ticket=ticket, node=node, reason="off", request_id=f"r{ticket}", request_digest="d"
+        lambda correlation_id: RemoveNode(
+            correlation_id=correlation_id,
+            node=node,
+            reason="off",
+            request_id=f"r{correlation_id}",
+            request_digest="d",
         )
     )
 

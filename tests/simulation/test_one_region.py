@@ -196,9 +196,9 @@ def test_a_run_that_was_replaced_is_stopped_when_the_cut_heals(
 
 
 def _cancel(world: World, task: Task) -> Task:
-    def make(ticket: int) -> CancelTask:
+    def make(correlation_id: int) -> CancelTask:
         return CancelTask(
-            ticket=ticket,
+            correlation_id=correlation_id,
             id=task.id,
             project="vision",
             reason="enough",
@@ -284,7 +284,9 @@ def test_cancel_stops_a_running_task_and_says_so(
 def test_a_plan_names_the_region_and_every_check(world: World) -> None:
     world.run(3_000)
     answer = world.ask(
-        lambda ticket: AskPlan(ticket=ticket, spec=TaskSpec(run=RunSpec(command=("x",))))
+        lambda correlation_id: AskPlan(
+            correlation_id=correlation_id, spec=TaskSpec(run=RunSpec(command=("x",)))
+        )
     )
     assert isinstance(answer, Plan)
     assert answer.chosen == "suzhou"
@@ -294,7 +296,7 @@ def test_a_plan_names_the_region_and_every_check(world: World) -> None:
 def test_a_plan_for_too_much_says_what_would_have_to_change(world: World) -> None:
     world.run(3_000)
     big = TaskSpec(run=RunSpec(command=("x",)), resources=Resources(memory=1 << 40))
-    answer = world.ask(lambda ticket: AskPlan(ticket=ticket, spec=big))
+    answer = world.ask(lambda correlation_id: AskPlan(correlation_id=correlation_id, spec=big))
     assert isinstance(answer, Plan)
     assert answer.chosen == ""
     assert "memory" in answer.remedy

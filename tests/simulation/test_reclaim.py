@@ -23,8 +23,8 @@ def _name(task: Task) -> str:
 def _reclaim(world: World) -> Reclaim:
     """All of the pool, for a while."""
     answer = world.order(
-        lambda ticket: CreateReclaim(
-            ticket=ticket,
+        lambda correlation_id: CreateReclaim(
+            correlation_id=correlation_id,
             name="reclaims/1",
             quantity=Quantity(cpu=4_000, memory=8 << 30),
             deadline_ms=DEADLINE_MS,

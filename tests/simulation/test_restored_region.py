@@ -22,7 +22,7 @@ Rows = Mapping[tuple[str, str], object]
 
 
 def _restore(world: World, copy: Rows) -> list[bytes]:
-    """Start the region from a copy, out of touch with the federation; what was metered since."""
+    """Start the region from a copy, unreachable with the federation; what was metered since."""
     pending = {key: body for key, body in world.region_rows.items() if key[0] == "pending"}
     world.region_rows = {**copy, (RESTORED, ONLY): OlderCopy()}
     world.restart_region(links=False)
@@ -30,13 +30,17 @@ def _restore(world: World, copy: Rows) -> list[bytes]:
 
 
 def _reach_the_federation(world: World, since: list[bytes]) -> None:
-    """The log is back and read, then the region attaches, then its nodes anew."""
+    """The log is back and read, then the region attaches, then its nodes again."""
     core = world.region.core
     assert isinstance(core, RegionCore)
     found = Relearning(core.runs.values())
     for body in since:
         found.take(json.loads(body))
-    world.order(lambda ticket: LogRead(ticket=ticket, since=found.since(), others=found.others()))
+    world.order(
+        lambda correlation_id: LogRead(
+            correlation_id=correlation_id, since=found.since(), others=found.others()
+        )
+    )
     world.link()
     world.run(1_500)
     for node in world.nodes.values():
@@ -73,7 +77,9 @@ def test_what_has_ended_or_was_cancelled_since_the_copy_never_begins_again(
     gone = waiting[-1]
     asked = {"actor": "p", "request_id": "c", "request_digest": "d"}
     world.ask(
-        lambda ticket: CancelTask(ticket=ticket, id=gone.id, project="vision", reason="", **asked)
+        lambda correlation_id: CancelTask(
+            correlation_id=correlation_id, id=gone.id, project="vision", reason="", **asked
+        )
     )
     _settle(world, tasks)
     ended = {task.id: world.task(task.id).state for task in tasks}
@@ -168,7 +174,7 @@ def test_a_forgotten_run_on_a_node_that_is_away_waits_for_that_node(
     world.run(120_000)
     wait = world.wait_of(task.id)
     assert wait is not None
-    assert wait.detail.startswith(f"{node} is out of touch")
+    assert wait.detail.startswith(f"{node} is unreachable")
     assert len(_begun(world)) == 1
     world.attach(world.nodes[node])
     _settle(world, [task])
@@ -183,7 +189,11 @@ def test_a_forgotten_run_that_was_cancelled_meanwhile_is_stopped_and_has_its_end
     world.run(300)
     since = _restore(world, copy)
     asked = {"actor": "p", "request_id": "c", "request_digest": "d", "reason": ""}
-    world.ask(lambda ticket: CancelTask(ticket=ticket, id=task.id, project="vision", **asked))
+    world.ask(
+        lambda correlation_id: CancelTask(
+            correlation_id=correlation_id, id=task.id, project="vision", **asked
+        )
+    )
     _reach_the_federation(world, since)
     assert world.task(task.id).state is TaskState.CANCELLED
     assert not world.where(str(task.name))
@@ -267,7 +277,9 @@ def test_a_run_in_doubt_is_not_given_back_before_its_forgotten_process_is_dead(
 ) -> None:
     task, (node,) = _begin_unheard(world, submit, spec)
     asked = {"reason": "", "request_id": "e", "request_digest": "d"}
-    world.order(lambda ticket: Evict(ticket=ticket, task=str(task.name), **asked))
+    world.order(
+        lambda correlation_id: Evict(correlation_id=correlation_id, task=str(task.name), **asked)
+    )
     world.run(60_000)
     assert world.newest_run(task.id).n == 1
     world.attach(world.nodes[node])
@@ -282,7 +294,9 @@ def test_a_run_in_doubt_begins_under_an_unused_token_when_the_node_is_declared_d
     task, (node,) = _begin_unheard(world, submit, spec)
     forgotten = world.nodes[node].runs.pop(str(task.name))
     asked = {"reason": "", "request_id": "r", "request_digest": "d"}
-    world.order(lambda ticket: RemoveNode(ticket=ticket, node=node, **asked))
+    world.order(
+        lambda correlation_id: RemoveNode(correlation_id=correlation_id, node=node, **asked)
+    )
     assert world.where(str(task.name))
     assert world.newest_run(task.id).token > forgotten.token
 

@@ -13,14 +13,14 @@ from pathlib import Path
 from typing import Any
 
 from intertie.cli.dev import configs
-from intertie.cli.dev.cluster import Cluster, keeper_pids
+from intertie.cli.dev.cluster import Cluster, supervisor_pids
 from intertie.errors import IntertieError, Reason
 from intertie.model.spec import OutputSpec, Resources, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, Reachability, RunState, TaskState
 from intertie.model.task import Run, Task
 from intertie.sdk.client import Client
 from intertie.sdk.pool import PoolClient
-from intertie.testing.waiting import PATIENCE_S, eventually, eventually_sync
+from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually, eventually_sync
 from intertie.values import changed
 
 SMALL = Resources(cpu=200, memory=64 << 20, disk=64 << 20)
@@ -32,7 +32,7 @@ FIRST_UID = 200_000
 Tables = dict[str, configs.Table]
 
 TIMING: Mapping[str, Mapping[str, configs.Table]] = {
-    "federation": {"timing": {"beat": "1s", "lease": "8s", "unknown_after": "2s"}},
+    "federation": {"timing": {"heartbeat": "1s", "lease": "8s", "unknown_after": "2s"}},
     "region": {"timing": {"agent_lease": "6s", "unknown_after": "2s"}, "log": {"heartbeat": "1s"}},
 }
 """Leases as short as their cross-checks allow."""
@@ -93,19 +93,19 @@ class RealCluster(Cluster):
             os.kill(self.pid(name), signal.SIGCONT)
 
     def crash(self, name: str) -> None:
-        """Kill one process only: an agent's link, but not its keeper."""
+        """Kill one process only: an agent's link, but not its supervisor."""
         self.processes.stop(name, kill=True)
 
-    def crash_keeper(self, name: str) -> None:
-        """Kill an agent's keeper, but not its link."""
-        for pid in self.keepers(name):
+    def crash_supervisor(self, name: str) -> None:
+        """Kill an agent's supervisor, but not its link."""
+        for pid in self.supervisors(name):
             os.kill(pid, signal.SIGKILL)
 
-    def keepers(self, name: str) -> list[int]:
-        return keeper_pids(self.layout.process(name))
+    def supervisors(self, name: str) -> list[int]:
+        return supervisor_pids(self.layout.process(name))
 
     def end(self) -> None:
-        """Stop every process, keepers too, and delete all files."""
+        """Stop every process, supervisors too, and delete all files."""
         try:
             if self.layout.description_file.exists():
                 self._stop_all()
@@ -121,11 +121,11 @@ class RealCluster(Cluster):
         names = self.description.agents
         for name in names:
             self.processes.stop(name)
-            for pid in self.keepers(name):
+            for pid in self.supervisors(name):
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGTERM)
         self.down()
-        eventually_sync(lambda: not any(map(self.keepers, names)), what="no keeper")
+        eventually_sync(lambda: not any(map(self.supervisors, names)), what="no supervisor")
 
     def _config(self, name: str) -> dict[str, configs.Table]:
         tables = dict(super()._config(name))
@@ -192,7 +192,7 @@ class Person:
         )
 
     async def until(
-        self, task: Task, holds: Callable[[Task], bool], what: str, within_s: float = PATIENCE_S
+        self, task: Task, holds: Callable[[Task], bool], what: str, within_s: float = WAIT_TIMEOUT_S
     ) -> Task:
         """The task once something holds of it."""
         seen: list[Task] = [task]
@@ -205,13 +205,13 @@ class Person:
         await eventually(ask, within_s, 0.1, what=what)
         return seen[0]
 
-    async def running(self, task: Task, within_s: float = PATIENCE_S) -> Run:
+    async def running(self, task: Task, within_s: float = WAIT_TIMEOUT_S) -> Run:
         """Its run once its process runs."""
         found = await self.until(task, is_running, "a running process", within_s)
         assert found.run is not None
         return found.run
 
-    async def ended(self, task: Task, within_s: float = PATIENCE_S) -> Task:
+    async def ended(self, task: Task, within_s: float = WAIT_TIMEOUT_S) -> Task:
         return await self.client.wait(str(task.name), timeout_s=within_s)
 
     async def all_ended(self, tasks: Sequence[Task], within_s: float) -> list[Task]:
@@ -230,7 +230,9 @@ class Person:
         chunks = self.client.logs(str(task.name), stream=stream, **options)
         return b"".join([chunk async for chunk in chunks])
 
-    async def until_printed(self, task: Task, text: bytes, within_s: float = PATIENCE_S) -> bytes:
+    async def until_printed(
+        self, task: Task, text: bytes, within_s: float = WAIT_TIMEOUT_S
+    ) -> bytes:
         seen = [b""]
 
         async def ask() -> bool:
@@ -291,4 +293,4 @@ async def _until_attached(cluster: RealCluster) -> None:
             assert reached >= set(cluster.description.agents), reached
             return True
 
-        await eventually(ask, PATIENCE_S, 0.1, what="all nodes attached")
+        await eventually(ask, WAIT_TIMEOUT_S, 0.1, what="all nodes attached")

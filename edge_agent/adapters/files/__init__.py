@@ -1,1 +1,1 @@
-"""Folders of runs, the cache of blobs, and files that tasks wrote and nobody may trust."""
+"""Directories of runs, the cache of blobs, and files that tasks wrote and nobody may trust."""

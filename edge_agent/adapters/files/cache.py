@@ -26,8 +26,8 @@ Fetch = Callable[[Path], Coroutine[Any, Any, None]]
 class BlobCache:
     """See the module's text. `load` before use; for one event loop."""
 
-    def __init__(self, folder: Path, max_bytes: int) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path, max_bytes: int) -> None:
+        self._directory = directory
         self._max_bytes = max_bytes
         self._sizes: OrderedDict[str, int] = OrderedDict()
         self._held: Counter[str] = Counter()
@@ -38,11 +38,11 @@ class BlobCache:
 
     def load(self) -> None:
         """Find what is there. Blocks."""
-        (self._folder / "parts").mkdir(mode=0o700, parents=True, exist_ok=True)
+        (self._directory / "parts").mkdir(mode=0o700, parents=True, exist_ok=True)
         found = []
-        for folder in self._folder.iterdir():
-            if len(folder.name) == 2:
-                for path in folder.iterdir():
+        for directory in self._directory.iterdir():
+            if len(directory.name) == 2:
+                for path in directory.iterdir():
                     status = path.stat()
                     found.append((status.st_atime_ns, path.name, status.st_size))
         for _, sha256, size in sorted(found):
@@ -52,7 +52,7 @@ class BlobCache:
 
     def path(self, sha256: str) -> Path:
         """Where a blob is, once it is there."""
-        return self._folder / sha256[:2] / sha256
+        return self._directory / sha256[:2] / sha256
 
     @contextmanager
     def holding(self, digests: Iterable[str]) -> Iterator[None]:
@@ -73,7 +73,7 @@ class BlobCache:
             if sha256 in self._sizes and not await asyncio.to_thread(self._is_whole, sha256, size):
                 self._drop(sha256)
             if sha256 not in self._sizes:
-                part = self._folder / "parts" / sha256
+                part = self._directory / "parts" / sha256
                 await fetch(part)
                 self._seen[sha256] = await asyncio.to_thread(self._adopt, part, sha256)
                 self._sizes[sha256] = size

@@ -1,9 +1,9 @@
 """Makes and removes the trees of runs; a tree that its run has not touched is used again.
 
-Seven folders a run would be most of what a short task costs a node. A folder may be passed on when
-it is empty and has the mode, owner and change time that it had before the run: the kernel sets that
-time on any change of entries or attributes, and no task can set it back. It is no finer than a
-tick, so all that could be passed on is looked at as well.
+Seven directories a run would be most of what a short task costs a node. A directory may be passed
+on when it is empty and has the mode, owner and change time that it had before the run: the kernel
+sets that time on any change of entries or attributes, and no task can set it back. It is no finer
+than a tick, so all that could be passed on is looked at as well.
 
 Removal waits for the disk, so a thread of its own does it, one run after the other.
 """
@@ -20,30 +20,30 @@ from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
 
-from edge_agent.adapters.files.folders import (
+from edge_agent.adapters.files.directories import (
     LOGS,
     PRIVATE,
-    TASK_FOLDERS,
-    Folders,
-    RunFolders,
+    TASK_DIRECTORIES,
+    Directories,
+    RunDirectories,
 )
 from edge_agent.domain.events import RunKey
 
 MAX_SPARE = 64
 ENTERED_BY_GROUP = 0o710
 """Of the root of a tree, whose group is that of the run's user: whatever modes a task gives its
-folders, no other task comes near them.
+directories, no other task comes near them.
 """
 
 Stamps = tuple[int, ...]
-"""Change times of the folders of a run's user."""
+"""Change times of the directories of a run's user."""
 
 
 class Trees:
     """See the module's text. `start` before use."""
 
-    def __init__(self, folders: Folders) -> None:
-        self._folders = folders
+    def __init__(self, directories: Directories) -> None:
+        self._directories = directories
         self._spare: deque[str] = deque()
         self._stamps: dict[RunKey, Stamps] = {}
         self._number = 0
@@ -54,8 +54,8 @@ class Trees:
         """Begin with an empty store of trees: nobody knows any more who has touched those of an
         earlier life. Blocks.
         """
-        for name in os.listdir(self._folders.spare):
-            remove_tree(f"{self._folders.spare}/{name}")
+        for name in os.listdir(self._directories.spare):
+            remove_tree(f"{self._directories.spare}/{name}")
         self._thread = threading.Thread(target=self._remove_all, name="removals", daemon=True)
         self._thread.start()
 
@@ -66,57 +66,61 @@ class Trees:
             self._thread.join()
             self._thread = None
 
-    def make(self, key: RunKey, slot: int) -> RunFolders:
-        """The folders of a run, owned by its user; those that exist stay as they are.
+    def make(self, key: RunKey, slot: int) -> RunDirectories:
+        """The directories of a run, owned by its user; those that exist stay as they are.
 
         Raises:
             IntertieError: INVALID_FIELD for a task name that is none.
             OSError: the disk refused.
         """
-        folders = self._folders.of(key)
-        if not os.path.isdir(folders.root):
-            tree = RunFolders(self._spare.popleft() if self._spare else _built(folders.root))
-            uid = self._folders.uid(slot)
+        directories = self._directories.of(key)
+        if not os.path.isdir(directories.root):
+            tree = RunDirectories(
+                self._spare.popleft() if self._spare else _built(directories.root)
+            )
+            uid = self._directories.uid(slot)
             if uid is not None:
                 os.chown(tree.root, -1, uid, follow_symlinks=False)
                 for path in tree.of_task():
                     os.chown(path, uid, uid, follow_symlinks=False)
             # Only a complete tree appears under its name, whenever this process may die.
-            os.rename(tree.root, folders.root)
-            self._stamps[key] = _stamps(folders)
-        return folders
+            os.rename(tree.root, directories.root)
+            self._stamps[key] = _stamps(directories)
+        return directories
 
     def discard(self, key: RunKey) -> None:
         """Remove everything of a run, in a while. No process of it may live."""
-        self._queue.put((self._folders.of(key).root, self._stamps.pop(key, None)))
+        self._queue.put((self._directories.of(key).root, self._stamps.pop(key, None)))
 
     def discard_unknown(self, known: Iterable[RunKey]) -> None:
         """Remove what runs left that were forgotten just before this process died. Blocks."""
-        roots = {self._folders.of(key).root for key in known}
-        for name in os.listdir(self._folders.runs):
-            root = f"{self._folders.runs}/{name}"
+        roots = {self._directories.of(key).root for key in known}
+        for name in os.listdir(self._directories.runs):
+            root = f"{self._directories.runs}/{name}"
             if root not in roots:
                 self._queue.put((root, None))
 
     def _remove_all(self) -> None:
         while (item := self._queue.get()) is not None:
             root, stamps = item
-            if stamps is None or not self._keep(RunFolders(root), stamps):
+            if stamps is None or not self._keep(RunDirectories(root), stamps):
                 remove_tree(root)
 
-    def _keep(self, folders: RunFolders, stamps: Stamps) -> bool:
+    def _keep(self, directories: RunDirectories, stamps: Stamps) -> bool:
         """Make a spare tree of an untouched one; False if it is none."""
         if len(self._spare) >= MAX_SPARE:
             return False
         try:
-            if _stamps(folders) != stamps or not all(_is_blank(p) for p in folders.of_task()):
+            if _stamps(directories) != stamps or not all(
+                _is_blank(p) for p in directories.of_task()
+            ):
                 return False
-            logs = f"{folders.root}/{LOGS}"
+            logs = f"{directories.root}/{LOGS}"
             for name in os.listdir(logs):
                 os.unlink(f"{logs}/{name}")
             self._number += 1
-            spare = f"{self._folders.spare}/{self._number}"
-            os.rename(folders.root, spare)
+            spare = f"{self._directories.spare}/{self._number}"
+            os.rename(directories.root, spare)
         except OSError:
             return False
         self._spare.append(spare)
@@ -129,7 +133,7 @@ def _built(root: str) -> str:
     remove_tree(unfinished)
     os.mkdir(unfinished, ENTERED_BY_GROUP)
     os.chmod(unfinished, ENTERED_BY_GROUP)
-    for name in (*TASK_FOLDERS, LOGS):
+    for name in (*TASK_DIRECTORIES, LOGS):
         os.mkdir(f"{unfinished}/{name}", PRIVATE)
     return unfinished
 
@@ -139,12 +143,12 @@ def _is_blank(path: str) -> bool:
     return mode == PRIVATE and not os.listdir(path) and not os.listxattr(path)
 
 
-def _stamps(folders: RunFolders) -> Stamps:
-    return tuple(os.lstat(path).st_ctime_ns for path in folders.of_task())
+def _stamps(directories: RunDirectories) -> Stamps:
+    return tuple(os.lstat(path).st_ctime_ns for path in directories.of_task())
 
 
 def remove_tree(path: str) -> None:
-    """Remove a folder and all below it. Blocks.
+    """Remove a directory and all below it. Blocks.
 
     A task may leave trees deeper than a recursion: rm walks them by descriptors.
     """

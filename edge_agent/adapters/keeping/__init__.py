@@ -1,1 +1,1 @@
-"""The link's side of the keeper: starting it, speaking with it, reading what it says."""
+"""The link's side of the supervisor: starting it, speaking with it, reading what it says."""

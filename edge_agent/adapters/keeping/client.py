@@ -1,4 +1,4 @@
-"""One connection to the keeper: requests with replies, and notifications, over its Unix socket.
+"""One connection to the supervisor: requests with replies, and notifications, over its Unix socket.
 
 Nothing here retries: a connection that breaks fails all that wait, and its owner opens another.
 """
@@ -7,18 +7,18 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, cast
 
-from edge_agent.keeper import launch, protocol
-from edge_agent.keeper.protocol import Body, Framer, Hello, ProtocolFault
-from edge_agent.keeper.report import RunView
+from edge_agent.supervisor import launch, protocol
+from edge_agent.supervisor.protocol import Body, Framer, Hello, ProtocolFault
+from edge_agent.supervisor.report import RunView
 
 Note = Callable[[str, RunView], None]
 
 
 class TooLargeError(Exception):
-    """A request that no keeper would take: it is not sent."""
+    """A request that no supervisor would take: it is not sent."""
 
 
-class KeeperClient(asyncio.Protocol):
+class SupervisorClient(asyncio.Protocol):
     """Use `connect`. `note` gets every notification, in order with the replies."""
 
     def __init__(self, note: Note) -> None:
@@ -30,12 +30,12 @@ class KeeperClient(asyncio.Protocol):
         self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     @classmethod
-    async def connect(cls, path: str, note: Note) -> tuple["KeeperClient", Hello]:
+    async def connect(cls, path: str, note: Note) -> tuple["SupervisorClient", Hello]:
         """Connect and say hello.
 
         Raises:
             OSError: nobody listens.
-            ProtocolFault: the keeper speaks another version.
+            ProtocolFault: the supervisor speaks another version.
         """
         loop = asyncio.get_running_loop()
         with launch.short_address(path) as address:
@@ -51,12 +51,12 @@ class KeeperClient(asyncio.Protocol):
         """One request.
 
         Raises:
-            ProtocolFault: the keeper refuses.
+            ProtocolFault: the supervisor refuses.
             ConnectionError: the connection broke before the reply; the request may have been done.
             TooLargeError: the request does not fit into a frame.
         """
         if self._transport is None or self._transport.is_closing():
-            raise ConnectionResetError("not connected to the keeper")
+            raise ConnectionResetError("not connected to the supervisor")
         self._number += 1
         frame = protocol.request(self._number, op, **fields)
         if len(frame) > protocol.MAX_REQUEST_BYTES:
@@ -84,13 +84,13 @@ class KeeperClient(asyncio.Protocol):
             for line in self._framer.feed(data):
                 self._frame(protocol.decode(line))
         except (ProtocolFault, KeyError, TypeError, ValueError):
-            self.close()  # not a keeper, or one that is broken: the owner starts over
+            self.close()  # not a supervisor, or one that is broken: the owner starts over
 
     def connection_lost(self, _exc: Exception | None) -> None:
         """See asyncio."""
         for reply in self._waiting.values():
             if not reply.done():
-                reply.set_exception(ConnectionResetError("the keeper closed the connection"))
+                reply.set_exception(ConnectionResetError("the supervisor closed the connection"))
         self._waiting.clear()
         if not self.closed.done():
             self.closed.set_result(None)

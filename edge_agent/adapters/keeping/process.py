@@ -1,25 +1,25 @@
-"""The keeper's process: started if none serves, so that it outlives whoever started it.
+"""The supervisor's process: started if none serves, so that it outlives whoever started it.
 
-Must not stop a keeper: its tasks would die.
+Must not stop a supervisor: its tasks would die.
 """
 
 import hashlib
 import os
 from pathlib import Path
 
-from edge_agent.keeper import launch
-from edge_agent.keeper.main import EXIT_LOCKED, EXIT_SCHEMA, EXIT_TAKEN
+from edge_agent.supervisor import launch
+from edge_agent.supervisor.main import EXIT_LOCKED, EXIT_SCHEMA, EXIT_TAKEN
 from intertie.errors import IntertieError, Reason, error
 
-LOG_NAME = "keeper.log"
+LOG_NAME = "supervisor.log"
 MAX_LOG_BYTES = 8 << 20
 
 
-class KeeperProcess:
-    """Starts the keeper of one state directory.
+class SupervisorProcess:
+    """Starts the supervisor of one state directory.
 
     Args:
-        directory: the keeper's own state directory.
+        directory: the supervisor's own state directory.
         cgroup: `auto` or `none`.
         kill_ms: T_kill, within which a kill must be verified.
         node: names the node among all of all federations.
@@ -33,7 +33,7 @@ class KeeperProcess:
         )
         self._pid = 0
         self.starts = 0
-        """How many keepers were started in this life of the agent."""
+        """How many supervisors were started in this life of the agent."""
 
     @property
     def socket_path(self) -> str:
@@ -41,13 +41,13 @@ class KeeperProcess:
         return launch.socket_path(str(self._directory))
 
     def ensure(self) -> None:
-        """Start a keeper unless the one that was started here still lives.
+        """Start a supervisor unless the one that was started here still lives.
 
         One that somebody else started holds the lock; then ours leaves at once, and that is fine.
 
         Raises:
-            IntertieError: STATE_DIR_NEWER for a directory that this keeper cannot read;
-                SESSION_TAKEN if another keeper of this node lives with another directory.
+            IntertieError: STATE_DIR_NEWER for a directory that this supervisor cannot read;
+                SESSION_TAKEN if another supervisor of this node lives with another directory.
         """
         if self._pid:
             status = self._reaped()
@@ -56,7 +56,7 @@ class KeeperProcess:
             if status == EXIT_SCHEMA:
                 raise error(
                     Reason.STATE_DIR_NEWER,
-                    f"The keeper cannot read {self._directory}; see {LOG_NAME} in it.",
+                    f"The supervisor cannot read {self._directory}; see {LOG_NAME} in it.",
                     remedy="Run the version that wrote it, or start with an empty directory.",
                 )
             if status == EXIT_TAKEN:
@@ -71,8 +71,8 @@ class KeeperProcess:
         end = f"kill {other.pid}" if other else "kill its pid"
         return error(
             Reason.SESSION_TAKEN,
-            f"Another keeper of this node lives {where}, and its tasks may too.",
-            remedy=f"Start the agent with that state_dir, or end keeper and tasks first: {end}.",
+            f"Another supervisor of this node lives {where}, and its tasks may too.",
+            remedy=f"Start the agent with that state_dir, or end supervisor and tasks first: {end}.",
         )
 
     def _start(self) -> None:
@@ -80,7 +80,7 @@ class KeeperProcess:
         path = self._directory / LOG_NAME
         if path.exists() and path.stat().st_size > MAX_LOG_BYTES:
             path.replace(path.with_suffix(".log.1"))
-        # No subprocess.Popen: it holds that a child must not outlive it, and a keeper has to.
+        # No subprocess.Popen: it holds that a child must not outlive it, and a supervisor has to.
         log = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
         null = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -100,7 +100,7 @@ class KeeperProcess:
         self.starts += 1
 
     def reap(self) -> None:
-        """Collect the exit status of a keeper that was started here and died."""
+        """Collect the exit status of a supervisor that was started here and died."""
         if self._pid:
             self._reaped()
 

@@ -1,4 +1,4 @@
-"""From the keeper's words to the core's values, and from an end to the evidence of its cause.
+"""From the supervisor's words to the core's values, and from an end to the evidence of its cause.
 
 Evidence is what the region classifies by (tasks.md, Failure classes): each key is a fact that was
 seen here, its value the words for people.
@@ -7,10 +7,10 @@ seen here, its value the words for people.
 from collections.abc import Mapping
 
 from edge_agent.domain.events import Process, ProcessEnd, RunKey
-from edge_agent.keeper import report
-from edge_agent.keeper.report import Ended, RunView, StartFault
-from edge_agent.keeper.spec import Token as KeeperToken
-from edge_agent.keeper.spec import task_of
+from edge_agent.supervisor import report
+from edge_agent.supervisor.report import Ended, RunView, StartFault
+from edge_agent.supervisor.spec import Token as SupervisorToken
+from edge_agent.supervisor.spec import task_of
 from intertie.model.token import Epoch, Token
 
 NS_PER_MS = 1_000_000
@@ -24,17 +24,17 @@ _BY: Mapping[str, str] = {
     report.BY_SHUTDOWN: "lost",
     report.BY_LOST: "lost",
 }
-"""Who ended it -> the evidence. A keeper that was told to stop lost its runs for the region."""
+"""Who ended it -> the evidence. A supervisor that was told to stop lost its runs for the region."""
 
 
 def run_name(task: str, n: int) -> str:
-    """The keeper's name of a run."""
+    """The supervisor's name of a run."""
     return f"{task}/runs/{n}"
 
 
-def keeper_token(token: Token) -> KeeperToken:
-    """The token as the keeper compares it."""
-    return KeeperToken(token.epoch.generation, token.epoch.n, token.sub)
+def supervisor_token(token: Token) -> SupervisorToken:
+    """The token as the supervisor compares it."""
+    return SupervisorToken(token.epoch.generation, token.epoch.n, token.sub)
 
 
 def key_of(view: RunView) -> RunKey:

@@ -1,6 +1,6 @@
-"""Keeps a keeper at hand: starts it, connects, tells the core what it has, and carries orders.
+"""Keeps a supervisor at hand: starts it, connects, tells the core what it has, and carries orders.
 
-An order that finds no keeper is dropped: when one answers, the core compares and orders again.
+An order that finds no supervisor is dropped: when one answers, the core compares and orders again.
 """
 
 import asyncio
@@ -8,25 +8,25 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 
 from edge_agent.adapters.keeping import reading
-from edge_agent.adapters.keeping.client import KeeperClient, TooLargeError
-from edge_agent.adapters.keeping.process import KeeperProcess
+from edge_agent.adapters.keeping.client import SupervisorClient, TooLargeError
+from edge_agent.adapters.keeping.process import SupervisorProcess
 from edge_agent.domain.events import (
     Extend,
     Halt,
     HaltMissed,
-    KeeperDown,
-    KeeperUp,
     LaunchRefused,
     Measure,
     Measured,
     Process,
     ProcessSeen,
     RunKey,
+    SupervisorDown,
+    SupervisorUp,
 )
-from edge_agent.keeper import protocol
-from edge_agent.keeper.protocol import Hello, ProtocolFault
-from edge_agent.keeper.report import RunView
-from edge_agent.keeper.spec import MAX_MS, StartSpec
+from edge_agent.supervisor import protocol
+from edge_agent.supervisor.protocol import Hello, ProtocolFault
+from edge_agent.supervisor.report import RunView
+from edge_agent.supervisor.spec import MAX_MS, StartSpec
 from intertie.telemetry.logs import logger
 from intertie.values import changed
 
@@ -40,7 +40,7 @@ _log = logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Pings:
-    """How a keeper that hangs is found out."""
+    """How a supervisor that hangs is found out."""
 
     every_s: float = 10.0
     within_s: float = 10.0
@@ -50,16 +50,16 @@ class Supervision:
     """See the module's text. For one event loop.
 
     Args:
-        process: starts the keeper.
+        process: starts the supervisor.
         tell: takes events for the core.
-        slot: whose user a run is, by its folder.
+        slot: whose user a run is, by its directory.
         has_outputs: whether a run wrote to its output or checkpoint directory.
         pings: how often to ask whether it still answers.
     """
 
     def __init__(
         self,
-        process: KeeperProcess,
+        process: SupervisorProcess,
         tell: Callable[[object], None],
         slot: Callable[[RunKey], int | None],
         has_outputs: Callable[[RunKey], bool],
@@ -70,9 +70,9 @@ class Supervision:
         self._slot = slot
         self._has_outputs = has_outputs
         self.known: frozenset[RunKey] = frozenset()
-        """The runs that the keeper had when it was last connected."""
+        """The runs that the supervisor had when it was last connected."""
         self._pings = pings
-        self._client: KeeperClient | None = None
+        self._client: SupervisorClient | None = None
         self._task: asyncio.Task[None] | None = None
         self._orders: set[asyncio.Task[None]] = set()
         self.hello: Hello | None = None
@@ -80,7 +80,7 @@ class Supervision:
 
     @property
     def incarnation(self) -> str:
-        """`JOURNAL/LIFE` of the keeper that was last spoken with.
+        """`JOURNAL/LIFE` of the supervisor that was last spoken with.
 
         Another life with the same journal is proof of death.
         """
@@ -88,15 +88,15 @@ class Supervision:
 
     @property
     def journal(self) -> str:
-        """The id of that keeper's journal; one of an earlier version names its boot instead."""
+        """The id of that supervisor's journal; one of an earlier version names its boot instead."""
         return (self.hello.journal or self.hello.boot_id) if self.hello else ""
 
     def start(self) -> None:
         """Begin."""
-        self._task = asyncio.create_task(self._run(), name="keeper")
+        self._task = asyncio.create_task(self._run(), name="supervisor")
 
     async def ready(self) -> None:
-        """Return when a keeper serves; raises why none ever will."""
+        """Return when a supervisor serves; raises why none ever will."""
         assert self._task is not None, "not started"
         up = asyncio.create_task(self.is_up.wait())
         try:
@@ -114,7 +114,7 @@ class Supervision:
             self._task.result()
 
     async def stop(self) -> None:
-        """Leave the keeper and its tasks alone; they go on."""
+        """Leave the supervisor and its tasks alone; they go on."""
         tasks = [*self._orders, *([self._task] if self._task is not None else [])]
         for task in tasks:
             task.cancel()
@@ -123,7 +123,7 @@ class Supervision:
             self._client.close()
 
     def resync(self) -> None:
-        """Tell everything anew, to a core that was made afresh."""
+        """Tell everything again, to a core that was made afresh."""
         if self._client is not None:
             self._client.close()
 
@@ -138,7 +138,9 @@ class Supervision:
             except (OSError, TimeoutError):
                 self._process.ensure()
             except ProtocolFault as fault:
-                _log.error("the keeper cannot be used", reason=fault.reason, fault=fault.message)
+                _log.error(
+                    "the supervisor cannot be used", reason=fault.reason, fault=fault.message
+                )
                 pause_s = _MOST_PAUSE_S
             await asyncio.sleep(pause_s)
             pause_s = min(pause_s * 1.5, _MOST_PAUSE_S)
@@ -146,7 +148,7 @@ class Supervision:
     async def _serve(self) -> None:
         """One connection, from hello to its end."""
         async with asyncio.timeout(self._pings.within_s):
-            client, hello = await KeeperClient.connect(self._process.socket_path, self._noted)
+            client, hello = await SupervisorClient.connect(self._process.socket_path, self._noted)
         try:
             async with asyncio.timeout(self._pings.within_s):
                 body = await client.ask("list")
@@ -155,13 +157,13 @@ class Supervision:
             self._client, self.hello = client, hello
             self.known = frozenset(process.key for process in processes)
             self._tell(
-                KeeperUp(
+                SupervisorUp(
                     incarnation=self.incarnation,
                     processes=tuple(changed(each, slot=self._slot(each.key)) for each in processes),
                 )
             )
             self.is_up.set()
-            _log.info("keeper serves", pid=hello.pid, backend=hello.backend, runs=len(views))
+            _log.info("supervisor serves", pid=hello.pid, backend=hello.backend, runs=len(views))
             if protocol.OWN_MOUNTS not in hello.features:
                 _log.warning("tasks share /tmp, /dev/shm and device files", remedy=_SHARED)
             await self._until_closed(client)
@@ -170,11 +172,11 @@ class Supervision:
             if self._client is client:
                 self._client = None
                 self.is_up.clear()
-                self._tell(KeeperDown())
-                _log.warning("keeper away", pid=hello.pid)
+                self._tell(SupervisorDown())
+                _log.warning("supervisor away", pid=hello.pid)
             self._process.reap()
 
-    async def _until_closed(self, client: KeeperClient) -> None:
+    async def _until_closed(self, client: SupervisorClient) -> None:
         while not client.closed.done():
             await asyncio.wait({client.closed}, timeout=self._pings.every_s)
             if not client.closed.done():
@@ -192,12 +194,12 @@ class Supervision:
 
     # --- orders ----------------------------------------------------------------------------------
 
-    def launch(self, key: RunKey, spec: StartSpec, keeper: str) -> None:
-        """Start a run, under this life of the keeper or not at all."""
-        if keeper == self.incarnation:
+    def launch(self, key: RunKey, spec: StartSpec, supervisor: str) -> None:
+        """Start a run, under this life of the supervisor or not at all."""
+        if supervisor == self.incarnation:
             self._order(self._launch, key, spec)
 
-    async def _launch(self, client: KeeperClient, key: RunKey, spec: StartSpec) -> None:
+    async def _launch(self, client: SupervisorClient, key: RunKey, spec: StartSpec) -> None:
         try:
             view = RunView.from_body(await client.ask("start", **spec.to_body()))
         except TooLargeError:
@@ -211,12 +213,12 @@ class Supervision:
         """Stop a run: SIGTERM at once is its notice, SIGKILL follows."""
         self._order(self._halt, effect)
 
-    async def _halt(self, client: KeeperClient, effect: Halt) -> None:
+    async def _halt(self, client: SupervisorClient, effect: Halt) -> None:
         try:
             body = await client.ask(
                 "stop",
                 run=reading.run_name(effect.key.task, effect.n),
-                token=list(reading.keeper_token(effect.key.token)),
+                token=list(reading.supervisor_token(effect.key.token)),
                 reason=effect.reason,
                 notice_ms=0,
                 grace_ms=min(max(effect.notice_ms, 0), MAX_MS),
@@ -233,7 +235,7 @@ class Supervision:
         """Move the deadline of all runs that have one."""
         self._order(self._extend, effect)
 
-    async def _extend(self, client: KeeperClient, effect: Extend) -> None:
+    async def _extend(self, client: SupervisorClient, effect: Extend) -> None:
         assert self.hello is not None, "a client without a hello"
         await client.ask(
             "extend", deadline_boot_ns=effect.deadline_ns, boot_id=self.hello.boot_id, runs=None
@@ -243,11 +245,11 @@ class Supervision:
         """Ask what a run has used."""
         self._order(self._measure, effect)
 
-    async def _measure(self, client: KeeperClient, effect: Measure) -> None:
+    async def _measure(self, client: SupervisorClient, effect: Measure) -> None:
         body = await client.ask(
             "usage",
             run=reading.run_name(effect.key.task, effect.n),
-            token=list(reading.keeper_token(effect.key.token)),
+            token=list(reading.supervisor_token(effect.key.token)),
         )
         usage = body["usage"]
         self._tell(
@@ -260,11 +262,11 @@ class Supervision:
         )
 
     def forget(self, key: RunKey, n: int) -> None:
-        """Drop the keeper's record of an ended run."""
+        """Drop the supervisor's record of an ended run."""
         self._order(self._forget, key, n)
 
-    async def _forget(self, client: KeeperClient, key: RunKey, n: int) -> None:
-        token = list(reading.keeper_token(key.token))
+    async def _forget(self, client: SupervisorClient, key: RunKey, n: int) -> None:
+        token = list(reading.supervisor_token(key.token))
         await client.ask("forget", run=reading.run_name(key.task, n), token=token)
 
     def _order(self, carry: Callable[..., Coroutine[None, None, None]], *arguments: object) -> None:
@@ -278,16 +280,16 @@ class Supervision:
     async def _carried(
         self,
         carry: Callable[..., Coroutine[None, None, None]],
-        client: KeeperClient,
+        client: SupervisorClient,
         *arguments: object,
     ) -> None:
         """Made here, not by the caller: a task cancelled before it begins leaves no coroutine."""
         try:
             await carry(client, *arguments)
         except OSError:
-            return  # the connection broke: whoever comes next is told anew
+            return  # the connection broke: whoever comes next is told again
         except ProtocolFault as fault:
-            _log.info("keeper refused", reason=fault.reason, fault=fault.message)
+            _log.info("supervisor refused", reason=fault.reason, fault=fault.message)
 
 
 def _refused(key: RunKey, fault: ProtocolFault) -> LaunchRefused:

@@ -3,7 +3,7 @@
 Each probe returns `Found` (a value and how it was found) or `NotFound` (and why), and never raises
 for what the world is like: an absent device or a forbidden file is a finding. Probes read; they
 change nothing and decide nothing (tags and capability are derived elsewhere, by versioned rules).
-What a task uses is measured by the keeper, not here.
+What a task uses is measured by the supervisor, not here.
 """
 
 from edge_agent.adapters.probes.capability import node_capability

@@ -56,9 +56,9 @@ def probe_deployment(root: Path = ROOT) -> Probe[Deployment]:
         return NotFound(Absence.FAILED, str(error), "/proc/cpuinfo")
     if flags:
         return Found(Deployment.VM, "/proc/cpuinfo: flag hypervisor")
-    folder = root / "sys/class/dmi/id"
+    directory = root / "sys/class/dmi/id"
     try:
-        identity = f"{text(folder / 'sys_vendor')} {text(folder / 'product_name')}"
+        identity = f"{text(directory / 'sys_vendor')} {text(directory / 'product_name')}"
     except OSError:
         reason = "neither a container marker, nor the CPU flag hypervisor, nor DMI"
         return NotFound(Absence.UNSUPPORTED, reason, "/sys/class/dmi/id")
@@ -133,16 +133,16 @@ def probe_disk(path: Path) -> Probe[Disk]:
 
 def probe_numa(root: Path = ROOT) -> Probe[tuple[NumaNode, ...]]:
     """NUMA nodes with processors, memory and distances."""
-    folder = root / "sys/devices/system/node"
+    directory = root / "sys/devices/system/node"
 
     def read() -> tuple[NumaNode, ...]:
-        return tuple(_numa_node(folder, node) for node in id_list(text(folder / "online")))
+        return tuple(_numa_node(directory, node) for node in id_list(text(directory / "online")))
 
     return attempt("/sys/devices/system/node", read)
 
 
-def _numa_node(folder: Path, node: int) -> NumaNode:
-    own = folder / f"node{node}"
+def _numa_node(directory: Path, node: int) -> NumaNode:
+    own = directory / f"node{node}"
     return NumaNode(
         node=node,
         cpus=id_list(text(own / "cpulist")),

@@ -1,4 +1,4 @@
-"""Limits that control groups put on this process: CPU quota and memory, versions 1 and 2.
+"""Limits that cgroups put on this process: CPU quota and memory, versions 1 and 2.
 
 A group is limited by all of its ancestors, so the tightest limit up to the mount counts.
 Files: cgroup-v1/{memory,cpu} and cgroup-v2 of the kernel's admin guide.
@@ -17,19 +17,19 @@ V1_UNLIMITED_BYTES = 1 << 60
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """The control group of a controller for this process: its mount, its folder, its version."""
+    """The cgroup of a controller for this process: its mount, its directory, its version."""
 
     mount: Path
-    folder: Path
+    directory: Path
     version: int
 
     def lineage(self) -> Iterator[Path]:
-        """The group's folder, then its ancestors up to the mount."""
-        folder = self.folder
-        while folder != self.mount:
-            yield folder
-            folder = folder.parent
-        yield folder
+        """The group's directory, then its ancestors up to the mount."""
+        directory = self.directory
+        while directory != self.mount:
+            yield directory
+            directory = directory.parent
+        yield directory
 
 
 def group_of(root: Path, controller: str) -> Group | None:
@@ -66,9 +66,9 @@ def _below(path: str, mounted: str) -> PurePosixPath:
 
 def _tightest(group: Group, read: Callable[[Path], int | None]) -> int | None:
     limits = []
-    for folder in group.lineage():
+    for directory in group.lineage():
         try:
-            limit = read(folder)
+            limit = read(directory)
         except FileNotFoundError:  # the root group has no limit files
             continue
         if limit is not None:
@@ -84,13 +84,13 @@ def cpu_quota_millicores(root: Path) -> int | None:
     return _tightest(group, _quota_v1 if group.version == 1 else _quota_v2)
 
 
-def _quota_v1(folder: Path) -> int | None:
-    quota = int(text(folder / "cpu.cfs_quota_us"))
-    return None if quota < 0 else 1000 * quota // int(text(folder / "cpu.cfs_period_us"))
+def _quota_v1(directory: Path) -> int | None:
+    quota = int(text(directory / "cpu.cfs_quota_us"))
+    return None if quota < 0 else 1000 * quota // int(text(directory / "cpu.cfs_period_us"))
 
 
-def _quota_v2(folder: Path) -> int | None:
-    quota, period = text(folder / "cpu.max").split()
+def _quota_v2(directory: Path) -> int | None:
+    quota, period = text(directory / "cpu.max").split()
     return None if quota == "max" else 1000 * int(quota) // int(period)
 
 
@@ -102,11 +102,11 @@ def memory_limit_bytes(root: Path) -> int | None:
     return _tightest(group, _memory_v1 if group.version == 1 else _memory_v2)
 
 
-def _memory_v1(folder: Path) -> int | None:
-    limit = int(text(folder / "memory.limit_in_bytes"))
+def _memory_v1(directory: Path) -> int | None:
+    limit = int(text(directory / "memory.limit_in_bytes"))
     return None if limit >= V1_UNLIMITED_BYTES else limit
 
 
-def _memory_v2(folder: Path) -> int | None:
-    limit = text(folder / "memory.max")
+def _memory_v2(directory: Path) -> int | None:
+    limit = text(directory / "memory.max")
     return None if limit == "max" else int(limit)

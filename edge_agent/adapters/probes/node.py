@@ -18,7 +18,7 @@ from edge_agent.adapters.probes.software import probe_software
 
 
 def probe_node(disk: Path, root: Path = ROOT) -> NodeProbes:
-    """Probe everything; `disk` is the folder whose file system the tasks will use."""
+    """Probe everything; `disk` is the directory whose file system the tasks will use."""
     return NodeProbes(
         host=probe_host(root),
         deployment=probe_deployment(root),

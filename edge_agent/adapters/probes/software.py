@@ -42,7 +42,12 @@ ROCM = (("opt/rocm/.info/version", rf"({VERSION})"), ("opt/rocm-*/.info/version"
 NEUWARE = (("usr/local/neuware/version.txt", rf"({VERSION})"),)
 
 # Shared libraries that carry a version in their file name, where no version file is.
-LIBRARY_FOLDERS = ("usr/lib/x86_64-linux-gnu", "usr/lib/aarch64-linux-gnu", "usr/lib64", "usr/lib")
+LIBRARY_DIRECTORIES = (
+    "usr/lib/x86_64-linux-gnu",
+    "usr/lib/aarch64-linux-gnu",
+    "usr/lib64",
+    "usr/lib",
+)
 
 
 def probe_software(root: Path = ROOT) -> Software:
@@ -92,8 +97,8 @@ def _by_files(root: Path, places: tuple[tuple[str, str], ...]) -> Probe[str]:
 
 
 def _by_library(root: Path, name: str) -> Found[str] | None:
-    for folder in LIBRARY_FOLDERS:
-        for path in sorted((root / folder).glob(f"{name}.*"), reverse=True):
+    for directory in LIBRARY_DIRECTORIES:
+        for path in sorted((root / directory).glob(f"{name}.*"), reverse=True):
             version = path.name.removeprefix(f"{name}.")
             if re.fullmatch(VERSION, version):
                 return Found(version, f"/{path.relative_to(root)}")

@@ -241,7 +241,7 @@ class _Digest(Protocol):
 
 
 def _begun(fd: int, size: int) -> tuple[_Digest, int]:
-    """The digest of what a file holds, and where it ends; one that is too long begins anew."""
+    """The digest of what a file holds, and where it ends; one that is too long begins again."""
     if os.fstat(fd).st_size > size:
         os.ftruncate(fd, 0)
     digest = hashlib.sha256()

@@ -39,7 +39,7 @@ class Connection:
         self._name = parse(f"spiffe://{domain}/scheduler", trust_domain).dns_name
 
     def link(self) -> AgentLinkServiceStub:
-        """The service of links; asked for anew for each stream."""
+        """The service of links; asked for again for each stream."""
         return self._stub(AgentLinkServiceStub)
 
     def blobs(self, rng: random.Random) -> RegionBlobs:

@@ -1,7 +1,7 @@
-"""The link to the region: dial, hello, messages both ways, beats; dial again when it breaks.
+"""The link to the region: dial, hello, messages both ways, heartbeats; dial again when it breaks.
 
-Beats do not pass through the core's commits: a slow disk must not cost a node its lease. The
-instant of a beat is read before it leaves, and told to the core with its number.
+Heartbeats do not pass through the core's commits: a slow disk must not cost a node its lease. The
+instant of a heartbeat is read before it leaves, and told to the core with its number.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from typing import Any
 import grpc.aio
 
 from edge_agent.adapters.region.logs import LogReads
-from edge_agent.domain.events import BeatSent, RegionDown, RegionSaid, RegionUp
+from edge_agent.domain.events import HeartbeatSent, RegionDown, RegionSaid, RegionUp
 from edge_agent.domain.lease import Reserve
 from intertie.api.agent.v1 import link_pb2
 from intertie.api.agent.v1 import link_service_pb2 as pb
@@ -23,8 +23,8 @@ from intertie.model.agentlink import (
     AgentHello,
     AgentRead,
     AgentWelcome,
-    Beat,
     FromAgent,
+    Heartbeat,
 )
 from intertie.ports import Clock
 from intertie.telemetry.logs import logger
@@ -35,8 +35,8 @@ from intertie.transport.versions import agree
 from intertie.wire.agent import agent_message_to_pb, scheduler_message_from_pb
 
 HELLO_S = 10.0
-SILENT_BEATS = 5
-"""A region that answers none of so many beats in a row is dialled anew."""
+SILENT_HEARTBEATS = 5
+"""A region that answers none of so many heartbeats in a row is dialled again."""
 
 _log = logger(__name__)
 
@@ -62,7 +62,7 @@ class RegionLink:
     Args:
         stub: the service on the current channel.
         told: the error that a failed call tells.
-        hello: made anew for each attempt; with what the node holds then.
+        hello: made again for each attempt; with what the node holds then.
         tell: takes events for the core.
         free_disk: bytes that tasks could still use.
         reserve: what a kill on this node takes of a lease.
@@ -201,7 +201,10 @@ class RegionLink:
         place = welcome.jurisdiction
         self._tell(
             RegionUp(
-                link=self._number, jurisdiction=place, reserve=reserve, beat_ms=welcome.beat_ms
+                link=self._number,
+                jurisdiction=place,
+                reserve=reserve,
+                heartbeat_ms=welcome.heartbeat_ms,
             )
         )
         self._hear(first, start=1)
@@ -210,7 +213,9 @@ class RegionLink:
         parts = [
             asyncio.create_task(self._receive(responses), name="region reader"),
             asyncio.create_task(self._send_all(stream, outbox), name="region writer"),
-            asyncio.create_task(self._beat(outbox, welcome.beat_ms / 1000), name="beats"),
+            asyncio.create_task(
+                self._heartbeat(outbox, welcome.heartbeat_ms / 1000), name="heartbeats"
+            ),
         ]
         try:
             done, _ = await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED)
@@ -250,14 +255,14 @@ class RegionLink:
         if outbox.fault is not None:
             raise outbox.fault
 
-    async def _beat(self, outbox: Outbox[link_pb2.AgentMessage], every_s: float) -> None:
+    async def _heartbeat(self, outbox: Outbox[link_pb2.AgentMessage], every_s: float) -> None:
         while True:
-            if self._unanswered >= SILENT_BEATS:
-                raise error(Reason.REGION_OUT_OF_TOUCH, "The region answers no beat.")
+            if self._unanswered >= SILENT_HEARTBEATS:
+                raise error(Reason.REGION_UNREACHABLE, "The region answers no heartbeat.")
             self._seq += 1
             self._unanswered += 1
-            self._tell(BeatSent(seq=self._seq, sent_ns=self._clock.now().boot_ns))
-            outbox.put(agent_message_to_pb(Beat(seq=self._seq, free_disk=self._free_disk())))
+            self._tell(HeartbeatSent(seq=self._seq, sent_ns=self._clock.now().boot_ns))
+            outbox.put(agent_message_to_pb(Heartbeat(seq=self._seq, free_disk=self._free_disk())))
             await asyncio.sleep(every_s)
 
 

@@ -7,8 +7,8 @@ runs that are forgotten are in the region's blob root, not here.
 import asyncio
 from collections.abc import Callable
 
-from edge_agent.adapters.files.folders import RunFolders
-from edge_agent.keeper.logs import Chunk, LogReader
+from edge_agent.adapters.files.directories import RunDirectories
+from edge_agent.supervisor.logs import Chunk, LogReader
 from intertie.errors import Reason
 from intertie.model.agentlink import AgentBytes, AgentRead
 
@@ -18,8 +18,8 @@ MAX_READS = 256
 LOOK_EVERY_S = 0.1
 STREAMS = ("stdout", "stderr")
 
-Find = Callable[[str, int], tuple[RunFolders, bool] | None]
-"""(task, run) -> its folders, and whether it may still print; None if unknown."""
+Find = Callable[[str, int], tuple[RunDirectories, bool] | None]
+"""(task, run) -> its directories, and whether it may still print; None if unknown."""
 
 
 class LogReads:
@@ -63,9 +63,9 @@ class LogReads:
             found = self._find(request.task, request.run)
             if found is None:
                 return refused(request, Reason.NOT_FOUND, "the run is not on this node")
-            folders, prints = found
+            directories, prints = found
             limit = min(request.limit, MAX_CHUNK_BYTES)
-            log = LogReader(folders.log(request.stream))
+            log = LogReader(directories.log(request.stream))
             offset = request.offset if request.offset >= 0 else max(0, log.end() + request.offset)
             chunk = log.read(offset, limit)
             if chunk.data or not prints or left_s <= 0:

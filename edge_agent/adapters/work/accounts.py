@@ -9,7 +9,7 @@ import pwd
 from dataclasses import dataclass
 from pathlib import Path
 
-from edge_agent.adapters.files.folders import RunFolders
+from edge_agent.adapters.files.directories import RunDirectories
 from intertie.telemetry.logs import logger
 
 USERDB = Path("/run/userdb")
@@ -26,12 +26,12 @@ class Account:
     etc_dir: str | None = None
 
 
-def create_account(uid: int | None, folders: RunFolders, *, can_mount: bool) -> Account:
+def create_account(uid: int | None, directories: RunDirectories, *, can_mount: bool) -> Account:
     """Make a run's user known to its programs.
 
     Args:
         uid: the run's user and group ID; None if it runs as the agent's user.
-        folders: the run's directories. The work directory becomes the home directory.
+        directories: the run's directories. The work directory becomes the home directory.
         can_mount: whether the run gets its own mount namespace.
 
     Raises:
@@ -41,14 +41,14 @@ def create_account(uid: int | None, folders: RunFolders, *, can_mount: bool) -> 
         return Account(_host_name(os.geteuid()) or f"intertie-{os.geteuid()}")
     name = f"intertie-{uid}"
     if not can_mount:
-        return Account(_register(name, uid, folders.work))
+        return Account(_register(name, uid, directories.work))
     entries = {
-        "passwd": f"{name}:x:{uid}:{uid}:Intertie task:{folders.work}:/bin/sh\n",
+        "passwd": f"{name}:x:{uid}:{uid}:Intertie task:{directories.work}:/bin/sh\n",
         "group": f"{name}:x:{uid}:\n",
     }
     for file, entry in entries.items():
-        _write(Path(folders.root, file), os.fsencode(entry) + Path("/etc", file).read_bytes())
-    return Account(name, folders.root)
+        _write(Path(directories.root, file), os.fsencode(entry) + Path("/etc", file).read_bytes())
+    return Account(name, directories.root)
 
 
 def _register(name: str, uid: int, home: str) -> str:

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import msgspec
 
-from edge_agent.adapters.files.folders import Folders, RunFolders
+from edge_agent.adapters.files.directories import Directories, RunDirectories
 from edge_agent.adapters.region.blobs import RegionBlobs
 from edge_agent.adapters.work.observing import Observation, Observer
 from edge_agent.adapters.work.sources import Bytes, task_files
 from edge_agent.domain.events import LookForCheckpoint, RunKey, SavedCheckpoint
 from edge_agent.domain.snapshot import Exit, Observed, Selection, SnapshotPolicy, is_log
-from edge_agent.keeper.machine.process import NOTICE_FILE
+from edge_agent.supervisor.machine.process import NOTICE_FILE
 from intertie.errors import IntertieError
 from intertie.model.manifest import (
     EMPTY_MANIFEST,
@@ -54,15 +54,15 @@ class Restored(Value, frozen=True, kw_only=True):
     provisional: bool = False
     warnings: tuple[str, ...] = ()
 
-    def write(self, folders: RunFolders) -> None:
+    def write(self, directories: RunDirectories) -> None:
         """Store it where the task cannot change it. Blocks."""
-        Path(folders.restored).write_bytes(msgspec.json.encode(self))
+        Path(directories.restored).write_bytes(msgspec.json.encode(self))
 
     @staticmethod
-    def read(folders: RunFolders) -> "Restored":
+    def read(directories: RunDirectories) -> "Restored":
         """Load it; empty if nothing was restored. Blocks."""
         try:
-            return msgspec.json.decode(Path(folders.restored).read_bytes(), type=Restored)
+            return msgspec.json.decode(Path(directories.restored).read_bytes(), type=Restored)
         except (OSError, msgspec.DecodeError):
             return Restored()
 
@@ -70,8 +70,8 @@ class Restored(Value, frozen=True, kw_only=True):
 class Checkpoints:
     """The snapshotters of all runs of this node."""
 
-    def __init__(self, folders: Folders, blobs: RegionBlobs, clock: Clock) -> None:
-        self._folders = folders
+    def __init__(self, directories: Directories, blobs: RegionBlobs, clock: Clock) -> None:
+        self._directories = directories
         self._blobs = blobs
         self._clock = clock
         self._runs: dict[RunKey, Snapshotter] = {}
@@ -79,8 +79,8 @@ class Checkpoints:
     def of(self, key: RunKey, slot: int) -> "Snapshotter":
         """Return the snapshotter of a staged run; it lives until `release`."""
         if key not in self._runs:
-            folders, uid = self._folders.of(key), self._folders.uid(slot)
-            self._runs[key] = Snapshotter(folders, uid, self._blobs, self._clock)
+            directories, uid = self._directories.of(key), self._directories.uid(slot)
+            self._runs[key] = Snapshotter(directories, uid, self._blobs, self._clock)
         return self._runs[key]
 
     def release(self, key: RunKey) -> None:
@@ -98,13 +98,13 @@ class Snapshotter:
     """Observes one run's checkpoint directory and uploads snapshots of it."""
 
     def __init__(
-        self, folders: RunFolders, uid: int | None, blobs: RegionBlobs, clock: Clock
+        self, directories: RunDirectories, uid: int | None, blobs: RegionBlobs, clock: Clock
     ) -> None:
         self._blobs = blobs
         self._clock = clock
-        self._notice = Path(folders.control, NOTICE_FILE)
-        self._tree = TreeReader(Path(folders.checkpoint), uid)
-        self._restored = restored = Restored.read(folders)
+        self._notice = Path(directories.control, NOTICE_FILE)
+        self._tree = TreeReader(Path(directories.checkpoint), uid)
+        self._restored = restored = Restored.read(directories)
         self._borrowed = {entry.path for entry in restored.borrowed}
         self._observer = Observer(self._tree, (*restored.own, *restored.borrowed), clock)
         self._digests: dict[Observed, FileRef] = {}

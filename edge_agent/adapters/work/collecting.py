@@ -8,13 +8,13 @@ import asyncio
 from collections.abc import Sequence
 from pathlib import Path
 
-from edge_agent.adapters.files.folders import Folders, RunFolders
+from edge_agent.adapters.files.directories import Directories, RunDirectories
 from edge_agent.adapters.region.blobs import RegionBlobs
 from edge_agent.adapters.work.checkpoints import Checkpoints
 from edge_agent.adapters.work.outputs import Outputs, read_outputs
 from edge_agent.adapters.work.sources import log_pieces
 from edge_agent.domain.events import Collect, Collected
-from edge_agent.keeper.logs import LogReader
+from edge_agent.supervisor.logs import LogReader
 from intertie.errors import IntertieError
 from intertie.failure.signature import TAIL_BYTES, digest_of_tail
 from intertie.model.agentlink import StartRun
@@ -32,18 +32,20 @@ _log = logger(__name__)
 class Collector:
     """See the module's text."""
 
-    def __init__(self, folders: Folders, blobs: RegionBlobs, checkpoints: Checkpoints) -> None:
-        self._folders = folders
+    def __init__(
+        self, directories: Directories, blobs: RegionBlobs, checkpoints: Checkpoints
+    ) -> None:
+        self._directories = directories
         self._blobs = blobs
         self._checkpoints = checkpoints
 
     async def collect(self, order: Collect) -> Collected:
         """Upload everything; the event that says what there is."""
-        folders = self._folders.of(order.key)
-        place = TreeReader(Path(folders.out), self._folders.uid(order.slot))
+        directories = self._directories.of(order.key)
+        place = TreeReader(Path(directories.out), self._directories.uid(order.slot))
         outputs = await self._outputs(place, order.order)
-        logs = await self._logs(folders, outputs.warnings)
-        tail = await asyncio.to_thread(_last_words, folders)
+        logs = await self._logs(directories, outputs.warnings)
+        tail = await asyncio.to_thread(_last_words, directories)
         snapshotter = self._checkpoints.of(order.key, order.slot)
         saved, warnings = await snapshotter.final(order.snapshot, order.end)
         return Collected(
@@ -68,14 +70,16 @@ class Collector:
             return Outputs(errors=[message], warnings=[message])
         return outputs
 
-    async def _logs(self, folders: RunFolders, warnings: list[str]) -> tuple[StoredFile, ...]:
+    async def _logs(
+        self, directories: RunDirectories, warnings: list[str]
+    ) -> tuple[StoredFile, ...]:
         kept: list[StoredFile] = []
         for stream in STREAMS:
-            pieces = await asyncio.to_thread(log_pieces, folders.log(stream))
+            pieces = await asyncio.to_thread(log_pieces, directories.log(stream))
             try:
                 await self._blobs.upload(pieces)
             except (IntertieError, OSError) as fault:
-                _log.warning("log not kept", folder=folders.root, why=str(fault))
+                _log.warning("log not kept", directory=directories.root, why=str(fault))
                 warnings.append(f"{stream} was not kept: {fault}")
                 continue
             kept += [
@@ -84,10 +88,10 @@ class Collector:
         return tuple(kept)
 
 
-def _last_words(folders: RunFolders) -> str:
+def _last_words(directories: RunDirectories) -> str:
     """The digest of the end of what it said last: on stderr, or on stdout if it said nothing."""
     for stream in reversed(STREAMS):
-        reader = LogReader(folders.log(stream))
+        reader = LogReader(directories.log(stream))
         tail = reader.read(max(0, reader.end() - TAIL_BYTES), TAIL_BYTES).data
         if tail.strip():
             return digest_of_tail(tail)

@@ -1,7 +1,7 @@
-"""What a run is to see of /tmp, /dev/shm and device files, where its keeper can give it a view.
+"""What a run is to see of /tmp, /dev/shm and device files, where its supervisor can give it a view.
 
-Only names: the keeper mounts (`edge_agent/keeper/mounts.py`). Without root there is no view at all;
-TMPDIR and the variables of the vendors' runtimes are then all there is.
+Only names: the supervisor mounts (`edge_agent/supervisor/mounts.py`). Without root there is no view
+at all; TMPDIR and the variables of the vendors' runtimes are then all there is.
 """
 
 import os
@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from edge_agent.keeper.protocol import SHARED_TMP
+from edge_agent.supervisor.protocol import SHARED_TMP
 from intertie.model.pool import Device
 
 SHM_BYTES = 1 << 30
@@ -20,7 +20,7 @@ DEVICE_FILES: Mapping[str, re.Pattern[str]] = {
     "nvidia-caps/": re.compile(r".*"),
     "accel/": re.compile(r".*"),
 }
-"""Device files of accelerators by their folder below /dev."""
+"""Device files of accelerators by their directory below /dev."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,10 +43,10 @@ def own_view(
     """The view of a run.
 
     Args:
-        scratch: its folder for temporary files.
+        scratch: its directory for temporary files.
         memory: its limit in bytes; 0 = none.
         allotted: its devices.
-        outside: other folders that it must be able to enter, such as where its programs are.
+        outside: other directories that it must be able to enter, such as where its programs are.
         root: of the file system that is looked at.
     """
     needed = (scratch, *outside)
@@ -75,15 +75,15 @@ def hidden_devices(allotted: Sequence[Device], root: Path = Path("/")) -> set[st
 
 def _device_files(dev: Path) -> Iterator[str]:
     """All that there are at this moment; each run looks, for devices come and go."""
-    for folder, names in DEVICE_FILES.items():
+    for directory, names in DEVICE_FILES.items():
         try:
-            entries = os.scandir(dev / folder)
+            entries = os.scandir(dev / directory)
         except (FileNotFoundError, NotADirectoryError):
             continue
         with entries:
             for entry in entries:
                 if names.fullmatch(entry.name) and not entry.is_dir():
-                    yield f"/dev/{folder}{entry.name}"
+                    yield f"/dev/{directory}{entry.name}"
 
 
 def _minors(root: Path) -> dict[str, str]:

@@ -7,7 +7,7 @@ Nothing of the agent's own environment gets in. Each variable set here is either
 import shutil
 from collections.abc import Mapping, Sequence
 
-from edge_agent.adapters.files.folders import RunFolders
+from edge_agent.adapters.files.directories import RunDirectories
 from intertie.model.agentlink import StartRun
 from intertie.model.inputs import VARIABLE
 from intertie.model.pool import Device
@@ -27,7 +27,7 @@ def task_argv(order: StartRun) -> tuple[str, ...]:
 
 def task_environment(
     order: StartRun,
-    folders: RunFolders,
+    directories: RunDirectories,
     *,
     path: Sequence[str],
     user: str,
@@ -38,7 +38,7 @@ def task_environment(
 
     Args:
         order: the order, with the variables of the task and of the region.
-        folders: where the run is.
+        directories: where the run is.
         path: the directories of PATH.
         user: the name of the run's user.
         devices: the node's accelerators by index.
@@ -51,8 +51,8 @@ def task_environment(
     workers = max(1, len(order.devices))
     return {
         "PATH": ":".join(path),
-        "HOME": folders.work,
-        "PWD": folders.work,
+        "HOME": directories.work,
+        "PWD": directories.work,
         "USER": user,
         "LOGNAME": user,
         "LANG": "C.UTF-8",
@@ -67,11 +67,11 @@ def task_environment(
         "PET_MASTER_ADDR": master,
         "PET_MASTER_PORT": meeting,
         **order.env,
-        **_data(order.env, folders.work),
-        "INTERTIE_WORK_DIR": folders.work,
-        "INTERTIE_OUTPUT_DIR": folders.out,
-        "INTERTIE_CHECKPOINT_DIR": folders.checkpoint,
-        "INTERTIE_SCRATCH": folders.scratch,
+        **_data(order.env, directories.work),
+        "INTERTIE_WORK_DIR": directories.work,
+        "INTERTIE_OUTPUT_DIR": directories.out,
+        "INTERTIE_CHECKPOINT_DIR": directories.checkpoint,
+        "INTERTIE_SCRATCH": directories.scratch,
         **{
             name: "" if order.env.get(name) == "" else value  # a task may only hide its devices
             for name, value in visible_devices(order.devices, devices).items()

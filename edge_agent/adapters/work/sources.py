@@ -8,7 +8,7 @@ import hashlib
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from edge_agent.keeper.logs import LogReader
+from edge_agent.supervisor.logs import LogReader
 from intertie.model.manifest import tree_size
 from intertie.model.spec import FileRef
 from intertie.tree.reader import RefusedError, TreeReader
@@ -38,7 +38,7 @@ class Bytes:
 
 @dataclass(frozen=True, slots=True)
 class TaskFile:
-    """A plain file of a run, opened anew for each piece: many of them hold no descriptors."""
+    """A plain file of a run, opened again for each piece: many of them hold no descriptors."""
 
     tree: TreeReader
     entry: FileRef

@@ -1,4 +1,4 @@
-"""Staging: the files of a run and the checkpoint to resume from, brought into its folders.
+"""Staging: the files of a run and the checkpoint to resume from, brought into its directories.
 
 Everything is verified by digest; paths are checked although the region has checked them. Waits for
 a region that is away, since a run is accepted for good.
@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from edge_agent.adapters.files.cache import BlobCache
-from edge_agent.adapters.files.folders import Folders
+from edge_agent.adapters.files.directories import Directories
 from edge_agent.adapters.files.trees import Trees
 from edge_agent.adapters.region.blobs import RegionBlobs
 from edge_agent.adapters.work.checkpoints import Restored
@@ -34,9 +34,9 @@ class Stager:
     """See the module's text."""
 
     def __init__(
-        self, folders: Folders, trees: Trees, cache: BlobCache, blobs: RegionBlobs
+        self, directories: Directories, trees: Trees, cache: BlobCache, blobs: RegionBlobs
     ) -> None:
-        self._folders = folders
+        self._directories = directories
         self._trees = trees
         self._cache = cache
         self._blobs = blobs
@@ -51,14 +51,14 @@ class Stager:
             return StagingFailed(key=order.key, message=f"the node's disk: {fault.strerror}")
 
     async def _stage(self, order: Stage) -> Staged:
-        folders = self._trees.make(order.key, order.slot)
-        uid = self._folders.uid(order.slot)
+        directories = self._trees.make(order.key, order.slot)
+        uid = self._directories.uid(order.slot)
         start = order.order
-        await self._fill(Path(folders.work), start.files, uid)
+        await self._fill(Path(directories.work), start.files, uid)
         if start.checkpoint is None:
             return Staged(key=order.key, resumed_step=0)
-        restored = await self._restore(start, start.checkpoint, Path(folders.checkpoint), uid)
-        await asyncio.to_thread(restored.write, folders)
+        restored = await self._restore(start, start.checkpoint, Path(directories.checkpoint), uid)
+        await asyncio.to_thread(restored.write, directories)
         return Staged(key=order.key, resumed_step=restored.step)
 
     async def _restore(

@@ -1,6 +1,6 @@
 """What etcd knows that we cannot know alone: how far our store once was.
 
-Every beat it is asked for the newest mark that was kept of our store (see
+Every heartbeat it is asked for the newest mark that was kept of our store (see
 `domain.recovery.generation`) and for our own session; a newer mark of ours is
 kept there. So a store that was restored is noticed at its start, though no region has attached
 since. Loss of etcd hinders nothing but what the guard holds back. Must not judge what it sees.
@@ -105,7 +105,7 @@ class EtcdEvidence:
         if newest is None or newest == kept:
             return
         if kept is None or newest.is_beyond(kept) or not is_given(kept, self._key):
-            with suppress(LookupError):  # it vanished meanwhile: the next beat writes it
+            with suppress(LookupError):  # it vanished meanwhile: the next heartbeat writes it
                 await swap(etcd, KEY, encode(newest), seen=entry)
 
 

@@ -58,7 +58,9 @@ class TaskRetention:
 
     async def _forget_decisions(self, shard: int, keys: tuple[str, ...]) -> int:
         return await self._ask(
-            lambda ticket: ForgetDecisions(ticket=ticket, shard=shard, decisions=keys)
+            lambda correlation_id: ForgetDecisions(
+                correlation_id=correlation_id, shard=shard, decisions=keys
+            )
         )
 
     async def _shard(self, shard: int, before_ms: int) -> int:
@@ -91,7 +93,9 @@ class TaskRetention:
         self, shard: int, *, tasks: tuple[str, ...] = (), specs: tuple[str, ...] = ()
     ) -> int:
         return await self._ask(
-            lambda ticket: ForgetTasks(ticket=ticket, shard=shard, tasks=tasks, specs=specs)
+            lambda correlation_id: ForgetTasks(
+                correlation_id=correlation_id, shard=shard, tasks=tasks, specs=specs
+            )
         )
 
     async def _ask(self, make: Callable[[int], ForgetTasks | ForgetDecisions]) -> int:

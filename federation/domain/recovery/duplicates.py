@@ -1,7 +1,7 @@
 """`on_disconnect: duplicate`: a second run beside one that may have died; the first result counts.
 
 A task is told by one run, and may have one more that still lives (`Task.other`). While the region
-or the node of its only run is out of touch, it waits for a second region, as any task waits for its
+or the node of its only run is unreachable, it waits for a second region, as any task waits for its
 first one, and stays where it is: if the first run is heard before that, nothing was started. How
 two runs end is in `lifecycle`. Must not start a third.
 """
@@ -9,7 +9,7 @@ two runs end is in `lifecycle`. Must not start a third.
 from typing import TYPE_CHECKING
 
 from federation.domain import lifecycle
-from federation.domain.routing.demand import Demand
+from federation.domain.routing.demand import SchedulingClass
 from intertie.model.money import Money
 from intertie.model.spec import Budget
 from intertie.model.task import Run, Task
@@ -36,7 +36,7 @@ class Duplicates:
             self._core.seek(task, self._demand(task))
             assert task.region, "it stays where it is until the second run is assigned"
 
-    def _demand(self, task: Task) -> Demand:
+    def _demand(self, task: Task) -> SchedulingClass:
         """What the task asks for, elsewhere, and with what its first run leaves of the budget."""
         core, spec, run = self._core, task.spec, task.run
         assert spec is not None, "a live task holds its spec"
@@ -48,8 +48,8 @@ class Duplicates:
 
     def _left(self, task: Task, run: Run, budget: Budget) -> Budget:
         core = self._core
-        demand = core.router.classes.of_task(task)
-        first = core.router.quoted(demand, run.region, run.variant, core.now)
+        scheduling_class = core.router.classes.of_task(task)
+        first = core.router.quoted(scheduling_class, run.region, run.variant, core.now)
         return Budget(
             total=_less(budget.total, first.total), per_hour=_less(budget.per_hour, first.per_hour)
         )

@@ -1,4 +1,4 @@
-"""Somebody vouches that no process of a run lives: then it may be placed anew (safety.md).
+"""Somebody vouches that no process of a run lives: then it may be placed again (safety.md).
 
 The way out for runs that never move by silence, when their region does not come back. The word is
 kept with the run for ever, with who gave it and how they know. It is refused while anything says
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 class FenceRun(Value, frozen=True, kw_only=True):
     """`actor` vouches that no process of a task's newest run lives; `reason`: how they know."""
 
-    ticket: int
+    correlation_id: int
     id: str
     project: str
     reason: str
@@ -40,7 +40,7 @@ def fence(core: "FederationCore", event: FenceRun) -> None:
         return
     refused = _refusal(core, task)
     if refused is not None:
-        core.emit(Fail(event.ticket, refused))
+        core.emit(Fail(event.correlation_id, refused))
         return
     core.reserve(event, task)
     word = Attestation(by=event.actor, at_ms=core.now.utc_ms, reason=event.reason)
@@ -49,7 +49,7 @@ def fence(core: "FederationCore", event: FenceRun) -> None:
     assert any(run.attestation == word for run in after.runs), "the word is kept with the run"
     assert after.is_final or after.region != task.region, "a run that is lost holds no region"
     core.change(task, after, "FENCED", event.actor, event.reason)
-    core.emit(Reply(event.ticket, after))
+    core.emit(Reply(event.correlation_id, after))
 
 
 def _refusal(core: "FederationCore", task: Task) -> IntertieError | None:

@@ -137,10 +137,10 @@ class Generations:
 
     def read_only(self, event: object) -> Sequence[object]:
         """What an event comes to in a store that only reads."""
-        ticket = getattr(event, "ticket", None)
+        correlation_id = getattr(event, "correlation_id", None)
         if isinstance(event, LinkDown):
             self._core.fleet.detach(event.link, event.region)
-        return [] if ticket is None else [Fail(ticket, self.error())]
+        return [] if correlation_id is None else [Fail(correlation_id, self.error())]
 
     def error(self) -> IntertieError:
         """STORE_BEHIND."""

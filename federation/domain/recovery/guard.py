@@ -20,14 +20,14 @@ if TYPE_CHECKING:
 
 MS = 1_000_000
 LOOK_NS = 1_000 * MS
-BEAT_MS = 2_000
+HEARTBEAT_MS = 2_000
 """A pause of our own beyond it is a fault."""
 
 
 class AcknowledgeGuard(Value, frozen=True, kw_only=True):
     """An administrator has looked: the silent regions are dead indeed, what is held may move."""
 
-    ticket: int
+    correlation_id: int
     reason: str
     actor: str
 
@@ -38,8 +38,8 @@ class RegionGuard:
     def __init__(self, core: "FederationCore") -> None:
         self._core = core
         lease_ms = core.timing.lease_ms
-        self._beat_ms = min(BEAT_MS, lease_ms)
-        self._guard = Guard(lease_ms=lease_ms, beat_ms=self._beat_ms)
+        self._heartbeat_ms = min(HEARTBEAT_MS, lease_ms)
+        self._guard = Guard(lease_ms=lease_ms, heartbeat_ms=self._heartbeat_ms)
         self._due: int | None = None
         self._seen = EtcdSeen()
         """Without an etcd nothing speaks against us."""
@@ -56,7 +56,7 @@ class RegionGuard:
     def woke(self, now: Now) -> None:
         """An event is handled: has something been due for long, since the last one was?"""
         core, last_ns = self._core, self._core.now.boot_ns
-        if now.boot_ns - last_ns > self._beat_ms * MS:
+        if now.boot_ns - last_ns > self._heartbeat_ms * MS:
             due_ns = core.deadline
             if due_ns is not None:
                 self._guard.woke(max(due_ns, last_ns), now.boot_ns)
@@ -98,11 +98,11 @@ class RegionGuard:
                 "The guard has frozen nothing.",
                 remedy="See intertie region guard show.",
             )
-            core.emit(Fail(event.ticket, refused))
+            core.emit(Fail(event.correlation_id, refused))
             return
         self._tell(True, f"{event.actor} acknowledged it: {event.reason}")
         core.regions.look_again()
-        core.emit(Reply(event.ticket, self.status()))
+        core.emit(Reply(event.correlation_id, self.status()))
 
     def status(self) -> GuardStatus:
         """What people are told."""
@@ -120,7 +120,7 @@ class RegionGuard:
         )
 
     def _silent(self) -> dict[str, int]:
-        """When the lease of each region is over that is out of touch (boot_ns)."""
+        """When the lease of each region is over that is unreachable (boot_ns)."""
         core = self._core
         return {region: core.fleet.may_reassign_at(region) for region in core.regions.silent}
 

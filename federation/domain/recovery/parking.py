@@ -1,13 +1,13 @@
 """When a task is not tried again by itself, and what a person is told.
 
-PARKED is for what another try, or a change that a person can make, may heal: attempts that are used
+HELD is for what another try, or a change that a person can make, may heal: attempts that are used
 up by faults of places, and one failure that comes back wherever the task runs. What the program
 does wrong by itself ends FAILED at once (`lifecycle.RETRIED`). Must not move tasks.
 """
 
 from intertie.failure.blame import repeated
 from intertie.failure.remedies import remedy
-from intertie.model.failure import Failure, Parked
+from intertie.model.failure import Failure, Held
 from intertie.model.states import FailureClass
 from intertie.model.task import Task
 
@@ -15,7 +15,7 @@ MAX_TOLD = 8
 """Failures that an explanation names: the newest."""
 
 
-def why(task: Task, failure: FailureClass | None, now_ms: int) -> Parked | None:
+def why(task: Task, failure: FailureClass | None, now_ms: int) -> Held | None:
     """Why a task whose run has just failed is not tried again; None if it may be.
 
     Args:
@@ -24,7 +24,7 @@ def why(task: Task, failure: FailureClass | None, now_ms: int) -> Parked | None:
         now_ms: the time.
     """
     assert task.spec is not None, "a live task holds its spec"
-    assert task.run is not None, "a task is parked for what its runs met"
+    assert task.run is not None, "a task is held for what its runs met"
     failures = failures_of(task)
     blamed = repeated(failures)
     most = task.spec.tolerance.max_attempts
@@ -36,7 +36,7 @@ def why(task: Task, failure: FailureClass | None, now_ms: int) -> Parked | None:
         reason = f"its {most} attempts are used up" if most > 1 else "its only attempt is used up"
     else:
         return None
-    return Parked(
+    return Held(
         reason=reason, remedy=remedy(failure), since_ms=now_ms, failures=failures[-MAX_TOLD:]
     )
 
@@ -48,11 +48,11 @@ def failures_of(task: Task) -> tuple[Failure, ...]:
     return tuple(failure for run in counted for failure in run.failures)
 
 
-def told(parked: Parked) -> str:
+def told(held: Held) -> str:
     """The explanation in one line."""
-    last = parked.failures[-1:]
+    last = held.failures[-1:]
     words = "".join(f"; last: {_named(failure)}" for failure in last)
-    return f"{parked.reason}{words}. To have it run: {parked.remedy}, then retry it."
+    return f"{held.reason}{words}. To have it run: {held.remedy}, then retry it."
 
 
 def place(failure: Failure) -> str:

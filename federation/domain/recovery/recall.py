@@ -15,7 +15,7 @@ from federation.domain.grants import stored
 from federation.domain.queue import NEVER, SentBack
 from federation.domain.recovery.stopping import TIMES
 from federation.domain.region_record import RegionRecord
-from federation.domain.routing.demand import Demand
+from federation.domain.routing.demand import SchedulingClass
 from federation.domain.states import gone
 from intertie.metering.grant import grant_sha256, parse_grant
 from intertie.model.link import RESTORES, Recall, Recalled, RecalledRun, RegionHello, RunUpdate
@@ -154,7 +154,7 @@ class Recalling:
             return False
         return bool(self._who()) and self._core.now.boot_ns < self._until_ns(task)
 
-    def hold(self, task: Task, demand: Demand) -> None:
+    def hold(self, task: Task, scheduling_class: SchedulingClass) -> None:
         """Let such a task wait apart."""
         assert self._who(), "it waits for somebody"
         self._held.add(task.id)
@@ -165,7 +165,7 @@ class Recalling:
             since_ms=self._core.recovery.generations.current.since_ms,
             next="each region tells what it was assigned, or an administrator removes it",
         )
-        self._core.queue.add_later(task.id, SentBack(demand, self._until_ns(task), wait))
+        self._core.queue.add_later(task.id, SentBack(scheduling_class, self._until_ns(task), wait))
 
     def look_again(self, region: str) -> None:
         """Something is new of a region: tasks may wait for others now, or for none."""

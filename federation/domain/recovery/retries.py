@@ -1,6 +1,6 @@
 """Retry a task at a user's request.
 
-A failed or parked task gets all its attempts again and keeps its exclusions. A pending task loses
+A failed or held task gets all its attempts again and keeps its exclusions. A pending task loses
 its exclusions, which may have left it no region. All keep their name, checkpoint and history.
 """
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 class RetryTask(Value, frozen=True, kw_only=True):
     """A retry request. `failed` is the stored row of a FAILED task, which the core has dropped."""
 
-    ticket: int
+    correlation_id: int
     id: str
     project: str
     reason: str
@@ -45,7 +45,7 @@ def retry(core: "FederationCore", event: RetryTask) -> None:
         if task.is_final:
             _check_admission(core, after)
     except IntertieError as problem:
-        core.emit(Fail(event.ticket, problem))
+        core.emit(Fail(event.correlation_id, problem))
         return
     core.reserve(event, task)
     if task.is_final:
@@ -53,11 +53,11 @@ def retry(core: "FederationCore", event: RetryTask) -> None:
     else:
         core.change(task, after, "RETRY", event.actor, event.reason)
     assert task.id in core.queue, "a task that is tried again waits for a region"
-    core.emit(Reply(event.ticket, after))
+    core.emit(Reply(event.correlation_id, after))
 
 
 def _retried(task: Task, event: RetryTask, now_ms: int) -> Task:
-    if task.state in (TaskState.PARKED, TaskState.FAILED):
+    if task.state in (TaskState.HELD, TaskState.FAILED):
         after = lifecycle.retried(task, now_ms)
     elif task.state is TaskState.PENDING and task.excluded:
         after = lifecycle.readmitted(task, now_ms)
@@ -104,7 +104,7 @@ def _check_admission(core: "FederationCore", task: Task) -> None:
 def _not_retryable(task: Task) -> IntertieError:
     return error(
         Reason.WRONG_STATE,
-        f"{task.name} is {task.state.value}; only a failed or parked task can be retried, or a "
+        f"{task.name} is {task.state.value}; only a failed or held task can be retried, or a "
         "pending one that is excluded from a region.",
         remedy="It needs no retry: it goes on by itself.",
         metadata={"resource": str(task.name), "state": task.state.value},

@@ -21,7 +21,7 @@ TIMES = 2
 class PlannedStop(Value, frozen=True, kw_only=True):
     """The replica is about to stop; answered with how many regions got a longer lease."""
 
-    ticket: int
+    correlation_id: int
 
 
 class Stopping:
@@ -53,4 +53,4 @@ class Stopping:
             core.regions.send_lease(region, seq, lease_ms)
             extended += 1
         assert extended <= len(core.fleet.members), "a region has one lease"
-        core.emit(Reply(event.ticket, extended))
+        core.emit(Reply(event.correlation_id, extended))

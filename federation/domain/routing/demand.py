@@ -67,7 +67,7 @@ _NO_WORK = Work()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
-class Demand:
+class SchedulingClass:
     """See the module's text. Compared by identity: `Classes` makes one per class.
 
     `shapes` are the variants in order of preference; `excluded` are region ids; durations in ms,
@@ -119,7 +119,7 @@ class Demand:
 
 
 class Classes:
-    """Makes one `Demand` per class; what two tasks ask for is compared once, here.
+    """Makes one `SchedulingClass` per class; what two tasks ask for is compared once, here.
 
     `places` are the jurisdiction paths of regions and of the federation, where data come from.
     """
@@ -127,12 +127,12 @@ class Classes:
     def __init__(self, history: History, places: Mapping[str, str] | None = None) -> None:
         self._history = history
         self._places = places if places is not None else {}
-        self._known: dict[tuple[object, ...], Demand] = {}
-        self._last: tuple[tuple[object, ...], Demand] | None = None
+        self._known: dict[tuple[object, ...], SchedulingClass] = {}
+        self._last: tuple[tuple[object, ...], SchedulingClass] | None = None
         self.asked = 0
         self.made = 0
 
-    def of_task(self, task: Task) -> Demand:
+    def of_task(self, task: Task) -> SchedulingClass:
         """The class of a task as it is now: with what its runs have used up, and have shown."""
         assert task.spec is not None, "a live task holds its spec"
         ran_ms = max(run.ran_ms for run in task.runs) if task.runs else 0
@@ -149,7 +149,7 @@ class Classes:
         project: str = "",
         tried: int = 0,
         ran_ms: int = 0,
-    ) -> Demand:
+    ) -> SchedulingClass:
         """The class of a spec, for a project, and a task that may not go to some regions.
 
         `tried` are the attempts that are used up; the longest of them lasted `ran_ms`.
@@ -205,10 +205,10 @@ def _demand(
     inputs: tuple[Input, ...],
     want: Want,
     attempts: int,
-) -> Demand:
+) -> SchedulingClass:
     placement: Placement = spec.placement
     budget, checkpoint = spec.budget, spec.checkpoint or _NO_CHECKPOINT
-    return Demand(
+    return SchedulingClass(
         shapes=_shapes(spec.resources, spec.run.variants, spec.requires, spec.gang),
         want=want,
         only=placement.only,

@@ -8,7 +8,7 @@ filter is a row here and a column there.
 from collections.abc import Callable
 
 from federation.domain.fleet import MS, Member
-from federation.domain.routing.demand import Demand, unreachable
+from federation.domain.routing.demand import SchedulingClass, unreachable
 from federation.domain.routing.expected.duration import closes_ms, expected, in_time
 from federation.domain.routing.expected.quote import Quote, quote
 from federation.domain.routing.facts import Facts
@@ -31,7 +31,7 @@ NOT_ADMITTED = "(estimated; only `latency.allow_estimated` admits it)"
 class Subject(Value, frozen=True):
     """What is judged: a region for a demand. `variant` -1 and no `node` if nothing there fits."""
 
-    demand: Demand
+    scheduling_class: SchedulingClass
     member: Member
     facts: Facts
     variant: int
@@ -82,26 +82,30 @@ def _reachable(s: Subject) -> tuple[str, str, bool]:
 
 
 def _placement(s: Subject) -> tuple[str, str, bool]:
-    demand, need = s.demand, []
-    if demand.only:
-        need.append("one of " + ", ".join(demand.only))
-    if demand.barred:
-        need.append("none of " + ", ".join((*demand.never, *demand.excluded)))
-    holds = (not demand.only or s.region in demand.only) and s.region not in demand.barred
-    have = f"{s.region} (excluded)" if s.region in demand.excluded else s.region
+    scheduling_class, need = s.scheduling_class, []
+    if scheduling_class.only:
+        need.append("one of " + ", ".join(scheduling_class.only))
+    if scheduling_class.barred:
+        need.append("none of " + ", ".join((*scheduling_class.never, *scheduling_class.excluded)))
+    holds = (
+        not scheduling_class.only or s.region in scheduling_class.only
+    ) and s.region not in scheduling_class.barred
+    have = f"{s.region} (excluded)" if s.region in scheduling_class.excluded else s.region
     return " and ".join(need) or "any", have, holds
 
 
 def _residency(s: Subject) -> tuple[str, str, bool]:
-    within, not_within, need = s.demand.within, s.demand.not_within, []
+    within, not_within, need = s.scheduling_class.within, s.scheduling_class.not_within, []
     if within:
         need.append("within " + ", ".join(within))
     if not_within:
         need.append("not within " + ", ".join(not_within))
-    if s.demand.want.sources:
-        need.append("a transfer rule for " + ", ".join(i.name for i in s.demand.want.sources))
+    if s.scheduling_class.want.sources:
+        need.append(
+            "a transfer rule for " + ", ".join(i.name for i in s.scheduling_class.want.sources)
+        )
     path = s.member.hello.jurisdiction
-    ruling = decide(s.facts.policy, s.demand.want, path, day_of(s.facts.now.utc_ms))
+    ruling = decide(s.facts.policy, s.scheduling_class.want, path, day_of(s.facts.now.utc_ms))
     is_told = ruling.allowed or ruling.rule in need  # what is needed, and where it is, say it all
     have = path if is_told else f"{path} ({ruling.rule}: {ruling.reason})"
     return " and ".join(need) or "any", have, ruling.allowed
@@ -109,23 +113,25 @@ def _residency(s: Subject) -> tuple[str, str, bool]:
 
 def _lending(s: Subject) -> tuple[str, str, bool]:
     terms = s.member.summary.lending if s.member.summary is not None else None
-    need = f"a lender to {s.demand.kind}" + (f" of {s.demand.project}" if s.demand.project else "")
+    need = f"a lender to {s.scheduling_class.kind}" + (
+        f" of {s.scheduling_class.project}" if s.scheduling_class.project else ""
+    )
     if terms is None:
         return need, "lends to all", True
-    refused = refusal(s.demand, terms)
+    refused = refusal(s.scheduling_class, terms)
     return need, refused or "lends to it", not refused
 
 
 def _data(s: Subject) -> tuple[str, str, bool]:
-    if not s.demand.inputs:
+    if not s.scheduling_class.inputs:
         return "no inputs", "-", True
-    missing = unreachable(s.demand.inputs, s.region)
+    missing = unreachable(s.scheduling_class.inputs, s.region)
     have = "no copy of " + ", ".join(missing) if missing else "all of them, or where they are"
-    return ", ".join(item.name for item in s.demand.inputs), have, not missing
+    return ", ".join(item.name for item in s.scheduling_class.inputs), have, not missing
 
 
 def _capability(s: Subject) -> tuple[str, str, bool]:
-    shapes = s.demand.shapes
+    shapes = s.scheduling_class.shapes
     if s.node is not None:
         have = "nodes that fit" if shapes[s.variant].nodes > 1 else "a node that fits"
         return show_shape(shapes[s.variant]), have, True
@@ -135,7 +141,7 @@ def _capability(s: Subject) -> tuple[str, str, bool]:
 
 
 def _latency(s: Subject) -> tuple[str, str, bool]:
-    bound = s.demand.latency
+    bound = s.scheduling_class.latency
     if bound is None:
         return "any", "-", True
     need = f"p95 <= {bound.max_rtt} ms from {bound.origin}"
@@ -151,21 +157,21 @@ def _latency(s: Subject) -> tuple[str, str, bool]:
 
 
 def _budget(s: Subject) -> tuple[str, str, bool]:
-    total, per_hour = s.demand.total, s.demand.per_hour
+    total, per_hour = s.scheduling_class.total, s.scheduling_class.per_hour
     if total is None and per_hour is None:
         return "any", "-", True
     bounds = [f"{m} {of}" for m, of in ((total, "in all"), (per_hour, "an hour")) if m is not None]
     need = "at most " + " and ".join(bounds)
-    shape = s.demand.shapes[max(s.variant, 0)]
-    run_ms = expected(s.demand, s.region, s.node, s.facts).run_ms
+    shape = s.scheduling_class.shapes[max(s.variant, 0)]
+    run_ms = expected(s.scheduling_class, s.region, s.node, s.facts).run_ms
     found = quote(shape, s.facts.prices.of(s.region), run_ms)
     if found.total is None or found.per_hour is None:
         return need, "no price list", False
     have = f"{found.total} in all, {found.per_hour} an hour"
-    return need, have, within_budget(s.demand, found)
+    return need, have, within_budget(s.scheduling_class, found)
 
 
-def within_budget(demand: Demand, price: Quote) -> bool:
+def within_budget(scheduling_class: SchedulingClass, price: Quote) -> bool:
     """Whether a region with this quote is worth starting in.
 
     The ledger enforces the total while the task runs. Here it excludes a region only if the user's
@@ -173,8 +179,14 @@ def within_budget(demand: Demand, price: Quote) -> bool:
     """
     if price.total is None or price.per_hour is None:
         return False
-    cost = price.total if demand.work.source == "estimate" else Money(price.total.currency, 0)
-    return _covers(demand.total, cost) and _covers(demand.per_hour, price.per_hour)
+    cost = (
+        price.total
+        if scheduling_class.work.source == "estimate"
+        else Money(price.total.currency, 0)
+    )
+    return _covers(scheduling_class.total, cost) and _covers(
+        scheduling_class.per_hour, price.per_hour
+    )
 
 
 def _covers(bound: Money | None, price: Money) -> bool:
@@ -185,16 +197,16 @@ def _covers(bound: Money | None, price: Money) -> bool:
 
 
 def _deadline(s: Subject) -> tuple[str, str, bool]:
-    deadline_ms = s.demand.deadline_ms
+    deadline_ms = s.scheduling_class.deadline_ms
     if not deadline_ms:
         return "any", "-", True
     ends_ms = closes_ms(s.member.summary)
-    ahead = expected(s.demand, s.region, s.node, s.facts, ends_ms)
+    ahead = expected(s.scheduling_class, s.region, s.node, s.facts, ends_ms)
     have = format_millis(round(ahead.total_ms(0.0)))
-    if s.demand.work.is_guess:
+    if s.scheduling_class.work.is_guess:
         have += " (assumed)"
     need = f"success within {format_millis(deadline_ms)}"
-    return need, have, in_time(s.demand, ahead)
+    return need, have, in_time(s.scheduling_class, ahead)
 
 
 FILTERS: tuple[Filter, ...] = (

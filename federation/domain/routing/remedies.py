@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from federation.domain.fleet import Member
 from federation.domain.routing import fitting
-from federation.domain.routing.demand import Demand
+from federation.domain.routing.demand import SchedulingClass
 from federation.domain.routing.filters import NOT_ADMITTED, SUPPOSED_DOWN, UNMEASURED
 from federation.domain.routing.known.lent import left_units
 from federation.domain.routing.mismatch import capability_remedy
@@ -40,7 +40,7 @@ _ORDER = (
 
 
 def remedy_for(
-    demand: Demand,
+    scheduling_class: SchedulingClass,
     verdicts: Sequence[Verdict],
     members: Mapping[str, Member],
     guests: Mapping[str, Collection[str]],
@@ -53,21 +53,23 @@ def remedy_for(
     if best.feasible:
         if NO_OFFER in best.assumed:
             return f"{best.region} can run it, but did not say in time when it could start."
-        if _lends_no_more(demand, best, members.get(best.region)):
+        if _lends_no_more(scheduling_class, best, members.get(best.region)):
             owner = f"The owner of {best.region} lends too little now: it starts when"
             if guests.get(best.region):
                 return f"{owner} a guest there ends, or more is lent."
             return f"{owner} more is lent, or if it asks for less."
-        return _when_full(demand, best, classes)
+        return _when_full(scheduling_class, best, classes)
     failed = {check.name: check for check in best.checks if not check.holds}
     if "residency" in failed:  # of the nearest, so of all
-        return _residency(demand, failed["residency"])
+        return _residency(scheduling_class, failed["residency"])
     member = members[best.region]
     if member.state in _GONE:
         return f"{best.region} is no longer a member, and no other region may run the task."
     if "reachable" in failed and not classes:
         failed.pop("capability", None)  # its nodes are unknown
-    told = [_sentence(failed[name], best, demand, member) for name in _ORDER if name in failed]
+    told = [
+        _sentence(failed[name], best, scheduling_class, member) for name in _ORDER if name in failed
+    ]
     return f"{best.region} is nearest. {' '.join(told)}"
 
 
@@ -77,9 +79,9 @@ def _hardness(v: Verdict, member: Member) -> tuple[int, ...]:
     return "residency" in failed, member.state in _GONE, "placement" in failed, len(failed)
 
 
-def _residency(demand: Demand, check: Check) -> str:
+def _residency(scheduling_class: SchedulingClass, check: Check) -> str:
     remedy = f"No connected region is where the task may be ({check.need}): it waits for one."
-    if demand.want.sources:
+    if scheduling_class.want.sources:
         remedy += " A transfer rule may need `residency.transfer_basis`: see `intertie policy get`."
     return remedy
 
@@ -88,13 +90,13 @@ def _classes(member: Member | None) -> tuple[NodeClass, ...]:
     return member.summary.classes if member is not None and member.summary is not None else ()
 
 
-def _lends_no_more(demand: Demand, v: Verdict, member: Member | None) -> bool:
+def _lends_no_more(scheduling_class: SchedulingClass, v: Verdict, member: Member | None) -> bool:
     terms = member.summary.lending if member is not None and member.summary is not None else None
-    return terms is not None and left_units(demand.shapes[max(v.variant, 0)], terms) < 1
+    return terms is not None and left_units(scheduling_class.shapes[max(v.variant, 0)], terms) < 1
 
 
-def _when_full(demand: Demand, v: Verdict, classes: Sequence[NodeClass]) -> str:
-    shape = demand.shapes[max(v.variant, 0)]
+def _when_full(scheduling_class: SchedulingClass, v: Verdict, classes: Sequence[NodeClass]) -> str:
+    shape = scheduling_class.shapes[max(v.variant, 0)]
     if shape.nodes > 1:
         return (
             f"It starts when {shape.nodes} nodes of {v.region} have enough free at the same time."
@@ -136,56 +138,59 @@ def _nearer(have: str, v: Verdict, bound: Latency) -> str:
     return f"Set {' and '.join(changes)}."
 
 
-def _dearer(check: Check, v: Verdict, demand: Demand) -> str:
+def _dearer(check: Check, v: Verdict, scheduling_class: SchedulingClass) -> str:
     if v.cost is None or v.per_hour is None:
         return f"{v.region} has no price list to check a budget against: remove `budget`."
     changes = []
-    limits = (("per_hour", demand.per_hour, v.per_hour), ("total", demand.total, v.cost))
+    limits = (
+        ("per_hour", scheduling_class.per_hour, v.per_hour),
+        ("total", scheduling_class.total, v.cost),
+    )
     for field, limit, price in limits:
         if limit is not None and limit.currency != price.currency:
             return f"{v.region} quotes {check.have}: give the budget in that currency."
-        applies = field == "per_hour" or demand.work.source == "estimate"
+        applies = field == "per_hour" or scheduling_class.work.source == "estimate"
         if applies and limit is not None and limit.total_nanos < price.total_nanos:
             changes.append(f"Raise `budget.{field}` above {price}.")
     return " ".join(changes)
 
 
-def _placement(demand: Demand, region: str) -> str:
-    if region in demand.excluded:
+def _placement(scheduling_class: SchedulingClass, region: str) -> str:
+    if region in scheduling_class.excluded:
         return f"It was refused or failed at {region}; if that is fixed: intertie task retry."
-    if region in demand.never:
-        also = " and add it to `placement.only`" if demand.only else ""
+    if region in scheduling_class.never:
+        also = " and add it to `placement.only`" if scheduling_class.only else ""
         return f"Remove {region} from `placement.never`{also}."
     return f"Add {region} to `placement.only`."
 
 
-def _lending(check: Check, demand: Demand, member: Member) -> str:
+def _lending(check: Check, scheduling_class: SchedulingClass, member: Member) -> str:
     refusal = f"The owner of {member.hello.region} {check.have}"
     terms = member.summary.lending if member.summary is not None else None
     assert terms is not None, "a region without terms lends to all"
     if not terms.open:
         return f"{refusal}: ask it, or wait."
-    if terms.longest_run_ms and not 0 < demand.timeout_ms <= terms.longest_run_ms:
+    if terms.longest_run_ms and not 0 < scheduling_class.timeout_ms <= terms.longest_run_ms:
         return f"{refusal}. Set `run.timeout: {format_millis(terms.longest_run_ms)}` or less."
     return f"{refusal}: change the task to match, or ask the owner to lend on other terms."
 
 
-def _sentence(check: Check, v: Verdict, demand: Demand, member: Member) -> str:
+def _sentence(check: Check, v: Verdict, scheduling_class: SchedulingClass, member: Member) -> str:
     """What to change, or whom to ask, about one filter that fails."""
     assert not check.holds, "nothing is to be changed about what holds"
     region = v.region
     match check.name:
         case "placement":
-            return _placement(demand, region)
+            return _placement(scheduling_class, region)
         case "lending":
-            return _lending(check, demand, member)
+            return _lending(check, scheduling_class, member)
         case "data":
             return f"Give the data a `uri`, or copy it to {region}."
         case "latency":
-            assert demand.latency is not None, "a bound that fails is there"
-            return _nearer(check.have, v, demand.latency)
+            assert scheduling_class.latency is not None, "a bound that fails is there"
+            return _nearer(check.have, v, scheduling_class.latency)
         case "budget":
-            return _dearer(check, v, demand)
+            return _dearer(check, v, scheduling_class)
         case "deadline":
             return f"{region} needs {check.have}: set `tolerance.deadline` above that."
         case "reachable":
@@ -196,4 +201,4 @@ def _sentence(check: Check, v: Verdict, demand: Demand, member: Member) -> str:
             return "Its operator or an administrator decides when it takes tasks again."
         case "offer":
             return f"It refuses: {check.have}."
-    return capability_remedy(demand.shapes, _classes(member), region)
+    return capability_remedy(scheduling_class.shapes, _classes(member), region)

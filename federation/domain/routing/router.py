@@ -11,7 +11,7 @@ import numpy as np
 
 from federation.domain.fleet import Fleet, Member, Timing
 from federation.domain.routing import draw, fitting
-from federation.domain.routing.demand import Classes, Demand, work_name
+from federation.domain.routing.demand import Classes, SchedulingClass, work_name
 from federation.domain.routing.expected.duration import closes_ms, expected
 from federation.domain.routing.expected.loss import lost_at, patience_ms
 from federation.domain.routing.expected.quote import Quote, quote
@@ -88,30 +88,33 @@ class Router:
             down=what_if.regions_down,
         )
 
-    def verdicts(self, demand: Demand, now: Now) -> list[Verdict]:
+    def verdicts(self, scheduling_class: SchedulingClass, now: Now) -> list[Verdict]:
         """The verdict of every region, in the order of their ids."""
         facts = self.facts(now)
-        return [verdict(demand, member, facts) for _, member in sorted(self._fleet.members.items())]
+        return [
+            verdict(scheduling_class, member, facts)
+            for _, member in sorted(self._fleet.members.items())
+        ]
 
-    def nearest(self, demand: Demand, now: Now, count: int) -> list[Verdict]:
+    def nearest(self, scheduling_class: SchedulingClass, now: Now, count: int) -> list[Verdict]:
         """The verdicts of the regions that fail the fewest filters, for telling why a class waits.
 
         A large federation is not told of one by one every time that a class finds nothing.
         """
-        found = self.set_of(demand, now)
+        found = self.set_of(scheduling_class, now)
         members, facts = self._fleet.members, self.facts(now)
         fails = zip(found.fails.tolist(), self._columns.regions, strict=False)
         order = sorted((bits.bit_count(), region) for bits, region in fails if region in members)
-        return [verdict(demand, members[region], facts) for _, region in order[:count]]
+        return [verdict(scheduling_class, members[region], facts) for _, region in order[:count]]
 
-    def set_of(self, demand: Demand, now: Now) -> CandidateSet:
+    def set_of(self, scheduling_class: SchedulingClass, now: Now) -> CandidateSet:
         """The candidate set of a class, true at this moment."""
         touched, loaded = self._fleet.take_touched()
         if touched:
             self._columns.update(self._fleet.members, touched)
         if loaded:
             self._columns.load(self._fleet.members, loaded)
-        return self.candidates.of(demand, self.facts(now))
+        return self.candidates.of(scheduling_class, self.facts(now))
 
     def places_of(self, task: Task) -> dict[str, str]:
         """Where the copies of a task's data are, as far as that is known here."""
@@ -134,15 +137,15 @@ class Router:
         ruling = may_leave(self.policy, asked, self.places.get(lies, ""), stops, day)
         return ref if ruling.allowed else None
 
-    def could_ever(self, demand: Demand, now: Now) -> bool:
+    def could_ever(self, scheduling_class: SchedulingClass, now: Now) -> bool:
         """Whether any region could run it, were it reachable and free."""
-        return bool(((self.set_of(demand, now).fails & ~BIT["reachable"]) == 0).any())
+        return bool(((self.set_of(scheduling_class, now).fails & ~BIT["reachable"]) == 0).any())
 
     # --- draws -----------------------------------------------------------------------------------
 
     def draw(
         self,
-        demand: Demand,
+        scheduling_class: SchedulingClass,
         now: Now,
         *,
         preferred: bool = False,
@@ -158,17 +161,17 @@ class Router:
             closed: regions that may not be asked now (they have no credit left).
             waited_ms: how long the task has waited that is placed first.
         """
-        found, index = self.set_of(demand, now), self._columns.index
+        found, index = self.set_of(scheduling_class, now), self._columns.index
         rows, ends = found.rows, found.ends
         seed = self._rng.getrandbits(draw.SEED_BITS)
         if not len(rows):
             return Drawn(seed, (), ())
-        factors = dict(self.rejections.factors(demand, now.boot_ns))
+        factors = dict(self.rejections.factors(scheduling_class, now.boot_ns))
         factors |= dict.fromkeys(closed, 0.0)
         if preferred:
-            wanted = self._preferred(demand, rows.tolist(), now)
+            wanted = self._preferred(scheduling_class, rows.tolist(), now)
             rows = np.array(wanted, np.int64) if wanted else rows
-        able, rows = len(rows), self.safe(demand, rows, now, waited_ms)
+        able, rows = len(rows), self.safe(scheduling_class, rows, now, waited_ms)
         spared = able - len(rows)
         if factors or rows is not found.rows:
             weight = found.weight.copy()
@@ -177,49 +180,57 @@ class Router:
                     weight[index[region]] *= factor
             rows = rows[weight[rows] > 0.0]
             ends = weight[rows].cumsum().data
-        drawn = draw.draw_cumulated(ends, seed, demand.draws)
+        drawn = draw.draw_cumulated(ends, seed, scheduling_class.draws)
         names = tuple(self.regions[rows[at]] for at in drawn)
         return Drawn(seed, names, self._kept(rows.tolist(), ends, drawn), spared)
 
-    def safe(self, demand: Demand, rows: Rows, now: Now, waited_ms: int = 0) -> Rows:
+    def safe(
+        self, scheduling_class: SchedulingClass, rows: Rows, now: Now, waited_ms: int = 0
+    ) -> Rows:
         """Those of some regions where a task may go that has waited so long: where it is hardly
         more likely to be lost than at the best of them, or no more than its wait is worth.
         """
-        chances = self.candidates.ratings.lost(demand, self.facts(now))
+        chances = self.candidates.ratings.lost(scheduling_class, self.facts(now))
         if chances is None or not len(rows):
             return rows
         more = chances[rows] - chances[rows].min()
-        safe: Rows = rows[patience_ms(more, demand.work.ms) <= waited_ms]
+        safe: Rows = rows[patience_ms(more, scheduling_class.work.ms) <= waited_ms]
         return safe
 
-    def has_preference(self, demand: Demand) -> bool:
+    def has_preference(self, scheduling_class: SchedulingClass) -> bool:
         """Whether a class tries some regions before the others."""
-        return bool(demand.prefer) or demand.objective is Objective.COST
+        return bool(scheduling_class.prefer) or scheduling_class.objective is Objective.COST
 
-    def _preferred(self, demand: Demand, rows: Sequence[int], now: Now) -> list[int]:
+    def _preferred(
+        self, scheduling_class: SchedulingClass, rows: Sequence[int], now: Now
+    ) -> list[int]:
         regions = self._columns.regions
-        if demand.prefer:
-            wanted = frozenset(demand.prefer)
+        if scheduling_class.prefer:
+            wanted = frozenset(scheduling_class.prefer)
             return [row for row in rows if regions[row] in wanted]
-        if demand.objective is not Objective.COST:
+        if scheduling_class.objective is not Objective.COST:
             return []
         facts = self.facts(now)
-        costs = {row: self._cost(demand, regions[row], facts) for row in rows}
+        costs = {row: self._cost(scheduling_class, regions[row], facts) for row in rows}
         least = min(costs.values(), default=0)
         return [row for row, cost in costs.items() if cost <= least * NEAR_CHEAPEST]
 
-    def _cost(self, demand: Demand, region: str, facts: Facts) -> int:
+    def _cost(self, scheduling_class: SchedulingClass, region: str, facts: Facts) -> int:
         summary = self._fleet.members[region].summary
         classes = summary.classes if summary is not None else ()
-        variant, node = fitting.chosen(demand.shapes, classes)
-        run_ms = expected(demand, region, node, facts).run_ms
-        return quote(demand.shapes[max(variant, 0)], facts.prices.of(region), run_ms).nanos
+        variant, node = fitting.chosen(scheduling_class.shapes, classes)
+        run_ms = expected(scheduling_class, region, node, facts).run_ms
+        return quote(
+            scheduling_class.shapes[max(variant, 0)], facts.prices.of(region), run_ms
+        ).nanos
 
-    def quoted(self, demand: Demand, region: str, variant: int, now: Now) -> Quote:
+    def quoted(
+        self, scheduling_class: SchedulingClass, region: str, variant: int, now: Now
+    ) -> Quote:
         """What a task of a class is expected to cost at a region that has it already."""
         facts = self.facts(now)
-        run_ms = expected(demand, region, None, facts).run_ms
-        return quote(demand.shapes[max(variant, 0)], facts.prices.of(region), run_ms)
+        run_ms = expected(scheduling_class, region, None, facts).run_ms
+        return quote(scheduling_class.shapes[max(variant, 0)], facts.prices.of(region), run_ms)
 
     def _kept(
         self, rows: Sequence[int], ends: Sequence[float], drawn: Sequence[int]
@@ -250,7 +261,9 @@ class Router:
 
     # --- offers ----------------------------------------------------------------------------------
 
-    def lots(self, demand: Demand, member: Member, offer: Offer, now: Now) -> list[Lot]:
+    def lots(
+        self, scheduling_class: SchedulingClass, member: Member, offer: Offer, now: Now
+    ) -> list[Lot]:
         """An offer in its two lots: what starts now, and what would wait there.
 
         A region that starts some at once tells no wait for the others: theirs is a whole run.
@@ -260,11 +273,11 @@ class Router:
         region, facts = member.hello.region, self.facts(now)
         classes = member.summary.classes if member.summary is not None else ()
         variant = max(offer.variant, 0)
-        _, node = fitting.chosen(demand.shapes[variant : variant + 1], classes)
-        ahead = expected(demand, region, node, facts, closes_ms(member.summary))
-        price = quote(demand.shapes[variant], facts.prices.of(region), ahead.run_ms)
-        over = _over(demand, price.nanos)
-        keeps = self.history.keeps(region, demand.kind, now.utc_ms)
+        _, node = fitting.chosen(scheduling_class.shapes[variant : variant + 1], classes)
+        ahead = expected(scheduling_class, region, node, facts, closes_ms(member.summary))
+        price = quote(scheduling_class.shapes[variant], facts.prices.of(region), ahead.run_ms)
+        over = _over(scheduling_class, price.nanos)
+        keeps = self.history.keeps(region, scheduling_class.kind, now.utc_ms)
         queued_ms = offer.expected_wait_ms or round(ahead.run_ms)
         parts = ((min(offer.units_now, offer.units), 0), (offer.units - offer.units_now, queued_ms))
         return [
@@ -274,8 +287,8 @@ class Router:
                 wait_ms=wait_ms,
                 expected_ms=round(ahead.total_ms(wait_ms)),
                 success=keeps.share,
-                lost=lost_at(keeps, demand),
-                miss=ahead.miss(wait_ms, demand.deadline_ms),
+                lost=lost_at(keeps, scheduling_class),
+                miss=ahead.miss(wait_ms, scheduling_class.deadline_ms),
                 cost_nanos=price.nanos,
                 over_nanos=over,
             )
@@ -297,21 +310,27 @@ class Router:
         run, spec = task.run, task.spec
         if run is None or run.outcome is None or spec is None:
             return
-        demand = self.classes.of_task(task)
-        model = self._model(run.region, demand, run.variant)
+        scheduling_class = self.classes.of_task(task)
+        model = self._model(run.region, scheduling_class, run.variant)
         name = work_name(task.project, spec.name)
         self.history.ended(run, kind=spec.kind, name=name, model=model, now_ms=now.utc_ms)
         if counts_against(run):  # so that the next run of this task is tried elsewhere first
             self.rejections.note(self.classes.of_task(task), run.region, now.boot_ns)
         self._fleet.touch(run.region)
 
-    def _model(self, region: str, demand: Demand, variant: int) -> str:
+    def _model(self, region: str, scheduling_class: SchedulingClass, variant: int) -> str:
         member = self._fleet.members.get(region)
         summary = member.summary if member is not None else None
         index = max(variant, 0)
-        if summary is None or index >= len(demand.shapes) or not demand.shapes[index].devices:
+        if (
+            summary is None
+            or index >= len(scheduling_class.shapes)
+            or not scheduling_class.shapes[index].devices
+        ):
             return ""
-        fitting_models = {c.model for c in summary.classes if fitting.fits(demand.shapes[index], c)}
+        fitting_models = {
+            c.model for c in summary.classes if fitting.fits(scheduling_class.shapes[index], c)
+        }
         return fitting_models.pop() if len(fitting_models) == 1 else ""
 
     def stats(self) -> Mapping[str, int]:
@@ -324,5 +343,9 @@ class Router:
         }
 
 
-def _over(demand: Demand, nanos: int) -> int:
-    return max(0, nanos - demand.total.total_nanos) if demand.total is not None else 0
+def _over(scheduling_class: SchedulingClass, nanos: int) -> int:
+    return (
+        max(0, nanos - scheduling_class.total.total_nanos)
+        if scheduling_class.total is not None
+        else 0
+    )

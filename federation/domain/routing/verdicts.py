@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from federation.domain.fleet import Member
 from federation.domain.routing import fitting, weights
-from federation.domain.routing.demand import Demand, bytes_to_move
+from federation.domain.routing.demand import SchedulingClass, bytes_to_move
 from federation.domain.routing.expected.duration import Expected, bandwidth_of, closes_ms, expected
 from federation.domain.routing.expected.loss import lost_at
 from federation.domain.routing.expected.quote import Quote, quote
@@ -19,20 +19,20 @@ from intertie.model.states import WaitReason
 from intertie.model.task import Verdict, Weight
 
 
-def verdict(demand: Demand, member: Member, facts: Facts) -> Verdict:
+def verdict(scheduling_class: SchedulingClass, member: Member, facts: Facts) -> Verdict:
     """All filters and factors of one region for one demand."""
     summary = member.summary
     classes = summary.classes if summary is not None else ()
-    variant, node = fitting.chosen(demand.shapes, classes)
-    subject = Subject(demand, member, facts, variant, node)
+    variant, node = fitting.chosen(scheduling_class.shapes, classes)
+    subject = Subject(scheduling_class, member, facts, variant, node)
     checks = tuple(row.check(subject) for row in FILTERS)
     failed = {check.name for check in checks if not check.holds}
     factors = _factors(subject)
-    ahead = expected(demand, subject.region, node, facts, closes_ms(summary))
+    ahead = expected(scheduling_class, subject.region, node, facts, closes_ms(summary))
     price = _quote(subject, ahead)
     known = None
-    if demand.latency is not None:
-        known = round_trip(demand.latency, subject.region, facts.latencies)
+    if scheduling_class.latency is not None:
+        known = round_trip(scheduling_class.latency, subject.region, facts.latencies)
     return Verdict(
         region=subject.region,
         feasible=not failed,
@@ -50,25 +50,25 @@ def verdict(demand: Demand, member: Member, facts: Facts) -> Verdict:
 
 
 def _quote(subject: Subject, ahead: Expected) -> Quote:
-    shape = subject.demand.shapes[max(subject.variant, 0)]
+    shape = subject.scheduling_class.shapes[max(subject.variant, 0)]
     return quote(shape, subject.facts.prices.of(subject.region), ahead.run_ms)
 
 
 def _factors(s: Subject) -> tuple[Weight, ...]:
-    demand, facts, summary = s.demand, s.facts, s.member.summary
+    scheduling_class, facts, summary = s.scheduling_class, s.facts, s.member.summary
     free = capacity = 0.0
     if s.node is not None and summary is not None:
-        shape = demand.shapes[s.variant]
+        shape = scheduling_class.shapes[s.variant]
         free = fitting.free_units(shape, summary.classes)
         if summary.lending is not None:
             free = min(free, left_units(shape, summary.lending))
         capacity = fitting.capacity_units(shape, summary.classes)
     assert capacity >= 0 <= free, "room is counted from nothing up"
-    keeps = facts.history.keeps(s.region, demand.kind, facts.now.utc_ms)
+    keeps = facts.history.keeps(s.region, scheduling_class.kind, facts.now.utc_ms)
     near, near_assumed = _near(s)
     bandwidth, pull_assumed = bandwidth_of(s.region, facts)
-    moved = bytes_to_move(demand.inputs, s.region)
-    pull = float(weights.gravity(float(moved), bandwidth, float(demand.work.ms)))
+    moved = bytes_to_move(scheduling_class.inputs, s.region)
+    pull = float(weights.gravity(float(moved), bandwidth, float(scheduling_class.work.ms)))
     health = summary.health if summary is not None else 0.0
     room = float(weights.room(free, float(s.member.inflight), capacity))
     return (
@@ -79,13 +79,13 @@ def _factors(s: Subject) -> tuple[Weight, ...]:
         Weight("health", health),
         Weight("nearness", near, near_assumed),
         Weight("gravity", pull, pull_assumed and moved > 0),
-        Weight("lost", lost_at(keeps, demand), keeps.assumed),
+        Weight("lost", lost_at(keeps, scheduling_class), keeps.assumed),
         Weight("weight", room * float(weights.factor(keeps.low, health, near, pull))),
     )
 
 
 def _near(s: Subject) -> tuple[float, bool]:
-    bound = s.demand.latency
+    bound = s.scheduling_class.latency
     if bound is None:
         return 1.0, False
     known = round_trip(bound, s.region, s.facts.latencies)

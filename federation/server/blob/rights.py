@@ -22,7 +22,7 @@ from intertie.store.pump import Pump
 MAX_REMEMBERED = 200_000
 """Rows whose age is remembered, to spare the store."""
 FRESH_PARTS = 8
-"""A row is written anew when this part of `keep_ms` has passed since it was."""
+"""A row is written again when this part of `keep_ms` has passed since it was."""
 _PAGE = 1_000
 
 _decode = decoder(BlobOwner)
@@ -64,7 +64,9 @@ class Rights:
 
     async def adopt(self) -> None:
         """Let a store that was made before there were rows have those of its live tasks, once."""
-        await self._pump.ask(lambda ticket: AdoptBlobs(ticket=ticket), ADOPTED)
+        await self._pump.ask(
+            lambda correlation_id: AdoptBlobs(correlation_id=correlation_id), ADOPTED
+        )
 
     # --- of callers ------------------------------------------------------------------------------
 
@@ -117,8 +119,10 @@ class Rights:
         return True
 
     async def _keep(self, project: str, sha256: str, size: int) -> None:
-        def make(ticket: int) -> KeepBlob:
-            return KeepBlob(ticket=ticket, project=project, sha256=sha256, size=size)
+        def make(correlation_id: int) -> KeepBlob:
+            return KeepBlob(
+                correlation_id=correlation_id, project=project, sha256=sha256, size=size
+            )
 
         owner = await self._pump.ask(make)
         assert isinstance(owner, BlobOwner), "a blob that is kept is answered with its row"
@@ -136,7 +140,9 @@ class Rights:
         if rows and not old:
             return False
         is_free = await self._pump.ask(
-            lambda ticket: ForgetBlob(ticket=ticket, sha256=sha256, projects=old)
+            lambda correlation_id: ForgetBlob(
+                correlation_id=correlation_id, sha256=sha256, projects=old
+            )
         )
         if is_free:
             for project in old:

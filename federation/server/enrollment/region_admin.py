@@ -114,9 +114,9 @@ class RegionAdminServicer(RegionServicer):
         reason, wait_ms = check_reason(request.reason), _millis("deadline", request.deadline)
         id_ = drain_id(request.request_id)
 
-        def make(ticket: int) -> CreateDrain:
+        def make(correlation_id: int) -> CreateDrain:
             return CreateDrain(
-                ticket=ticket,
+                correlation_id=correlation_id,
                 region=region,
                 id=id_,
                 reason=reason,
@@ -159,8 +159,10 @@ class RegionAdminServicer(RegionServicer):
         region, id_ = parse_drain(request.name)
         reason, actor = check_reason(request.reason), str(caller())
 
-        def make(ticket: int) -> CancelDrain:
-            return CancelDrain(ticket=ticket, region=region, id=id_, reason=reason, actor=actor)
+        def make(correlation_id: int) -> CancelDrain:
+            return CancelDrain(
+                correlation_id=correlation_id, region=region, id=id_, reason=reason, actor=actor
+            )
 
         drain = await self._core.ask(make)
         assert isinstance(drain, Drain), "a drain is answered by itself"
@@ -191,9 +193,14 @@ class RegionAdminServicer(RegionServicer):
         region, actor = parse_region(name), str(caller())
         check_reason(reason)
 
-        def make(ticket: int) -> ChangeRegion:
+        def make(correlation_id: int) -> ChangeRegion:
             return ChangeRegion(
-                ticket=ticket, region=region, to=to, reason=reason, actor=actor, for_ms=for_ms
+                correlation_id=correlation_id,
+                region=region,
+                to=to,
+                reason=reason,
+                actor=actor,
+                for_ms=for_ms,
             )
 
         record = await self._core.ask(make)

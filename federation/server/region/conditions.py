@@ -84,7 +84,7 @@ def _reach(subject: str, member: Member | None, now: Now) -> Condition:
         need=Reachability.REACHABLE.value,
         have=have,
         holds=reach is Reachability.REACHABLE,
-        runbook="A region is out of touch",
+        runbook="A region is unreachable",
     )
 
 

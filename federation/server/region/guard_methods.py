@@ -40,7 +40,9 @@ class GuardMethods:
             raise invalid("reason", f"must say how it is known, in 1 to {MAX_REASON} characters")
         actor = str(caller())
         answer = await self._pump.ask(
-            lambda ticket: AcknowledgeGuard(ticket=ticket, reason=request.reason, actor=actor)
+            lambda correlation_id: AcknowledgeGuard(
+                correlation_id=correlation_id, reason=request.reason, actor=actor
+            )
         )
         assert isinstance(answer, GuardStatus), f"a {type(answer).__name__} as answer"
         return guard_to_pb(answer)

@@ -133,8 +133,10 @@ class LinkServicer(pb_grpc.LinkServiceServicer):
     async def _admit(self, link: Link, welcome: FederationHello) -> None:
         """Let the core remember the region; it sends the welcome. Raises why it may not attach."""
 
-        def make(ticket: int) -> LinkUp:
-            return LinkUp(ticket=ticket, link=link.number, hello=link.hello, welcome=welcome)
+        def make(correlation_id: int) -> LinkUp:
+            return LinkUp(
+                correlation_id=correlation_id, link=link.number, hello=link.hello, welcome=welcome
+            )
 
         await self._pump.ask(make)
 

@@ -50,7 +50,7 @@ class AfterFailure:
         self._retrying: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def retry(self, request: pb.RetryTaskRequest, caller: Identity) -> Task:
-        """Retry a failed or parked task."""
+        """Retry a failed or held task."""
         name = TaskName.parse(request.name)
         check_request_id(request.request_id)
         if len(request.reason) > MAX_REASON:
@@ -60,9 +60,9 @@ class AfterFailure:
             raise denied(f"Only project {name.project}, which pays, may raise a task's limits.")
         digest = request_digest(request)
 
-        def make(ticket: int) -> RetryTask:
+        def make(correlation_id: int) -> RetryTask:
             return RetryTask(
-                ticket=ticket,
+                correlation_id=correlation_id,
                 id=name.id,
                 project=name.project,
                 reason=request.reason,
@@ -110,9 +110,9 @@ class AfterFailure:
             )
         digest = request_digest(request)
 
-        def make(ticket: int) -> FenceRun:
+        def make(correlation_id: int) -> FenceRun:
             return FenceRun(
-                ticket=ticket,
+                correlation_id=correlation_id,
                 id=name.id,
                 project=name.project,
                 reason=word,

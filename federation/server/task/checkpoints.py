@@ -57,7 +57,7 @@ class Checkpoints:
         """Restart the retention period of a task's checkpoint.
 
         Raises:
-            IntertieError: NOT_FOUND if there is none or it has expired; REGION_OUT_OF_TOUCH.
+            IntertieError: NOT_FOUND if there is none or it has expired; REGION_UNREACHABLE.
         """
         await self._relay.read(*_locate(task))
 

@@ -31,7 +31,7 @@ class Relay(Protocol):
     """Asks a region for bytes; the id of the question is the relay's to choose."""
 
     async def read(self, region: str, question: ReadBytes) -> Bytes:
-        """The region's answer, or the error that it tells; REGION_OUT_OF_TOUCH without a link."""
+        """The region's answer, or the error that it tells; REGION_UNREACHABLE without a link."""
         ...
 
 

@@ -119,7 +119,9 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         if what_if.policy is None:  # else the supposed one judges, and says what it lacks
             self._submissions.check_areas(spec)
         plan = await self._pump.ask(
-            lambda ticket: AskPlan(ticket=ticket, spec=spec, project=project, what_if=what_if)
+            lambda correlation_id: AskPlan(
+                correlation_id=correlation_id, spec=spec, project=project, what_if=what_if
+            )
         )
         assert isinstance(plan, Plan), "a plan is answered with a plan"
         plan = changed(plan, warnings=unknown_regions(spec, self._tasks.core.records))

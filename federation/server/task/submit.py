@@ -41,7 +41,7 @@ that one batch is read while another is written."""
 
 Question = tuple[Make, Named]
 """What to ask the core, and under which request_id."""
-_UNSERVED_ORDER = "is not served by this version"
+_UNSUPPORTED_ORDER = "is not served by this version"
 
 
 class Uploads(Protocol):
@@ -92,7 +92,7 @@ class Submissions:
         """Create one task or array; durable when it returns. The first task of an array."""
         project = parse_project(request.parent)
         if request.order:
-            raise invalid("order", _UNSERVED_ORDER, remedy="Leave it out.")
+            raise invalid("order", _UNSUPPORTED_ORDER, remedy="Leave it out.")
         asked = self._allowed(_valid(_read(request)), project)
         if request.pending_uploads and not request.validate_only:
             raise invalid("pending_uploads", "needs validate_only", remedy="Upload them first.")
@@ -125,7 +125,7 @@ class Submissions:
         """Create many; each item succeeds or fails by itself."""
         project = parse_project(request.parent)
         if request.order:
-            raise invalid("order", _UNSERVED_ORDER, remedy="Leave it out.")
+            raise invalid("order", _UNSUPPORTED_ORDER, remedy="Leave it out.")
         if not 1 <= len(request.requests) <= MAX_BATCH:
             raise error(
                 Reason.TOO_LARGE if request.requests else Reason.INVALID_FIELD,
@@ -156,9 +156,9 @@ class Submissions:
             raise invalid("reason", f"is over {MAX_REASON} characters")
         digest = request_digest(request)
 
-        def make(ticket: int) -> CancelTask:
+        def make(correlation_id: int) -> CancelTask:
             return CancelTask(
-                ticket=ticket,
+                correlation_id=correlation_id,
                 id=name.id,
                 project=name.project,
                 reason=request.reason,
@@ -280,9 +280,9 @@ class Submissions:
         else:
             ids, sha256 = (task_id(shard, uuid7()),), ""
 
-        def make(ticket: int) -> CreateTask:
+        def make(correlation_id: int) -> CreateTask:
             return CreateTask(
-                ticket=ticket,
+                correlation_id=correlation_id,
                 project=project,
                 ids=ids,
                 spec=spec,

@@ -150,7 +150,7 @@ def verify(
     """Say whether the logs are as they were written; name the first entry of each that is not.
 
     The federation and its regions tell each other where their audit logs stand: with an export of
-    the other side, --against finds out also whoever wrote all of a log anew. Exit code 1 if
+    the other side, --against finds out also whoever wrote all of a log again. Exit code 1 if
     anything is wrong.
     """
     if file is not None:

@@ -20,10 +20,10 @@ from intertie.errors import IntertieError, Reason, error
 
 def demo(
     state: Annotated[
-        Path, typer.Option("--state", help="Directory of the demo's federation; made anew.")
+        Path, typer.Option("--state", help="Directory of the demo's federation; made again.")
     ] = Path(".dev/demo"),
     examples: Annotated[
-        Path, typer.Option("--examples", help="Folder of the example tasks.")
+        Path, typer.Option("--examples", help="Directory of the example tasks.")
     ] = Path("examples"),
     keep: Annotated[
         bool, typer.Option("--keep", help="Leave the federation running at the end.")
@@ -76,7 +76,7 @@ def _plan_file(examples: Path) -> Path:
         raise error(
             Reason.NOT_FOUND,
             f"There is no {path}.",
-            remedy="Run it in a checkout of Intertie, or name the folder: --examples DIR.",
+            remedy="Run it in a checkout of Intertie, or name the directory: --examples DIR.",
         )
     return path
 

@@ -1,4 +1,6 @@
-"""The demo's tasks: the folders of `examples/`, found beside the package or named by the caller."""
+"""The demo's tasks: the directories of `examples/`, found beside the package or named by the
+caller.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -16,35 +18,35 @@ class Example:
 
     name: str
     spec: TaskSpec
-    folder: Path
+    directory: Path
     state: TaskState = TaskState.SUCCEEDED
     failure: FailureClass | None = None
     exit_code: int | None = 0
 
 
-def load_examples(folder: Path) -> Sequence[Example]:
+def load_examples(directory: Path) -> Sequence[Example]:
     """All of them."""
     return [
-        _load(folder, "digits-inference"),
-        _load(folder, "numerical"),
-        _load(folder, "ci-build"),
-        _load(folder, "memory-hog", TaskState.FAILED, FailureClass.OOM_HOST, None),
-        _load(folder, "user-error", TaskState.FAILED, FailureClass.USER, 1),
+        _load(directory, "digits-inference"),
+        _load(directory, "numerical"),
+        _load(directory, "ci-build"),
+        _load(directory, "memory-hog", TaskState.FAILED, FailureClass.OOM_HOST, None),
+        _load(directory, "user-error", TaskState.FAILED, FailureClass.USER, 1),
     ]
 
 
 def _load(
-    folder: Path,
+    directory: Path,
     name: str,
     state: TaskState = TaskState.SUCCEEDED,
     failure: FailureClass | None = None,
     exit_code: int | None = 0,
 ) -> Example:
-    path = folder / name / "task.yaml"
+    path = directory / name / "task.yaml"
     if not path.exists():
         raise error(
             Reason.NOT_FOUND,
             f"There is no {path}.",
-            remedy="Run it in a checkout of Intertie, or name the folder: --examples DIR.",
+            remedy="Run it in a checkout of Intertie, or name the directory: --examples DIR.",
         )
     return Example(name, load_spec(path), path.parent, state, failure, exit_code)

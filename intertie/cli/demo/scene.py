@@ -24,7 +24,7 @@ from intertie.sdk.pool import PoolClient
 from intertie.sdk.specfile import load_spec
 
 POLL_S = 0.2
-PATIENCE_S = 300.0
+WAIT_TIMEOUT_S = 300.0
 
 EDGE, CORE, WEST, EUROPE = "suzhou-edge", "suzhou-core", "cn-guian", "eu-frankfurt"
 """The regions of `examples/regions.toml` that the story tells of."""
@@ -48,7 +48,7 @@ class Scene:
 
     cluster: Cluster
     client: Client
-    folder: Path
+    directory: Path
     examples: Sequence[Example]
     tell: Telling
     names: dict[str, list[str]] = field(default_factory=dict)
@@ -62,7 +62,7 @@ class Scene:
 
     def file(self, name: str) -> Path:
         """Where it is."""
-        return self.folder / "placement" / f"{name}.yaml"
+        return self.directory / "placement" / f"{name}.yaml"
 
     async def plan(self, name: str) -> Plan:
         """What would happen to it now."""
@@ -98,7 +98,7 @@ class Scene:
     ) -> T:
         """Ask until it holds; DEADLINE_EXCEEDED, saying what was waited for."""
         asking = AsyncRetrying(
-            stop=stop_after_delay(PATIENCE_S),
+            stop=stop_after_delay(WAIT_TIMEOUT_S),
             wait=wait_fixed(POLL_S),
             retry=retry_if_result(lambda answer: not holds(answer)),
         )
@@ -110,7 +110,7 @@ class Scene:
             return await asking(attempt)
         except RetryError:
             raise error(
-                Reason.DEADLINE_EXCEEDED, f"The demo waited {PATIENCE_S:g} s for {what}."
+                Reason.DEADLINE_EXCEEDED, f"The demo waited {WAIT_TIMEOUT_S:g} s for {what}."
             ) from None
 
     async def until_task(self, name: str, holds: Callable[[Task], object], what: str) -> Task:
@@ -122,10 +122,10 @@ class Scene:
         return await self.until(lambda: self.plan(name), holds, what)
 
     async def ended(self, name: str) -> Task:
-        """The task once nothing more happens to it by itself: it is final, or parked."""
+        """The task once nothing more happens to it by itself: it is final, or held."""
 
         def is_over(task: Task) -> bool:
-            return task.is_final or task.state is TaskState.PARKED
+            return task.is_final or task.state is TaskState.HELD
 
         return await self.until_task(name, is_over, f"the end of {name}")
 

@@ -14,15 +14,15 @@ from intertie.cli.dev.cluster import Cluster
 from intertie.sdk.client import Client
 
 
-async def tell_the_story(cluster: Cluster, folder: Path, tell: Telling) -> None:
+async def tell_the_story(cluster: Cluster, directory: Path, tell: Telling) -> None:
     """All chapters over a federation that runs already, with the west still away.
 
     Raises:
         IntertieError: a claim does not hold, or a wait has found its end.
     """
-    examples = load_examples(folder)
+    examples = load_examples(directory)
     async with Client.from_context("dev", config=cluster.layout.context_file) as client:
-        scene = Scene(cluster, client, folder, examples, tell)
+        scene = Scene(cluster, client, directory, examples, tell)
         await places.show_regions(scene)
         await places.law(scene)
         await room.spill(scene)

@@ -188,14 +188,14 @@ class Cluster:
             self.layout.save(after)
 
     def kill(self, name: str) -> None:
-        """End one process as a crash does; of an agent the keeper too, and so its tasks."""
+        """End one process as a crash does; of an agent the supervisor too, and so its tasks."""
         self._end(name, kill=True)
 
     def _end(self, name: str, *, kill: bool = False) -> None:
-        keepers = self._keepers(name)
+        supervisors = self._supervisors(name)
         if not kill:
             self.processes.stop(name)
-        for pid in keepers:
+        for pid in supervisors:
             with contextlib.suppress(ProcessLookupError):  # it was ending already
                 os.kill(pid, signal.SIGKILL if kill else signal.SIGTERM)
         if kill:
@@ -279,8 +279,8 @@ class Cluster:
             self._tell(f"stopping {name}")
             self._end(name)
 
-    def _keepers(self, name: str) -> list[int]:
-        return keeper_pids(self.layout.process(name)) if name in self.description.agents else []
+    def _supervisors(self, name: str) -> list[int]:
+        return supervisor_pids(self.layout.process(name)) if name in self.description.agents else []
 
     def _argv(self, name: str) -> list[str]:
         python = interpreter()
@@ -324,12 +324,13 @@ def _kind(description: Description) -> str:
     return postgres.NAME if description.postgres else "sqlite"
 
 
-def keeper_pids(state: Path) -> list[int]:
-    """The keepers that an agent started, known by their command line, wherever their folder is now.
+def supervisor_pids(state: Path) -> list[int]:
+    """The supervisors that an agent started, known by their command line, wherever their directory
+    is now.
 
     Above each stands its guard, with the same command line. It ends by itself, and must end last.
     """
-    mark = b"\0%b\0--cgroup\0" % os.fsencode(state / "keeper")
+    mark = b"\0%b\0--cgroup\0" % os.fsencode(state / "supervisor")
     parents = {}
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):

@@ -26,7 +26,7 @@ State = Annotated[
     typer.Option(
         "--state",
         envvar="INTERTIE_DEV_STATE",
-        help="Directory that holds everything; delete it when all is down to begin anew.",
+        help="Directory that holds everything; delete it when all is down to begin again.",
     ),
 ]
 DEFAULT_STATE = Path(".dev")
@@ -138,7 +138,7 @@ def kill(
         bool, typer.Option("--whole", help="Of a region: its agents and their tasks too.")
     ] = False,
 ) -> None:
-    """End one process as a crash does; of an agent its keeper and its tasks too."""
+    """End one process as a crash does; of an agent its supervisor and its tasks too."""
     cluster = Cluster(state)
     if whole:
         cluster.stop_region(name, kill=True)

@@ -60,7 +60,7 @@ def federation(
         "region_prices": _region_prices(layout, description),
         **_federation_enrollment(layout, description, name),
         "timing": {
-            "beat": "1s",
+            "heartbeat": "1s",
             "lease": "20s",
             "unknown_after": "3s",
             "summary_max_age": "10s",
@@ -114,7 +114,7 @@ def region(layout: Layout, description: Description, name: str) -> dict[str, Tab
         },
         "timing": {
             "agent_lease": "10s",
-            "beat": "1s",
+            "heartbeat": "1s",
             "kill": "2s",
             "notice": "2s",
             "unknown_after": "3s",
@@ -229,7 +229,7 @@ def why_one_user() -> str:
 
 
 def closed_to_others(program: Path) -> Path | None:
-    """The program or the folder above it that only its owner may enter, if there is one."""
+    """The program or the directory above it that only its owner may enter, if there is one."""
     steps = (program, *program.parents)
     return next((step for step in steps if not step.stat().st_mode & stat.S_IXOTH), None)
 

@@ -31,7 +31,7 @@ REPLICA = "fed-1"
 
 @dataclass(frozen=True, slots=True)
 class Person:
-    """Whose identity it is: the folder's name and the SPIFFE ID; `authority` names the CA."""
+    """Whose identity it is: the directory's name and the SPIFFE ID; `authority` names the CA."""
 
     name: str
     spiffe_id: str
@@ -72,7 +72,7 @@ def replica_id(process: str) -> str:
 
 
 def operator(process: str) -> str:
-    """The folder of the identity of a region's operator."""
+    """The directory of the identity of a region's operator."""
     return "operator" if process == "region" else f"operator-{process}"
 
 

@@ -1,8 +1,8 @@
 """How a region that the plan keeps for later joins a running development federation, by tokens.
 
 The same steps that `intertie token create`, `intertie join` and `intertie region approve` take on
-real hosts, by whoever takes them there. Everything lies in one folder of the region. Must not start
-processes.
+real hosts, by whoever takes them there. Everything lies in one directory of the region. Must not
+start processes.
 """
 
 import asyncio
@@ -38,14 +38,14 @@ async def ask_to_join(layout: Layout, description: Description, region: Region) 
         IntertieError: JOIN_REJECTED; JOIN_TOKEN_INVALID if it is too old: the next call has
             another.
     """
-    folder = layout.joined(region.id)
+    directory = layout.joined(region.id)
     token = await _token_of_region(layout, region)
     try:
         async with await _owner(description, token) as joiner:
-            await join_region(joiner, _plan(folder, region), _unsaid)
+            await join_region(joiner, _plan(directory, region), _unsaid)
     except IntertieError as problem:
         if problem.reason is Reason.JOIN_TOKEN_INVALID:
-            (folder / TOKEN).unlink()
+            (directory / TOKEN).unlink()
         raise
     return is_certified(layout, region)
 
@@ -102,13 +102,13 @@ def _admin(layout: Layout) -> AdminClient:
     return AdminClient(load_contexts(layout.context_file).get(ADMIN).federation())
 
 
-def _plan(folder: Path, region: Region) -> RegionPlan:
+def _plan(directory: Path, region: Region) -> RegionPlan:
     return RegionPlan(
-        directory=folder,
+        directory=directory,
         jurisdiction=region.jurisdiction,
         hosts=(HOST,),
         listen=f"127.0.0.1:{region.ports.grpc}",
         join_listen=f"127.0.0.1:{region.join}",
         wait=False,
-        contexts=folder / "context.toml",
+        contexts=directory / "context.toml",
     )

@@ -181,7 +181,7 @@ class Description:
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """The folders below a state directory."""
+    """The directories below a state directory."""
 
     root: Path
 
@@ -244,7 +244,7 @@ class Layout:
         return self.root / "ca" / region
 
     def process(self, name: str) -> Path:
-        """The folder of one process: state, configuration, log."""
+        """The directory of one process: state, configuration, log."""
         return self.root / name
 
     @property
@@ -257,7 +257,7 @@ class Layout:
         return self.identities / name
 
     def joined(self, region: str) -> Path:
-        """What a region was given that joined by a token: CA, identities, a folder per agent."""
+        """What a region was given that joined by a token: CA, identities, a directory per agent."""
         return self.root / "joined" / region
 
     def config(self, name: str) -> Path:

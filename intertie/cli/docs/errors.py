@@ -25,7 +25,7 @@ EXITS = {
     Exit.CONFLICT: "in conflict with what is there",
     Exit.TASK_FAILED: "with `--wait`: the task failed",
     Exit.TASK_CANCELLED: "with `--wait`: the task was cancelled",
-    Exit.TASK_PARKED: "with `--wait`: the task is parked, a person must decide",
+    Exit.TASK_HELD: "with `--wait`: the task is held, a person must decide",
     Exit.TASK_TIMED_OUT: "with `--wait`: the task was over its time limit",
 }
 

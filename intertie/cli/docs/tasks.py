@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from intertie.model.validate.unserved import UNSERVED
+from intertie.model.validate.unsupported import UNSUPPORTED
 from intertie.sdk.taskschema import task_schema
 
 EXAMPLE = """name: digits-training
@@ -57,7 +57,7 @@ first rank's node that the region chose; `PET_*` tell torchrun the same, so that
 train.py]` needs no options. The outputs of all ranks are kept ([files.md](files.md)).
 On the next attempt, each rank finds the checkpoint files of all ranks
 ([checkpoints.md](checkpoints.md)). When one rank fails or loses its node the others get SIGTERM
-and the grace period; the task ends as that rank did, or starts anew with all its ranks. `intertie
+and the grace period; the task ends as that rank did, or starts again with all its ranks. `intertie
 task logs --rank 1` prints what a rank wrote.
 """
 
@@ -112,9 +112,9 @@ def _rows(definition: Mapping[str, Any], path: str) -> Iterator[str]:
 def _meaning(field: Mapping[str, Any], full: str) -> str:
     told: str = field["description"]
     prefix = full.split(".")[0]
-    for unserved in (full, prefix):
-        if unserved in UNSERVED and "enum" not in field:
-            return f"{told} *Not served yet.* {UNSERVED[unserved][1]}"
+    for unsupported in (full, prefix):
+        if unsupported in UNSUPPORTED and "enum" not in field:
+            return f"{told} *Not served yet.* {UNSUPPORTED[unsupported][1]}"
     return told
 
 

@@ -25,9 +25,9 @@ class Wish:
     node: str
     directory: Path | None = None
 
-    def csr_pem(self, *folders: str) -> bytes:
+    def csr_pem(self, *directories: str) -> bytes:
         """A request with the key that is there, if there is one."""
-        path = self.directory.joinpath(*folders) if self.directory is not None else None
+        path = self.directory.joinpath(*directories) if self.directory is not None else None
         if path is None or not path.exists():
             return b""
         return create_csr(key_at(path)[0])

@@ -167,13 +167,13 @@ def issue_identities(directory: Path, ca: Authority, hosts: Sequence[str]) -> No
         "identity": f"spiffe://{ca.trust_domain}/scheduler",
         "operator": f"spiffe://{ca.trust_domain}/operator/{OPERATOR}",
     }
-    for folder, subject in subjects.items():
+    for subdirectory, subject in subjects.items():
         spiffe_id = parse(subject, ca.federation)
         key = new_key()
         dialled = tuple(hosts) if spiffe_id.role in SERVING_ROLES else ()
         now = SystemClock().now()
         issued = issue(ca, spiffe_id, key.public_key(), now, hosts=dialled)
-        write_identity(directory / folder, key, issued)
+        write_identity(directory / subdirectory, key, issued)
 
 
 def _write_context(plan: RegionPlan, region: str, access: FederationAccess) -> list[str]:

@@ -28,7 +28,7 @@ app.command("check-receipt")(check_receipt)
 @app.command("pull")
 def pull_(
     ctx: typer.Context,
-    folder: Annotated[Path, typer.Argument(metavar="DIR", help="Where the logs are kept.")],
+    directory: Annotated[Path, typer.Argument(metavar="DIR", help="Where the logs are kept.")],
     origin: Annotated[str, typer.Option("--origin", help="Only this log.")] = "",
     policy: Annotated[
         Path | None, typer.Option("--policy", metavar="TRUST", help="The trust file to believe.")
@@ -38,18 +38,18 @@ def pull_(
     """Pull what is new of every log that you may read, checking it against its cosigned root.
 
     The grants that records cite are fetched too. The trust file is DIR/trust.policy or --policy,
-    the grant keys are DIR/grant.keys; in a new folder the federation's are taken, so compare their
-    fingerprints (intertie metering trust) with what the operators tell you.
+    the grant keys are DIR/grant.keys; in a new directory the federation's are taken, so compare
+    their fingerprints (intertie metering trust) with what the operators tell you.
     """
     came = 0
 
     async def work() -> list[Pulled]:
         nonlocal came
         async with open_client(ctx) as client:
-            trust = await _trust(client, folder, policy)
+            trust = await _trust(client, directory, policy)
             origins = [origin] if origin else await _origins(client)
-            found = [await _pull(client, folder, name, trust) for name in origins]
-            came = await _fetch(client, folder, origins)
+            found = [await _pull(client, directory, name, trust) for name in origins]
+            came = await _fetch(client, directory, origins)
             return found
 
     pulled = run(work())
@@ -66,8 +66,8 @@ def pull_(
         lines(["", f"grants pulled: {came}"])
 
 
-async def _trust(client: Client, folder: Path, policy: Path | None) -> Trust:
-    kept = folder / TRUST
+async def _trust(client: Client, directory: Path, policy: Path | None) -> Trust:
+    kept = directory / TRUST
     if policy is not None:
         data = read_file(policy)
     elif kept.exists():
@@ -76,19 +76,19 @@ async def _trust(client: Client, folder: Path, policy: Path | None) -> Trust:
         data = await client.metering.trust_file()
         notice(f"notice: {kept} is the federation's own word; compare its fingerprints.")
     trust = parse_trust(data.decode("utf-8", "replace"))
-    make_private_directory(folder)
+    make_private_directory(directory)
     write_private(kept, data)
     return trust
 
 
-async def _fetch(client: Client, folder: Path, origins: Sequence[str]) -> int:
-    """Fetch the missing grants, and the keys that sign them if the folder is new."""
-    kept = folder / KEYS
+async def _fetch(client: Client, directory: Path, origins: Sequence[str]) -> int:
+    """Fetch the missing grants, and the keys that sign them if the directory is new."""
+    kept = directory / KEYS
     if not kept.exists():
         write_private(kept, await client.metering.grant_keys())
         notice(f"notice: {kept} is the federation's own word; compare its fingerprints.")
-    logs = [LogDirectory(folder, origin) for origin in origins]
-    return await fetch_grants(client.metering, folder, logs)
+    logs = [LogDirectory(directory, origin) for origin in origins]
+    return await fetch_grants(client.metering, directory, logs)
 
 
 async def _origins(client: Client) -> list[str]:
@@ -103,8 +103,8 @@ async def _origins(client: Client) -> list[str]:
     return found
 
 
-async def _pull(client: Client, folder: Path, origin: str, trust: Trust) -> Pulled:
-    log = LogDirectory(folder, origin)
+async def _pull(client: Client, directory: Path, origin: str, trust: Trust) -> Pulled:
+    log = LogDirectory(directory, origin)
     cursor = log.cursor()
     log.begin(cursor)
     told = 0

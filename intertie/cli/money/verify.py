@@ -53,7 +53,7 @@ class Verified:
 
 
 def verify(
-    folder: Annotated[Path, typer.Argument(metavar="DIR", help="A pulled folder.")],
+    directory: Annotated[Path, typer.Argument(metavar="DIR", help="A pulled directory.")],
     policy: Policy,
     max_age: Annotated[
         str, typer.Option("--max-age", help="The checkpoint must be younger: 2h, for instance.")
@@ -68,11 +68,11 @@ def verify(
 ) -> None:
     """Verify pulled logs offline: signatures, completeness, every record, and caps by its grant."""
     trust = _trust(policy)
-    grants = _grants(folder, grant_keys)
+    grants = _grants(directory, grant_keys)
     freshness = None
     if max_age:
         freshness = Freshness(SystemClock().now().utc_ms, parse_millis(max_age, "--max-age"))
-    verified = [Verified(log, _verify(log, trust, grants, freshness)) for log in logs_in(folder)]
+    verified = [Verified(log, _verify(log, trust, grants, freshness)) for log in logs_in(directory)]
     ok = all(found.report.ok for found in verified)
     if output in (Format.JSON, Format.YAML):
         logs = [_json(found) for found in verified]
@@ -89,10 +89,10 @@ def _trust(policy: Path) -> Trust:
     return parse_trust(read_file(policy).decode("utf-8", "replace"))
 
 
-def _grants(folder: Path, keys: Path | None) -> dict[str, Observation]:
+def _grants(directory: Path, keys: Path | None) -> dict[str, Observation]:
     """Load the grants. Without keys there are none, so every billable record is a finding."""
-    path = keys or folder / KEYS
-    return load_grants(folder, read_keys(path)) if keys or path.exists() else {}
+    path = keys or directory / KEYS
+    return load_grants(directory, read_keys(path)) if keys or path.exists() else {}
 
 
 def _verify(

@@ -72,8 +72,8 @@ _CHANGES: View[PolicyChange] = View(
 
 _RUNS = {
     OnDeny.KEEP: "goes on to its end",
-    OnDeny.MOVE: "is stopped with notice and routed anew",
-    OnDeny.STOP: "is stopped at once and routed anew",
+    OnDeny.MOVE: "is stopped with notice and routed again",
+    OnDeny.STOP: "is stopped at once and routed again",
 }
 
 

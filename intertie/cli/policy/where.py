@@ -66,8 +66,8 @@ def residency(
     trust: Annotated[
         Path, typer.Option("--policy", metavar="TRUST", help="The trust file that you believe.")
     ],
-    folder: Annotated[
-        Path | None, typer.Option("--dir", metavar="DIR", help="A pulled folder of logs.")
+    directory: Annotated[
+        Path | None, typer.Option("--dir", metavar="DIR", help="A pulled directory of logs.")
     ] = None,
     receipts: Annotated[
         list[Path] | None, typer.Option("--receipt", metavar="FILE", help="Repeatable.")
@@ -78,15 +78,15 @@ def residency(
 
     1 if a log does not verify, if a billed run has no placement, or if nothing is proved.
     """
-    if folder is None and not receipts:
-        told = "Give a pulled folder (--dir) or receipts (--receipt)."
+    if directory is None and not receipts:
+        told = "Give a pulled directory (--dir) or receipts (--receipt)."
         raise error(Reason.INVALID_FIELD, told)
     believed = parse_trust(read_file(trust).decode("utf-8", "replace"))
     id_ = task_id.rpartition("/")[2]
     placed: list[Placed] = []
     unproved: set[str] = set()
     is_sound = True
-    for log in logs_in(folder) if folder is not None else ():
+    for log in logs_in(directory) if directory is not None else ():
         fault = _fault(log, believed)
         if fault:
             is_sound = False

@@ -60,7 +60,7 @@ def remove_node(
     reason: Annotated[str, typer.Option("--reason", help="How it is known, for the record.")],
     dead: Annotated[
         bool,
-        typer.Option("--it-is-dead", help="The machine is off, or was started anew; required."),
+        typer.Option("--it-is-dead", help="The machine is off, or was started again; required."),
     ] = False,
 ) -> None:
     """Declare that a node is dead, so that what ran there may run elsewhere.
@@ -71,7 +71,7 @@ def remove_node(
         raise invalid(
             "--it-is-dead",
             "is missing",
-            remedy="Switch the machine off, or start it anew, and say so with --it-is-dead.",
+            remedy="Switch the machine off, or start it again, and say so with --it-is-dead.",
         )
 
     async def ask() -> int:

@@ -90,19 +90,21 @@ def _become(module: str, config: Path, settings: Sequence[str], *, check: bool) 
 
 @agent.command()
 def doctor(
-    folder: Annotated[Path, typer.Option("--dir", help="The disk that tasks would use.")] = Path(),
+    directory: Annotated[
+        Path, typer.Option("--dir", help="The disk that tasks would use.")
+    ] = Path(),
     output: Output = Format.TABLE,
 ) -> None:
     """Probe this machine as an agent would, and say how each value was found."""
-    probes = _probe(folder)
+    probes = _probe(directory)
     if output in (Format.JSON, Format.YAML):
         structured(probes, output)
     else:
         facts([(name, _told(probe, wide=output is Format.WIDE)) for name, probe in probes.items()])
 
 
-def _probe(folder: Path) -> dict[str, Any]:
-    command = [sys.executable, "-m", "edge_agent.adapters.probes", str(folder)]
+def _probe(directory: Path) -> dict[str, Any]:
+    command = [sys.executable, "-m", "edge_agent.adapters.probes", str(directory)]
     try:
         done = subprocess.run(command, capture_output=True, check=False, timeout=PROBE_S)
     except subprocess.TimeoutExpired:

@@ -33,7 +33,7 @@ def retry(
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Restart a failed, timed-out or parked task from its checkpoint, with all its attempts.
+    """Restart a failed, timed-out or held task from its checkpoint, with all its attempts.
 
     For a pending task that is excluded from a region, lift all exclusions. With --wait, exit as
     `submit --wait` does.

@@ -14,7 +14,7 @@ _CODES: Mapping[TaskState, int] = {
     TaskState.SUCCEEDED: Exit.OK,
     TaskState.FAILED: Exit.TASK_FAILED,
     TaskState.CANCELLED: Exit.TASK_CANCELLED,
-    TaskState.PARKED: Exit.TASK_PARKED,
+    TaskState.HELD: Exit.TASK_HELD,
 }
 _SIGNALLED = 128
 _MAX_EXCERPTS = 3
@@ -96,7 +96,7 @@ async def wait_for(
 
 def has_failed(task: Task) -> bool:
     """Return whether a task failed, or is held after repeated failures."""
-    return task.state in (TaskState.FAILED, TaskState.PARKED)
+    return task.state in (TaskState.FAILED, TaskState.HELD)
 
 
 def goes_on(names: Sequence[str]) -> str:

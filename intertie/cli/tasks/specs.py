@@ -24,7 +24,7 @@ Changes = Annotated[
 
 @dataclass(frozen=True, slots=True)
 class Given:
-    """A spec and the folder that its paths are relative to."""
+    """A spec and the directory that its paths are relative to."""
 
     spec: TaskSpec
     base: Path

@@ -80,7 +80,7 @@ def submit(
 ) -> None:
     """Submit a task.
 
-    With --wait the exit code is 0 if it succeeded, 10 failed, 11 cancelled, 12 parked, 13 over its
+    With --wait the exit code is 0 if it succeeded, 10 failed, 11 cancelled, 12 held, 13 over its
     time. Ctrl-C leaves it running.
     """
     if validate_only:

@@ -41,8 +41,8 @@ def _node(task: Task) -> str:
 
 
 def _failed(task: Task) -> str:
-    """What failed where, of a parked task."""
-    failures = task.parked.failures if task.parked else ()
+    """What failed where, of a held task."""
+    failures = task.held.failures if task.held else ()
     return "; ".join(
         f"run {f.run} at {f.region}/{f.node}: {f.signature or f.outcome}" for f in failures
     )
@@ -89,7 +89,7 @@ TASK: View[Task] = View(
         Column("attempts", lambda task: str(task.attempts)),
         Column("excluded", lambda task: ", ".join(task.excluded)),
         Column("failed", _failed),
-        Column("would help", lambda task: task.parked.remedy if task.parked else ""),
+        Column("would help", lambda task: task.held.remedy if task.held else ""),
         Column("checkpoint", _checkpoint),
         Column("created", lambda task: instant(task.created_ms)),
         Column("updated", lambda task: instant(task.updated_ms)),

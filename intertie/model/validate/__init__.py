@@ -13,7 +13,7 @@ from intertie.model.validate.resources import check_resources
 from intertie.model.validate.run import check_run
 from intertie.model.validate.shapes import shape, shapes
 from intertie.model.validate.task import check_task
-from intertie.model.validate.unserved import check_unserved
+from intertie.model.validate.unsupported import check_unsupported
 from intertie.model.validate.violations import Violations
 
 __all__ = ["shape", "shapes", "validate", "with_defaults"]
@@ -36,5 +36,5 @@ def validate(spec: TaskSpec, *, packed: bool = True) -> None:
     check_data(spec, found, packed=packed)
     check_resources(spec, found)
     check_places(spec, found)
-    check_unserved(spec, found)
+    check_unsupported(spec, found)
     found.raise_if_any()

@@ -11,7 +11,7 @@ MAX_ENV_VARIABLE_BYTES = 128 << 10
 
 MAX_ARGUMENTS = 16_000
 MAX_ENV_VARIABLES = 3_800
-"""Both below what a keeper takes: region and agent add their own."""
+"""Both below what a supervisor takes: region and agent add their own."""
 
 MAX_SPEC_BYTES = 2 << 20
 """All of a spec as canonical bytes: it has to fit into a message of each link, beside others."""

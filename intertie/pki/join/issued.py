@@ -61,7 +61,7 @@ def check_free(
 def renewal(
     before: Issuance | None, caller: Identity, key_sha256: str, now_ms: int
 ) -> Issuance | None:
-    """Whether the caller may renew: None = issue anew, else the answer that was lost.
+    """Whether the caller may renew: None = issue again, else the answer that was lost.
 
     Raises:
         IntertieError: PERMISSION_DENIED; RATE_LIMITED if it was renewed a moment ago.

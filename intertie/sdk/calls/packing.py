@@ -1,4 +1,4 @@
-"""From a task file's folder to a spec that any machine can run: digests instead of paths.
+"""From a task file's directory to a spec that any machine can run: digests instead of paths.
 
 `run.workdir` becomes the list of its files; each of `run.files` that has no digest yet, and data
 with a `file:` URI, are read from beside the task file. Reads files, uploads nothing.
@@ -30,7 +30,7 @@ def pack(spec: TaskSpec, base: Path) -> Packed:
 
     Args:
         spec: as written.
-        base: the folder that `run.workdir` and `run.files` are relative to.
+        base: the directory that `run.workdir` and `run.files` are relative to.
 
     Raises:
         CallerError: a file that is not there or may not be packed, or a spec that is too large.

@@ -1,7 +1,7 @@
 """Watching tasks: no change is missed, whatever breaks in between.
 
 Every response says where to go on. A stream that ends is opened again from there; a token that the
-server no longer takes (its store was restored) starts anew from the present states.
+server no longer takes (its store was restored) starts again from the present states.
 """
 
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
@@ -77,7 +77,7 @@ def _batch(response: pb.WatchTasksResponse, *, with_tasks: bool) -> WatchBatch:
 
 def is_settled(task: Task) -> bool:
     """Whether nothing more happens to a task by itself: it is final, or waits for a person."""
-    return task.is_final or task.state is TaskState.PARKED
+    return task.is_final or task.state is TaskState.HELD
 
 
 async def wait_all(

@@ -1,1 +1,1 @@
-"""Metering logs from the reader's side: pulled, kept in a folder, verified."""
+"""Metering logs from the reader's side: pulled, kept in a directory, verified."""

@@ -9,7 +9,7 @@
     <dir>/grant.keys               the keys that sign grants
     <dir>/grants/<sha256>.json     grants that entries cite
 
-Leaves beyond the cursor are from a pull that broke; the next one writes them anew.
+Leaves beyond the cursor are from a pull that broke; the next one writes them again.
 """
 
 from collections.abc import Iterator, Sequence
@@ -30,18 +30,18 @@ _HIDDEN_BYTES = 33
 
 
 class LogDirectory:
-    """The files of one log below a folder; a sink of `pull`."""
+    """The files of one log below a directory; a sink of `pull`."""
 
-    def __init__(self, folder: Path, origin: str) -> None:
+    def __init__(self, directory: Path, origin: str) -> None:
         if fault := relative_path_fault(origin):
             raise invalid("origin", fault)
         self.origin = origin
-        self.path = folder / origin
+        self.path = directory / origin
         self._bundle: list[Leaf] = []
         self._next = 0
 
     def cursor(self) -> Cursor:
-        """Where the reader stands; the start of the log in a new folder."""
+        """Where the reader stands; the start of the log in a new directory."""
         try:
             text = (self.path / CURSOR).read_text(encoding="utf-8")
         except FileNotFoundError:
@@ -173,24 +173,26 @@ class LogDirectory:
         return error(
             Reason.CONFIG_INVALID,
             f"{self.path} has not the {size} entries that its cursor tells.",
-            remedy="Remove the folder and pull the log again.",
+            remedy="Remove the directory and pull the log again.",
         )
 
 
-def logs_in(folder: Path) -> list[LogDirectory]:
-    """All pulled logs below a folder, by origin.
+def logs_in(directory: Path) -> list[LogDirectory]:
+    """All pulled logs below a directory, by origin.
 
     Raises:
         IntertieError: NOT_FOUND if there is none.
     """
-    found = sorted(folder.rglob(CHECKPOINT)) if folder.is_dir() else []
+    found = sorted(directory.rglob(CHECKPOINT)) if directory.is_dir() else []
     if not found:
         raise error(
             Reason.NOT_FOUND,
-            f"{folder} holds no pulled log.",
+            f"{directory} holds no pulled log.",
             remedy="Pull one first: intertie metering pull DIR.",
         )
-    return [LogDirectory(folder, path.parent.relative_to(folder).as_posix()) for path in found]
+    return [
+        LogDirectory(directory, path.parent.relative_to(directory).as_posix()) for path in found
+    ]
 
 
 def read_file(path: Path) -> bytes:

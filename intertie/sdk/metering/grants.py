@@ -30,32 +30,34 @@ _KEY_LINE = re.compile(r"grant-key ([0-9a-f]{64})")
 _CITED = re.compile(rb'"grant_sha256":"([0-9a-f]{64})"')
 
 
-async def fetch_grants(client: MeteringClient, folder: Path, logs: Sequence[LogDirectory]) -> int:
+async def fetch_grants(
+    client: MeteringClient, directory: Path, logs: Sequence[LogDirectory]
+) -> int:
     """Fetch the grants that pulled records cite and that are not here yet; how many came.
 
     What the federation does not have, or does not show, stays missing: `verify` tells. The next
     pull asks again, for a federation that was restored gets its grants back.
 
     Raises:
-        IntertieError: GRANT_INVALID, what came is not what the keys of the folder signed.
+        IntertieError: GRANT_INVALID, what came is not what the keys of the directory signed.
     """
-    keys = read_keys(folder / KEYS)
-    make_private_directory(folder / GRANTS)
-    for wanted in _pieces(sorted(path.stem for path in (folder / GRANTS).glob("*.open"))):
-        await _fetch(client, folder, wanted, keys)
+    keys = read_keys(directory / KEYS)
+    make_private_directory(directory / GRANTS)
+    for wanted in _pieces(sorted(path.stem for path in (directory / GRANTS).glob("*.open"))):
+        await _fetch(client, directory, wanted, keys)
     came = 0
     for log in logs:
         size, has_all = log.cursor().size, True
-        for wanted in _pieces(_missing(folder, log)):
-            came += await _fetch(client, folder, wanted, keys)
-            has_all = has_all and all(_file(folder, digest).exists() for digest in wanted)
+        for wanted in _pieces(_missing(directory, log)):
+            came += await _fetch(client, directory, wanted, keys)
+            has_all = has_all and all(_file(directory, digest).exists() for digest in wanted)
         if has_all:
             log.set_granted(size)
     return came
 
 
 async def _fetch(
-    client: MeteringClient, folder: Path, wanted: Sequence[str], keys: Sequence[StatementKey]
+    client: MeteringClient, directory: Path, wanted: Sequence[str], keys: Sequence[StatementKey]
 ) -> int:
     count = 0
     for signed, envelope in await client.grants(wanted):
@@ -63,17 +65,17 @@ async def _fetch(
         if digest not in wanted:
             continue
         observed = verify_observation(envelope, verify_grant(signed, keys), keys)
-        marker = _file(folder, digest).with_suffix(".open")
+        marker = _file(directory, digest).with_suffix(".open")
         if not observed.ended:
             write_private(marker, b"")
-        write_private(_file(folder, digest), _written(signed, envelope))
+        write_private(_file(directory, digest), _written(signed, envelope))
         if observed.ended:
             marker.unlink(missing_ok=True)
         count += 1
     return count
 
 
-def _missing(folder: Path, log: LogDirectory) -> Iterator[str]:
+def _missing(directory: Path, log: LogDirectory) -> Iterator[str]:
     """Digests that records cite after those that were looked at by an earlier pull."""
     seen: set[str] = set()
     for leaf in log.leaves(log.granted()):
@@ -81,7 +83,7 @@ def _missing(folder: Path, log: LogDirectory) -> Iterator[str]:
         digest = cited[1].decode() if cited is not None else ""
         if digest and digest not in seen:
             seen.add(digest)
-            if not _file(folder, digest).exists():
+            if not _file(directory, digest).exists():
                 yield digest
 
 
@@ -96,15 +98,15 @@ def _pieces(digests: Iterable[str]) -> Iterator[list[str]]:
         yield piece
 
 
-def load_grants(folder: Path, keys: Iterable[StatementKey]) -> dict[str, Observation]:
-    """Verify the grants and observations of a pulled folder; return them by grant digest.
+def load_grants(directory: Path, keys: Iterable[StatementKey]) -> dict[str, Observation]:
+    """Verify the grants and observations of a pulled directory; return them by grant digest.
 
     Raises:
         IntertieError: GRANT_INVALID or CONFIG_INVALID naming the file.
     """
     grants: dict[str, Observation] = {}
     known = tuple(keys)
-    for path in sorted((folder / GRANTS).glob("*.json")):
+    for path in sorted((directory / GRANTS).glob("*.json")):
         try:
             signed, envelope = _parse(read_file(path))
             observed = verify_observation(envelope, verify_grant(signed, known), known)
@@ -134,8 +136,8 @@ def parse_keys(data: bytes, source: str) -> tuple[StatementKey, ...]:
     return tuple(keys)
 
 
-def _file(folder: Path, digest: str) -> Path:
-    return folder / GRANTS / f"{digest}.json"
+def _file(directory: Path, digest: str) -> Path:
+    return directory / GRANTS / f"{digest}.json"
 
 
 def _written(signed: SignedGrant, observation: bytes) -> bytes:

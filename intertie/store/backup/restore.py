@@ -8,7 +8,7 @@ from pathlib import Path
 from intertie.errors import Reason, error
 from intertie.pki.files import write_private
 from intertie.store.backup.archive import RESTORED, File, Manifest, read_backup
-from intertie.store.durable import sync_folder
+from intertie.store.durable import sync_directory
 
 
 def restore(backup: Path, state: Path) -> Manifest:
@@ -40,7 +40,7 @@ def restore(backup: Path, state: Path) -> Manifest:
     except BaseException:
         shutil.rmtree(part, ignore_errors=True)
         raise
-    sync_folder(state.parent)
+    sync_directory(state.parent)
     return manifest
 
 
@@ -52,4 +52,4 @@ def _write(root: Path, file: File, chunks: Iterator[bytes]) -> None:
         out.writelines(chunks)
         out.flush()
         os.fsync(out.fileno())
-    sync_folder(path.parent)
+    sync_directory(path.parent)

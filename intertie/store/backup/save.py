@@ -13,7 +13,7 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.pki.files import PRIVATE, write_private
 from intertie.ports import Now
 from intertie.store.backup.archive import MANIFEST, RESTORED, STORE, File, Manifest, Shard, digest
-from intertie.store.durable import sync_folder
+from intertie.store.durable import sync_directory
 from intertie.store.lock import LOCK_NAME
 
 LAST = "last-backup.json"
@@ -66,7 +66,7 @@ def save(state: Path, target: Path, *, software: str, now: Now) -> Manifest:
         _create(part)
         _write(part, manifest, dict(sources))
         part.rename(target)
-        sync_folder(target.parent)
+        sync_directory(target.parent)
     finally:
         snapshot.unlink(missing_ok=True)
         part.unlink(missing_ok=True)
@@ -107,9 +107,9 @@ def _copy_store(source: Path, snapshot: Path) -> tuple[int, tuple[Shard, ...]]:
 
 def _small_files(state: Path) -> Iterator[tuple[str, Path]]:
     """Every other file that belongs to the service: keys, its identity, its settings."""
-    for folder, folders, names in os.walk(state):
-        here = Path(folder)
-        folders[:] = sorted(name for name in folders if here != state or name != _BLOBS)
+    for directory, directories, names in os.walk(state):
+        here = Path(directory)
+        directories[:] = sorted(name for name in directories if here != state or name != _BLOBS)
         for name in sorted(names):
             path = here / name
             is_left = (here == state and name in _NOT_SAVED) or name.startswith(".")

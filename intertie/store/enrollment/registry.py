@@ -5,7 +5,7 @@
     enrollment/identities/<SPIFFE ID>   Issuance, without spiffe://
 
 A lost answer reads as success when it is asked again, for the same key meets its own record. Must
-not sign anything: what is to be issued comes from the caller, made anew for each attempt.
+not sign anything: what is to be issued comes from the caller, made again for each attempt.
 """
 
 from collections.abc import Callable, Sequence

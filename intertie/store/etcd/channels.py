@@ -40,7 +40,7 @@ class Limits:
     """One operation over all its attempts."""
     attempt_s: float = 2.0
     """One attempt at one member."""
-    beat_s: float = 1.0
+    heartbeat_s: float = 1.0
     """How often a watch asks its member for a sign of life."""
     silence_s: float = 4.0
     """A watch leaves a member that said nothing for this long."""
@@ -55,7 +55,7 @@ class Limits:
 
     def __post_init__(self) -> None:
         assert 0 < self.attempt_s <= self.call_s, self
-        assert 0 < self.beat_s < self.silence_s, self
+        assert 0 < self.heartbeat_s < self.silence_s, self
         assert self.keepalive_s >= 6, self
 
 
@@ -236,7 +236,7 @@ class Cluster:
             self._line.append(member)
 
     async def replace_tls(self, tls: Tls) -> None:
-        """Dial all members anew with other certificates; gRPC cannot reload a client's."""
+        """Dial all members again with other certificates; gRPC cannot reload a client's."""
         old, self._line = self._line, [Member(t, tls, self._limits) for t in self._targets]
         await asyncio.gather(*(member.close(self._limits.attempt_s) for member in old))
 

@@ -8,9 +8,9 @@ backup was restored). Its revision may have passed ours again by the time we loo
 that we were told of must still be there in its history. Listing too often is harmless; missing a
 change is not.
 
-A silent stream proves nothing, so the member is asked for a sign of life every beat. Its answer
-never moves the cursor: before 3.4.25 and 3.5.8 etcd may answer with a revision whose events are
-still to come (etcd issue 15220).
+A silent stream proves nothing, so the member is asked for a sign of life every heartbeat. Its
+answer never moves the cursor: before 3.4.25 and 3.5.8 etcd may answer with a revision whose events
+are still to come (etcd issue 15220).
 """
 
 import asyncio
@@ -144,7 +144,7 @@ async def _batches(
     stream = member.stream(WATCH)
     async with asyncio.timeout(limits.silence_s):
         await stream.send(pb.WatchRequest(create_request=create))
-    asking = asyncio.create_task(_ask_for_life(stream, limits.beat_s))
+    asking = asyncio.create_task(_ask_for_life(stream, limits.heartbeat_s))
     try:
         while True:
             async with asyncio.timeout(limits.silence_s):
@@ -157,11 +157,13 @@ async def _batches(
         await asyncio.gather(asking, return_exceptions=True)
 
 
-async def _ask_for_life(stream: Stream[pb.WatchRequest, pb.WatchResponse], beat_s: float) -> None:
-    """Ask for progress every beat. A failure to write shows as silence at the reader."""
+async def _ask_for_life(
+    stream: Stream[pb.WatchRequest, pb.WatchResponse], heartbeat_s: float
+) -> None:
+    """Ask for progress every heartbeat. A failure to write shows as silence at the reader."""
     with contextlib.suppress(*_BROKEN):
         while True:
-            await asyncio.sleep(beat_s)
+            await asyncio.sleep(heartbeat_s)
             await stream.send(pb.WatchRequest(progress_request=pb.WatchProgressRequest()))
 
 

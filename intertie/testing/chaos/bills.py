@@ -34,16 +34,16 @@ WITHIN_S = 60.0
 
 @dataclass(frozen=True)
 class Logs:
-    """The pulled logs of some regions, below one folder.
+    """The pulled logs of some regions, below one directory.
 
     Args:
         client: of a billing identity.
-        folder: one folder in it for each log.
+        directory: one directory in it for each log.
         origins: of the logs.
     """
 
     client: Client
-    folder: Path
+    directory: Path
     origins: Sequence[str]
 
     async def pull(self) -> list[Record]:
@@ -86,7 +86,7 @@ class Logs:
         return parse_trust((await self.client.metering.trust_file()).decode())
 
     def _log(self, origin: str) -> LogDirectory:
-        return LogDirectory(self.folder / origin.replace("/", "_"), origin)
+        return LogDirectory(self.directory / origin.replace("/", "_"), origin)
 
 
 def run_of(record: Record) -> RunKey:

@@ -19,7 +19,7 @@ async def check_promises(
     ended: Sequence[Task],
     lives: Path,
     biller: Client,
-    folder: Path,
+    directory: Path,
     trust_domain: str,
     *,
     wrong_clocks: bool = False,
@@ -30,7 +30,7 @@ async def check_promises(
         ended: all tasks that were acknowledged, as they are now; none has failed by itself.
         lives: what their processes wrote (`intertie.testing.lives`).
         biller: a client of a billing identity.
-        folder: for the pulled logs.
+        directory: for the pulled logs.
         trust_domain: of the federation.
         wrong_clocks: whether clocks were set wrong, which the logs rightly show.
 
@@ -53,7 +53,7 @@ async def check_promises(
     }
     regions = sorted({run.region for run in runs.values()})
     origins = [f"{trust_domain}/region/{region}/metering" for region in regions]
-    logs = Logs(biller, folder, origins)
+    logs = Logs(biller, directory, origins)
     records = await logs.until_ended(set(runs))
     await logs.verify(frozenset({Fault.CLOCK_ANOMALY} if wrong_clocks else ()))
     check_usage(records, runs)

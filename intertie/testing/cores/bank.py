@@ -46,7 +46,7 @@ class Move:
     `move` is its request_id; without one it may happen twice.
     """
 
-    ticket: int
+    correlation_id: int
     source: str
     target: str
     amount: int
@@ -57,7 +57,7 @@ class Move:
 class Close:
     """Forget an account. Its last state is kept as an unseen row."""
 
-    ticket: int
+    correlation_id: int
     account: str
 
 
@@ -65,7 +65,7 @@ class Close:
 class Promise:
     """Answer with the total of all accounts, but only at `due_ns`."""
 
-    ticket: int
+    correlation_id: int
     due_ns: int
 
 
@@ -73,7 +73,7 @@ class Promise:
 class Break:
     """Make the core fail an assertion."""
 
-    ticket: int = 0
+    correlation_id: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +127,7 @@ class Bank:
     def _move(self, event: Move) -> Sequence[object]:
         if event.amount <= 0:
             refusal = error(Reason.INVALID_FIELD, "amount: must be positive.")
-            return [Fail(event.ticket, refusal)]
+            return [Fail(event.correlation_id, refusal)]
         effects: list[object] = [
             *self._change(event.source, -event.amount, event.move),
             *self._change(event.target, event.amount, event.move),
@@ -138,7 +138,7 @@ class Bank:
                 Reserve(shard_of(event.target), SPACE, event.move, digest_of(event), made)
             )
         effects.append(Notice(event.move, event.amount))
-        effects.append(Reply(event.ticket, self.accounts[event.target].balance))
+        effects.append(Reply(event.correlation_id, self.accounts[event.target].balance))
         return effects
 
     def _change(self, name: str, amount: int, move: str) -> Sequence[object]:
@@ -154,19 +154,19 @@ class Bank:
         account = self.accounts.pop(event.account, None)
         if account is None:
             refusal = error(Reason.NOT_FOUND, f"{event.account} is no account.")
-            return [Fail(event.ticket, refusal)]
+            return [Fail(event.correlation_id, refusal)]
         shard = shard_of(account.name)
         return [
             Erase(shard, ACCOUNT, account.name),
             Write(shard, CLOSED, account.name, account),
-            Reply(event.ticket, account.balance),
+            Reply(event.correlation_id, account.balance),
         ]
 
     def _keep_promises(self, now: Now) -> Sequence[object]:
         due = [promise for promise in self._promises if promise.due_ns <= now.boot_ns]
         self._promises = [promise for promise in self._promises if promise.due_ns > now.boot_ns]
         total = sum(account.balance for account in self.accounts.values())
-        return [Reply(promise.ticket, total) for promise in due]
+        return [Reply(promise.correlation_id, total) for promise in due]
 
 
 def bank_drive(max_batch: int = 2_000) -> Drive:
@@ -178,9 +178,9 @@ DECODERS = {ACCOUNT: decoder(Account), CLOSED: decoder(Account)}
 decode_moved = decoder(Moved)
 
 
-def numbered_move(number: int, ticket: int = 0) -> Move:
+def numbered_move(number: int, correlation_id: int = 0) -> Move:
     """The move with a number: the same for every process that makes it."""
-    return Move(ticket, f"a{number % 5}", f"b{number % 3}", number % 7 + 1, f"m{number}")
+    return Move(correlation_id, f"a{number % 5}", f"b{number % 3}", number % 7 + 1, f"m{number}")
 
 
 def balances_after(moves: Iterable[Move]) -> Mapping[str, int]:

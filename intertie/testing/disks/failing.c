@@ -20,15 +20,15 @@ static int fault(int fd) {
     const char *path = getenv("INTERTIE_DISK_FAULTS");
     FILE *file = path ? fopen(path, "re") : NULL;
     if (!file) return 0;
-    char kind[8] = "", folder[1024] = "", link[64], target[1024];
+    char kind[8] = "", directory[1024] = "", link[64], target[1024];
     int seconds = 0;
-    int found = fscanf(file, "%7s %1023s %d", kind, folder, &seconds);
+    int found = fscanf(file, "%7s %1023s %d", kind, directory, &seconds);
     fclose(file);
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
     ssize_t length = readlink(link, target, sizeof target - 1);
     if (found < 2 || length < 0) return 0;
     target[length] = 0;
-    if (strncmp(target, folder, strlen(folder))) return 0;
+    if (strncmp(target, directory, strlen(directory))) return 0;
     return strcmp(kind, "eio") ? seconds : -1;
 }
 

@@ -14,14 +14,14 @@ SOURCE = Path(__file__).with_name("failing.c")
 
 @dataclass(frozen=True)
 class FailingDisk:
-    """Faults of all processes that run with its `environment`. `folder` holds its own files."""
+    """Faults of all processes that run with its `environment`. `directory` holds its own files."""
 
-    folder: Path
+    directory: Path
 
     @property
     def environment(self) -> Mapping[str, str]:
         """For the processes; NoCompilerError without a C compiler."""
-        library = self.folder / "failing.so"
+        library = self.directory / "failing.so"
         if not library.exists():
             compile_library(SOURCE, library)
         return {"LD_PRELOAD": str(library), "INTERTIE_DISK_FAULTS": str(self._faults)}
@@ -40,7 +40,7 @@ class FailingDisk:
 
     @property
     def _faults(self) -> Path:
-        return self.folder / "faults"
+        return self.directory / "faults"
 
     def _tell(self, fault: str) -> None:
         new = self._faults.with_suffix(".new")

@@ -16,9 +16,9 @@ SOURCE = Path(__file__).with_name("nvml.c")
 LIBRARY = "libnvidia-ml.so.1"
 
 
-def build(folder: Path) -> Path:
-    """Compile the library into a folder and return its path."""
-    return compile_library(SOURCE, folder / LIBRARY)
+def build(directory: Path) -> Path:
+    """Compile the library into a directory and return its path."""
+    return compile_library(SOURCE, directory / LIBRARY)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,7 @@
 /* A stand-in for libnvidia-ml.so.1: the calls that Intertie's probes make, over a text file.
  *
  * Loaded in place of the driver's library by LD_LIBRARY_PATH, so that the real nvidia-ml-py talks to
- * it by the real ABI. The file named by FAKE_NVML_STATE has lines `key = value`, read anew at each
+ * it by the real ABI. The file named by FAKE_NVML_STATE has lines `key = value`, read again at each
  * call, so that a test can change the machine while a program runs. A key that is missing means "not
  * supported". Keys: system.<what>, gpu<I>.<what>, gpu<I>.mig<J>.<what>. Two keys make trouble:
  *   gpu<I>.lost_after = N        after N calls on it the device is lost

@@ -23,11 +23,11 @@ from intertie.model.agentlink import (
     AgentRun,
     AgentRunUpdate,
     AgentWelcome,
-    Beat,
     CheckpointOffer,
     CheckpointVerdict,
     FromAgent,
     FromRegionToAgent,
+    Heartbeat,
     StartRun,
     StopRun,
     UsageSample,
@@ -86,7 +86,7 @@ class FakeAgent:
         self.node = node
         self.capability = capability
         self.incarnation = f"{node}-1"
-        self.keeper = "k1"
+        self.supervisor = "k1"
         self.boot_id = "boot-1"
         self.site = ""
         self.runs: dict[Run, Held] = {}
@@ -102,7 +102,7 @@ class FakeAgent:
         self._clock = clock
         self._out: asyncio.Queue[FromAgent] = asyncio.Queue()
         self._task: asyncio.Task[None] | None = None
-        self._beats = 0
+        self._heartbeats = 0
 
     @property
     def is_attached(self) -> bool:
@@ -122,9 +122,9 @@ class FakeAgent:
         self.welcome = None
 
     def lose_everything(self) -> None:
-        """The keeper dies, and all runs with it."""
+        """The supervisor dies, and all runs with it."""
         self.runs.clear()
-        self.keeper += "+"
+        self.supervisor += "+"
 
     # --- what tests make it do -------------------------------------------------------------------
 
@@ -215,7 +215,7 @@ class FakeAgent:
         metadata = clock_metadata(self._clock)
         call: Call = told_why(AgentLinkServiceStub(channel).Attach(metadata=metadata))
         writer: asyncio.Task[None] | None = None
-        beats: asyncio.Task[None] | None = None
+        heartbeats: asyncio.Task[None] | None = None
         try:
             await call.write(_request(self._hello()))
             async for response in call:
@@ -226,12 +226,14 @@ class FakeAgent:
                         self.welcome = message
                         self._again()
                         writer = asyncio.create_task(self._write(call))
-                        beats = asyncio.create_task(self._beat(message.beat_ms / 1000))
+                        heartbeats = asyncio.create_task(
+                            self._heartbeat(message.heartbeat_ms / 1000)
+                        )
                     else:
                         self._handle(message)
         finally:
             call.cancel()
-            for task in (writer, beats):
+            for task in (writer, heartbeats):
                 if task is not None:
                     task.cancel()
                     await asyncio.gather(task, return_exceptions=True)
@@ -250,7 +252,7 @@ class FakeAgent:
                 AgentRun(task=task, token=token, state=held.state)
                 for (task, token), held in self.runs.items()
             ),
-            keeper_incarnation=self.keeper,
+            supervisor_incarnation=self.supervisor,
         )
 
     def _again(self) -> None:
@@ -269,10 +271,10 @@ class FakeAgent:
                     batch.append(self._out.get_nowait())
                 await call.write(_request(*batch))
 
-    async def _beat(self, every_s: float) -> None:
+    async def _heartbeat(self, every_s: float) -> None:
         while True:
-            self._beats += 1
-            self._out.put_nowait(Beat(seq=self._beats))
+            self._heartbeats += 1
+            self._out.put_nowait(Heartbeat(seq=self._heartbeats))
             await asyncio.sleep(every_s)
 
     def _handle(self, message: FromRegionToAgent) -> None:

@@ -1,7 +1,7 @@
 """Renews an identity in time: a fresh key between half and two thirds of a certificate's life.
 
 The files change, and everything follows by itself: servers offer the new leaf at the next
-handshake, `Channels` open anew and close the old ones. Must not know who issues: that is `ask`.
+handshake, `Channels` open again and close the old ones. Must not know who issues: that is `ask`.
 
 Who issues to itself does so by its own clock, which may be wrong after a start. Until a peer has
 confirmed it, only a certificate that has ended is renewed, and the new one begins where the old one

@@ -1,7 +1,7 @@
 """A stream on which nothing comes any longer, though its connection stands.
 
 A peer that is frozen still has a kernel that acknowledges bytes, and gRPC's keepalive may take that
-for life. Peers of ours say something every beat, so silence itself ends the stream.
+for life. Peers of ours say something every heartbeat, so silence itself ends the stream.
 """
 
 import asyncio

@@ -27,8 +27,8 @@ from regional.domain.runs.run import RegionRun, key_of
 MOST_TRIES = 20
 """Epochs that one task may use up after the core has healed."""
 PAUSE_MS = 5_000
-"""A pause of its own freezes a guard for two beats: a freeze as young as this has its time."""
-_WAITS = frozenset({TaskState.PENDING, TaskState.PARKED})
+"""A pause of its own freezes a guard for two heartbeats: a freeze as young as this has its time."""
+_WAITS = frozenset({TaskState.PENDING, TaskState.HELD})
 
 
 class Settled(Checker):

@@ -36,7 +36,7 @@ class HostClock:
         self.slept_ns = 0
 
     def reboot(self) -> None:
-        """The boot clock begins anew."""
+        """The boot clock begins again."""
         self._boot += 1
         self.boot_id = f"{self._host}-boot{self._boot}"
         self._booted_ns = self._loop.now_ns

@@ -1,7 +1,7 @@
 """One process of a service: a production drive over a simulated store, in virtual time.
 
 Turns the crank as `intertie.store.pump` does: take, decide, commit, release; after a failed or
-unknown commit it loads anew. It may die at any point of that, freeze and go on, and start again;
+unknown commit it loads again. It may die at any point of that, freeze and go on, and start again;
 what it had in memory is gone then. Parts say what their service's shell does beyond it.
 """
 
@@ -200,9 +200,11 @@ class Host:
         if not self.is_up:
             return
         self._tickets += 1
-        ticket = self._tickets
-        self._waiting[ticket] = answered
-        self.push(make(ticket), Request(*named, ticket) if named is not None else None)
+        correlation_id = self._tickets
+        self._waiting[correlation_id] = answered
+        self.push(
+            make(correlation_id), Request(*named, correlation_id) if named is not None else None
+        )
 
     def _wake(self) -> None:
         if not self._turning:
@@ -267,9 +269,9 @@ class Host:
     def _out(self) -> None:
         for effect in self.drive.committed().effects:
             if type(effect) is Reply:
-                self._answer(effect.ticket, effect.value)
+                self._answer(effect.correlation_id, effect.value)
             elif type(effect) is Fail:
-                self._answer(effect.ticket, effect.error)
+                self._answer(effect.correlation_id, effect.error)
             else:
                 self.part.release(effect)
         if self._ahead is not None:
@@ -280,19 +282,19 @@ class Host:
         else:
             self._set_timer()
 
-    def _answer(self, ticket: int, answer: object) -> None:
-        answered = self._waiting.pop(ticket, None)
+    def _answer(self, correlation_id: int, answer: object) -> None:
+        answered = self._waiting.pop(correlation_id, None)
         if answered is not None:
             answered(answer)
 
     def _failed(self, fault: Exception) -> None:
         self._ahead = None
         for fail in (*self.drive.failed(), *self.drive.refuse_queued()):
-            self._answer(fail.ticket, fail.error)
+            self._answer(fail.correlation_id, fail.error)
         self._again(fault)
 
     def _again(self, fault: Exception) -> None:
-        """Load anew, unless the shards are to be left to somebody else."""
+        """Load again, unless the shards are to be left to somebody else."""
         if self.fenced is not None and self._holding.is_over(fault):
             self.fenced()
         else:

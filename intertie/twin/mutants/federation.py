@@ -20,7 +20,7 @@ MUTANTS = (
     ),
     Mutant(
         "keeps_a_core_after_a_failed_commit",
-        "after a failed or unknown commit the core is made anew from the store",
+        "after a failed or unknown commit the core is made again from the store",
         ("OWN", "I1", "I13", "I14", "L1"),
         (
             Cut(
@@ -117,7 +117,7 @@ MUTANTS = (
     ),
     Mutant(
         "forgets_leases_at_a_restart",
-        "a grantor that began anew counts the longest lease as granted at its start",
+        "a grantor that began again counts the longest lease as granted at its start",
         ("I2a",),
         (
             Cut(

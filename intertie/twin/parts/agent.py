@@ -1,4 +1,4 @@
-"""A node: the agent's process over its journal, its keeper, its link to the region.
+"""A node: the agent's process over its journal, its supervisor, its link to the region.
 
 The agent's core is production code; what `edge_agent.adapters` do around it happens here without
 files: staging and uploads take time and may be cut short. Must not decide.
@@ -10,13 +10,13 @@ from edge_agent.domain.core import ORDER, RUN, SAMPLE, SHARD, AgentCore
 from edge_agent.domain.core import Node as NodeSettings
 from edge_agent.domain.events import (
     Abandon,
-    BeatSent,
     CheckpointLooked,
     Collect,
     Collected,
     Extend,
     Forget,
     Halt,
+    HeartbeatSent,
     Launch,
     LookForCheckpoint,
     Measure,
@@ -32,18 +32,18 @@ from edge_agent.domain.events import (
 from edge_agent.domain.lease import Reserve
 from edge_agent.domain.run import PUBLIC, NodeRun
 from intertie.drive.drive import Core, Loaded
-from intertie.model.agentlink import AgentHello, AgentRun, AgentWelcome, Beat, FromAgent
+from intertie.model.agentlink import AgentHello, AgentRun, AgentWelcome, FromAgent, Heartbeat
 from intertie.model.pool import NodeCapability
 from intertie.ports import Now
 from intertie.twin.engine.history import Sent
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.network import End, Network, Stream
-from intertie.twin.parts.keeper import Keeper
 from intertie.twin.parts.record import Recorder
 from intertie.twin.parts.region import RegionPart
+from intertie.twin.parts.supervisor import Supervisor
 
 FIRST_DIAL_MS, MOST_DIAL_MS = 200.0, 5_000.0
-SILENT_BEATS = 5
+SILENT_HEARTBEATS = 5
 SLOTS = 64
 
 
@@ -58,7 +58,7 @@ class AgentPart:
         self,
         host: Host,
         region: RegionPart,
-        keeper: Keeper,
+        supervisor: Supervisor,
         network: Network,
         capability: NodeCapability,
         recorder: Recorder,
@@ -67,7 +67,7 @@ class AgentPart:
         reserve: Reserve,
     ) -> None:
         self.host = host
-        self.keeper = keeper
+        self.supervisor = supervisor
         self.site = site
         self.staging_fails = 0.0
         self._region = region
@@ -86,25 +86,25 @@ class AgentPart:
     # --- the process -----------------------------------------------------------------------------
 
     def make_core(self, loaded: Iterable[Loaded], now: Now) -> Core:
-        """Make the core: keeper and region introduce themselves anew."""
+        """Make the core: supervisor and region introduce themselves again."""
         self._work.clear()
-        self.keeper.disconnect()
+        self.supervisor.disconnect()
         if self._stream is not None:
             self._stream.close(0)
-        self.keeper.connect()
+        self.supervisor.connect()
         node = NodeSettings(site=self.site, slots=SLOTS, reserve=self._reserve)
         return AgentCore(loaded, now, node=node)
 
     def started(self) -> None:
-        """Dial when the keeper has been spoken with."""
+        """Dial when the supervisor has been spoken with."""
         self._seq = self._numbers = 0
         self._dial_ms = FIRST_DIAL_MS
         self.host.later(30 + 50 * self.host.rng.random(), self._dial)
 
     def ended(self) -> None:
-        """The link breaks; the keeper and its tasks go on."""
+        """The link breaks; the supervisor and its tasks go on."""
         self._work.clear()
-        self.keeper.disconnect()
+        self.supervisor.disconnect()
         if self._stream is not None:
             self._stream.close(0)
 
@@ -116,7 +116,7 @@ class AgentPart:
             return
         is_open = self._network.connects(host.name, region.host.name)
         is_there = region.host.is_up and not region.host.is_frozen
-        if host.drive.core is None or not is_open or not is_there or not self.keeper.is_up:
+        if host.drive.core is None or not is_open or not is_there or not self.supervisor.is_up:
             self._dial_again()
             return
         stream = Stream(
@@ -151,7 +151,7 @@ class AgentPart:
                 AgentRun(task=r.key.task, token=r.key.token, state=PUBLIC[r.phase]) for r in runs
             )
             + core.processes.lacking_orders,
-            keeper_incarnation=self.keeper.incarnation,
+            supervisor_incarnation=self.supervisor.incarnation,
         )
 
     def _dial_again(self) -> None:
@@ -177,24 +177,24 @@ class AgentPart:
                     link=self._number,
                     jurisdiction=message.jurisdiction,
                     reserve=reserve,
-                    beat_ms=message.beat_ms,
+                    heartbeat_ms=message.heartbeat_ms,
                 )
             )
             assert self._stream is not None, "a welcome came by it"
-            self._stream.ends[0].silence_ms = SILENT_BEATS * message.beat_ms
-            self._beat(self._number, message.beat_ms)
+            self._stream.ends[0].silence_ms = SILENT_HEARTBEATS * message.heartbeat_ms
+            self._heartbeat(self._number, message.heartbeat_ms)
         elif self._number:
             self.host.push(
                 RegionSaid(link=self._number, message=message)  # type: ignore[arg-type] # the region sends only those
             )
 
-    def _beat(self, number: int, every_ms: int) -> None:
+    def _heartbeat(self, number: int, every_ms: int) -> None:
         if number != self._number or self._stream is None:
             return
         self._seq += 1
-        self.host.push(BeatSent(seq=self._seq, sent_ns=self.host.clock.boot_ns))
-        self._stream.send(0, Beat(seq=self._seq))
-        self.host.later(every_ms, self._beat, number, every_ms)
+        self.host.push(HeartbeatSent(seq=self._seq, sent_ns=self.host.clock.boot_ns))
+        self._stream.send(0, Heartbeat(seq=self._seq))
+        self.host.later(every_ms, self._heartbeat, number, every_ms)
 
     def _send(self, link: int, message: FromAgent) -> None:
         if link == self._number and self._stream is not None:
@@ -210,9 +210,9 @@ class AgentPart:
             case ToRegion(link=link, message=message):
                 self._send(link, message)
             case Launch() | Halt() | Measure():
-                self.keeper.ask(effect)
+                self.supervisor.ask(effect)
             case Extend(deadline_ns=deadline_ns):
-                self.keeper.extend(deadline_ns)
+                self.supervisor.extend(deadline_ns)
             case Stage(key=key):
                 self._begin(key, 20 + 300 * self.host.rng.random(), self._staged, effect)
             case LookForCheckpoint(key=key):
@@ -223,7 +223,7 @@ class AgentPart:
                 self._work.pop(key, None)
             case Forget(key=key):
                 self._work.pop(key, None)
-                self.keeper.forget(key)
+                self.supervisor.forget(key)
             case _:
                 raise AssertionError(f"nobody carries out a {type(effect).__name__}")
 
@@ -247,9 +247,9 @@ class AgentPart:
         self.host.push(Staged(key=stage.key, resumed_step=step))
 
     def _looked(self, look: LookForCheckpoint) -> None:
-        saved = self.keeper.newest_step(look.key, look.above_step)
+        saved = self.supervisor.newest_step(look.key, look.above_step)
         self.host.push(CheckpointLooked(key=look.key, saved=saved))
 
     def _collected(self, collect: Collect) -> None:
-        saved = self.keeper.newest_step(collect.key, collect.snapshot.above_step)
+        saved = self.supervisor.newest_step(collect.key, collect.snapshot.above_step)
         self.host.push(Collected(key=collect.key, saved=saved))

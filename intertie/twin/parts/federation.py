@@ -144,7 +144,9 @@ class FederationPart:
                 stream.close(1)
 
         self.host.ask(
-            lambda ticket: LinkUp(ticket=ticket, link=link.number, hello=hello, welcome=welcome),
+            lambda correlation_id: LinkUp(
+                correlation_id=correlation_id, link=link.number, hello=hello, welcome=welcome
+            ),
             answered,
         )
 

@@ -69,7 +69,7 @@ from regional.domain.upward import HIGH_WATER
 
 FIRST_DIAL_MS, MOST_DIAL_MS = 200, 1_000
 RENEWALS = 6
-SILENT_BEATS = 3
+SILENT_HEARTBEATS = 3
 RECALLED_RUNS = 3
 """Of a page: so few that much happens between pages."""
 
@@ -302,7 +302,7 @@ class RegionPart:
         self._read_for, found = core, Relearning(core.runs.values())
         for body in self.fetched:
             found.take(json.loads(body))
-        self.host.push(LogRead(ticket=0, since=found.since(), others=found.others()))
+        self.host.push(LogRead(correlation_id=0, since=found.since(), others=found.others()))
 
     def _recalled(self, page: str) -> Recalled:
         """A page of the guests' runs that are kept, open or closed; named by the key before it."""
@@ -341,7 +341,7 @@ class RegionPart:
         now_ns = self._network.loop.now_ns
         if before is not None:
             lives = now_ns - before.stream.ends[1].heard_ns < (
-                SILENT_BEATS * self.timing.beat_ms * 1_000_000
+                SILENT_HEARTBEATS * self.timing.heartbeat_ms * 1_000_000
             )
             if before.hello.incarnation != hello.incarnation and lives:
                 stream.close(1)

@@ -14,7 +14,7 @@ class Behaviour:
     """Durations in ms. `term_ms`: how long it takes to save its work when it is told to stop.
 
     `step_ms`: how often it completes a step that it could resume from; 0 = it saves nothing.
-    `evidence`: what the keeper would see of a failure.
+    `evidence`: what the supervisor would see of a failure.
     """
 
     lasts_ms: int

@@ -35,10 +35,10 @@ class _Taken:
     last: int
 
 
-def read_commits(folder: Path, bodies: Callable[[str], Bodies]) -> list[tuple[int, Committed]]:
+def read_commits(directory: Path, bodies: Callable[[str], Bodies]) -> list[tuple[int, Committed]]:
     """All commits that hold, each with its instant on the boot clock in nanoseconds; in order."""
     files: defaultdict[str, list[Path]] = defaultdict(list)
-    for path in folder.glob("*@*"):
+    for path in directory.glob("*@*"):
         files[path.name.partition("@")[0]].append(path)
     found = [
         (at_ns, Committed(at_ns // 1_000_000, store, *_decoded(line, bodies(store))))
@@ -99,7 +99,7 @@ def lived(life: Life, region_of: Mapping[str, str], cpu: int, memory: int) -> tu
         cpu: what it takes, in thousandths.
         memory: likewise, in bytes.
     """
-    run = Path(life.folder).parent  # STATE/runs/ID-TOKEN/work
+    run = Path(life.directory).parent  # STATE/runs/ID-TOKEN/work
     node, id_ = run.parents[1].name, life.task.rpartition("/")[2]
     token = Token.parse(run.name.removeprefix(f"{id_}-"))
 

@@ -79,7 +79,7 @@ class Etcd:
         self.keys.extend(self._clock.boot_ns)
 
     def restore(self, snapshot: Keyspace) -> None:
-        """Begin anew from a snapshot: what was written since is gone, leases are renewed."""
+        """Begin again from a snapshot: what was written since is gone, leases are renewed."""
         cluster = self.keys.cluster + 1
         self.keys = snapshot.copied()
         self.keys.cluster = cluster

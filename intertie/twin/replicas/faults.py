@@ -28,7 +28,7 @@ def _etcd_answers_lost(shared: Shared, _: str, share: float) -> Undo:
 
 
 def _etcd_restored(shared: Shared, _: str, __: float) -> Undo:
-    """When it is over, etcd begins anew with what it knew at its beginning."""
+    """When it is over, etcd begins again with what it knew at its beginning."""
     snapshot = shared.etcd.keys.copied()
     return lambda: shared.etcd.restore(snapshot)
 

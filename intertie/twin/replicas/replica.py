@@ -280,7 +280,7 @@ class ReplicaPart(FederationPart):
 
         if self._serves and self.host.drive.core is not None:
             self.host.later(EXTEND_MS, end, None)
-            self.host.ask(lambda ticket: PlannedStop(ticket=ticket), end)
+            self.host.ask(lambda correlation_id: PlannedStop(correlation_id=correlation_id), end)
         else:
             end(None)
 

@@ -21,18 +21,18 @@ _STATES: Mapping[str, RegionState] = {
 def decision(word: str, region: str, place: str) -> Callable[[int], object]:
     """What makes the event of a decision from the ticket of whoever waits for the answer."""
     if word in _STATES:
-        return lambda ticket: ChangeRegion(
-            ticket=ticket, region=region, to=_STATES[word], reason=WHY, actor=ACTOR
+        return lambda correlation_id: ChangeRegion(
+            correlation_id=correlation_id, region=region, to=_STATES[word], reason=WHY, actor=ACTOR
         )
     if word == "admit":
-        return lambda ticket: AdmitRegion(
-            ticket=ticket, region=region, jurisdiction=place, actor=ACTOR
+        return lambda correlation_id: AdmitRegion(
+            correlation_id=correlation_id, region=region, jurisdiction=place, actor=ACTOR
         )
     assert word in ("drain", "leave"), f"nobody can decide to {word} a region"
-    return lambda ticket: CreateDrain(
-        ticket=ticket,
+    return lambda correlation_id: CreateDrain(
+        correlation_id=correlation_id,
         region=region,
-        id=f"drain{ticket}",
+        id=f"drain{correlation_id}",
         reason=WHY,
         actor=ACTOR,
         leave=word == "leave",
@@ -41,11 +41,11 @@ def decision(word: str, region: str, place: str) -> Callable[[int], object]:
 
 def suspicion(node: str) -> Callable[[int], object]:
     """The order to give a node no more work."""
-    return lambda ticket: QuarantineNode(
-        ticket=ticket,
+    return lambda correlation_id: QuarantineNode(
+        correlation_id=correlation_id,
         node=node,
         reason=WHY,
         actor=ACTOR,
-        request_id=f"suspect{ticket}",
+        request_id=f"suspect{correlation_id}",
         request_digest="suspect",
     )

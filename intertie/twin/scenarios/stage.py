@@ -169,8 +169,8 @@ class Stage:
     def _of_task(self, kind: type[CancelTask | RetryTask | FenceRun], name: str) -> None:
         id_, request = self._id(name), f"asked{self._asks}"
         self._decided(
-            lambda ticket: kind(
-                ticket=ticket,
+            lambda correlation_id: kind(
+                correlation_id=correlation_id,
                 id=id_,
                 project=PROJECT,
                 reason="asked",
@@ -233,7 +233,7 @@ class Stage:
             living = [
                 f"{machine.host.name}@{key.token}"
                 for machine in self._cluster.machines.values()
-                for key in machine.keeper.living
+                for key in machine.supervisor.living
                 if key.task.endswith(self._names[name])
             ]
             state = self._states.get(name, "native")

@@ -90,7 +90,7 @@ class Clients:
         shard = shard_of(PROJECT, request_id)
         tries = [0]
 
-        def make(ticket: int) -> CreateTask:
+        def make(correlation_id: int) -> CreateTask:
             assert ask.spec is not None, "a submission has a spec"
             tries[0] += 1
             count = max(1, ask.spec.array)
@@ -100,7 +100,7 @@ class Clients:
                 for i in range(count)
             )
             return CreateTask(
-                ticket=ticket,
+                correlation_id=correlation_id,
                 project=PROJECT,
                 ids=ids,
                 spec=ask.spec,
@@ -130,9 +130,9 @@ class Clients:
             self._cluster.loop.after(AGAIN_MS, self.ask, number, ask)
 
     def _of_task(self, kind: type[CancelTask] | type[RetryTask], name: str, id_: str) -> None:
-        def make(ticket: int) -> object:
+        def make(correlation_id: int) -> object:
             return kind(
-                ticket=ticket,
+                correlation_id=correlation_id,
                 id=id_,
                 project=PROJECT,
                 reason="asked",
@@ -150,9 +150,9 @@ class Clients:
         assert ask.spec is not None, "a native task has a spec"
         spec, name = ask.spec, f"ask{number}"
 
-        def make(ticket: int) -> CreateNative:
+        def make(correlation_id: int) -> CreateNative:
             return CreateNative(
-                ticket=ticket,
+                correlation_id=correlation_id,
                 task=task,
                 spec=spec,
                 principal="p",
@@ -171,7 +171,7 @@ class Clients:
         if not machine.is_off:
             return
         make = lambda t: RemoveNode(  # noqa: E731 - as the others
-            ticket=t, node=ask.node, reason="no power", request_id=name, request_digest=name
+            correlation_id=t, node=ask.node, reason="no power", request_id=name, request_digest=name
         )
         self._operator(machine.region, name, make)
 
@@ -192,7 +192,7 @@ class Clients:
     def _cordon(self, ask: Ask) -> None:
         def change(to: RegionState) -> Make:
             return lambda t: ChangeRegion(
-                ticket=t, region=ask.region, to=to, reason="asked", actor="op"
+                correlation_id=t, region=ask.region, to=to, reason="asked", actor="op"
             )
 
         self._try(FEDERATION, change(RegionState.CORDONED), _done, None)
@@ -240,13 +240,19 @@ def _name_of(answer: object) -> str:
     return ""
 
 
-def _evict(ticket: int, task: str, name: str) -> Evict:
-    return Evict(ticket=ticket, task=task, reason="asked", request_id=name, request_digest=name)
+def _evict(correlation_id: int, task: str, name: str) -> Evict:
+    return Evict(
+        correlation_id=correlation_id,
+        task=task,
+        reason="asked",
+        request_id=name,
+        request_digest=name,
+    )
 
 
-def _fence(task: Task, name: str, ticket: int) -> FenceTask:
+def _fence(task: Task, name: str, correlation_id: int) -> FenceTask:
     return FenceTask(
-        ticket=ticket,
+        correlation_id=correlation_id,
         id=task.id,
         project=PROJECT,
         reason="no power",
@@ -257,9 +263,9 @@ def _fence(task: Task, name: str, ticket: int) -> FenceTask:
     )
 
 
-def _fence_run(task: Task, name: str, ticket: int) -> FenceRun:
+def _fence_run(task: Task, name: str, correlation_id: int) -> FenceRun:
     return FenceRun(
-        ticket=ticket,
+        correlation_id=correlation_id,
         task=str(task.name),
         reason="no power",
         actor="op",
@@ -268,9 +274,9 @@ def _fence_run(task: Task, name: str, ticket: int) -> FenceRun:
     )
 
 
-def _suspect(ticket: int, name: str, ask: Ask) -> QuarantineNode:
+def _suspect(correlation_id: int, name: str, ask: Ask) -> QuarantineNode:
     return QuarantineNode(
-        ticket=ticket,
+        correlation_id=correlation_id,
         node=ask.node,
         reason="asked",
         actor="op",
@@ -279,9 +285,9 @@ def _suspect(ticket: int, name: str, ask: Ask) -> QuarantineNode:
     )
 
 
-def _reclaim(ticket: int, name: str, ask: Ask) -> CreateReclaim:
+def _reclaim(correlation_id: int, name: str, ask: Ask) -> CreateReclaim:
     return CreateReclaim(
-        ticket=ticket,
+        correlation_id=correlation_id,
         name=f"reclaims/{name}",
         quantity=Quantity(cpu=(1_000, 2_000, 4_000)[ask.n % 3], memory=256 * MIB),
         deadline_ms=ask.ms,
@@ -292,7 +298,12 @@ def _reclaim(ticket: int, name: str, ask: Ask) -> CreateReclaim:
     )
 
 
-def _drain(ticket: int, name: str, ask: Ask) -> CreateDrain:
+def _drain(correlation_id: int, name: str, ask: Ask) -> CreateDrain:
     return CreateDrain(
-        ticket=ticket, region=ask.region, id=name, reason="asked", actor="op", wait_ms=ask.ms
+        correlation_id=correlation_id,
+        region=ask.region,
+        id=name,
+        reason="asked",
+        actor="op",
+        wait_ms=ask.ms,
     )

@@ -16,10 +16,10 @@ from intertie.twin.engine.loop import Loop
 from intertie.twin.engine.network import Network
 from intertie.twin.parts.agent import AgentPart
 from intertie.twin.parts.federation import FEDERATION, FederationPart
-from intertie.twin.parts.keeper import Keeper
 from intertie.twin.parts.record import Recorder
 from intertie.twin.parts.region import RegionPart
 from intertie.twin.parts.scripts import Behaviour, behaviour
+from intertie.twin.parts.supervisor import Supervisor
 from intertie.twin.replicas.shared import Shared
 from intertie.twin.swarm.plan import NodePlan, Plan, RegionPlan, number_of
 from regional.domain.settings import Timing as RegionTiming
@@ -39,13 +39,13 @@ Behave = Callable[[str, Token], Behaviour]
 
 @dataclass(slots=True)
 class Machine:
-    """A node: its agent and its keeper, which share a host."""
+    """A node: its agent and its supervisor, which share a host."""
 
     plan: NodePlan
     region: str
     host: Host
     part: AgentPart
-    keeper: Keeper
+    supervisor: Supervisor
     suspended_ns: int = 0
     is_off: bool = False
 
@@ -130,12 +130,12 @@ class Cluster:
 
     def _add_node(self, region: RegionPart, plan: NodePlan) -> None:
         host = self._host(plan.id, plan.ppm, plan.offset_ms)
-        keeper = Keeper(host, region.region, self._behave, self.recorder, kill_ms=KILL_MS)
+        supervisor = Supervisor(host, region.region, self._behave, self.recorder, kill_ms=KILL_MS)
         capability = _capability(plan)
         part = AgentPart(
             host,
             region,
-            keeper,
+            supervisor,
             self.network,
             capability,
             self.recorder,
@@ -143,7 +143,7 @@ class Cluster:
             reserve=Reserve(KILL_MS, DELTA_MS),
         )
         host.part = part
-        self.machines[plan.id] = Machine(plan, region.region, host, part, keeper)
+        self.machines[plan.id] = Machine(plan, region.region, host, part, supervisor)
         site = region.jurisdiction
         self.recorder.add(Joined(0, region.region, plan.id, site, capability))
 

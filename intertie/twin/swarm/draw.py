@@ -35,7 +35,7 @@ PLACES = (
 )
 MIB = 1 << 20
 _LINKS = frozenset({"cut", "cut_one_way", "flap", "delay", "loss", "drop", "duplicate", "reorder"})
-_NODES_ONLY = frozenset({"power", "keeper_dies", "unkillable", "staging_fails"})
+_NODES_ONLY = frozenset({"power", "supervisor_dies", "unkillable", "staging_fails"})
 _SHARES = {
     "flap": (0.3, 4.0),
     "delay": (20.0, 3_000.0),

@@ -108,19 +108,19 @@ def _pause(cluster: Cluster, fault: Fault) -> Undo:
 
 
 def _suspend(cluster: Cluster, fault: Fault) -> Undo:
-    """The whole host: its keeper kills what is overdue before anything else goes on."""
+    """The whole host: its supervisor kills what is overdue before anything else goes on."""
     host, machine = cluster.hosts[fault.target], cluster.machines.get(fault.target)
     if host.is_frozen or not host.is_up:
         return _nothing
     began_ns = cluster.loop.now_ns
     host.freeze()
     if machine is not None:
-        machine.keeper.freeze()
+        machine.supervisor.freeze()
 
     def undo() -> None:
         host.clock.slept(cluster.loop.now_ns - began_ns)
         if machine is not None:
-            machine.keeper.thaw()
+            machine.supervisor.thaw()
         host.thaw()
 
     return undo
@@ -135,37 +135,37 @@ def _power(cluster: Cluster, fault: Fault) -> Undo:
     for stream, index in cluster.network.streams_of(machine.host):
         stream.vanish(index)
     machine.host.crash()
-    machine.keeper.power_off()
+    machine.supervisor.power_off()
 
     def undo() -> None:
         machine.is_off = False
         machine.host.clock.reboot()
-        machine.keeper.power_on()
+        machine.supervisor.power_on()
         if not machine.host.is_up:
             machine.host.start()
 
     return undo
 
 
-def _keeper_dies(cluster: Cluster, fault: Fault) -> Undo:
-    cluster.machines[fault.target].keeper.die()
+def _supervisor_dies(cluster: Cluster, fault: Fault) -> Undo:
+    cluster.machines[fault.target].supervisor.die()
     return _nothing
 
 
 def _stuck(cluster: Cluster, fault: Fault) -> Undo:
     """Processes cannot be killed (C3 breaks): they hang in the kernel until it is over."""
-    keeper = cluster.machines[fault.target].keeper
-    keeper.is_stuck = True
-    return keeper.unstick
+    supervisor = cluster.machines[fault.target].supervisor
+    supervisor.is_stuck = True
+    return supervisor.unstick
 
 
 def _sick(cluster: Cluster, fault: Fault) -> Undo:
     """Every run that begins there fails soon: its disk is full, say."""
-    keeper = cluster.machines[fault.target].keeper
-    keeper.is_sick = True
+    supervisor = cluster.machines[fault.target].supervisor
+    supervisor.is_sick = True
 
     def undo() -> None:
-        keeper.is_sick = False
+        supervisor.is_sick = False
 
     return undo
 
@@ -244,7 +244,7 @@ KINDS: Mapping[str, Begin] = {
     "pause": _pause,
     "suspend": _suspend,
     "power": _power,
-    "keeper_dies": _keeper_dies,
+    "supervisor_dies": _supervisor_dies,
     "unkillable": _stuck,
     "staging_fails": _staging,
     "slow_disk": _disk("commit_ms", 2.0),

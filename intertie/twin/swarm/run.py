@@ -83,11 +83,11 @@ def simulate(plan: Plan, *, watch: Callable[[Entry], None] | None = None) -> Res
 def _heal(cluster: Cluster, injector: Injector) -> None:
     """End what is not permanent. Streams to which something was done that no stream may do break:
     re-sends rest on that, for a real one that lost a message never goes on. A node that needs it is
-    booted anew, as its operator would.
+    booted again, as its operator would.
     """
     injector.heal()
     for name, machine in cluster.machines.items():
-        if machine.keeper.needs_boot and not machine.is_off:
+        if machine.supervisor.needs_boot and not machine.is_off:
             KINDS["power"](cluster, Fault(kind="power", at_ms=cluster.loop.now_ms, target=name))()
     for host in cluster.hosts.values():
         for stream, index in cluster.network.streams_of(host):

@@ -37,7 +37,7 @@ def parted(rng: random.Random, plan: Plan) -> Plan:
 
 
 def rolling(rng: random.Random, plan: Plan) -> Plan:
-    """The nodes of a region are out of touch for about a lease, one after the other."""
+    """The nodes of a region are unreachable for about a lease, one after the other."""
     region = rng.choice(plan.regions)
     at_ms = rng.randint(2_000, plan.safety_ms // 3)
     cuts = []
@@ -105,7 +105,7 @@ def hung(rng: random.Random, plan: Plan) -> Plan:
 
 
 def followed(rng: random.Random, plan: Plan) -> Plan:
-    """The federation is started anew, and later its old owner wakes and answers a region."""
+    """The federation is started again, and later its old owner wakes and answers a region."""
     region = rng.choice(plan.regions).id
     at_ms = rng.randint(500, plan.safety_ms // 3)
     woken_ms = at_ms + rng.randint(4_000, plan.safety_ms // 3)

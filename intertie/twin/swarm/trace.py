@@ -1,6 +1,6 @@
 """A history as text for people: one line an entry, only what moves."""
 
-from intertie.model.agentlink import AgentLease, Beat
+from intertie.model.agentlink import AgentLease, Heartbeat
 from intertie.model.link import LeaseGrant, LeaseRenew, OfferRelease, RunDigest
 from intertie.model.pool import Summary
 from intertie.twin.engine.history import (
@@ -18,7 +18,7 @@ from intertie.twin.engine.history import (
     Sent,
 )
 
-_ROUTINE = (AgentLease, Beat, LeaseGrant, LeaseRenew, OfferRelease, Summary, RunDigest)
+_ROUTINE = (AgentLease, Heartbeat, LeaseGrant, LeaseRenew, OfferRelease, Summary, RunDigest)
 _SHOWN = ("state", "outcome", "phase", "token", "epoch", "region", "node", "accepted", "reason")
 
 

@@ -71,7 +71,7 @@ class Prober:
             self._task = None
 
     def heard(self, message: Beacons) -> None:
-        """Probe these from now on. A beacon that moved is measured anew; one that is away for a
+        """Probe these from now on. A beacon that moved is measured again; one that is away for a
         while keeps its window.
         """
         named = {b.region: self._rhythm.via.get(b.region, b.address) for b in message.beacons}

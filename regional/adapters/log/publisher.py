@@ -28,7 +28,7 @@ FIRST_BACKOFF_S, MOST_BACKOFF_S = 0.2, 5.0
 MAX_PUSH_BYTES = 1 << 20
 OK, CONFLICT, BAD_PROOF = 200, 409, 422
 MAX_ROUNDS = 5
-"""Times a checkpoint is proven anew in a row because the witness was at another size."""
+"""Times a checkpoint is proven again in a row because the witness was at another size."""
 
 _log = logger(__name__)
 

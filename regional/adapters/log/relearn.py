@@ -55,14 +55,20 @@ class Relearner:
 
     async def behind(self, size: int) -> None:
         """The witness knows more of our log than this: durable before the log is any longer."""
-        await self._pump.ask(lambda ticket: LogBehind(ticket=ticket, size=size))
+        await self._pump.ask(
+            lambda correlation_id: LogBehind(correlation_id=correlation_id, size=size)
+        )
 
     async def ready(self) -> None:
         """The log is what the witness knows."""
         if self.waits:
             found = await self._read()
             since, others = found.since(), found.others()
-            await self._pump.ask(lambda ticket: LogRead(ticket=ticket, since=since, others=others))
+            await self._pump.ask(
+                lambda correlation_id: LogRead(
+                    correlation_id=correlation_id, since=since, others=others
+                )
+            )
         self._go_on()
 
     def _go_on(self) -> None:

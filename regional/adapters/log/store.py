@@ -78,7 +78,7 @@ class LogStore:
 
     Args:
         store: the region's store.
-        heads: the shards as they are owned now; they change when the core is loaded anew.
+        heads: the shards as they are owned now; they change when the core is loaded again.
         origin: of the log.
         region: our id.
     """

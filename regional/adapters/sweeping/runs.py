@@ -55,4 +55,6 @@ class RunRetention:
             await asyncio.sleep(PAUSE_S)
 
     async def _forget(self, due: tuple[str, ...]) -> None:
-        await self._pump.ask(lambda ticket: ForgetRuns(ticket=ticket, runs=due))
+        await self._pump.ask(
+            lambda correlation_id: ForgetRuns(correlation_id=correlation_id, runs=due)
+        )

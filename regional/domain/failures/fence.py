@@ -1,4 +1,4 @@
-"""The operator vouches that no process of one run lives: then it may be placed anew (safety.md).
+"""The operator vouches that no process of one run lives: then it may be placed again (safety.md).
 
 As `nodes.removal`, but for one run: its node is expected back. What the placement took stays taken
 until the node has reported its death; who vouched, when and how they know stays with the run. It is
@@ -31,12 +31,12 @@ def fence(core: "RegionCore", event: FenceRun) -> None:
     if not silent:
         refused = refusals[0] if refusals else _refusal(core, event.task, None)
         assert refused is not None, "what is not vouched for has a reason"
-        core.emit(Fail(event.ticket, refused))
+        core.emit(Fail(event.correlation_id, refused))
         return
     for key in silent:
         after = _vouched(core, event, core.runs[key])
     core.reserve(event.request_id, event.request_digest, after.key)
-    core.emit(Reply(event.ticket, after))
+    core.emit(Reply(event.correlation_id, after))
 
 
 def _vouched(core: "RegionCore", event: FenceRun, run: RegionRun) -> RegionRun:
@@ -68,7 +68,7 @@ def _refusal(core: "RegionCore", task: str, run: RegionRun | None) -> IntertieEr
         return error(
             Reason.WRONG_STATE,
             f"{run.node} is attached: it knows whether the run lives, and can stop it.",
-            remedy=f"Evict the run (intertie run evict), or start {run.node} anew.",
+            remedy=f"Evict the run (intertie run evict), or start {run.node} again.",
             metadata={"node": run.node},
         )
     silent_ms = (core.now.boot_ns - (node.lost_ns if node else core.started_ns)) // MS

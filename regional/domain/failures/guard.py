@@ -26,8 +26,8 @@ class NodeGuard:
     def __init__(self, core: "RegionCore") -> None:
         self._core = core
         timing = core.timing
-        self._beat_ms = min(timing.beat_ms, timing.agent_lease_ms)
-        self._guard = Guard(lease_ms=timing.agent_lease_ms, beat_ms=self._beat_ms)
+        self._heartbeat_ms = min(timing.heartbeat_ms, timing.agent_lease_ms)
+        self._guard = Guard(lease_ms=timing.agent_lease_ms, heartbeat_ms=self._heartbeat_ms)
         self._due: int | None = None
 
     @property
@@ -42,7 +42,7 @@ class NodeGuard:
     def woke(self, now: Now) -> None:
         """An event is handled: has something been due for long, since the last one was?"""
         core, last_ns = self._core, self._core.now.boot_ns
-        if now.boot_ns - last_ns > self._beat_ms * MS:
+        if now.boot_ns - last_ns > self._heartbeat_ms * MS:
             due_ns = core.deadline
             if due_ns is not None:
                 self._guard.woke(max(due_ns, last_ns), now.boot_ns)
@@ -69,11 +69,11 @@ class NodeGuard:
                 "The guard has frozen nothing.",
                 remedy="See intertie node guard show.",
             )
-            core.emit(Fail(event.ticket, refused))
+            core.emit(Fail(event.correlation_id, refused))
             return
         self._tell(True, f"{event.actor} acknowledged it: {event.reason}")
         core.reserve(event.request_id, event.request_digest, "guard")
-        core.emit(Reply(event.ticket, self.status()))
+        core.emit(Reply(event.correlation_id, self.status()))
 
     def status(self) -> GuardStatus:
         """What people are told."""
@@ -91,7 +91,7 @@ class NodeGuard:
         )
 
     def _silent(self) -> dict[str, int]:
-        """When the lease of each node is over that is out of touch (boot_ns)."""
+        """When the lease of each node is over that is unreachable (boot_ns)."""
         core = self._core
         return {node: core.downward.lease_over_ns(node) for node in core.downward.silent}
 

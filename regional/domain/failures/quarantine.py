@@ -91,14 +91,14 @@ class Quarantine:
         core = self._core
         known = event.node in core.nodes or event.node in self.rows
         if not known and not core.held_by(event.node).is_taken:
-            core.emit(Fail(event.ticket, _missing(event.node)))
+            core.emit(Fail(event.correlation_id, _missing(event.node)))
             return
         if isinstance(event, ReleaseNode):
             self._release(event)
         elif event.node not in self.rows:
             self._set_aside(event.node, event.actor, event.reason)
         core.reserve(event.request_id, event.request_digest, event.node)
-        core.emit(Reply(event.ticket, event.node))
+        core.emit(Reply(event.correlation_id, event.node))
 
     def _set_aside(self, node: str, by: str, reason: str) -> None:
         core = self._core

@@ -81,10 +81,10 @@ class Restored:
                 assert event.size >= -1, "a size, or none"
                 if self.copy is None or self.copy.is_read or self.copy.size < 0:
                     self._keep(OlderCopy(size=event.size))
-                self._core.emit(Reply(event.ticket, None))
+                self._core.emit(Reply(event.correlation_id, None))
             case LogRead():
                 self._read(event)
-                self._core.emit(Reply(event.ticket, None))
+                self._core.emit(Reply(event.correlation_id, None))
             case NobodyToAsk():
                 if all(run.native for run in self._core.runs.values()):
                     self._over()
@@ -182,7 +182,7 @@ class Restored:
         self._core.emit(Write(_SHARD, RESTORED, ONLY, copy))
 
     def _over(self) -> None:
-        """Go on as ever; nodes attach anew, so that what they hold is compared again."""
+        """Go on as ever; nodes attach again, so that what they hold is compared again."""
         if self.copy is None:
             return
         self.copy = None

@@ -5,7 +5,7 @@ task and are shunned by it. Where every attached node that could run it is shunn
 help, unless the region began just now and others may still attach: the run ends REJECTED, and the
 region is out for its task. Where no attached node could run
 it, they have the time of an agent's lease to come back; then it ends EVICTED, and the federation
-decides anew. So does one that a restored federation lets begin on no node (ADR 10). What never
+decides again. So does one that a restored federation lets begin on no node (ADR 10). What never
 started is nowhere, so nothing needs proof of death. Native runs wait.
 """
 

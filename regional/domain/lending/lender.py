@@ -168,12 +168,14 @@ class Lender:
         if event.revision not in (-1, self.policy.revision):
             message = f"The lending policy is at revision {self.policy.revision} now."
             remedy = "Read it again, and send your change on top of it."
-            self._core.emit(Fail(event.ticket, error(Reason.ETAG_MISMATCH, message, remedy=remedy)))
+            self._core.emit(
+                Fail(event.correlation_id, error(Reason.ETAG_MISMATCH, message, remedy=remedy))
+            )
             return
         self.policy = changed(event.policy, revision=self.policy.revision + 1)
         self._core.emit(Write(_SHARD, LENDING, ONLY, self.policy))
         self._core.reserve(event.request_id, event.request_digest, ONLY)
-        self._core.emit(Reply(event.ticket, self.policy))
+        self._core.emit(Reply(event.correlation_id, self.policy))
         self._look()
 
     def _reclaim(self, event: CreateReclaim) -> None:
@@ -184,7 +186,7 @@ class Lender:
             fault = invalid(
                 "quantity", f"is more than the pool has: {has}", remedy="Take back less."
             )
-            core.emit(Fail(event.ticket, fault))
+            core.emit(Fail(event.correlation_id, fault))
             return
         made = Reclaim(
             name=event.name,
@@ -202,7 +204,7 @@ class Lender:
         self.reclaims[made.name] = made
         self._keep(made)
         self._follow()
-        core.emit(Reply(event.ticket, self.reclaims[made.name]))
+        core.emit(Reply(event.correlation_id, self.reclaims[made.name]))
         self._schedule()
         core.scheduling.freed()
 
@@ -211,10 +213,10 @@ class Lender:
         reclaim = self.reclaims.get(event.name)
         if reclaim is None:
             message = f"{event.name[:80]} does not stand."
-            self._core.emit(Fail(event.ticket, error(Reason.NOT_FOUND, message)))
+            self._core.emit(Fail(event.correlation_id, error(Reason.NOT_FOUND, message)))
             return
         self._core.reserve(event.request_id, event.request_digest, event.name)
-        self._core.emit(Reply(event.ticket, self._returned(reclaim)))
+        self._core.emit(Reply(event.correlation_id, self._returned(reclaim)))
         self._schedule()
 
     def _end_by_itself(self, reclaim: Reclaim) -> None:

@@ -1,8 +1,8 @@
 """The region's side of its links to agents: who is attached, orders to them, lost nodes.
 
-A node out of touch loses nothing by silence alone. `move` runs stop themselves when their lease is
+A node unreachable loses nothing by silence alone. `move` runs stop themselves when their lease is
 over, and only then may they start elsewhere; the others wait for the node, for proof of death
-(another boot of its machine, or a keeper that began anew), or for an operator.
+(another boot of its machine, or a supervisor that began again), or for an operator.
 """
 
 from collections.abc import Sequence
@@ -15,9 +15,9 @@ from intertie.model.agentlink import (
     AgentLease,
     AgentRunUpdate,
     AgentWelcome,
-    Beat,
     CheckpointOffer,
     FromRegionToAgent,
+    Heartbeat,
     StopRun,
     UsageSample,
 )
@@ -144,7 +144,7 @@ class Downward:
         if node is not None and node.link:
             return ""
         end = "its lease is over" if run.is_move else "it is known to be dead"
-        return f"{run.node} is out of touch and may still run it, until it answers or {end}"
+        return f"{run.node} is unreachable and may still run it, until it answers or {end}"
 
     def _tell_awaited(self, node: str) -> None:
         """A node came or went: what the runs on it that are being stopped wait for."""
@@ -232,7 +232,7 @@ class Downward:
                 incarnation=core.site.incarnation,
                 software=core.site.software,
                 protocol=1,
-                beat_ms=core.timing.beat_every_ms,
+                heartbeat_ms=core.timing.heartbeat_every_ms,
                 jurisdiction=core.site.jurisdiction,
                 kill_ms=core.timing.kill_ms,
                 delta_ms=core.timing.delta_ms,
@@ -264,7 +264,7 @@ class Downward:
             elif not run.has_begun:
                 self._send_stop(run)  # its order may still wait for the node's disk
             elif run.life != life_of(node.hello) and is_dead(run, node.hello):
-                self._core.ends.lost(run, "its node began anew without it")
+                self._core.ends.lost(run, "its node began again without it")
             elif run.unkillable:
                 continue  # that the node has forgotten it says nothing
             else:
@@ -274,7 +274,8 @@ class Downward:
             self._not_ours(node.id, task, token, state)
 
     def _ask_after(self, run: RegionRun) -> None:
-        """The keeper that started it still lives, but does not list it: that is no proof of death.
+        """The supervisor that started it still lives, but does not list it: that is no proof of
+        death.
 
         A node answers a stop of what it does not have by an ENDED update with `lost` as evidence.
         """
@@ -301,7 +302,7 @@ class Downward:
             return
         node.heard_ns, node.heard_ms = self._core.now.boot_ns, self._core.now.utc_ms
         match event.message:
-            case Beat(seq=seq):
+            case Heartbeat(seq=seq):
                 self._renew(node, seq)
             case AgentRunUpdate() as update:
                 self._updated(node, update)
@@ -390,7 +391,7 @@ class Downward:
 
     @property
     def silent(self) -> AbstractSet[str]:
-        """Nodes that are out of touch: they were here, or hold runs from before a restart."""
+        """Nodes that are unreachable: they were here, or hold runs from before a restart."""
         return self._silent
 
     def look_again(self) -> None:

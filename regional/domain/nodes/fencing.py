@@ -78,11 +78,13 @@ class Fencing:
         ]
 
     def entrust(self, run: RegionRun, hello: AgentHello) -> RegionRun:
-        """A run may live under this keeper: the end of an earlier one proves nothing any longer."""
+        """A run may live under this supervisor: the end of an earlier one proves nothing any
+        longer.
+        """
         return self._note(run, hello.machine, life_of(hello))
 
     def locate(self, run: RegionRun, hello: AgentHello, state: RunState) -> None:
-        """A node lists a run: its machine may be renamed, its keeper a later one than we know."""
+        """A node lists a run: its machine may be renamed, its supervisor a later one than we know."""
         is_inherited = state is RunState.ENDED or run.unkillable or _is_hidden(run, hello)
         self._note(run, hello.machine, run.life if run.life and is_inherited else life_of(hello))
 
@@ -117,36 +119,38 @@ def gave_up(update: AgentRunUpdate) -> bool:
 def is_dead(run: RegionRun, hello: AgentHello) -> bool:
     """Whether no process can be left on this machine of a placement that it does not list.
 
-    Another boot is proof. Another keeper is if it has the journal of the one before it, for then it
-    killed what that one had left; unless the kill failed already.
+    Another boot is proof. Another supervisor is if it has the journal of the one before it, for
+    then it killed what that one had left; unless the kill failed already.
     """
-    boot, _, keeper = run.life.partition("/")
-    other_keeper = keeper != hello.keeper_incarnation and not _is_hidden(run, hello)
-    return boot != hello.boot_id or (other_keeper and not run.unkillable)
+    boot, _, supervisor = run.life.partition("/")
+    other_supervisor = supervisor != hello.supervisor_incarnation and not _is_hidden(run, hello)
+    return boot != hello.boot_id or (other_supervisor and not run.unkillable)
 
 
 def _is_elsewhere(run: RegionRun, hello: AgentHello) -> bool:
     """Whether it was placed on another machine: what this one lists of it is from a copied disk.
 
-    Containers share a boot; so only its very keeper shows that a machine was merely renamed.
+    Containers share a boot; so only its very supervisor shows that a machine was merely renamed.
     """
     return run.life != life_of(hello) and run.machine not in ("", hello.machine)
 
 
 def _is_hidden(run: RegionRun, hello: AgentHello) -> bool:
-    """Whether a placement's keeper, of the same boot, had another journal than the present one."""
-    boot, _, keeper = run.life.partition("/")
-    return boot == hello.boot_id and _journal_of(keeper) != _journal_of(hello.keeper_incarnation)
+    """Whether a placement's supervisor, of the same boot, had another journal than the present one."""
+    boot, _, supervisor = run.life.partition("/")
+    return boot == hello.boot_id and _journal_of(supervisor) != _journal_of(
+        hello.supervisor_incarnation
+    )
 
 
-def _journal_of(keeper: str) -> str:
-    """Of a keeper's incarnation: its journal's id, and after the last slash its life."""
-    return keeper.rpartition("/")[0]
+def _journal_of(supervisor: str) -> str:
+    """Of a supervisor's incarnation: its journal's id, and after the last slash its life."""
+    return supervisor.rpartition("/")[0]
 
 
 def life_of(hello: AgentHello) -> str:
-    """Under which no process of an earlier one can live: the boot, and the life of the keeper."""
-    return f"{hello.boot_id}/{hello.keeper_incarnation}"
+    """Under which no process of an earlier one can live: the boot, and the life of the supervisor."""
+    return f"{hello.boot_id}/{hello.supervisor_incarnation}"
 
 
 def placement_of(task: str, token: Token) -> str:

@@ -18,9 +18,9 @@ _BY_WORD = "until the node reconnects or an operator vouches that it is dead"
 
 
 def wait_of(core: "RegionCore", run: RegionRun) -> Wait:
-    """What a run waits for whose node is out of touch."""
+    """What a run waits for whose node is unreachable."""
     assert run.node, "a run that waits is on no node"
-    detail = f"{run.node} is out of touch; nothing was restarted"
+    detail = f"{run.node} is unreachable; nothing was restarted"
     if not run.is_move:
         return Wait(
             reason=WaitReason.STALE,
@@ -62,7 +62,7 @@ def missing_nodes(core: "RegionCore") -> list[str]:
 
 
 def outlook(core: "RegionCore", node: str) -> tuple[str, int]:
-    """What happens next to a node that is out of touch, and when (UTC ms, 0 = not scheduled)."""
+    """What happens next to a node that is unreachable, and when (UTC ms, 0 = not scheduled)."""
     known = core.nodes.get(node)
     if known is not None and known.link:
         return "", 0

@@ -147,7 +147,7 @@ class Node:
         """What is observed of the node."""
         if self.link:
             return Reachability.REACHABLE
-        return Reachability.UNKNOWN if self.unknown else Reachability.OUT_OF_TOUCH
+        return Reachability.UNKNOWN if self.unknown else Reachability.UNREACHABLE
 
     @property
     def free_cpu(self) -> int:

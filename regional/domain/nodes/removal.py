@@ -2,7 +2,7 @@
 
 The operator's word is proof of death for the runs, but the row outlives it: a node that comes back
 is let in only to stop what it still has. Until it has reported the end of all of it, it gets no new
-work, and what the old placements took stays taken. A node that began anew, and so can hold nothing
+work, and what the old placements took stays taken. A node that began again, and so can hold nothing
 of before, is a node like any other at once.
 """
 
@@ -27,8 +27,8 @@ REMOVED = "removed"
 
 
 class Removed(Value, frozen=True, kw_only=True):
-    """`life` is the boot and the life of the keeper as last known; empty if the region had begun
-    anew and the node held nothing. `removed_ms` in UTC ms.
+    """`life` is the boot and the life of the supervisor as last known; empty if the region had
+    begun again and the node held nothing. `removed_ms` in UTC ms.
     """
 
     node: str
@@ -61,14 +61,14 @@ class Removal:
         if node is not None and node.link:
             message = f"{event.node} is attached: it lives, and can stop its runs itself."
             remedy = "Evict its runs; remove it when it is switched off."
-            core.emit(Fail(event.ticket, error(Reason.WRONG_STATE, message, remedy=remedy)))
+            core.emit(Fail(event.correlation_id, error(Reason.WRONG_STATE, message, remedy=remedy)))
             return
         held = core.held_by(event.node)
         if not held.is_known and not held.is_taken and event.node not in self._rows:
             message = f"There is no node {event.node[:63]}."
             core.emit(
                 Fail(
-                    event.ticket,
+                    event.correlation_id,
                     error(Reason.NOT_FOUND, message, remedy="List the nodes: intertie node list."),
                 )
             )
@@ -83,7 +83,7 @@ class Removal:
         core.downward.forget(event.node)
         core.doubts.cleared(event.node)
         core.reserve(event.request_id, event.request_digest, str(runs))
-        core.emit(Reply(event.ticket, runs))
+        core.emit(Reply(event.correlation_id, runs))
         core.scheduling.freed()
 
     def _keep(self, event: RemoveNode, node: Node | None) -> None:
@@ -100,7 +100,8 @@ class Removal:
     def attached(self, node: Node) -> None:
         """A node came: if it was declared dead, it has to report the end of what may live there.
 
-        Called after fencing has dropped the claims that its boot and its keeper prove to be dead.
+        Called after fencing has dropped the claims that its boot and its supervisor prove to be
+        dead.
         """
         if node.id not in self._rows:
             return

@@ -69,7 +69,7 @@ class Ends:
         Returns what became of the run, which may be closed by then.
 
         A node that was declared `dead` is not tried again for the run. One that was silent or began
-        anew may be: it gets no work before it answers, and it may be the only one.
+        again may be: it gets no work before it answers, and it may be the only one.
         """
         failure = FailureClass.HARDWARE if dead else None
         assert run.node, "a run that waits is not lost"

@@ -51,7 +51,7 @@ def blamed(core: "RegionCore", run: RegionRun, cause: Cause) -> Cause:
     away = [other for other in core.ranks(run) if other.node in core.downward.silent]
     if not away:
         return cause
-    why = f"{cause.message} while {away[0].node}, with rank {away[0].rank}, was out of touch"
+    why = f"{cause.message} while {away[0].node}, with rank {away[0].rank}, was unreachable"
     return Cause(Outcome.LOST, None, "region", why)
 
 

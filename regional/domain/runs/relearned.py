@@ -159,7 +159,7 @@ def _placed_since(run: RegionRun, since: Since) -> RegionRun:
     tries = since.token.sub - run.token.sub - (run.state is RunState.QUEUED)
     retries = max(0, run.local_retries - tries)
     # Not `again`: it may have succeeded before its node hears the order.
-    stop = StopOrder(outcome=Outcome.LOST, reason=f"it was placed anew {_WHY}", cause="region")
+    stop = StopOrder(outcome=Outcome.LOST, reason=f"it was placed again {_WHY}", cause="region")
     return changed(
         run,
         state=RunState.STAGING if goes_on else RunState.STOPPING,

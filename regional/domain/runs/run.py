@@ -43,28 +43,27 @@ class StopOrder(Value, frozen=True, kw_only=True):
 class RegionRun(Value, frozen=True, kw_only=True):
     """Instants in UTC ms (0 = not yet), durations in ms by the boot clock of the node.
 
-    `life` is the boot and the life of the node's keeper under which it was placed: under another
-    one no process of the placement can live. `placed_ms` of run time belong to the present
+    `life` is the boot and the life of the node's supervisor under which it was placed: under
+    another one no process of the placement can live. `placed_ms` of run time belong to the present
     placement and count from its start; `done_ms` to earlier placements. `kept_ms` is how far into
     the present placement the last committed checkpoint reaches. `billed` counts each billable meter
-    over all placements: it never passes `usage.limits`. `metered_until_ms` is where
-    the last metered interval ended, of the run or of what was on its node before: the next one
-    begins no earlier, whatever the clock of its node.
-    `budget_ms` is the run time that a budget has paid for, 0 if no budget limits the run.
-    `staging_ms` is the unbilled time between the present placement and the start of its process.
-    `machine` is the one that its node was when it was placed, empty if that is not known.
-    `placed_at` is `placement_ms` by the boot clock of the region, see `passed_ms`.
-    `places`: where its data come from, as the assignment said; `until_ms`: when its deadline
-    passes, by this region's clock, 0 = never.
-    `usage_lost`: of an earlier placement not all usage has come. `unkillable`: its node has said
-    that it could not kill the present placement in time. `failures` are those of its placements,
-    oldest first; `attestation`: who vouched for the death of one, if somebody did.
-    `wait`: what it waits for while its node is out of touch, or a gang for its nodes. `rank` counts
-    from 0; all ranks of a run stand in equal rows but for what their nodes have said. `master` is
-    host:port at which they meet. `follows`: the rank whose end ended this one, -1 = none.
-    `may_skip`: the store was restored; samples before the next may be acknowledged and gone.
-    `in_doubt`: it may be on a node of which nobody knows (`failures.doubts`); `is_end_logged`: not
-    so, for the log had its end. `spent_sub`: forgotten placements may have had sub-epochs up to it.
+    over all placements: it never passes `usage.limits`. `metered_until_ms` is where the last
+    metered interval ended, of the run or of what was on its node before: the next one begins no
+    earlier, whatever the clock of its node. `budget_ms` is the run time that a budget has paid for,
+    0 if no budget limits the run. `staging_ms` is the unbilled time between the present placement
+    and the start of its process. `machine` is the one that its node was when it was placed, empty
+    if that is not known. `placed_at` is `placement_ms` by the boot clock of the region, see
+    `passed_ms`. `places`: where its data come from, as the assignment said; `until_ms`: when its
+    deadline passes, by this region's clock, 0 = never. `usage_lost`: of an earlier placement not
+    all usage has come. `unkillable`: its node has said that it could not kill the present placement
+    in time. `failures` are those of its placements, oldest first; `attestation`: who vouched for
+    the death of one, if somebody did. `wait`: what it waits for while its node is unreachable, or a
+    gang for its nodes. `rank` counts from 0; all ranks of a run stand in equal rows but for what
+    their nodes have said. `master` is host:port at which they meet. `follows`: the rank whose end
+    ended this one, -1 = none. `may_skip`: the store was restored; samples before the next may be
+    acknowledged and gone. `in_doubt`: it may be on a node of which nobody knows
+    (`failures.doubts`); `is_end_logged`: not so, for the log had its end. `spent_sub`: forgotten
+    placements may have had sub-epochs up to it.
     """
 
     task: str

@@ -69,7 +69,7 @@ class BankOnAFaultyStore(RuleBasedStateMachine):
         self.told: set[tuple[int, int]] = set()
         self.noticed: Counter[str] = Counter()
         self.late: list[Sequence[ShardCommit]] = []
-        self.tickets = 0
+        self.correlation_ids = 0
         self.life = 0
         self.start()
 
@@ -97,16 +97,16 @@ class BankOnAFaultyStore(RuleBasedStateMachine):
         ]
 
     def push(self, event: Move | Promise, request: Request | None = None) -> None:
-        self.waiting[event.ticket] = event
+        self.waiting[event.correlation_id] = event
         self.drive.push(event, request)
 
     def next_ticket(self) -> int:
-        self.tickets += 1
-        return self.tickets
+        self.correlation_ids += 1
+        return self.correlation_ids
 
     def submit(self, name: str, source: str, target: str, amount: int) -> Move:
         move = Move(self.next_ticket(), source, target, amount, name)
-        self.push(move, Request(SPACE, name, digest_of(move), move.ticket))
+        self.push(move, Request(SPACE, name, digest_of(move), move.correlation_id))
         return move
 
     # --- what happens ----------------------------------------------------------------------------
@@ -203,7 +203,7 @@ class BankOnAFaultyStore(RuleBasedStateMachine):
     def answered(self, effects: Sequence[object]) -> None:
         for effect in effects:
             if isinstance(effect, Reply | Fail):
-                event = self.waiting.pop(effect.ticket)  # a second answer finds nobody
+                event = self.waiting.pop(effect.correlation_id)  # a second answer finds nobody
                 if isinstance(event, Move):
                     self.check_answer(event, effect)
 

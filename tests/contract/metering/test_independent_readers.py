@@ -39,9 +39,9 @@ def signed() -> bytes:
 
 
 @pytest.fixture(scope="module")
-def log_folder(tmp_path_factory: pytest.TempPathFactory, signed: bytes) -> Path:
+def log_directory(tmp_path_factory: pytest.TempPathFactory, signed: bytes) -> Path:
     """The log as it is exported, after arriving in uneven batches."""
-    folder = tmp_path_factory.mktemp("log")
+    directory = tmp_path_factory.mktemp("log")
     files: dict[str, bytes] = {}
     edge, at = TreeEdge(), 0
     for step in (1, 254, 3, 300, SIZE - 558):
@@ -53,14 +53,14 @@ def log_folder(tmp_path_factory: pytest.TempPathFactory, signed: bytes) -> Path:
         files[Tile(-1, first // WIDTH, len(some)).path()] = bundle(some)
     files["checkpoint"] = signed
     for name, data in files.items():
-        path = folder / name
+        path = directory / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(data)
-    return folder
+    return directory
 
 
-def test_a_monitor_finds_our_root_in_our_tiles(scales: ModuleType, log_folder: Path) -> None:
-    reader = scales.reader.TilesReader(scales.backend.LocalBackend(log_folder))
+def test_a_monitor_finds_our_root_in_our_tiles(scales: ModuleType, log_directory: Path) -> None:
+    reader = scales.reader.TilesReader(scales.backend.LocalBackend(log_directory))
     head = reader.get_checkpoint()
     assert head.size == SIZE
     assert reader.calculate_root_hash() == head.root_hash
@@ -77,8 +77,10 @@ def test_a_monitor_verifies_our_signatures(scales: ModuleType, signed: bytes) ->
         head.verify(vkey)
 
 
-def test_a_monitor_makes_and_accepts_the_same_proofs(scales: ModuleType, log_folder: Path) -> None:
-    reader = scales.reader.TilesReader(scales.backend.LocalBackend(log_folder))
+def test_a_monitor_makes_and_accepts_the_same_proofs(
+    scales: ModuleType, log_directory: Path
+) -> None:
+    reader = scales.reader.TilesReader(scales.backend.LocalBackend(log_directory))
     root = reader.get_checkpoint().root_hash
     node = merkle.nodes_of(HASHES)
     for index in (0, 1, 255, 256, 511, 767, SIZE - 1):

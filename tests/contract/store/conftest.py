@@ -3,87 +3,20 @@
 import subprocess
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import Protocol
 
 import pytest
 
 from intertie.ports import Store
-from intertie.store.journal import JournalStore
-from intertie.store.memory import MemoryStore
-from intertie.store.open import open_store
-from intertie.testing.faulty_store import FaultyStore
 from intertie.testing.postgres.server import (
     PostgresServer,
     postgres_programs,
     running_postgres,
 )
-from intertie.twin.replicas.paced_store import PacedDatabase
-
-
-class Backend(Protocol):
-    """One kind of store with its contents."""
-
-    def open(self) -> Store: ...
-
-
-class _Memory:
-    def __init__(self, _: Path) -> None:
-        self._first = MemoryStore()
-
-    def open(self) -> Store:
-        return self._first.reopened()
-
-
-class _Sqlite:
-    def __init__(self, directory: Path) -> None:
-        self._url = f"sqlite:///{directory}/state/store.db"
-
-    def open(self) -> Store:
-        return open_store(self._url)
-
-
-class _Postgres:
-    """A database of its own on the shared server."""
-
-    def __init__(self, url: str) -> None:
-        self._url = url
-
-    def open(self) -> Store:
-        return open_store(self._url)
-
-
-class _Journal:
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory / "state"
-
-    def open(self) -> Store:
-        return JournalStore(self._directory)
-
-
-class _Faulty(_Memory):
-    """The fake without faults must be the real thing."""
-
-    def open(self) -> Store:
-        return FaultyStore(super().open())
-
-
-class _Simulated:
-    """The database that the simulator's replicas share."""
-
-    def __init__(self, _: Path) -> None:
-        self._database = PacedDatabase()
-
-    def open(self) -> Store:
-        return self._database.open()
-
-
-_BACKENDS: dict[str, Callable[[Path], Backend]] = {
-    "faulty": _Faulty,
-    "journal": _Journal,
-    "memory": _Memory,
-    "simulated": _Simulated,
-    "sqlite": _Sqlite,
-}
+from tests.support.store_contract import (
+    _BACKENDS,
+    Backend,
+    _Postgres,
+)
 
 
 @pytest.fixture(scope="session")

@@ -29,17 +29,17 @@ def url(state: Path) -> str:
 @pytest.fixture
 def state(tmp_path: Path) -> Path:
     """A region's state directory without a store yet."""
-    folder = tmp_path / "region"
-    (folder / "keys").mkdir(parents=True)
-    (folder / "blobs" / "ab").mkdir(parents=True)
-    (folder / "keys" / "log.key").write_text("secret")
-    (folder / "keys" / "log.key").chmod(0o600)
-    (folder / "config.toml").write_text("region = 'eu'")
-    (folder / "config.toml").chmod(0o644)
-    (folder / "blobs" / "ab" / ("ab" * 32)).write_bytes(b"weights")
+    directory = tmp_path / "region"
+    (directory / "keys").mkdir(parents=True)
+    (directory / "blobs" / "ab").mkdir(parents=True)
+    (directory / "keys" / "log.key").write_text("secret")
+    (directory / "keys" / "log.key").chmod(0o600)
+    (directory / "config.toml").write_text("region = 'eu'")
+    (directory / "config.toml").chmod(0o644)
+    (directory / "blobs" / "ab" / ("ab" * 32)).write_bytes(b"weights")
     for name in LEFT_OUT - {"lock"}:
-        (folder / name).write_text("[]")
-    return folder
+        (directory / name).write_text("[]")
+    return directory
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Blobs over a local folder and over another fsspec file system."""
+"""Blobs over a local directory and over another fsspec file system."""
 
 import asyncio
 import hashlib
@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from intertie.errors import IntertieError, Reason
 from intertie.ports import StoreUnavailableError
 from intertie.store.blobs import BlobLimits, BlobStat, BlobStore
-from intertie.testing.waiting import PATIENCE_S
+from intertie.testing.waiting import WAIT_TIMEOUT_S
 
 _DATA = random.Random(300_000).randbytes(300_000)
 _SHA = hashlib.sha256(_DATA).hexdigest()
@@ -26,9 +26,9 @@ _LIMITS = BlobLimits(
 Open = Callable[[], BlobStore]
 
 
-@pytest.fixture(params=["folder", "fsspec"])
+@pytest.fixture(params=["directory", "fsspec"])
 def open_blobs(request: pytest.FixtureRequest, tmp_path: Path) -> Open:
-    if request.param == "folder":
+    if request.param == "directory":
         return lambda: BlobStore(str(tmp_path / "blobs"), limits=_LIMITS)
     url = f"memory:/{tmp_path}"
     return lambda: BlobStore(url, staging=tmp_path / "staging", limits=_LIMITS)
@@ -213,7 +213,7 @@ async def test_an_owner_has_so_many_unfinished_uploads_and_others_are_not_touche
     digests = [hashlib.sha256(b"%d" % i).hexdigest() for i in range(3)]
     for sha256 in digests[:2]:
         await BlobStore(str(tmp_path), limits=limits).begin(sha256, 10, owner="ann")
-    blobs = BlobStore(str(tmp_path), limits=limits)  # counted anew after a restart
+    blobs = BlobStore(str(tmp_path), limits=limits)  # counted again after a restart
     with pytest.raises(IntertieError) as caught:
         await blobs.begin(digests[2], 10, owner="ann")
     assert _reason(caught) is Reason.QUOTA_EXCEEDED
@@ -283,7 +283,7 @@ async def test_bytes_are_checked_while_others_hold_the_blob_and_appear_when_they
 
     async with blobs.hold(_OTHER):
         with pytest.raises(IntertieError) as caught:
-            await asyncio.wait_for(wrong.finish(), PATIENCE_S)
+            await asyncio.wait_for(wrong.finish(), WAIT_TIMEOUT_S)
         assert _reason(caught) is Reason.DIGEST_MISMATCH
         finishing = asyncio.create_task(right.finish(then))
         assert not (await blobs.stat([_OTHER]))[0].exists
@@ -381,7 +381,7 @@ async def test_any_cut_of_an_upload_gives_the_same_blob(
     assert await BlobStore(root).get(sha256, 2000) == data
 
 
-async def test_folders_and_files_are_for_their_owner_only(tmp_path: Path) -> None:
+async def test_directories_and_files_are_for_their_owner_only(tmp_path: Path) -> None:
     blobs = BlobStore(str(tmp_path / "blobs"))
     await _upload(blobs)
     await blobs.begin(_OTHER, 5)
@@ -401,7 +401,7 @@ async def test_negative_sizes_and_offsets_name_the_field(tmp_path: Path) -> None
         assert [violation.field for violation in caught.value.fields] == [field]
 
 
-async def test_a_root_elsewhere_needs_a_local_folder_for_uploads() -> None:
+async def test_a_root_elsewhere_needs_a_local_directory_for_uploads() -> None:
     with pytest.raises(IntertieError) as caught:
         BlobStore("memory://somewhere")
     assert [violation.field for violation in caught.value.fields] == ["staging"]

@@ -20,8 +20,9 @@ from intertie.sdk.specfile import spec_of
 from intertie.sdk.sync import SyncClient
 from intertie.testing.cut_proxy import CutProxy
 from intertie.testing.pki import Forgery
-from intertie.testing.waiting import PATIENCE_S, eventually
+from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually
 from intertie.values import changed
+from tests.support.cli_harness import Place
 
 
 def spec(name: str) -> TaskSpec:
@@ -33,7 +34,7 @@ async def task_names(client: Client, name: str) -> list[str]:
 
 
 @pytest.fixture
-def proxy(place: Any) -> Iterator[CutProxy]:
+def proxy(place: Place) -> Iterator[CutProxy]:
     """A proxy before the federation, on the servers' loop."""
     proxy = CutProxy(place.port)
     place.background.run(proxy.open())
@@ -41,7 +42,7 @@ def proxy(place: Any) -> Iterator[CutProxy]:
     place.background.run(proxy.cut())
 
 
-def through(place: Any, proxy: CutProxy, **options: Any) -> Client:
+def through(place: Place, proxy: CutProxy, **options: Any) -> Client:
     """A client that dials the proxy."""
     direct = place.contexts().get("test").federation()
     options.setdefault("patience", Patience(retry_s=15.0, stream_s=20.0))
@@ -49,7 +50,7 @@ def through(place: Any, proxy: CutProxy, **options: Any) -> Client:
 
 
 async def test_a_create_whose_answer_was_lost_is_retried_into_the_same_task(
-    place: Any, proxy: CutProxy
+    place: Place, proxy: CutProxy
 ) -> None:
     retried: list[IntertieError] = []
     async with through(place, proxy, on_retry=retried.append) as client, place.client() as direct:
@@ -66,7 +67,7 @@ async def test_a_create_whose_answer_was_lost_is_retried_into_the_same_task(
         assert retried[0].entry.code == "UNAVAILABLE"
 
 
-async def test_a_watch_sees_every_change_once_over_cuts(place: Any, proxy: CutProxy) -> None:
+async def test_a_watch_sees_every_change_once_over_cuts(place: Place, proxy: CutProxy) -> None:
     async with through(place, proxy) as client, place.client() as direct:
         task = await direct.create_task(spec("watched-over-cuts"))
         name = str(task.name)
@@ -94,7 +95,7 @@ async def _is_final(client: Client, name: str) -> bool:
     return (await client.get_task(name)).is_final
 
 
-async def test_waiting_goes_on_over_a_restart_of_the_federation(place: Any) -> None:
+async def test_waiting_goes_on_over_a_restart_of_the_federation(place: Place) -> None:
     async with place.client() as client:
         task = await client.create_task(spec("over-a-restart"))
         name = str(task.name)
@@ -105,7 +106,7 @@ async def test_waiting_goes_on_over_a_restart_of_the_federation(place: Any) -> N
         await asyncio.to_thread(place.start)
         await asyncio.to_thread(place.attach)
         await asyncio.to_thread(place.end, name)
-        assert (await asyncio.wait_for(waiting, PATIENCE_S)).state is TaskState.SUCCEEDED
+        assert (await asyncio.wait_for(waiting, WAIT_TIMEOUT_S)).state is TaskState.SUCCEEDED
 
 
 async def _is_running(client: Client, name: str) -> bool:
@@ -113,7 +114,7 @@ async def _is_running(client: Client, name: str) -> bool:
 
 
 async def test_a_followed_log_goes_on_at_the_next_byte_after_a_cut(
-    place: Any, proxy: CutProxy
+    place: Place, proxy: CutProxy
 ) -> None:
     async with through(place, proxy) as client:
         name = str((await client.create_task(spec("log-over-cuts"))).name)
@@ -134,7 +135,7 @@ async def test_a_followed_log_goes_on_at_the_next_byte_after_a_cut(
 
 
 async def test_an_upload_goes_on_after_a_cut_and_skips_what_is_there(
-    place: Any, proxy: CutProxy, tmp_path: Path
+    place: Place, proxy: CutProxy, tmp_path: Path
 ) -> None:
     file = tmp_path / "weights.bin"
     file.write_bytes(hashlib.sha256(b"seed").digest() * 250_000)
@@ -157,7 +158,7 @@ async def test_an_upload_goes_on_after_a_cut_and_skips_what_is_there(
 
 
 async def test_a_file_that_changes_while_it_is_uploaded_is_named(
-    place: Any, tmp_path: Path
+    place: Place, tmp_path: Path
 ) -> None:
     file = tmp_path / "data.bin"
     file.write_bytes(b"what was hashed")
@@ -168,7 +169,7 @@ async def test_a_file_that_changes_while_it_is_uploaded_is_named(
         assert caught.value.reason is Reason.DIGEST_MISMATCH
 
 
-async def test_many_tasks_come_back_in_order_and_a_replay_makes_no_others(place: Any) -> None:
+async def test_many_tasks_come_back_in_order_and_a_replay_makes_no_others(place: Place) -> None:
     nowhere = Placement(only=("mars",))
     specs = [changed(spec(f"batch-{n}"), placement=nowhere) for n in range(1_100)]
     ids = [f"00000000-0000-7000-8000-{n:012x}" for n in range(1_100)]
@@ -182,7 +183,7 @@ async def test_many_tasks_come_back_in_order_and_a_replay_makes_no_others(place:
         assert task.spec.name == "batch-777"
 
 
-async def test_a_bad_item_of_a_batch_fails_alone(place: Any) -> None:
+async def test_a_bad_item_of_a_batch_fails_alone(place: Place) -> None:
     bad = changed(spec("bad-item"), array=-1)
     async with place.client() as client:
         good, refused = await client.create_tasks([spec("good-item"), bad])
@@ -191,7 +192,7 @@ async def test_a_bad_item_of_a_batch_fails_alone(place: Any) -> None:
         assert refused.error.fields[0].field == "array"
 
 
-async def test_request_ids_are_made_in_the_order_of_time(place: Any) -> None:
+async def test_request_ids_are_made_in_the_order_of_time(place: Place) -> None:
     async with place.client() as client:
         tasks = [await client.create_task(spec("in-order")) for _ in range(3)]
     ids = [task.request_id for task in tasks]
@@ -199,7 +200,7 @@ async def test_request_ids_are_made_in_the_order_of_time(place: Any) -> None:
     assert all(id_[14] == "7" for id_ in ids)
 
 
-async def test_a_reused_request_id_with_another_spec_is_a_conflict(place: Any) -> None:
+async def test_a_reused_request_id_with_another_spec_is_a_conflict(place: Place) -> None:
     id_ = "00000000-0000-7000-8000-aaaaaaaaaaaa"
     async with place.client() as client:
         task = await client.create_task(spec("once"), request_id=id_)
@@ -209,7 +210,7 @@ async def test_a_reused_request_id_with_another_spec_is_a_conflict(place: Any) -
         assert caught.value.reason is Reason.REQUEST_ID_REUSED
 
 
-async def test_an_unreachable_server_is_told_after_the_patience_with_a_remedy(place: Any) -> None:
+async def test_an_unreachable_server_is_told_after_the_patience_with_a_remedy(place: Place) -> None:
     endpoint = replace(place.contexts().get("test").federation(), target="127.0.0.1:1")
     async with Client(endpoint, patience=Patience(retry_s=0.3)) as client:
         with pytest.raises(IntertieError) as caught:
@@ -218,7 +219,7 @@ async def test_an_unreachable_server_is_told_after_the_patience_with_a_remedy(pl
     assert "Check the address" in caught.value.remedy
 
 
-async def test_an_ended_certificate_is_named_before_any_call(place: Any) -> None:
+async def test_an_ended_certificate_is_named_before_any_call(place: Place) -> None:
     uri = f"spiffe://{place.pki.trust_domain}/project/demo/old"
     path = place.pki.forge(Forgery([uri], starts_in_ms=-7_200_000, ends_in_ms=-3_600_000))
     endpoint = replace(place.contexts().get("test").federation(), identity=path)
@@ -228,7 +229,7 @@ async def test_an_ended_certificate_is_named_before_any_call(place: Any) -> None
     assert str(path) in caught.value.message
 
 
-def test_the_client_without_asyncio_does_the_same(place: Any, tmp_path: Path) -> None:
+def test_the_client_without_asyncio_does_the_same(place: Place, tmp_path: Path) -> None:
     endpoint = place.contexts().get("test").federation()
     with SyncClient(endpoint) as client:
         task = client.create_task(spec_of({"name": "sync", "run": {"command": ["true"]}}))
@@ -246,7 +247,7 @@ def test_the_client_without_asyncio_does_the_same(place: Any, tmp_path: Path) ->
             client.get_task("projects/demo/tasks/00-00000000-0000-7000-8000-000000000000")
 
 
-async def test_a_reader_of_entries_that_is_up_to_date_gets_none(place: Any) -> None:
+async def test_a_reader_of_entries_that_is_up_to_date_gets_none(place: Place) -> None:
     async with place.client("billing/acme") as client:
         entries = client.metering.entries(place.log.origin, 7, 7)
         assert [batch async for batch in entries] == []

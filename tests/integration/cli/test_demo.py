@@ -14,7 +14,7 @@ import pytest
 
 from intertie.cli.calling import INTERRUPTED
 from intertie.cli.dev.cluster import Cluster
-from intertie.testing.waiting import PATIENCE_S, eventually_sync
+from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually_sync
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
 
@@ -32,7 +32,7 @@ def cluster() -> Iterator[Cluster]:
 
 
 def processes_below(root: Path) -> list[bytes]:
-    """Command lines that name a path below a folder."""
+    """Command lines that name a path below a directory."""
     found = []
     for file in Path("/proc").glob("[0-9]*/cmdline"):
         with suppress(OSError):  # it has ended meanwhile
@@ -51,7 +51,7 @@ def test_an_interrupt_stops_all_processes_and_says_so(
         try:
             eventually_sync(lambda: "federation" in cluster.processes.alive())
             demo.send_signal(number)
-            printed, _ = demo.communicate(timeout=PATIENCE_S)
+            printed, _ = demo.communicate(timeout=WAIT_TIMEOUT_S)
         finally:
             demo.kill()
     assert demo.returncode == INTERRUPTED, printed

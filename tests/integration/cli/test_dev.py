@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 
 from intertie.cli.app import app
 from intertie.cli.dev import configs
-from intertie.cli.dev.cluster import Cluster, keeper_pids
+from intertie.cli.dev.cluster import Cluster, supervisor_pids
 from intertie.cli.dev.layout import describe
 from intertie.errors import Exit
 from intertie.store.etcd.channels import read_tls
@@ -44,15 +44,15 @@ def etcd(cluster: Cluster) -> EtcdClient:
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    """Nothing runs yet. The path is short, for the keeper's socket is below it."""
+    """Nothing runs yet. The path is short, for the supervisor's socket is below it."""
     root = Path(tempfile.mkdtemp(prefix="it-"))
     root.chmod(0o711)
     cluster = Cluster(root)
     yield cluster
     if cluster.layout.description_file.exists():
-        keepers = [pid for name in cluster.names for pid in keeper_pids(root / name)]
+        supervisors = [pid for name in cluster.names for pid in supervisor_pids(root / name)]
         cluster.down()
-        for pid in keepers:
+        for pid in supervisors:
             if Path(f"/proc/{pid}").exists():
                 os.kill(pid, signal.SIGKILL)
     shutil.rmtree(root, ignore_errors=True)

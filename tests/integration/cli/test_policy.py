@@ -6,6 +6,8 @@ from typing import Any
 import pytest
 import yaml
 
+from tests.support.cli_harness import Place
+
 ADMIN = "admin/root"
 EU = """\
 description: for tests
@@ -21,7 +23,7 @@ cases:
 
 
 @pytest.fixture
-def files(place: Any) -> dict[str, str]:
+def files(place: Place) -> dict[str, str]:
     """Two policies as files."""
     paths = {}
     for name, text in (("eu", EU), ("fr", ONLY_FR)):
@@ -31,7 +33,7 @@ def files(place: Any) -> dict[str, str]:
     return paths
 
 
-def plan(place: Any, *more: str) -> dict[str, Any]:
+def plan(place: Place, *more: str) -> dict[str, Any]:
     """The plan of a task that is bound to EU: its only verdict."""
     (verdict,) = place.json("plan", place.task_file("what-if", BOUND), *more)["verdicts"]
     assert isinstance(verdict, dict)
@@ -42,7 +44,7 @@ def residency(verdict: dict[str, Any]) -> dict[str, Any]:
     return next(check for check in verdict["checks"] if check["name"] == "residency")
 
 
-def test_a_policy_is_set_read_back_and_listed(place: Any, files: dict[str, str]) -> None:
+def test_a_policy_is_set_read_back_and_listed(place: Place, files: dict[str, str]) -> None:
     told = place.ok("policy", "set", files["eu"], "--reason", "first", identity=ADMIN)
     assert told.split()[-1] == "first"
     back = place.ok("policy", "get")
@@ -53,13 +55,13 @@ def test_a_policy_is_set_read_back_and_listed(place: Any, files: dict[str, str])
     assert shown["sha256"] == place.ok("policy", "get", "-o", "name").strip()
 
 
-def test_a_submitter_may_read_a_policy_and_not_set_it(place: Any, files: dict[str, str]) -> None:
+def test_a_submitter_may_read_a_policy_and_not_set_it(place: Place, files: dict[str, str]) -> None:
     result = place.cli("policy", "set", files["fr"], "--reason", "mine")
     assert result.exit_code == 6
     assert "it is for: admin" in result.stderr
 
 
-def test_a_file_with_faults_is_refused_by_line_before_anybody_is_asked(place: Any) -> None:
+def test_a_file_with_faults_is_refused_by_line_before_anybody_is_asked(place: Place) -> None:
     path = place.path / "faulty.yaml"
     path.write_text("zones: {EU: [DE]}\non_deny: mvoe\n")
     result = place.cli("policy", "set", str(path), "--reason", "x", identity=ADMIN)
@@ -68,7 +70,7 @@ def test_a_file_with_faults_is_refused_by_line_before_anybody_is_asked(place: An
 
 
 def test_a_plan_tells_what_another_policy_would_say_and_nothing_changes(
-    place: Any, files: dict[str, str]
+    place: Place, files: dict[str, str]
 ) -> None:
     place.ok("policy", "set", files["eu"], "--reason", "before", identity=ADMIN)
     before = place.ok("policy", "get", "-o", "name")
@@ -83,22 +85,22 @@ def test_a_plan_tells_what_another_policy_would_say_and_nothing_changes(
 
 
 def test_a_rehearsal_and_a_change_say_what_becomes_of_what_runs(
-    place: Any, files: dict[str, str]
+    place: Place, files: dict[str, str]
 ) -> None:
     place.ok("policy", "set", files["eu"], "--reason", "before", identity=ADMIN)
     task = place.submit("rehearsed", text=BOUND)
     place.run_of(task)
     result = place.cli("policy", "rehearse", files["fr"], identity=ADMIN)
     assert task in result.stdout
-    assert "is stopped with notice and routed anew" in result.stderr
+    assert "is stopped with notice and routed again" in result.stderr
     result = place.cli("policy", "set", files["fr"], "--reason", "now", identity=ADMIN)
     assert result.exit_code == 0
-    assert "is stopped with notice and routed anew" in result.stderr
+    assert "is stopped with notice and routed again" in result.stderr
     place.ok("policy", "set", files["eu"], "--reason", "back", identity=ADMIN)
     place.end(task)
 
 
-def test_of_two_edits_at_once_the_second_is_refused(place: Any, files: dict[str, str]) -> None:
+def test_of_two_edits_at_once_the_second_is_refused(place: Place, files: dict[str, str]) -> None:
     etag = place.json("policy", "get")["etag"]
     place.ok("policy", "set", files["fr"], "--reason", "a", "--etag", etag, identity=ADMIN)
     result = place.cli(
@@ -109,7 +111,7 @@ def test_of_two_edits_at_once_the_second_is_refused(place: Any, files: dict[str,
 
 
 def test_cases_are_judged_offline_and_a_wrong_one_ends_with_1(
-    place: Any, files: dict[str, str]
+    place: Place, files: dict[str, str]
 ) -> None:
     cases = place.path / "cases.yaml"
     cases.write_text(CASES)

@@ -4,13 +4,14 @@ import stat
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
 
 import pytest
 
+from tests.support.cli_harness import Place
+
 
 def test_a_ca_made_by_the_command_line_issues_identities_that_load(
-    place: Any, tmp_path: Path
+    place: Place, tmp_path: Path
 ) -> None:
     root, regional = str(tmp_path / "root"), str(tmp_path / "eu")
     assert "pin sha256:" in place.ok("ca", "init", root)
@@ -26,7 +27,7 @@ def test_a_ca_made_by_the_command_line_issues_identities_that_load(
     assert place.cli("ca", "issue", root, str(operator), operator_id).exit_code != 0
 
 
-def test_a_context_is_added_used_and_listed(place: Any, tmp_path: Path) -> None:
+def test_a_context_is_added_used_and_listed(place: Place, tmp_path: Path) -> None:
     identity = str(place.identity("project/demo/ann"))
     first = ("context", "add", "one", "--endpoint", place.port, "--identity", identity)
     operator = str(place.identity("eu:operator/olga"))
@@ -42,7 +43,7 @@ def test_a_context_is_added_used_and_listed(place: Any, tmp_path: Path) -> None:
     assert place.json("region", "show", "eu", config=config)["name"] == "regions/eu"
 
 
-def test_a_context_with_unusable_files_is_not_written(place: Any, tmp_path: Path) -> None:
+def test_a_context_with_unusable_files_is_not_written(place: Place, tmp_path: Path) -> None:
     arguments = ("context", "add", "bad", "--endpoint", "h:1", "--identity", str(tmp_path))
     result = place.cli(*arguments)
     assert result.exit_code == 2
@@ -50,7 +51,7 @@ def test_a_context_with_unusable_files_is_not_written(place: Any, tmp_path: Path
 
 
 def test_an_identity_of_another_federation_is_told_as_unreachable_with_a_remedy(
-    place: Any, tmp_path: Path
+    place: Place, tmp_path: Path
 ) -> None:
     place.ok("ca", "init", str(tmp_path / "root"))
     identity = str(tmp_path / "ann")
@@ -75,14 +76,14 @@ def test_serve_checks_a_configuration_and_passes_the_exit_code_on(
     assert "colour" in done.stderr
 
 
-def test_the_doctor_tells_what_the_machine_has_and_how_it_knows(place: Any) -> None:
+def test_the_doctor_tells_what_the_machine_has_and_how_it_knows(place: Place) -> None:
     told = place.json("agent", "doctor")
     assert told["cpu"]["source"]
     assert "cpu" in place.ok("agent", "doctor")
 
 
 def test_a_backup_is_saved_inspected_and_restored_by_the_command_line(
-    place: Any, tmp_path: Path
+    place: Place, tmp_path: Path
 ) -> None:
     state = place.path / "state"
     backup, restored = str(tmp_path / "copy.tar"), str(tmp_path / "restored")

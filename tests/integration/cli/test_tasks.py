@@ -2,19 +2,19 @@
 
 import json
 from pathlib import Path
-from typing import Any
 
 from intertie.model.states import FailureClass, Outcome, RunState
+from tests.support.cli_harness import Place
 
 
-def test_a_submitted_task_is_shown_and_listed_by_its_full_name(place: Any) -> None:
+def test_a_submitted_task_is_shown_and_listed_by_its_full_name(place: Place) -> None:
     name = place.submit("shown")
     assert name.startswith("projects/demo/tasks/")
     assert "shown" in place.ok("task", "show", name)
     assert name in place.ok("task", "list", "-o", "name").split()
 
 
-def test_the_json_of_a_task_is_proto_json_with_proto_field_names(place: Any) -> None:
+def test_the_json_of_a_task_is_proto_json_with_proto_field_names(place: Place) -> None:
     name = place.submit("proto-json", "--set", "resources.memory=64MiB")
     place.run_of(name)
     shown = place.json("task", "show", name)
@@ -24,14 +24,14 @@ def test_the_json_of_a_task_is_proto_json_with_proto_field_names(place: Any) -> 
     assert shown["create_time"].endswith("Z")
 
 
-def test_a_task_is_found_by_id_by_display_name_and_by_a_beginning_of_either(place: Any) -> None:
+def test_a_task_is_found_by_id_by_display_name_and_by_a_beginning_of_either(place: Place) -> None:
     name = place.submit("found-in-every-way")
     id_ = name.rpartition("/")[2]
     for text in (name, id_, "found-in-every-way", "found-in-ev", id_[:-1]):
         assert place.json("task", "show", text)["name"] == name
 
 
-def test_an_ambiguous_beginning_names_the_candidates(place: Any) -> None:
+def test_an_ambiguous_beginning_names_the_candidates(place: Place) -> None:
     first, second = place.submit("twin-one"), place.submit("twin-two")
     result = place.cli("task", "show", "twin")
     assert result.exit_code == 2
@@ -40,13 +40,13 @@ def test_an_ambiguous_beginning_names_the_candidates(place: Any) -> None:
     assert "remedy: Give the id of one." in result.stderr
 
 
-def test_two_tasks_of_one_name_are_told_apart_by_id_only(place: Any) -> None:
+def test_two_tasks_of_one_name_are_told_apart_by_id_only(place: Place) -> None:
     place.submit("namesake")
     place.submit("namesake")
     assert "is not unique" in place.cli("task", "show", "namesake").stderr
 
 
-def test_a_task_that_is_not_there_exits_3_and_says_how_to_list(place: Any) -> None:
+def test_a_task_that_is_not_there_exits_3_and_says_how_to_list(place: Place) -> None:
     result = place.cli("task", "show", "no-such-thing")
     assert result.exit_code == 3
     assert result.stderr.startswith("error: No task of project demo")
@@ -54,7 +54,7 @@ def test_a_task_that_is_not_there_exits_3_and_says_how_to_list(place: Any) -> No
     assert result.stdout == ""
 
 
-def test_a_list_is_filtered_by_state_label_and_expression(place: Any) -> None:
+def test_a_list_is_filtered_by_state_label_and_expression(place: Place) -> None:
     name = place.submit("labelled", "--set", "labels.team=vision")
     place.end(name)
     place.settled(name)
@@ -65,7 +65,7 @@ def test_a_list_is_filtered_by_state_label_and_expression(place: Any) -> None:
     assert place.cli("task", "list", "--filter", "colour = red").exit_code == 2
 
 
-def test_waiting_exits_0_when_the_task_has_succeeded(place: Any) -> None:
+def test_waiting_exits_0_when_the_task_has_succeeded(place: Place) -> None:
     name = place.submit("to-succeed")
     place.end(name)
     result = place.cli("task", "wait", name)
@@ -73,7 +73,7 @@ def test_waiting_exits_0_when_the_task_has_succeeded(place: Any) -> None:
     assert "SUCCEEDED" in result.stdout
 
 
-def test_waiting_tells_a_failure_by_10_and_a_time_limit_by_13(place: Any) -> None:
+def test_waiting_tells_a_failure_by_10_and_a_time_limit_by_13(place: Place) -> None:
     for failure, code in ((FailureClass.USER, 10), (FailureClass.TIME_LIMIT, 13)):
         name = place.submit(f"to-fail-{code}", "--set", "tolerance.max_attempts=1")
         place.run_of(name)
@@ -81,7 +81,7 @@ def test_waiting_tells_a_failure_by_10_and_a_time_limit_by_13(place: Any) -> Non
         assert place.cli("task", "wait", name).exit_code == code
 
 
-def test_waiting_tells_a_cancelled_task_by_11(place: Any) -> None:
+def test_waiting_tells_a_cancelled_task_by_11(place: Place) -> None:
     name = place.submit("to-cancel")
     place.run_of(name)
     result = place.cli("task", "cancel", name, "--reason", "no longer needed", "--wait")
@@ -90,7 +90,7 @@ def test_waiting_tells_a_cancelled_task_by_11(place: Any) -> None:
     assert place.json("task", "show", name)["cancel_reason"] == "no longer needed"
 
 
-def test_giving_up_waiting_exits_5_and_leaves_the_task(place: Any) -> None:
+def test_giving_up_waiting_exits_5_and_leaves_the_task(place: Place) -> None:
     name = place.submit("patient")
     place.run_of(name)
     result = place.cli("task", "wait", name, "--timeout", "0.2")
@@ -99,7 +99,7 @@ def test_giving_up_waiting_exits_5_and_leaves_the_task(place: Any) -> None:
     assert place.json("task", "show", name)["state"] == "TASK_STATE_RUNNING"
 
 
-def test_events_runs_and_explain_tell_what_happened(place: Any) -> None:
+def test_events_runs_and_explain_tell_what_happened(place: Place) -> None:
     name = place.submit("history")
     place.end(name)
     place.settled(name)
@@ -115,14 +115,14 @@ def test_events_runs_and_explain_tell_what_happened(place: Any) -> None:
     assert "different" not in again
 
 
-def test_watching_named_tasks_ends_when_they_have_ended(place: Any) -> None:
+def test_watching_named_tasks_ends_when_they_have_ended(place: Place) -> None:
     name = place.submit("watched")
     place.end(name)
     place.settled(name)
     assert place.cli("task", "watch", name).exit_code == 0
 
 
-def test_logs_come_byte_for_byte_by_stream_and_tail(place: Any) -> None:
+def test_logs_come_byte_for_byte_by_stream_and_tail(place: Place) -> None:
     name = place.submit("talkative")
     place.run_of(name)
     data = b"".join(b"line %d\n" % n for n in range(30_000))
@@ -139,7 +139,7 @@ def test_logs_come_byte_for_byte_by_stream_and_tail(place: Any) -> None:
     assert place.cli("task", "logs", name, "--follow").stdout_bytes == data
 
 
-def test_the_tail_of_a_live_log_is_followed_from_there(place: Any) -> None:
+def test_the_tail_of_a_live_log_is_followed_from_there(place: Place) -> None:
     name = place.submit("live")
     place.run_of(name)
     place.write(name, "stdout", b"".join(b"line %d\n" % n for n in range(30_000)))
@@ -149,7 +149,7 @@ def test_the_tail_of_a_live_log_is_followed_from_there(place: Any) -> None:
     assert place.cli(*tail, "--follow").stdout_bytes == b"line 29998\nline 29999\n"
 
 
-def test_logs_of_a_task_that_never_started_exit_3(place: Any) -> None:
+def test_logs_of_a_task_that_never_started_exit_3(place: Place) -> None:
     name = place.submit("never-started", "--set", "placement.only=[mars]")
     result = place.cli("task", "logs", name)
     assert result.exit_code == 3, result.output
@@ -157,7 +157,7 @@ def test_logs_of_a_task_that_never_started_exit_3(place: Any) -> None:
 
 
 def test_outputs_are_listed_and_downloaded_with_their_digests_checked(
-    place: Any, tmp_path: Path
+    place: Place, tmp_path: Path
 ) -> None:
     name = place.submit("productive", "--set", "outputs=[{path: a/model.bin}, {path: b.txt}]")
     model = bytes(range(256)) * 1000
@@ -175,7 +175,7 @@ def test_outputs_are_listed_and_downloaded_with_their_digests_checked(
 
 
 def test_an_output_with_other_bytes_than_its_digest_leaves_no_file(
-    place: Any, tmp_path: Path
+    place: Place, tmp_path: Path
 ) -> None:
     name = place.submit("swapped", "--set", "outputs=[{path: b.txt}]")
     place.end(name, outputs={"b.txt": b"hello"})
@@ -187,7 +187,7 @@ def test_an_output_with_other_bytes_than_its_digest_leaves_no_file(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_download_ignores_outputs_that_were_not_declared(place: Any, tmp_path: Path) -> None:
+def test_a_download_ignores_outputs_that_were_not_declared(place: Place, tmp_path: Path) -> None:
     name = place.submit("planting", "--set", "outputs=[{path: b.txt}]")
     place.end(name, outputs={"b.txt": b"hello", ".git/config": b"x", "conftest.py": b"x"})
     place.settled(name)
@@ -196,7 +196,7 @@ def test_a_download_ignores_outputs_that_were_not_declared(place: Any, tmp_path:
     assert list(tmp_path.iterdir()) == [tmp_path / "b.txt"]
 
 
-def test_an_output_that_is_not_there_names_those_that_are(place: Any, tmp_path: Path) -> None:
+def test_an_output_that_is_not_there_names_those_that_are(place: Place, tmp_path: Path) -> None:
     name = place.submit("with-one-output", "--set", "outputs=[{path: b.txt}]")
     place.end(name, outputs={"b.txt": b"hello"})
     place.settled(name)
@@ -205,7 +205,7 @@ def test_an_output_that_is_not_there_names_those_that_are(place: Any, tmp_path: 
     assert "b.txt" in result.stderr
 
 
-def test_a_wide_list_has_more_columns_and_a_piped_one_no_colour(place: Any) -> None:
+def test_a_wide_list_has_more_columns_and_a_piped_one_no_colour(place: Place) -> None:
     place.run_of(place.submit("wide"))
     narrow, wide = place.ok("task", "list"), place.ok("task", "list", "-o", "wide")
     assert "ATTEMPTS" in wide.splitlines()[0]
@@ -214,14 +214,14 @@ def test_a_wide_list_has_more_columns_and_a_piped_one_no_colour(place: Any) -> N
     assert all(line == line.rstrip() for line in wide.splitlines())
 
 
-def test_regions_are_listed_and_shown_with_what_is_free(place: Any) -> None:
+def test_regions_are_listed_and_shown_with_what_is_free(place: Place) -> None:
     (region,) = place.json("region", "list")["regions"]
     assert region["name"] == "regions/eu"
     assert "DE/DE-HE/fra1" in place.ok("region", "show", "eu")
     assert place.cli("region", "show", "nowhere").exit_code == 3
 
 
-def test_a_follower_sees_the_output_and_gets_the_programs_exit_code(place: Any) -> None:
+def test_a_follower_sees_the_output_and_gets_the_programs_exit_code(place: Place) -> None:
     name = place.submit("followed", "--set", "tolerance.max_attempts=1")
     place.run_of(name)
     place.write(name, "stdout", b"to stdout\n")
@@ -233,7 +233,7 @@ def test_a_follower_sees_the_output_and_gets_the_programs_exit_code(place: Any) 
     assert followed.stdout_bytes == b"to stdout\n"
 
 
-def test_yaml_output_is_the_json_as_yaml(place: Any) -> None:
+def test_yaml_output_is_the_json_as_yaml(place: Place) -> None:
     name = place.submit("in-yaml")
     text = place.ok("task", "show", name, "-o", "yaml")
     assert f"name: {name}" in text

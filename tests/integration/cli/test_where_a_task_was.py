@@ -44,8 +44,8 @@ def usage(task: str = TASK, run: str = "1-1.1", start_ms: int = NOON) -> records
     return records.usage(_key(task, run), span, meter=meter, interval=1, quantity=60_000)
 
 
-def write(folder: Path, *bodies: records.Body, breaks: bool = False) -> Path:
-    """A pulled folder with a signed and cosigned log of these records; its trust file."""
+def write(path: Path, *bodies: records.Body, breaks: bool = False) -> Path:
+    """A pulled path with a signed and cosigned log of these records; its trust file."""
     leaves = [
         canonical.encode(dict(body) | {"seq": i, "recorded_ms": NOON + 200_000, "salt": "0" * 32})
         for i, body in enumerate(bodies)
@@ -57,17 +57,17 @@ def write(folder: Path, *bodies: records.Body, breaks: bool = False) -> Path:
     signed = cosign(head, witness, NOON // 1000 + 120)
     if breaks:
         leaves[0] = leaves[0].replace(b"DE-HE", b"DE-BY")
-    directory = LogDirectory(folder, ORIGIN)
+    directory = LogDirectory(path, ORIGIN)
     directory.begin(Cursor.start(ORIGIN))
     directory.write(leaves)
     directory.reach(Cursor(ORIGIN, tree, signed))
-    trust = folder / "trust.policy"
+    trust = path / "trust.policy"
     trust.write_text(print_trust(Trust((log.key,), {"w": witness.key}, {}, "w")))
     return trust
 
 
-def told(folder: Path, trust: Path, *more: str) -> tuple[int, str]:
-    command = ["task", "residency", TASK, "--dir", str(folder), "--policy", str(trust), *more]
+def told(path: Path, trust: Path, *more: str) -> tuple[int, str]:
+    command = ["task", "residency", TASK, "--dir", str(path), "--policy", str(trust), *more]
     done = CliRunner().invoke(app, command)
     return done.exit_code, done.output
 

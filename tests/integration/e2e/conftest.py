@@ -22,9 +22,9 @@ from tests.support.cluster import Person, RealCluster, connect, make_cluster
 @pytest.fixture(scope="session")
 def commit_points() -> Iterator[Path]:
     """Where a file names the commit at which a process of the shared cluster shall end."""
-    folder = Path(tempfile.mkdtemp(prefix="it-"))
-    yield folder
-    shutil.rmtree(folder, ignore_errors=True)
+    directory = Path(tempfile.mkdtemp(prefix="it-"))
+    yield directory
+    shutil.rmtree(directory, ignore_errors=True)
 
 
 @pytest.fixture(scope="session")
@@ -72,7 +72,7 @@ def new_cluster() -> Iterator[Callable[[], RealCluster]]:
 
 @pytest.fixture(scope="session")
 def make_federation() -> Callable[[Path], RealCluster]:
-    """Makes a federation below a folder, not started yet; the test ends it."""
+    """Makes a federation below a directory, not started yet; the test ends it."""
     return RealCluster
 
 

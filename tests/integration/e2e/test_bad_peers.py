@@ -21,7 +21,7 @@ from edge_agent.app import Application as Agent
 from edge_agent.config import Config as AgentConfig
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
-from intertie.cli.dev.cluster import keeper_pids
+from intertie.cli.dev.cluster import supervisor_pids
 from intertie.cli.dev.layout import PROJECT, REGION, TRUST_DOMAIN
 from intertie.clock import SystemClock
 from intertie.config import load
@@ -35,13 +35,14 @@ from intertie.pki.spiffe import federation_dns_name, parse
 from intertie.sdk.connection import Connection, Endpoint, Patience
 from intertie.sdk.pool import PoolClient
 from intertie.store.open import open_store
-from intertie.testing.waiting import PATIENCE_S, eventually
+from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually
+from tests.support.cluster import Person, RealCluster
 
 MODULES = {"federation": "federation", "region": "regional"}
 IMPATIENT = Patience(call_s=10.0, retry_s=1.0)
 
 
-def run(cluster: Any, name: str, *changes: str) -> "subprocess.CompletedProcess[str]":
+def run(cluster: RealCluster, name: str, *changes: str) -> "subprocess.CompletedProcess[str]":
     """A second process of a kind, with other settings; it is expected to end by itself."""
     module = MODULES.get(name, "edge_agent")
     argv = [sys.executable, "-m", module, "--config", str(cluster.layout.config(name))]
@@ -60,7 +61,7 @@ def made_by_a_newer_version(directory: Path) -> None:
 
 @pytest.mark.parametrize("name", sorted(MODULES))
 def test_a_state_directory_of_a_newer_version_is_left_alone(
-    cluster: Any, tmp_path: Path, name: str
+    cluster: RealCluster, tmp_path: Path, name: str
 ) -> None:
     made_by_a_newer_version(tmp_path)
     before = (tmp_path / "store.sqlite").read_bytes()
@@ -71,7 +72,9 @@ def test_a_state_directory_of_a_newer_version_is_left_alone(
     assert (tmp_path / "store.sqlite").read_bytes() == before
 
 
-def test_an_agents_journal_of_a_newer_version_is_left_alone(cluster: Any, short: Path) -> None:
+def test_an_agents_journal_of_a_newer_version_is_left_alone(
+    cluster: RealCluster, short: Path
+) -> None:
     (short / "link").mkdir()
     header = b'{"v":99}'
     line = b"%08x %s\n" % (zlib.crc32(header), header)
@@ -81,11 +84,11 @@ def test_an_agents_journal_of_a_newer_version_is_left_alone(cluster: Any, short:
     assert "has version 99" in ended.stdout + ended.stderr
     assert "Traceback" not in ended.stdout + ended.stderr
     assert (short / "link" / "journal").read_bytes() == line
-    assert not keeper_pids(short)
+    assert not supervisor_pids(short)
 
 
 @pytest.mark.parametrize("name", sorted(MODULES))
-def test_a_port_in_use_is_told(cluster: Any, tmp_path: Path, name: str) -> None:
+def test_a_port_in_use_is_told(cluster: RealCluster, tmp_path: Path, name: str) -> None:
     port = getattr(cluster.description, name).grpc
     ended = run(cluster, name, f"state_dir={tmp_path}", f"listen=127.0.0.1:{port}")
     assert ended.returncode != 0
@@ -94,13 +97,13 @@ def test_a_port_in_use_is_told(cluster: Any, tmp_path: Path, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", sorted(MODULES))
-def test_a_state_directory_has_one_process(cluster: Any, name: str) -> None:
+def test_a_state_directory_has_one_process(cluster: RealCluster, name: str) -> None:
     ended = run(cluster, name, "listen=127.0.0.1:0")
     assert ended.returncode != 0
     assert f"is used by process {cluster.pid(name)}" in ended.stdout + ended.stderr
 
 
-def refusals(cluster: Any, reason: str) -> float:
+def refusals(cluster: RealCluster, reason: str) -> float:
     """How often the region refused a call or raised an alarm for a reason."""
     port = cluster.description.region.telemetry
     with urlopen(f"http://127.0.0.1:{port}/metrics", timeout=5) as answer:
@@ -108,11 +111,11 @@ def refusals(cluster: Any, reason: str) -> float:
     return sum(float(line.split()[-1]) for line in lines if f'"{reason}"' in line)
 
 
-async def _refused_since(cluster: Any, reason: str, before: float) -> bool:
+async def _refused_since(cluster: RealCluster, reason: str, before: float) -> bool:
     return await asyncio.to_thread(refusals, cluster, reason) > before
 
 
-async def nodes(cluster: Any) -> dict[str, Any]:
+async def nodes(cluster: RealCluster) -> dict[str, Any]:
     async with PoolClient.from_context("dev", config=cluster.layout.context_file) as pool:
         return {node.id: node async for node in pool.list_nodes()}
 
@@ -126,7 +129,7 @@ def short() -> Iterator[Path]:
 
 
 async def test_of_two_agents_with_one_node_id_the_first_stays(
-    person: Any, cluster: Any, short: Path
+    person: Person, cluster: RealCluster, short: Path
 ) -> None:
     task = await person.submit("sleep 1000")
     taken = await person.running(task)
@@ -148,7 +151,7 @@ async def test_of_two_agents_with_one_node_id_the_first_stays(
         with contextlib.suppress(ProcessLookupError):
             second.kill()
         await second.wait()
-        for pid in keeper_pids(short / "second"):
+        for pid in supervisor_pids(short / "second"):
             os.kill(pid, signal.SIGKILL)
     after = (await nodes(cluster))[taken.node]
     assert after.incarnation == before.incarnation
@@ -157,7 +160,7 @@ async def test_of_two_agents_with_one_node_id_the_first_stays(
 
 
 async def test_of_two_schedulers_of_one_region_the_first_stays(
-    person: Any, cluster: Any, tmp_path: Path
+    person: Person, cluster: RealCluster, tmp_path: Path
 ) -> None:
     task = await person.submit("sleep 1000")
     before = await person.running(task)
@@ -176,7 +179,7 @@ async def test_of_two_schedulers_of_one_region_the_first_stays(
 # --- certificates --------------------------------------------------------------------------------
 
 
-def identity(cluster: Any, path: Path, spiffe_id: str, *, foreign: bool = False) -> Path:
+def identity(cluster: RealCluster, path: Path, spiffe_id: str, *, foreign: bool = False) -> Path:
     """An identity of our federation, or of another one that has the same name."""
     clock = SystemClock()
     if foreign:
@@ -191,11 +194,11 @@ def identity(cluster: Any, path: Path, spiffe_id: str, *, foreign: bool = False)
     return path
 
 
-def connect(cluster: Any, folder: Path, offset_ms: int = 0) -> Connection:
+def connect(cluster: RealCluster, directory: Path, offset_ms: int = 0) -> Connection:
     endpoint = Endpoint(
         target=f"127.0.0.1:{cluster.description.federation.grpc}",
         server_name=federation_dns_name(TRUST_DOMAIN),
-        identity=folder,
+        identity=directory,
         trust_domain=TRUST_DOMAIN,
     )
     return Connection(endpoint, clock=SystemClock(offset_ms), patience=IMPATIENT)
@@ -209,7 +212,9 @@ async def refusal(connection: Connection, name: str) -> Reason:
     return refused.value.reason
 
 
-async def test_strangers_see_nothing_of_a_task(person: Any, cluster: Any, tmp_path: Path) -> None:
+async def test_strangers_see_nothing_of_a_task(
+    person: Person, cluster: RealCluster, tmp_path: Path
+) -> None:
     name = str((await person.ended(await person.submit("true"))).name)
     regional = f"spiffe://{REGION}.{TRUST_DOMAIN}"
     for at, (who, foreign, wanted) in enumerate(
@@ -220,8 +225,8 @@ async def test_strangers_see_nothing_of_a_task(person: Any, cluster: Any, tmp_pa
             (f"spiffe://{TRUST_DOMAIN}/project/{PROJECT}/user", True, Reason.UNREACHABLE),
         ]
     ):
-        folder = identity(cluster, tmp_path / str(at), who, foreign=foreign)
-        assert await refusal(connect(cluster, folder), name) is wanted, who
+        directory = identity(cluster, tmp_path / str(at), who, foreign=foreign)
+        assert await refusal(connect(cluster, directory), name) is wanted, who
 
 
 # --- clocks --------------------------------------------------------------------------------------
@@ -230,14 +235,14 @@ MINUTE_MS = 60_000
 
 
 @pytest.fixture
-async def agent(cluster: Any, short: Path) -> AsyncIterator[Any]:
+async def agent(cluster: RealCluster, short: Path) -> AsyncIterator[Any]:
     """Makes agents of a third node whose clock is off by some minutes."""
     made: list[Agent] = []
-    folder = short / "identity"
-    identity(cluster, folder, f"spiffe://{REGION}.{TRUST_DOMAIN}/node/agent-3")
+    directory = short / "identity"
+    identity(cluster, directory, f"spiffe://{REGION}.{TRUST_DOMAIN}/node/agent-3")
 
     async def make(minutes: int) -> Agent:
-        changes = ["node=agent-3", f"identity_dir={folder}", f"state_dir={short / 'state'}"]
+        changes = ["node=agent-3", f"identity_dir={directory}", f"state_dir={short / 'state'}"]
         config = load(
             AgentConfig,
             file=cluster.layout.config("agent-1"),
@@ -251,19 +256,23 @@ async def agent(cluster: Any, short: Path) -> AsyncIterator[Any]:
     yield make
     for agent in made:
         await agent.stop()
-    for pid in keeper_pids(short / "state"):
+    for pid in supervisor_pids(short / "state"):
         os.kill(pid, signal.SIGTERM)
-    await eventually(lambda: not keeper_pids(short / "state"), what="no keeper")
+    await eventually(lambda: not supervisor_pids(short / "state"), what="no supervisor")
 
 
 @pytest.mark.parametrize("minutes", [9, -9])
-async def test_a_clock_nine_minutes_off_is_borne(cluster: Any, agent: Any, minutes: int) -> None:
+async def test_a_clock_nine_minutes_off_is_borne(
+    cluster: RealCluster, agent: Any, minutes: int
+) -> None:
     attached = await agent(minutes)
-    await asyncio.wait_for(attached.link.is_up.wait(), PATIENCE_S)
+    await asyncio.wait_for(attached.link.is_up.wait(), WAIT_TIMEOUT_S)
     assert (await nodes(cluster))["agent-3"].reachability is Reachability.REACHABLE
 
 
-async def test_a_node_eleven_minutes_off_is_refused_by_name(cluster: Any, agent: Any) -> None:
+async def test_a_node_eleven_minutes_off_is_refused_by_name(
+    cluster: RealCluster, agent: Any
+) -> None:
     before = refusals(cluster, "CLOCK_SKEW")
     refused = await agent(11)
     await eventually(
@@ -277,7 +286,7 @@ async def test_a_node_eleven_minutes_off_is_refused_by_name(cluster: Any, agent:
     [(9, Reason.NOT_FOUND), (11, Reason.CLOCK_SKEW), (-11, Reason.CLOCK_SKEW)],
 )
 async def test_a_persons_clock_is_judged_by_ten_minutes(
-    person: Any, cluster: Any, minutes: int, wanted: Reason
+    person: Person, cluster: RealCluster, minutes: int, wanted: Reason
 ) -> None:
     missing = f"projects/{PROJECT}/tasks/00-01a22e8e-0230-759c-9d3b-b56ea8ead435"
     connection = connect(cluster, cluster.layout.identity("user"), minutes * MINUTE_MS)

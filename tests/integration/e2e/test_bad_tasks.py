@@ -5,10 +5,12 @@ from typing import Any
 
 import pytest
 
+from intertie.clock import SystemIds
 from intertie.errors import IntertieError, Reason
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState
 from intertie.testing.waiting import eventually
 from intertie.values import changed
+from tests.support.cluster import Person, RealCluster
 
 CHILDREN = 1_000
 GIB = 1 << 30
@@ -18,7 +20,7 @@ KEPT = 16 << 20
 """Bytes of a log that an agent keeps, by default."""
 
 
-async def test_a_missing_executable_is_the_users_error(person: Any) -> None:
+async def test_a_missing_executable_is_the_users_error(person: Person) -> None:
     task = await person.submit("", command=("/no/such/program",))
     ended = await person.ended(task)
     assert (ended.state, ended.failure_class) == (TaskState.FAILED, FailureClass.USER)
@@ -26,7 +28,7 @@ async def test_a_missing_executable_is_the_users_error(person: Any) -> None:
     assert ended.attempts == 1
 
 
-async def test_a_file_that_is_no_program_is_the_users_error(person: Any, tmp_path: Path) -> None:
+async def test_a_file_that_is_no_program_is_the_users_error(person: Person, tmp_path: Path) -> None:
     program = tmp_path / "program"
     program.write_bytes(b"\x00\x01 this is no program\n" * 20)
     program.chmod(0o755)
@@ -37,7 +39,7 @@ async def test_a_file_that_is_no_program_is_the_users_error(person: Any, tmp_pat
     assert "format" in ended.message
 
 
-async def test_a_thousand_children_end_with_their_task(person: Any) -> None:
+async def test_a_thousand_children_end_with_their_task(person: Person) -> None:
     script = f"""
         i=0
         while [ $i -lt {CHILDREN} ]; do sleep 1000 & i=$((i+1)); done
@@ -52,7 +54,7 @@ async def test_a_thousand_children_end_with_their_task(person: Any) -> None:
     assert not person.processes(task)
 
 
-async def test_a_task_that_ignores_term_is_killed(person: Any) -> None:
+async def test_a_task_that_ignores_term_is_killed(person: Person) -> None:
     script = "trap 'echo ignored' TERM; echo ready; while :; do sleep 0.1; done"
     task = await person.submit(script)
     await person.until_printed(task, b"ready")
@@ -63,26 +65,26 @@ async def test_a_task_that_ignores_term_is_killed(person: Any) -> None:
     assert b"ignored" in await person.printed(task)
 
 
-async def test_what_a_task_leaves_in_the_background_ends_with_it(person: Any) -> None:
+async def test_what_a_task_leaves_in_the_background_ends_with_it(person: Person) -> None:
     script = "setsid sh -c '(sleep 1000 & sleep 1000) & sleep 1000' > /dev/null 2>&1 & echo left"
     ended = await person.ended(await person.submit(script))
     assert ended.state is TaskState.SUCCEEDED
     assert not person.processes(ended)
 
 
-async def test_a_full_disk_quota_parks_the_task_and_frees_the_disk(person: Any) -> None:
+async def test_a_full_disk_quota_parks_the_task_and_frees_the_disk(person: Person) -> None:
     script = "for part in 1 2 3; do head -c 40000000 /dev/zero > part$part; done; sleep 100"
     ended = await person.ended(await person.submit(script, attempts=1, large=True))
-    assert (ended.state, ended.failure_class) == (TaskState.PARKED, FailureClass.IO)
+    assert (ended.state, ended.failure_class) == (TaskState.HELD, FailureClass.IO)
     assert "disk quota" in ended.message
-    assert "resources.disk" in ended.parked.remedy
+    assert "resources.disk" in ended.held.remedy
     again = await person.client.retry_task(str(ended.name), "a try")
     assert (again.state, again.attempts) == (TaskState.PENDING, 0)
     await person.client.cancel_task(str(ended.name))
     assert (await person.ended(again)).state is TaskState.CANCELLED
 
 
-async def test_a_printed_gigabyte_is_kept_in_bounds_and_read_by_offset(person: Any) -> None:
+async def test_a_printed_gigabyte_is_kept_in_bounds_and_read_by_offset(person: Person) -> None:
     script = f"yes 0123456 | head -c {GIB}; echo the end"
     ended = await person.ended(await person.submit(script, large=True))
     assert ended.state is TaskState.SUCCEEDED
@@ -96,7 +98,7 @@ async def test_a_printed_gigabyte_is_kept_in_bounds_and_read_by_offset(person: A
     assert await person.printed(ended, offset=end - 8) == b"the end\n"
 
 
-async def test_a_task_may_delete_its_work_directory(person: Any) -> None:
+async def test_a_task_may_delete_its_work_directory(person: Person) -> None:
     script = 'rm -rf "$INTERTIE_WORK_DIR" "$INTERTIE_OUTPUT_DIR" "$INTERTIE_SCRATCH"; echo deleted'
     ended = await person.ended(await person.submit(script, outputs=("result",), attempts=1))
     assert ended.is_final
@@ -104,20 +106,20 @@ async def test_a_task_may_delete_its_work_directory(person: Any) -> None:
     assert [output async for output in person.client.list_outputs(str(ended.name))] == []
 
 
-async def test_a_task_beyond_its_memory_is_told_so(person: Any) -> None:
+async def test_a_task_beyond_its_memory_is_told_so(person: Person) -> None:
     ended = await person.ended(await person.submit("head -c 400000000 /dev/zero | tail; echo $?"))
     assert (ended.state, ended.failure_class) == (TaskState.FAILED, FailureClass.OOM_HOST)
     assert "memory" in ended.message
     assert ended.attempts == 1
 
 
-async def test_a_timeout_ends_a_task(person: Any) -> None:
+async def test_a_timeout_ends_a_task(person: Person) -> None:
     ended = await person.ended(await person.submit("sleep 1000", timeout=1_000))
     assert (ended.state, ended.failure_class) == (TaskState.FAILED, FailureClass.TIME_LIMIT)
     assert not person.processes(ended)
 
 
-async def test_a_request_id_stands_for_one_payload(person: Any, ids: Any) -> None:
+async def test_a_request_id_stands_for_one_payload(person: Person, ids: SystemIds) -> None:
     request_id = ids.uuid7()
     first = await person.create(person.spec("echo once"), request_id=request_id)
     again = await person.create(person.spec("echo once"), request_id=request_id)
@@ -127,7 +129,7 @@ async def test_a_request_id_stands_for_one_payload(person: Any, ids: Any) -> Non
     assert refused.value.reason is Reason.REQUEST_ID_REUSED
 
 
-async def test_a_task_that_never_started_has_no_logs_and_no_outputs(person: Any) -> None:
+async def test_a_task_that_never_started_has_no_logs_and_no_outputs(person: Person) -> None:
     spec = person.spec("echo never", outputs=("result",))
     huge = changed(spec, resources=changed(spec.resources, memory=1 << 40))
     task = await person.create(huge)
@@ -140,7 +142,7 @@ async def test_a_task_that_never_started_has_no_logs_and_no_outputs(person: Any)
 # --- cancel in every state -----------------------------------------------------------------------
 
 
-async def cancelled(person: Any, task: Any) -> Any:
+async def cancelled(person: Person, task: Any) -> Any:
     await person.client.cancel_task(str(task.name), "no longer needed")
     ended = await person.ended(task)
     assert ended.state is TaskState.CANCELLED
@@ -149,19 +151,19 @@ async def cancelled(person: Any, task: Any) -> Any:
     return ended
 
 
-async def test_a_pending_task_is_cancelled_at_once(person: Any) -> None:
+async def test_a_pending_task_is_cancelled_at_once(person: Person) -> None:
     spec = person.spec("echo never")
     task = await person.create(changed(spec, resources=changed(spec.resources, memory=1 << 40)))
     assert task.state is TaskState.PENDING
     assert (await cancelled(person, task)).run is None
 
 
-async def test_a_task_is_cancelled_right_after_its_ack(person: Any) -> None:
+async def test_a_task_is_cancelled_right_after_its_ack(person: Person) -> None:
     for _ in range(10):
         await cancelled(person, await person.submit("sleep 100"))
 
 
-async def test_a_task_is_cancelled_when_queued_and_twice_when_running(person: Any) -> None:
+async def test_a_task_is_cancelled_when_queued_and_twice_when_running(person: Person) -> None:
     first = [await person.submit("sleep 100", large=True) for _ in range(2)]
     for task in first:
         await person.running(task)
@@ -174,7 +176,9 @@ async def test_a_task_is_cancelled_when_queued_and_twice_when_running(person: An
         await cancelled(person, task)
 
 
-async def test_a_task_is_cancelled_while_its_files_are_staged(person: Any, tmp_path: Path) -> None:
+async def test_a_task_is_cancelled_while_its_files_are_staged(
+    person: Person, tmp_path: Path
+) -> None:
     with (tmp_path / "big").open("wb") as file:
         file.truncate(MUCH)
     spec = person.spec("echo never")
@@ -190,7 +194,7 @@ async def test_a_task_is_cancelled_while_its_files_are_staged(person: Any, tmp_p
 
 
 async def test_a_task_of_unknown_state_is_cancelled_once_its_region_is_heard(
-    person: Any, cluster: Any
+    person: Person, cluster: RealCluster
 ) -> None:
     task = await person.submit("sleep 1000")
     await person.running(task)
@@ -205,7 +209,7 @@ async def test_a_task_of_unknown_state_is_cancelled_once_its_region_is_heard(
     assert not person.processes(task)
 
 
-async def test_a_cancellation_repeats_but_does_not_undo_an_end(person: Any) -> None:
+async def test_a_cancellation_repeats_but_does_not_undo_an_end(person: Person) -> None:
     slow = await person.submit("trap '' TERM; echo ready; while :; do sleep 0.1; done")
     await person.until_printed(slow, b"ready")
     await person.client.cancel_task(str(slow.name), "no longer needed")
@@ -219,7 +223,7 @@ async def test_a_cancellation_repeats_but_does_not_undo_an_end(person: Any) -> N
         await person.client.cancel_task(str(done.name), "too late")
 
 
-async def test_a_waiting_task_runs_once_there_is_room(person: Any) -> None:
+async def test_a_waiting_task_runs_once_there_is_room(person: Person) -> None:
     first = [await person.submit("sleep 100", large=True) for _ in range(2)]
     for task in first:
         await person.running(task)

@@ -13,6 +13,7 @@ from intertie.model.spec import CheckpointSpec
 from intertie.model.states import Outcome, TaskState
 from intertie.testing.lives import WITNESS, overlaps, read_lives
 from intertie.testing.waiting import eventually, let_pass
+from tests.support.cluster import Person, RealCluster
 
 pytestmark = pytest.mark.alone
 
@@ -35,7 +36,7 @@ TRAIN = (
 )
 
 
-async def training(person: Any, lives: Path, *, move: bool, steps: int = 10_000) -> Any:
+async def training(person: Person, lives: Path, *, move: bool, steps: int = 10_000) -> Any:
     return await person.submit(
         TRAIN,
         str(steps),
@@ -45,7 +46,7 @@ async def training(person: Any, lives: Path, *, move: bool, steps: int = 10_000)
     )
 
 
-async def checkpointed(person: Any, task: Any, step: int = 2) -> Any:
+async def checkpointed(person: Person, task: Any, step: int = 2) -> Any:
     """Its run once a checkpoint of that step is committed."""
     found = await person.until(
         task, lambda t: t.checkpoint is not None and t.checkpoint.step >= step, "a checkpoint"
@@ -60,11 +61,11 @@ def runs_elsewhere_than(run: Any) -> Any:
     )
 
 
-def _has_ended(person: Any, task: Any) -> bool:
+def _has_ended(person: Person, task: Any) -> bool:
     return not person.processes(task)
 
 
-async def finish(person: Any, cluster: Any, tasks: list[Any], lives: Path) -> list[Any]:
+async def finish(person: Person, cluster: RealCluster, tasks: list[Any], lives: Path) -> list[Any]:
     """Cancel what runs; nothing of it lives, and nothing ever lived twice at once."""
     for task in tasks:
         await person.client.cancel_task(str(task.name), "seen enough")
@@ -80,12 +81,12 @@ async def finish(person: Any, cluster: Any, tasks: list[Any], lives: Path) -> li
 
 
 async def test_a_killed_node_loses_a_move_run_to_another_after_its_lease(
-    person: Any, cluster: Any, lives: Path
+    person: Person, cluster: RealCluster, lives: Path
 ) -> None:
     task = await training(person, lives, move=True)
     before = await checkpointed(person, task)
     cluster.kill(before.node)
-    await eventually(lambda: not person.processes(task), 2, what="the death with its keeper")
+    await eventually(lambda: not person.processes(task), 2, what="the death with its supervisor")
     moved = await person.until(task, runs_elsewhere_than(before), "the run elsewhere")
     assert moved.run.node != before.node
     assert moved.run.resumed_step >= before.checkpoint.step
@@ -95,7 +96,7 @@ async def test_a_killed_node_loses_a_move_run_to_another_after_its_lease(
 
 
 async def test_a_frozen_link_stops_move_runs_at_the_deadline_and_no_stay_run(
-    person: Any, cluster: Any, lives: Path
+    person: Person, cluster: RealCluster, lives: Path
 ) -> None:
     stay = await training(person, lives, move=False)
     move = await training(person, lives, move=True)
@@ -116,7 +117,7 @@ async def test_a_frozen_link_stops_move_runs_at_the_deadline_and_no_stay_run(
 
 
 async def test_a_run_outlives_its_link_and_ends_once(
-    person: Any, cluster: Any, lives: Path
+    person: Person, cluster: RealCluster, lives: Path
 ) -> None:
     task = await training(person, lives, move=False, steps=15)
     run = await person.running(task)
@@ -130,12 +131,12 @@ async def test_a_run_outlives_its_link_and_ends_once(
     assert len(read_lives(lives)[0]) == 1
 
 
-async def test_a_killed_keeper_loses_its_runs_which_start_again_under_a_new_token(
-    person: Any, cluster: Any, lives: Path
+async def test_a_killed_supervisor_loses_its_runs_which_start_again_under_a_new_token(
+    person: Person, cluster: RealCluster, lives: Path
 ) -> None:
     task = await training(person, lives, move=False)
     before = await checkpointed(person, task)
-    cluster.crash_keeper(before.node)
+    cluster.crash_supervisor(before.node)
     await eventually(lambda: read_lives(lives)[0][0].pid not in person.processes(task), 5)
     after = await person.until(task, runs_elsewhere_than(before), "a new token")
     assert after.run.resumed_step >= before.checkpoint.step
@@ -143,7 +144,7 @@ async def test_a_killed_keeper_loses_its_runs_which_start_again_under_a_new_toke
 
 
 async def test_a_cut_from_the_federation_stops_move_runs_only_and_they_resume_after_it(
-    person: Any, cluster: Any, lives: Path
+    person: Person, cluster: RealCluster, lives: Path
 ) -> None:
     stay = await training(person, lives, move=False)
     move = await training(person, lives, move=True)
@@ -163,7 +164,7 @@ async def test_a_cut_from_the_federation_stops_move_runs_only_and_they_resume_af
 
 
 async def test_the_region_and_the_federation_may_be_killed_beside_a_run(
-    person: Any, cluster: Any, lives: Path
+    person: Person, cluster: RealCluster, lives: Path
 ) -> None:
     task = await training(person, lives, move=False, steps=40)
     run = await checkpointed(person, task)

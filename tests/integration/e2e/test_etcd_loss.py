@@ -1,7 +1,6 @@
 """etcd holds who is a member, nothing else: its loss stops no task and forgets nobody."""
 
 import os
-from typing import Any
 
 import pytest
 
@@ -9,6 +8,7 @@ from intertie.model.states import Reachability, TaskState
 from intertie.store.etcd.channels import Tls
 from intertie.store.etcd.client import EtcdClient
 from intertie.testing.waiting import eventually, let_pass
+from tests.support.cluster import Person, RealCluster
 
 pytestmark = pytest.mark.alone
 
@@ -16,7 +16,7 @@ TTL_S = 3
 AWAY_S = float(os.environ.get("INTERTIE_TEST_ETCD_AWAY_S", TTL_S + 2))
 
 
-async def session(cluster: Any) -> bytes | None:
+async def session(cluster: RealCluster) -> bytes | None:
     """What etcd has as the region's session."""
     identity = cluster.layout.identity("etcd-client")
     tls = Tls(
@@ -33,7 +33,7 @@ async def session(cluster: Any) -> bytes | None:
 
 
 async def test_the_loss_of_etcd_stops_no_task_and_forgets_no_member(
-    person: Any, cluster: Any
+    person: Person, cluster: RealCluster
 ) -> None:
     cluster.change("federation", "etcd", ttl_seconds=TTL_S)
     cluster.crash("federation")

@@ -1,9 +1,10 @@
 """What a task can reach on a machine that it shares with other tasks, agents and services."""
 
 import os
-from typing import Any
 
 import pytest
+
+from tests.support.cluster import Person, RealCluster
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root runs tasks as other users")
 
@@ -18,15 +19,15 @@ SPY = """
     echo "looked as $(id -u)"
 """
 SECRET = """
-    for folder in "$INTERTIE_WORK_DIR" "$INTERTIE_OUTPUT_DIR" "$INTERTIE_SCRATCH" \
+    for directory in "$INTERTIE_WORK_DIR" "$INTERTIE_OUTPUT_DIR" "$INTERTIE_SCRATCH" \
         "$INTERTIE_CHECKPOINT_DIR"
-    do echo secret > "$folder/secret"; chmod 777 "$folder"; chmod 666 "$folder/secret"; done
+    do echo secret > "$directory/secret"; chmod 777 "$directory"; chmod 666 "$directory/secret"; done
     echo "$INTERTIE_WORK_DIR"; sleep 1000
 """
 
 
 async def test_a_task_reaches_no_other_run_no_agent_no_identity_and_no_store(
-    person: Any, cluster: Any
+    person: Person, cluster: RealCluster
 ) -> None:
     other = await person.submit(SECRET)
     printed = await person.until_printed(other, b"\n")
@@ -57,7 +58,7 @@ async def test_a_task_reaches_no_other_run_no_agent_no_identity_and_no_store(
     assert lines[:-1] == []
 
 
-async def test_a_task_sees_no_credentials_in_its_environment(person: Any) -> None:
+async def test_a_task_sees_no_credentials_in_its_environment(person: Person) -> None:
     ended = await person.ended(await person.submit("env; cat /proc/$PPID/environ"))
     printed = (await person.printed(ended)).decode()
     assert "INTERTIE_TASK=" in printed

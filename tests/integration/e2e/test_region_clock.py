@@ -1,7 +1,7 @@
 """A region whose clock is off: nine minutes are borne, eleven are refused by name."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import Any
 from urllib.request import urlopen
@@ -14,12 +14,13 @@ from intertie.model.states import TaskState
 from intertie.testing.waiting import eventually
 from regional.app import Application as Region
 from regional.config import Config as RegionConfig
+from tests.support.cluster import RealCluster
 
 MINUTE_MS = 60_000
 
 
 @pytest.fixture(scope="module")
-def place(new_cluster: Any) -> Any:
+def place(new_cluster: Callable[[], RealCluster]) -> Any:
     """A federation of its own: its region's clock goes forth and back."""
     cluster = new_cluster()
     cluster.up(1)
@@ -57,7 +58,7 @@ async def _refused_since(place: Any, before: float) -> bool:
 
 @pytest.mark.parametrize("minutes", [9, -9])
 async def test_a_region_nine_minutes_off_runs_tasks(
-    place: Any, person_of: Any, region: Any, minutes: int
+    place: Any, person_of: Callable[[RealCluster], Any], region: Any, minutes: int
 ) -> None:
     await region(minutes)
     async with person_of(place) as person:

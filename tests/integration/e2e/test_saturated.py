@@ -1,12 +1,12 @@
 """A machine whose processors are all taken, by tasks that are as nice as whoever renews leases."""
 
 import os
-from typing import Any
 
 import pytest
 
 from intertie.model.states import Reachability, TaskState
 from intertie.testing.waiting import let_pass
+from tests.support.cluster import Person
 
 pytestmark = pytest.mark.alone
 
@@ -15,7 +15,7 @@ LEASES_S = 2 * 8.0
 BURN = 'n=0; while [ $n -lt "$1" ]; do (while :; do :; done) & n=$((n + 1)); done; wait'
 
 
-async def test_tasks_that_take_every_processor_end_no_lease(person: Any) -> None:
+async def test_tasks_that_take_every_processor_end_no_lease(person: Person) -> None:
     moving = [await person.submit("exec sleep 600", move=True) for _ in range(2)]
     before = [await person.running(task) for task in moving]
     busy = await person.submit(BURN, str(2 * (os.cpu_count() or 1)))

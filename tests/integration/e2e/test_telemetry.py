@@ -19,6 +19,7 @@ from intertie.pki.load import load
 from intertie.pki.spiffe import federation_dns_name, parse, region_trust_domain
 from intertie.transport.channel import open_channel
 from intertie.transport.credentials import channel_credentials
+from tests.support.cluster import Person, RealCluster
 
 PAGE = Path(__file__).parents[3] / "docs" / "metrics.md"
 FOREIGN = ("process_", "python_")
@@ -35,14 +36,16 @@ def fetch(port: int, path: str) -> str:
         return str(answer.read().decode())
 
 
-def ports(cluster: Any) -> dict[str, int]:
+def ports(cluster: RealCluster) -> dict[str, int]:
     description = cluster.description
     agents = {name: ports.telemetry for name, ports in description.agents.items()}
     servers = {"federation": description.federation.telemetry, "region": description.region}
     return agents | servers | {"region": description.region.telemetry}
 
 
-async def test_every_metric_of_every_process_is_documented(person: Any, cluster: Any) -> None:
+async def test_every_metric_of_every_process_is_documented(
+    person: Person, cluster: RealCluster
+) -> None:
     await person.ended(await person.submit("true"))
     names = documented()
     assert names
@@ -59,7 +62,7 @@ async def test_every_metric_of_every_process_is_documented(person: Any, cluster:
         assert "intertie_certificate_not_after_seconds" in families, process
 
 
-async def test_every_process_says_that_it_is_healthy(cluster: Any) -> None:
+async def test_every_process_says_that_it_is_healthy(cluster: RealCluster) -> None:
     for port in ports(cluster).values():
         assert await asyncio.to_thread(fetch, port, "healthz")
 
@@ -78,7 +81,9 @@ SERVED = {
 
 
 @pytest.mark.parametrize("server", sorted(SERVED))
-async def test_servers_answer_health_checks_and_reflection(cluster: Any, server: str) -> None:
+async def test_servers_answer_health_checks_and_reflection(
+    cluster: RealCluster, server: str
+) -> None:
     name, person, port = {
         "federation": (
             federation_dns_name(TRUST_DOMAIN),

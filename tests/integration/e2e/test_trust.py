@@ -27,7 +27,7 @@ from intertie.store.etcd.channels import Limits, Tls, read_tls
 from intertie.store.etcd.client import EtcdClient
 from intertie.store.etcd.port import Write
 from intertie.testing.pki import FederationPki, Forgery
-from intertie.testing.waiting import PATIENCE_S, eventually
+from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually
 from tests.support.cluster import Person, RealCluster, connect, make_cluster
 
 ROOT = Path(__file__).parents[3]
@@ -61,7 +61,7 @@ async def test_no_member_can_write_to_etcd(cluster: RealCluster) -> None:
         return True
 
     client_port, peer_port, _ = cluster.description.etcd
-    assert await can_write(client_port, tls_of("etcd-client"), PATIENCE_S)
+    assert await can_write(client_port, tls_of("etcd-client"), WAIT_TIMEOUT_S)
     members = [None, *map(tls_of, ("region", "operator", "user"))]
     attempts = [can_write(port, tls) for port in (client_port, peer_port) for tls in members]
     assert not any(await asyncio.gather(*attempts))

@@ -36,7 +36,7 @@ from intertie.residency import OnDeny, Zone
 from intertie.sdk.client import Client
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.policy.client import PolicyClient
-from intertie.testing.waiting import PATIENCE_S, eventually
+from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually
 from intertie.values import changed
 
 SMALL = Resources(cpu=200, memory=64 << 20, disk=64 << 20)
@@ -118,7 +118,7 @@ async def test_a_task_runs_in_the_region_whose_law_it_is_bound_to(
     client: Client, area: str, region: str
 ) -> None:
     task = await client.create_task(within(area))
-    ended = await client.wait(str(task.name), timeout_s=PATIENCE_S)
+    ended = await client.wait(str(task.name), timeout_s=WAIT_TIMEOUT_S)
     assert (ended.state, ended.region) == (TaskState.SUCCEEDED, region)
 
 
@@ -139,7 +139,7 @@ async def test_what_a_task_printed_is_read_only_where_its_law_lets_it_go(client:
     for area in ("DE", "CN"):
         spec = changed(within(area), run=RunSpec(command=("echo", "hello")))
         task = await client.create_task(spec)
-        await client.wait(str(task.name), timeout_s=PATIENCE_S)
+        await client.wait(str(task.name), timeout_s=WAIT_TIMEOUT_S)
         try:
             printed[area] = await read(client, str(task.name))
         except IntertieError as problem:
@@ -197,7 +197,7 @@ async def test_each_region_is_quoted_and_billed_by_its_own_prices_as_they_were_p
     cluster.start("federation")
     late = [await client.create_task(within(area, seconds="0.3")) for area in ("DE", "CN")]
     for task in (early, *late):
-        await client.wait(str(task.name), timeout_s=PATIENCE_S)
+        await client.wait(str(task.name), timeout_s=WAIT_TIMEOUT_S)
     expected = {("eu-west", "dev-eu-west-1"), ("eu-west", "eu-2"), ("cn-south", "dev-1")}
     await eventually(lambda: billed(client, expected))
 
@@ -221,7 +221,7 @@ async def test_a_round_trip_that_changes_is_measured_and_changes_where_a_task_ma
 ) -> None:
     near = changed(within("CN"), latency=Latency(max_rtt=300, origin="eu-west"))
     await eventually(lambda: measured_ms(client, least=10, below=300))
-    ended = await client.wait(str((await client.create_task(near)).name), timeout_s=PATIENCE_S)
+    ended = await client.wait(str((await client.create_task(near)).name), timeout_s=WAIT_TIMEOUT_S)
     assert (ended.state, ended.region) == (TaskState.SUCCEEDED, "cn-south")
     cluster.change_delay("eu-west", "cn-south", 600)
     await eventually(lambda: measured_ms(client, least=600, below=2_000))
@@ -242,7 +242,7 @@ async def test_a_task_that_is_bound_to_here_goes_by_what_the_client_measured(
     cluster.change_delay("eu-west", "cn-south", 600)
     near = changed(within(), latency=Latency(max_rtt=500, origin="here"))
     task = await client.create_task(near)
-    ended = await client.wait(str(task.name), timeout_s=PATIENCE_S)
+    ended = await client.wait(str(task.name), timeout_s=WAIT_TIMEOUT_S)
     assert (ended.state, ended.region) == (TaskState.SUCCEEDED, "eu-west")
     async with Client.from_context("cn-south", config=cluster.layout.context_file) as far:
         plan = await far.plan_task(near)
@@ -269,7 +269,7 @@ async def test_what_is_bound_to_a_region_that_is_gone_waits_for_it_and_goes_nowh
         assert waiting is not None
     finally:
         cluster.up()
-    ended = await client.wait(str(task.name), timeout_s=PATIENCE_S)
+    ended = await client.wait(str(task.name), timeout_s=WAIT_TIMEOUT_S)
     assert (ended.state, ended.region) == (TaskState.SUCCEEDED, "cn-south")
     assert {run.region for run in ended.runs} == {"cn-south"}
 
@@ -286,7 +286,7 @@ async def test_a_region_joins_while_the_others_run_and_works_once_it_is_approved
     assert cluster.join_region("us-east")
     assert cluster.join_region("us-east"), "once more changes nothing"
     cluster.start_region("us-east")
-    ended = await client.wait(str(task.name), timeout_s=PATIENCE_S)
+    ended = await client.wait(str(task.name), timeout_s=WAIT_TIMEOUT_S)
     assert (ended.state, ended.region) == (TaskState.SUCCEEDED, "us-east")
     assert ended.run is not None
     assert ended.run.node == "us-east-1"
@@ -310,7 +310,7 @@ async def test_data_beside_the_task_file_reach_the_program_wherever_it_is(
         data=(DataItem(name="corpus", uri="file:corpus.txt", at=("eu-west",)),),
     )
     task = await client.create_task(spec, base=tmp_path)
-    ended = await client.wait(str(task.name), timeout_s=PATIENCE_S)
+    ended = await client.wait(str(task.name), timeout_s=WAIT_TIMEOUT_S)
     assert (ended.state, ended.region) == (TaskState.SUCCEEDED, "cn-south"), ended.message
 
 
@@ -321,7 +321,7 @@ async def test_a_file_that_a_region_fetched_tells_how_wide_its_way_is(
     (tmp_path / "large.bin").write_bytes(bytes(5 << 20))
     data = (DataItem(name="large", uri="file:large.bin"),)
     task = await client.create_task(changed(within("CN"), data=data), base=tmp_path)
-    await client.wait(str(task.name), timeout_s=PATIENCE_S)
+    await client.wait(str(task.name), timeout_s=WAIT_TIMEOUT_S)
     region = await client.get_region("cn-south")
     assert region.bandwidth > 0
     assert region.bandwidth_age_ms >= 0
@@ -333,7 +333,7 @@ async def test_a_file_that_a_region_fetched_tells_how_wide_its_way_is(
 async def test_a_task_is_stopped_when_its_deadline_passes(client: Client) -> None:
     late = changed(within("DE", seconds="60"), tolerance=Tolerance(deadline=3_000))
     task = await client.create_task(late)
-    ended = await client.wait(str(task.name), timeout_s=PATIENCE_S)
+    ended = await client.wait(str(task.name), timeout_s=WAIT_TIMEOUT_S)
     assert (ended.state, ended.failure_class) == (TaskState.FAILED, FailureClass.TIME_LIMIT)
     assert ended.attempts == 1, "what is too late is not tried again"
 
@@ -358,7 +358,7 @@ async def test_a_task_that_may_run_twice_does_and_its_first_result_counts_and_bo
         assert len(person_like(client).processes(task)) >= 2
     finally:
         os.kill(pid, signal.SIGCONT)
-    ended = await client.wait(name, timeout_s=2 * PATIENCE_S)
+    ended = await client.wait(name, timeout_s=2 * WAIT_TIMEOUT_S)
     assert (ended.state, ended.region) == (TaskState.SUCCEEDED, first)
     outcomes = {run.region: run.outcome for run in ended.runs}
     assert outcomes == {first: Outcome.SUCCEEDED, second: Outcome.SUPERSEDED}
@@ -405,7 +405,7 @@ async def test_a_policy_that_turns_against_a_region_moves_what_runs_there(
         await policies.set(
             replace(before, zones=zones, on_deny=OnDeny.MOVE), etag="", reason="no longer DE"
         )
-        ended = await client.wait(str(task.name), timeout_s=PATIENCE_S)
+        ended = await client.wait(str(task.name), timeout_s=WAIT_TIMEOUT_S)
         await policies.set(before, etag="", reason="as it was")
     assert (ended.state, ended.region) == (TaskState.SUCCEEDED, "cn-south")
     assert ended.runs[0].outcome is Outcome.EVICTED

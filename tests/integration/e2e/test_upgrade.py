@@ -18,6 +18,7 @@ from intertie.model.task import Task
 from intertie.sdk.connection import Patience
 from intertie.testing.postgres.server import postgres_programs
 from intertie.testing.waiting import let_pass
+from tests.support.cluster import RealCluster
 
 pytestmark = [pytest.mark.alone, pytest.mark.timeout(420)]
 
@@ -75,7 +76,7 @@ def restart(place: Any, name: str) -> None:
 
 
 async def test_services_restarted_in_the_order_of_an_upgrade_refuse_no_call_and_end_no_run(
-    place: Any, person_of: Any
+    place: Any, person_of: Callable[[RealCluster], Any]
 ) -> None:
     async with person_of(place) as person:
         person.client.connection.patience = Patience(call_s=5.0, retry_s=60.0)

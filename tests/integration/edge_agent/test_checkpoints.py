@@ -1,19 +1,19 @@
 """Training checkpoints: saved while the task runs, saved last after it was stopped, resumable."""
 
 from itertools import pairwise
-from typing import Any
 
 from intertie.model.manifest import decode_manifest
 from intertie.testing.waiting import eventually
+from tests.support.edge_agent_harness import Agent, Site
 
 WRITER = """
 import os, signal, time
-folder = os.environ["INTERTIE_CHECKPOINT_DIR"]
+directory = os.environ["INTERTIE_CHECKPOINT_DIR"]
 def save(step):
-    os.mkdir(f"{folder}/{step}.tmp")
-    with open(f"{folder}/{step}.tmp/state", "w") as file:
+    os.mkdir(f"{directory}/{step}.tmp")
+    with open(f"{directory}/{step}.tmp/state", "w") as file:
         file.write(f"state {step}")
-    os.rename(f"{folder}/{step}.tmp", f"{folder}/{step}")
+    os.rename(f"{directory}/{step}.tmp", f"{directory}/{step}")
     print(step, flush=True)
 stopped = []
 signal.signal(signal.SIGTERM, lambda *_: stopped.append(1))
@@ -32,7 +32,7 @@ def writer(steps: int) -> str:
     return WRITER.replace("STEPS", str(steps))
 
 
-async def test_checkpoints_are_committed_while_the_task_runs(site: Any, agent: Any) -> None:
+async def test_checkpoints_are_committed_while_the_task_runs(site: Site, agent: Agent) -> None:
     order = site.python(writer(10_000), checkpoint_interval_ms=300, checkpoint_settle_ms=150)
     site.region.send("n1", order)
     first = await site.region.committed(order, 1)
@@ -49,7 +49,7 @@ async def test_checkpoints_are_committed_while_the_task_runs(site: Any, agent: A
 
 
 async def test_the_last_checkpoint_of_a_stopped_task_is_told_before_its_end(
-    site: Any, agent: Any
+    site: Site, agent: Agent
 ) -> None:
     order = site.python(writer(1), checkpoint_interval_ms=3_600_000)
     site.region.send("n1", order)
@@ -65,8 +65,10 @@ async def test_the_last_checkpoint_of_a_stopped_task_is_told_before_its_end(
     assert kinds.index("CheckpointOffer") < len(kinds) - 1
 
 
-async def test_an_entry_that_vanishes_while_it_is_read_costs_nothing(site: Any, agent: Any) -> None:
-    drops_the_one_before = "step > 1 and __import__('shutil').rmtree(f'{folder}/{step - 1}')"
+async def test_an_entry_that_vanishes_while_it_is_read_costs_nothing(
+    site: Site, agent: Agent
+) -> None:
+    drops_the_one_before = "step > 1 and __import__('shutil').rmtree(f'{directory}/{step - 1}')"
     code = (
         writer(100_000)
         .replace("print(step, flush=True)", f"print(step, flush=True); {drops_the_one_before}")
@@ -81,7 +83,7 @@ async def test_an_entry_that_vanishes_while_it_is_read_costs_nothing(site: Any, 
     assert b"1000000/state" in await site.region.blobs.get(manifest, 1 << 20)
 
 
-async def test_an_offer_without_a_verdict_is_made_again(site: Any, agent: Any) -> None:
+async def test_an_offer_without_a_verdict_is_made_again(site: Site, agent: Agent) -> None:
     site.region.settles_checkpoints = False
     order = site.python(writer(1), checkpoint_interval_ms=100)
     site.region.send("n1", order)

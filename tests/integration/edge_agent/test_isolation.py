@@ -1,4 +1,4 @@
-"""What a task can reach on its node: its own folders, and nothing of other tasks or of agents."""
+"""What a task can reach on its node: its own directories, and nothing of other tasks or of agents."""
 
 import os
 from pathlib import Path
@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from edge_agent.keeper.protocol import OWN_MOUNTS
+from edge_agent.supervisor.protocol import OWN_MOUNTS
 from intertie.errors import IntertieError
+from tests.support.edge_agent_harness import Agent, Site
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root runs tasks as other users")
 
@@ -24,8 +25,8 @@ print("looked as", os.getuid())
 """
 
 
-async def neighbour(site: Any, agent: Any) -> Any:
-    """A live task with a file in each of its folders."""
+async def neighbour(site: Site, agent: Agent) -> Any:
+    """A live task with a file in each of its directories."""
     order = site.order(
         'for d in "$INTERTIE_WORK_DIR" "$INTERTIE_OUTPUT_DIR" "$INTERTIE_SCRATCH";'
         " do echo secret > $d/secret; chmod 666 $d/secret; done; echo ready; sleep 100",
@@ -36,7 +37,7 @@ async def neighbour(site: Any, agent: Any) -> Any:
     return order
 
 
-async def test_a_task_reaches_neither_other_tasks_nor_any_agents_state(site: Any) -> None:
+async def test_a_task_reaches_neither_other_tasks_nor_any_agents_state(site: Site) -> None:
     agents = [site.agent("n1"), site.agent("n2")]
     for agent in agents:
         await agent.up()
@@ -44,12 +45,12 @@ async def test_a_task_reaches_neither_other_tasks_nor_any_agents_state(site: Any
     others = [await neighbour(site, agent) for agent in agents]
     targets: list[Path] = []
     for agent, other in zip(agents, others, strict=True):
-        root = agent.folder(other)
+        root = agent.directory(other)
         targets += [root, *(root / name for name in ("work", "out", "scratch", "control"))]
         targets += [root / name / "secret" for name in ("work", "out", "scratch")]
         state, identity = agent.state, Path(agent.settings["identity_dir"])
-        targets += [state, state / "link", state / "link" / "journal", state / "keeper"]
-        targets += [state / "keeper" / "keeper.sock", root / "logs", state / "cache"]
+        targets += [state, state / "link", state / "link" / "journal", state / "supervisor"]
+        targets += [state / "supervisor" / "supervisor.sock", root / "logs", state / "cache"]
         targets += [
             state / "runs",
             state / "spare",
@@ -69,7 +70,7 @@ async def test_a_task_reaches_neither_other_tasks_nor_any_agents_state(site: Any
         await site.region.ended(other)
 
 
-async def test_live_tasks_of_a_node_have_users_of_their_own(site: Any, agent: Any) -> None:
+async def test_live_tasks_of_a_node_have_users_of_their_own(site: Site, agent: Agent) -> None:
     orders = [site.order("id -u; sleep 60", shell=True) for _ in range(3)]
     for order in orders:
         site.region.send("n1", order)
@@ -80,7 +81,7 @@ async def test_live_tasks_of_a_node_have_users_of_their_own(site: Any, agent: An
         await site.region.ended(order)
 
 
-async def test_the_shared_memory_of_a_run_is_its_own(site: Any, agent: Any) -> None:
+async def test_the_shared_memory_of_a_run_is_its_own(site: Site, agent: Agent) -> None:
     if OWN_MOUNTS not in agent.live.keeping.hello.features:
         pytest.skip("no right to mount here")
     order = site.order("echo mine > /dev/shm/mine; ls /dev/shm; sleep 60", shell=True)
@@ -91,8 +92,8 @@ async def test_the_shared_memory_of_a_run_is_its_own(site: Any, agent: Any) -> N
     await site.region.ended(order)
 
 
-async def test_a_task_cannot_order_the_keeper_about(site: Any, agent: Any) -> None:
-    socket_path = agent.state / "keeper" / "keeper.sock"
+async def test_a_task_cannot_order_the_supervisor_about(site: Site, agent: Agent) -> None:
+    socket_path = agent.state / "supervisor" / "supervisor.sock"
     code = (
         "import socket; s = socket.socket(socket.AF_UNIX)\n"
         f"try: s.connect({str(socket_path)!r}); print('CONNECTED')\n"
@@ -103,7 +104,7 @@ async def test_a_task_cannot_order_the_keeper_about(site: Any, agent: Any) -> No
     assert b"Permission denied" in await site.output(order)
 
 
-async def test_a_state_directory_that_tasks_cannot_reach_is_refused(site: Any) -> None:
+async def test_a_state_directory_that_tasks_cannot_reach_is_refused(site: Site) -> None:
     closed = site.root / "closed"
     closed.mkdir(mode=0o700)
     agent = site.agent(state="closed/n1")

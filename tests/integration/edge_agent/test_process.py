@@ -14,33 +14,34 @@ import pytest
 from intertie.errors import IntertieError, Reason
 from intertie.model.states import RunState
 from intertie.testing.waiting import eventually, let_pass
+from tests.support.edge_agent_harness import Agent, Site
 
 
-async def test_a_state_directory_serves_one_agent(site: Any, agent: Any) -> None:
+async def test_a_state_directory_serves_one_agent(site: Site, agent: Agent) -> None:
     other = site.agent("n2", state="n1")
     with pytest.raises(IntertieError) as refusal:
         await other.up()
     assert refusal.value.reason is Reason.STATE_DIR_IN_USE
 
 
-async def test_a_state_directory_of_a_newer_keeper_is_refused(site: Any) -> None:
+async def test_a_state_directory_of_a_newer_supervisor_is_refused(site: Site) -> None:
     agent = site.agent()
-    keeper = agent.state / "keeper"
-    keeper.mkdir(parents=True)
-    (keeper / "schema.json").write_text('{"schema": 99, "keeper": "x"}')
+    supervisor = agent.state / "supervisor"
+    supervisor.mkdir(parents=True)
+    (supervisor / "schema.json").write_text('{"schema": 99, "supervisor": "x"}')
     with pytest.raises(IntertieError) as refusal:
         await agent.up()
     assert refusal.value.reason is Reason.STATE_DIR_NEWER
 
 
-async def test_a_metrics_port_that_is_taken_is_named(site: Any, agent: Any) -> None:
+async def test_a_metrics_port_that_is_taken_is_named(site: Site, agent: Agent) -> None:
     other = site.agent("n2", metrics_port=agent.live.metrics_port)
     with pytest.raises(IntertieError, match=str(agent.live.metrics_port)) as refusal:
         await other.up()
     assert refusal.value.reason is Reason.PORT_IN_USE
 
 
-async def test_metrics_and_health_are_served(site: Any, agent: Any) -> None:
+async def test_metrics_and_health_are_served(site: Site, agent: Agent) -> None:
     order = site.order("sleep", "60")
     site.region.send("n1", order)
     await site.region.told(order, RunState.RUNNING)
@@ -58,21 +59,21 @@ async def test_metrics_and_health_are_served(site: Any, agent: Any) -> None:
     await site.region.ended(order)
 
 
-async def test_a_terminated_link_leaves_its_tasks_running(site: Any, alive: Any) -> None:
+async def test_a_terminated_link_leaves_its_tasks_running(site: Site, alive: Any) -> None:
     agent = site.agent()
     agent.spawn()
     await site.region.attached("n1")
     order = site.order("echo $$; sleep 60", shell=True)
     site.region.send("n1", order)
     pid = int(await site.print_of("n1", order, b"\n"))
-    agent.keeper()
+    agent.supervisor()
     agent.process.send_signal(signal.SIGTERM)
     assert await _off_loop(agent.process.wait, 20) == 0
     agent.process = None
     assert alive(pid)
 
 
-async def test_the_probes_of_a_node_are_told_in_its_hello(site: Any) -> None:
+async def test_the_probes_of_a_node_are_told_in_its_hello(site: Site) -> None:
     agent = site.agent(capacity__cpu="1", capacity__memory="64MiB")
     agent.spawn()
     await site.region.attached("n1")
@@ -82,7 +83,7 @@ async def test_the_probes_of_a_node_are_told_in_its_hello(site: Any) -> None:
     assert capability.isolation == ("user" if os.geteuid() == 0 else "none")
 
 
-async def test_a_region_of_another_identity_gets_no_link(site: Any) -> None:
+async def test_a_region_of_another_identity_gets_no_link(site: Site) -> None:
     agent = site.agent(region="us")
     await agent.up()
     await eventually(lambda: agent.live.link.fault is not None)
@@ -91,7 +92,7 @@ async def test_a_region_of_another_identity_gets_no_link(site: Any) -> None:
 
 
 async def test_an_agent_with_a_certificate_of_another_region_is_refused(
-    site: Any, tmp_path: Path
+    site: Site, tmp_path: Path
 ) -> None:
     stranger = site.pki.directory("us:node/n1")
     agent = site.agent(identity_dir=str(stranger))
@@ -114,7 +115,7 @@ def small_disk(root: Path) -> Any:
 
 
 async def test_a_full_disk_accepts_nothing_new_keeps_running_and_recovers(
-    small_disk: Path, site: Any, alive: Any
+    small_disk: Path, site: Site, alive: Any
 ) -> None:
     agent = site.agent()
     await agent.up()

@@ -32,6 +32,7 @@ from regional.adapters.log.store import LogStore
 from regional.adapters.reading import RunReader
 from regional.app import Application as Region
 from regional.config import Config as RegionConfig
+from tests.support.edge_agent_harness import Site
 
 SMALL = Resources(cpu=100, memory=64 << 20, disk=32 << 20)
 
@@ -39,7 +40,7 @@ SMALL = Resources(cpu=100, memory=64 << 20, disk=32 << 20)
 class Pool:
     """A region that works for itself only, and its operator."""
 
-    def __init__(self, site: Any) -> None:
+    def __init__(self, site: Site) -> None:
         self.site = site
         self.port = 0
         self.region: Region | None = None
@@ -55,7 +56,7 @@ class Pool:
             "identity_dir": str(self.identity),
             "listen": f"127.0.0.1:{self.port}",
             "timing.agent_lease": "6s",
-            "timing.beat": "500ms",
+            "timing.heartbeat": "500ms",
             "timing.kill": "2s",
             "timing.notice": "500ms",
             "timing.unknown_after": "2s",
@@ -174,7 +175,7 @@ class Pool:
 
 
 @pytest.fixture
-async def pool(site: Any) -> AsyncIterator[Pool]:
+async def pool(site: Site) -> AsyncIterator[Pool]:
     pool = Pool(site)
     await pool.up()
     yield pool
@@ -183,7 +184,7 @@ async def pool(site: Any) -> AsyncIterator[Pool]:
 
 
 @pytest.fixture
-async def node(site: Any, pool: Pool) -> Any:
+async def node(site: Site, pool: Pool) -> Any:
     """A node that is attached to the region, and has beaten once."""
     agent = site.agent(scheduler=f"127.0.0.1:{pool.port}")
     await agent.up()
@@ -202,7 +203,7 @@ async def test_a_task_runs_and_its_usage_is_complete_in_the_log(pool: Pool, node
 
 
 async def test_a_bounded_log_is_read_by_offset_and_from_its_end_live_and_after(
-    site: Any, pool: Pool
+    site: Site, pool: Pool
 ) -> None:
     agent = site.agent(scheduler=f"127.0.0.1:{pool.port}", task__log_bytes="64 KiB")
     await agent.up()
@@ -273,7 +274,7 @@ async def test_an_agent_that_lost_its_journal_runs_nothing_again_and_tells_the_e
 
 
 async def test_a_node_that_kills_slower_than_its_region_counts_on_does_not_attach(
-    site: Any, pool: Pool
+    site: Site, pool: Pool
 ) -> None:
     slow = site.agent("n2", scheduler=f"127.0.0.1:{pool.port}", timing__kill="3s")
     await slow.up()
@@ -299,10 +300,10 @@ async def test_many_short_tasks_are_all_accounted_for(pool: Pool, node: Any) -> 
         assert (end["outcome"], end["complete"]) == ("SUCCEEDED", True)
 
 
-async def test_the_loss_of_the_keeper_places_a_run_anew(pool: Pool, node: Any) -> None:
+async def test_the_loss_of_the_supervisor_places_a_run_anew(pool: Pool, node: Any) -> None:
     task = await pool.submit("sleep 2")
     await pool.state(task, "RUNNING")
-    os.kill(node.keeper(), signal.SIGKILL)
+    os.kill(node.supervisor(), signal.SIGKILL)
     end = await pool.ended(task)
     assert end["complete"]
     assert end["outcome"] in ("SUCCEEDED", "LOST")
@@ -322,13 +323,13 @@ outputs: [{path: answer}]
 """
 
 
-async def test_an_operator_submits_a_native_task_with_its_folder(
+async def test_an_operator_submits_a_native_task_with_its_directory(
     pool: Pool, node: Any, tmp_path: Path
 ) -> None:
-    folder = tmp_path / "code"
-    folder.mkdir()
-    (folder / "main.sh").write_text(". ./words; printf %s $ANSWER > $INTERTIE_OUTPUT_DIR/answer")
-    (folder / "words").write_text("ANSWER=42")
+    directory = tmp_path / "code"
+    directory.mkdir()
+    (directory / "main.sh").write_text(". ./words; printf %s $ANSWER > $INTERTIE_OUTPUT_DIR/answer")
+    (directory / "words").write_text("ANSWER=42")
     file = tmp_path / "task.yaml"
     file.write_text(NATIVE)
     made = await pool.ok("pool", "submit-native", str(file))

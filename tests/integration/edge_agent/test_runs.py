@@ -8,11 +8,12 @@ import pytest
 from intertie.failure.signature import digest_of_tail
 from intertie.model.states import Outcome, RunState
 from intertie.testing.waiting import eventually
+from tests.support.edge_agent_harness import Agent, Site
 
 MIB = 1 << 20
 
 
-async def test_a_task_runs_and_its_end_is_told_after_its_samples(site: Any, agent: Any) -> None:
+async def test_a_task_runs_and_its_end_is_told_after_its_samples(site: Site, agent: Agent) -> None:
     order = site.order("/bin/true")
     site.region.send("n1", order)
     end = await site.region.ended(order)
@@ -23,17 +24,17 @@ async def test_a_task_runs_and_its_end_is_told_after_its_samples(site: Any, agen
     assert book.states[-1] is RunState.ENDED
 
 
-async def test_an_acknowledged_run_leaves_nothing_on_the_node(site: Any, agent: Any) -> None:
+async def test_an_acknowledged_run_leaves_nothing_on_the_node(site: Site, agent: Agent) -> None:
     order = site.python("print('x')")
     site.region.send("n1", order)
     await site.region.ended(order)
-    folders = agent.live.folders
-    await eventually(lambda: not list((folders.state / "runs").iterdir()))
-    journal = folders.keeper / "journal.log"
+    directories = agent.live.directories
+    await eventually(lambda: not list((directories.state / "runs").iterdir()))
+    journal = directories.supervisor / "journal.log"
     await eventually(lambda: b'["gone"' in journal.read_bytes().splitlines()[-1])
 
 
-async def test_the_exit_code_of_a_task_is_told(site: Any, agent: Any) -> None:
+async def test_the_exit_code_of_a_task_is_told(site: Site, agent: Agent) -> None:
     order = site.order("exit 7", shell=True)
     site.region.send("n1", order)
     end = await site.region.ended(order)
@@ -42,7 +43,7 @@ async def test_the_exit_code_of_a_task_is_told(site: Any, agent: Any) -> None:
 
 
 async def test_the_last_words_of_a_failure_leave_the_node_as_a_digest_only(
-    site: Any, agent: Any
+    site: Site, agent: Agent
 ) -> None:
     order = site.order("echo all went well; echo no such key: secret >&2; exit 7", shell=True)
     site.region.send("n1", order)
@@ -50,7 +51,7 @@ async def test_the_last_words_of_a_failure_leave_the_node_as_a_digest_only(
     assert dict(end.evidence) == {"tail": digest_of_tail(b"no such key: secret")}
 
 
-async def test_a_missing_executable_is_named_by_its_errno(site: Any, agent: Any) -> None:
+async def test_a_missing_executable_is_named_by_its_errno(site: Site, agent: Agent) -> None:
     order = site.order("no-such-program")
     site.region.send("n1", order)
     end = await site.region.ended(order)
@@ -58,7 +59,7 @@ async def test_a_missing_executable_is_named_by_its_errno(site: Any, agent: Any)
     assert end.exit_code is None
 
 
-async def test_an_exec_format_error_is_named_by_its_errno(site: Any, agent: Any) -> None:
+async def test_an_exec_format_error_is_named_by_its_errno(site: Site, agent: Agent) -> None:
     digest = await site.region.blobs.put(b"\x00\x01 no program")
     order = site.order("./junk", **site.files(("junk", digest, 13, 0o755)))
     site.region.send("n1", order)
@@ -66,7 +67,7 @@ async def test_an_exec_format_error_is_named_by_its_errno(site: Any, agent: Any)
     assert end.evidence["errno"] == "ENOEXEC"
 
 
-async def test_a_task_that_runs_too_long_ends_by_its_timeout(site: Any, agent: Any) -> None:
+async def test_a_task_that_runs_too_long_ends_by_its_timeout(site: Site, agent: Agent) -> None:
     order = site.order("sleep", "60", timeout_ms=300)
     site.region.send("n1", order)
     end = await site.region.ended(order)
@@ -74,7 +75,7 @@ async def test_a_task_that_runs_too_long_ends_by_its_timeout(site: Any, agent: A
     assert 300 <= end.boot_ms < 10_000
 
 
-async def test_a_task_that_ignores_the_notice_is_killed(site: Any, agent: Any) -> None:
+async def test_a_task_that_ignores_the_notice_is_killed(site: Site, agent: Agent) -> None:
     order = site.order("trap '' TERM; echo deaf; while :; do sleep 1; done", shell=True)
     site.region.send("n1", order)
     await site.print_of("n1", order, b"deaf")
@@ -84,7 +85,7 @@ async def test_a_task_that_ignores_the_notice_is_killed(site: Any, agent: Any) -
     assert end.evidence["stopped"] == "the test says so"
 
 
-async def test_a_stop_gives_a_task_its_notice_first(site: Any, agent: Any) -> None:
+async def test_a_stop_gives_a_task_its_notice_first(site: Site, agent: Agent) -> None:
     order = site.order(
         "trap 'cat \"$INTERTIE_NOTICE_FILE\"; exit 3' TERM; echo up; while :; do sleep 0.1; done",
         shell=True,
@@ -98,7 +99,7 @@ async def test_a_stop_gives_a_task_its_notice_first(site: Any, agent: Any) -> No
     assert RunState.STOPPING in site.region.book(order).states
 
 
-async def test_a_stop_of_an_unknown_run_is_answered_by_its_end(site: Any, agent: Any) -> None:
+async def test_a_stop_of_an_unknown_run_is_answered_by_its_end(site: Site, agent: Agent) -> None:
     order = site.order("/bin/true")
     site.region.stop_run("n1", order)
     end = await site.region.ended(order)
@@ -106,7 +107,7 @@ async def test_a_stop_of_an_unknown_run_is_answered_by_its_end(site: Any, agent:
     assert end.boot_ms == 0
 
 
-async def test_a_thousand_children_die_with_their_task(site: Any, agent: Any) -> None:
+async def test_a_thousand_children_die_with_their_task(site: Site, agent: Agent) -> None:
     code = (
         "import os, time\n"
         "for _ in range(1000):\n"
@@ -122,7 +123,7 @@ async def test_a_thousand_children_die_with_their_task(site: Any, agent: Any) ->
     assert not _processes_of(agent, order)
 
 
-async def test_a_task_that_daemonises_is_killed_whole(site: Any, agent: Any) -> None:
+async def test_a_task_that_daemonises_is_killed_whole(site: Site, agent: Agent) -> None:
     code = (
         "import os, time\n"
         "if os.fork() == 0:\n"
@@ -139,11 +140,13 @@ async def test_a_task_that_daemonises_is_killed_whole(site: Any, agent: Any) -> 
     assert not _processes_of(agent, order)
 
 
-@pytest.mark.parametrize("folder", ["WORK_DIR", "OUTPUT_DIR", "CHECKPOINT_DIR", "SCRATCH"])
-async def test_a_task_that_fills_its_disk_is_stopped(site: Any, agent: Any, folder: str) -> None:
+@pytest.mark.parametrize("directory", ["WORK_DIR", "OUTPUT_DIR", "CHECKPOINT_DIR", "SCRATCH"])
+async def test_a_task_that_fills_its_disk_is_stopped(
+    site: Site, agent: Agent, directory: str
+) -> None:
     code = (
         "import os, time\n"
-        f"os.chdir(os.environ['INTERTIE_{folder}'])\n"
+        f"os.chdir(os.environ['INTERTIE_{directory}'])\n"
         "for number in range(100):\n"
         "    open(f'{number}', 'wb').write(b'x' * (1 << 20))\n"
         "time.sleep(60)\n"
@@ -154,7 +157,7 @@ async def test_a_task_that_fills_its_disk_is_stopped(site: Any, agent: Any, fold
     assert "disk" in end.evidence
 
 
-async def test_what_a_task_prints_is_bounded_and_keeps_its_offsets(site: Any) -> None:
+async def test_what_a_task_prints_is_bounded_and_keeps_its_offsets(site: Site) -> None:
     agent = site.agent(task__log_bytes="1MiB")
     await agent.up()
     await site.region.attached("n1")
@@ -176,7 +179,9 @@ async def test_what_a_task_prints_is_bounded_and_keeps_its_offsets(site: Any) ->
     assert min(file.start for file in end.logs) == 0
 
 
-async def test_a_task_that_deletes_its_work_directory_ends_normally(site: Any, agent: Any) -> None:
+async def test_a_task_that_deletes_its_work_directory_ends_normally(
+    site: Site, agent: Agent
+) -> None:
     order = site.order('rm -rf "$INTERTIE_WORK_DIR" || true; echo gone', shell=True)
     site.region.send("n1", order)
     end = await site.region.ended(order)
@@ -184,7 +189,9 @@ async def test_a_task_that_deletes_its_work_directory_ends_normally(site: Any, a
     assert await site.output(order) == b"gone\n"
 
 
-async def test_a_task_beyond_its_memory_limit_shows_that_as_evidence(site: Any, agent: Any) -> None:
+async def test_a_task_beyond_its_memory_limit_shows_that_as_evidence(
+    site: Site, agent: Agent
+) -> None:
     code = "held = []\nwhile True: held.append(bytearray(1 << 22))"
     order = site.python(code, memory=48 * MIB)
     site.region.send("n1", order)
@@ -192,7 +199,7 @@ async def test_a_task_beyond_its_memory_limit_shows_that_as_evidence(site: Any, 
     assert "oom" in end.evidence
 
 
-async def test_outputs_come_back_and_a_missing_one_is_evidence(site: Any, agent: Any) -> None:
+async def test_outputs_come_back_and_a_missing_one_is_evidence(site: Site, agent: Agent) -> None:
     code = 'cd "$INTERTIE_OUTPUT_DIR"; echo one > a.txt; mkdir d; echo two > d/b.txt'
     order = site.order(code, shell=True, outputs=("a.txt", "d", "c.txt"))
     site.region.send("n1", order)
@@ -202,7 +209,9 @@ async def test_outputs_come_back_and_a_missing_one_is_evidence(site: Any, agent:
     assert "c.txt" in end.evidence["output"]
 
 
-async def test_sparse_outputs_beyond_the_disk_limit_fail_their_task(site: Any, agent: Any) -> None:
+async def test_sparse_outputs_beyond_the_disk_limit_fail_their_task(
+    site: Site, agent: Agent
+) -> None:
     code = 'cd "$INTERTIE_OUTPUT_DIR"; mkdir a b; cd a; seq 9 | xargs truncate -s 32M'
     order = site.order(code, shell=True, outputs=("a", "b"), disk=128 * MIB)
     site.region.send("n1", order)
@@ -211,7 +220,7 @@ async def test_sparse_outputs_beyond_the_disk_limit_fail_their_task(site: Any, a
     assert "resources.disk" in end.evidence["output"]
 
 
-async def test_a_link_in_the_place_of_an_output_is_not_followed(site: Any, agent: Any) -> None:
+async def test_a_link_in_the_place_of_an_output_is_not_followed(site: Site, agent: Agent) -> None:
     order = site.order('ln -s /etc/passwd "$INTERTIE_OUTPUT_DIR/a"', shell=True, outputs=("a",))
     site.region.send("n1", order)
     end = await site.region.ended(order)
@@ -219,7 +228,7 @@ async def test_a_link_in_the_place_of_an_output_is_not_followed(site: Any, agent
     assert "output" in end.evidence
 
 
-async def test_a_failed_task_is_not_blamed_for_a_missing_output(site: Any, agent: Any) -> None:
+async def test_a_failed_task_is_not_blamed_for_a_missing_output(site: Site, agent: Agent) -> None:
     order = site.order("exit 2", shell=True, outputs=("a",))
     site.region.send("n1", order)
     end = await site.region.ended(order)
@@ -228,7 +237,7 @@ async def test_a_failed_task_is_not_blamed_for_a_missing_output(site: Any, agent
 
 
 async def test_a_task_sees_its_environment_and_none_of_the_agents(
-    site: Any, monkeypatch: pytest.MonkeyPatch
+    site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("AGENT_SECRET", "s3cret")
     agent = site.agent(task_path="/opt/tools/bin")
@@ -238,7 +247,7 @@ async def test_a_task_sees_its_environment_and_none_of_the_agents(
     site.region.send("n1", order)
     printed = (await site.output(order)).decode()
     found = dict(line.split("=", 1) for line in printed.splitlines())
-    root = agent.folder(order)
+    root = agent.directory(order)
     assert found["INTERTIE_TASK"] == order.task
     assert found["INTERTIE_WORK_DIR"] == found["HOME"] == str(root / "work")
     assert found["INTERTIE_OUTPUT_DIR"] == str(root / "out")
@@ -251,7 +260,7 @@ async def test_a_task_sees_its_environment_and_none_of_the_agents(
     assert "AGENT_SECRET" not in found
 
 
-async def test_a_live_log_is_followed_by_offset(site: Any, agent: Any) -> None:
+async def test_a_live_log_is_followed_by_offset(site: Site, agent: Agent) -> None:
     order = site.order("echo one; sleep 0.5; echo two; sleep 60", shell=True)
     site.region.send("n1", order)
     await site.print_of("n1", order, b"one")
@@ -262,28 +271,28 @@ async def test_a_live_log_is_followed_by_offset(site: Any, agent: Any) -> None:
     await site.region.ended(order)
 
 
-async def test_reading_the_log_of_an_unknown_run_is_refused(site: Any, agent: Any) -> None:
+async def test_reading_the_log_of_an_unknown_run_is_refused(site: Site, agent: Agent) -> None:
     chunk = await site.region.read("n1", site.order("/bin/true"), "stdout")
     assert chunk.error == "NOT_FOUND"
 
 
-async def test_an_argument_list_that_no_kernel_takes_is_named(site: Any, agent: Any) -> None:
+async def test_an_argument_list_that_no_kernel_takes_is_named(site: Site, agent: Agent) -> None:
     order = site.order("/bin/echo", "x" * 200_000)
     site.region.send("n1", order)
     end = await site.region.ended(order)
     assert end.evidence["errno"] == "E2BIG"
 
 
-async def test_an_environment_of_megabytes_is_refused_by_the_node(site: Any, agent: Any) -> None:
+async def test_an_environment_of_megabytes_is_refused_by_the_node(site: Site, agent: Agent) -> None:
     order = site.order("/bin/true", env={f"V{n}": "x" * 100_000 for n in range(20)})
     site.region.send("n1", order)
     end = await site.region.ended(order)
     assert end.evidence["errno"] == "E2BIG"
 
 
-def _processes_of(agent: Any, order: Any) -> list[str]:
+def _processes_of(agent: Agent, order: Any) -> list[str]:
     """Processes whose working directory is the run's, or was."""
-    folder = str(agent.folder(order))
+    directory = str(agent.directory(order))
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
@@ -291,6 +300,6 @@ def _processes_of(agent: Any, order: Any) -> list[str]:
                 cwd = str((entry / "cwd").readlink())
             except OSError:
                 continue
-            if cwd.startswith(folder):
+            if cwd.startswith(directory):
                 found.append(entry.name)
     return found

@@ -1,15 +1,16 @@
 """Files and checkpoints on their way to a run, and what keeps it from starting."""
 
-from typing import Any
-
 from intertie.model.manifest import Manifest, encode_manifest
 from intertie.model.spec import FileRef
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import CheckpointRef
 from intertie.testing.waiting import eventually
+from tests.support.edge_agent_harness import Agent, Site
 
 
-async def test_files_arrive_with_their_modes_and_belong_to_the_task(site: Any, agent: Any) -> None:
+async def test_files_arrive_with_their_modes_and_belong_to_the_task(
+    site: Site, agent: Agent
+) -> None:
     script = b"#!/bin/sh\necho script ran; echo more >> data/in.txt; cat data/in.txt\n"
     files = site.files(
         ("run.sh", await site.region.blobs.put(script), len(script), 0o755),
@@ -24,7 +25,7 @@ async def test_files_arrive_with_their_modes_and_belong_to_the_task(site: Any, a
 
 
 async def test_read_only_files_are_links_into_the_cache_and_stay_intact(
-    site: Any, agent: Any
+    site: Site, agent: Agent
 ) -> None:
     digest = await site.region.blobs.put(b"weights")
     code = "set +e; cat w; (echo spoiled > w) 2>/dev/null; chmod u+w w 2>/dev/null; stat -c %h w"
@@ -32,10 +33,10 @@ async def test_read_only_files_are_links_into_the_cache_and_stay_intact(
     site.region.send("n1", order)
     await site.region.ended(order)
     assert await site.output(order) == b"weights2\n"
-    assert (agent.live.folders.cache / digest[:2] / digest).read_bytes() == b"weights"
+    assert (agent.live.directories.cache / digest[:2] / digest).read_bytes() == b"weights"
 
 
-async def test_a_blob_is_fetched_once_for_many_runs(site: Any, agent: Any) -> None:
+async def test_a_blob_is_fetched_once_for_many_runs(site: Site, agent: Agent) -> None:
     digest = await site.region.blobs.put(b"shared")
     orders = [site.order("cat", "a", **site.files(("a", digest, 6, 0o644))) for _ in range(5)]
     for order in orders:
@@ -48,9 +49,9 @@ async def test_a_blob_is_fetched_once_for_many_runs(site: Any, agent: Any) -> No
     assert await site.output(again) == b"shared"
 
 
-async def test_what_a_crash_left_torn_is_fetched_anew(site: Any, agent: Any) -> None:
+async def test_what_a_crash_left_torn_is_fetched_anew(site: Site, agent: Agent) -> None:
     begun, whole = b"begun before the crash", b"whole before the crash"
-    cache = agent.live.folders.cache
+    cache = agent.live.directories.cache
     orders = []
     for text in (begun, whole):
         digest = await site.region.blobs.put(text)
@@ -71,7 +72,7 @@ async def test_what_a_crash_left_torn_is_fetched_anew(site: Any, agent: Any) -> 
 
 
 async def test_a_file_that_the_region_lacks_ends_the_run_with_evidence(
-    site: Any, agent: Any
+    site: Site, agent: Agent
 ) -> None:
     order = site.order("/bin/true", **site.files(("a", "ab" * 32, 5, 0o644)))
     site.region.send("n1", order)
@@ -80,7 +81,7 @@ async def test_a_file_that_the_region_lacks_ends_the_run_with_evidence(
     assert end.boot_ms == 0
 
 
-async def test_a_path_that_leads_outside_is_refused_by_the_node(site: Any, agent: Any) -> None:
+async def test_a_path_that_leads_outside_is_refused_by_the_node(site: Site, agent: Agent) -> None:
     digest = await site.region.blobs.put(b"x")
     order = site.order("/bin/true", **site.files(("../../x", digest, 1, 0o644)))
     site.region.send("n1", order)
@@ -88,7 +89,7 @@ async def test_a_path_that_leads_outside_is_refused_by_the_node(site: Any, agent
     assert "files[0].path" in end.evidence["staging"]
 
 
-async def test_a_checkpoint_is_restored_before_the_task_starts(site: Any, agent: Any) -> None:
+async def test_a_checkpoint_is_restored_before_the_task_starts(site: Site, agent: Agent) -> None:
     state = await site.region.blobs.put(b"state of step 7")
     manifest = Manifest(files=(FileRef(path="model/a.npz", sha256=state, size=15, mode=0o600),))
     order = site.order(
@@ -110,7 +111,7 @@ async def test_a_checkpoint_is_restored_before_the_task_starts(site: Any, agent:
     assert await site.output(order) == b"state of step 7"
 
 
-async def test_a_run_that_is_still_staged_can_be_stopped(site: Any, agent: Any) -> None:
+async def test_a_run_that_is_still_staged_can_be_stopped(site: Site, agent: Agent) -> None:
     order = site.order("/bin/true", **site.files(("a", "cd" * 32, 5, 0o644)))
     site.hold_blobs("cd" * 32)
     site.region.send("n1", order)
@@ -121,7 +122,7 @@ async def test_a_run_that_is_still_staged_can_be_stopped(site: Any, agent: Any) 
     assert RunState.RUNNING not in site.region.book(order).states
 
 
-async def test_a_node_outside_of_the_tasks_bounds_refuses_it(site: Any, agent: Any) -> None:
+async def test_a_node_outside_of_the_tasks_bounds_refuses_it(site: Site, agent: Agent) -> None:
     order = site.order("/bin/true", within=("FR",))
     site.region.send("n1", order)
     end = await site.region.ended(order)
@@ -130,7 +131,7 @@ async def test_a_node_outside_of_the_tasks_bounds_refuses_it(site: Any, agent: A
     assert RunState.RUNNING not in site.region.book(order).states
 
 
-async def test_the_cache_stays_within_its_bound(site: Any) -> None:
+async def test_the_cache_stays_within_its_bound(site: Site) -> None:
     agent = site.agent(cache="100KiB")
     await agent.up()
     await site.region.attached("n1")
@@ -140,12 +141,12 @@ async def test_the_cache_stays_within_its_bound(site: Any) -> None:
         order = site.order("/bin/true", **site.files(("a", digest, 40_000, 0o644)))
         site.region.send("n1", order)
         await site.region.ended(order)
-    cached = [path for path in agent.live.folders.cache.rglob("*") if path.is_file()]
+    cached = [path for path in agent.live.directories.cache.rglob("*") if path.is_file()]
     assert await eventually(lambda: sum(path.stat().st_size for path in cached) <= 102_400)
 
 
 async def test_a_checkpoint_that_is_nowhere_to_be_had_lets_the_task_begin_anew(
-    site: Any, agent: Any
+    site: Site, agent: Agent
 ) -> None:
     order = site.order('ls "$INTERTIE_CHECKPOINT_DIR"', shell=True)
     ref = CheckpointRef(step=7, manifest="ab" * 32, size=15, token=order.token, committed_ms=1)

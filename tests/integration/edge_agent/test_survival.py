@@ -1,4 +1,4 @@
-"""Links, keepers and regions that die or fall silent: nothing is lost, nothing runs twice."""
+"""Links, supervisors and regions that die or fall silent: nothing is lost, nothing runs twice."""
 
 import asyncio
 import os
@@ -7,18 +7,19 @@ from typing import Any
 
 from intertie.model.states import Outcome, RunState
 from intertie.testing.waiting import consistently, eventually, let_pass
+from tests.support.edge_agent_harness import Agent, Site
 
 COUNT = "i=0; while :; do i=$((i+1)); echo $i; sleep 0.1; done"
 
 
-async def spawned(site: Any, **settings: Any) -> Any:
+async def spawned(site: Site, **settings: Any) -> Any:
     agent = site.agent(**settings)
     agent.spawn()
     await site.region.attached(agent.name)
     return agent
 
 
-async def test_a_run_goes_on_over_the_death_of_its_link(site: Any, alive: Any) -> None:
+async def test_a_run_goes_on_over_the_death_of_its_link(site: Site, alive: Any) -> None:
     agent = await spawned(site)
     order = site.order(f"echo $$; {COUNT}", shell=True)
     site.region.send("n1", order)
@@ -29,7 +30,10 @@ async def test_a_run_goes_on_over_the_death_of_its_link(site: Any, alive: Any) -
     agent.spawn()
     await site.region.attached("n1")
     assert [run.task for run in site.region.hellos[-1].runs] == [order.task]
-    assert site.region.hellos[-1].keeper_incarnation == site.region.hellos[0].keeper_incarnation
+    assert (
+        site.region.hellos[-1].supervisor_incarnation
+        == site.region.hellos[0].supervisor_incarnation
+    )
     assert alive(pid)
     site.region.stop_run("n1", order, notice_ms=2_000)
     end = await site.region.ended(order)
@@ -40,7 +44,7 @@ async def test_a_run_goes_on_over_the_death_of_its_link(site: Any, alive: Any) -
 
 
 async def test_an_end_that_came_while_the_link_was_dead_is_told_once_it_lives(
-    site: Any, alive: Any
+    site: Site, alive: Any
 ) -> None:
     agent = await spawned(site)
     order = site.order("echo $$; sleep 1; exit 5", shell=True)
@@ -55,7 +59,7 @@ async def test_an_end_that_came_while_the_link_was_dead_is_told_once_it_lives(
     assert b"%d\n" % pid == await site.output(order)
 
 
-async def test_a_killed_link_loses_no_run_whatever_it_was_doing(site: Any) -> None:
+async def test_a_killed_link_loses_no_run_whatever_it_was_doing(site: Site) -> None:
     agent = await spawned(site)
     digest = await site.region.blobs.put(b"data")
     orders = [
@@ -79,15 +83,15 @@ async def test_a_killed_link_loses_no_run_whatever_it_was_doing(site: Any) -> No
         assert await site.output(order) == b"data"
 
 
-async def test_runs_of_a_killed_keeper_are_lost_and_their_processes_dead(
-    site: Any, agent: Any, alive: Any
+async def test_runs_of_a_killed_supervisor_are_lost_and_their_processes_dead(
+    site: Site, agent: Agent, alive: Any
 ) -> None:
     order = site.order(f"(setsid sleep 300 & echo $!); echo $$; {COUNT}", shell=True)
     site.region.send("n1", order)
     printed = await site.print_of("n1", order, b"\n1\n")
     pids = [int(word) for word in printed.split()[:2]]
-    first = site.region.hellos[-1].keeper_incarnation
-    os.kill(agent.keeper(), signal.SIGKILL)
+    first = site.region.hellos[-1].supervisor_incarnation
+    os.kill(agent.supervisor(), signal.SIGKILL)
     end = await site.region.ended(order)
     assert "lost" in end.evidence
     assert end.exit_code is None
@@ -100,23 +104,23 @@ async def test_runs_of_a_killed_keeper_are_lost_and_their_processes_dead(
     assert (await site.region.ended(again)).exit_code == 0
 
 
-async def test_the_death_of_link_and_keeper_together_loses_runs_but_no_word(
-    site: Any, alive: Any
+async def test_the_death_of_link_and_supervisor_together_loses_runs_but_no_word(
+    site: Site, alive: Any
 ) -> None:
     agent = await spawned(site)
     order = site.order(f"echo $$; {COUNT}", shell=True)
     site.region.send("n1", order)
     pid = int((await site.print_of("n1", order, b"\n1\n")).split()[0])
-    keeper = agent.keeper()
+    supervisor = agent.supervisor()
     agent.kill_link()
-    os.kill(keeper, signal.SIGKILL)
+    os.kill(supervisor, signal.SIGKILL)
     await eventually(lambda: not alive(pid))
     agent.spawn()
     end = await site.region.ended(order)
     assert "lost" in end.evidence
 
 
-async def test_ends_and_samples_wait_for_a_region_that_is_away(site: Any, agent: Any) -> None:
+async def test_ends_and_samples_wait_for_a_region_that_is_away(site: Site, agent: Agent) -> None:
     order = site.order("sleep 0.5; echo done", shell=True)
     site.region.send("n1", order)
     await site.region.told(order, RunState.RUNNING)
@@ -129,7 +133,7 @@ async def test_ends_and_samples_wait_for_a_region_that_is_away(site: Any, agent:
     assert site.region.hellos[-1].incarnation == site.region.hellos[0].incarnation
 
 
-async def test_what_is_not_acknowledged_is_told_again(site: Any, agent: Any) -> None:
+async def test_what_is_not_acknowledged_is_told_again(site: Site, agent: Agent) -> None:
     site.region.acknowledges = False
     order = site.order("/bin/true")
     site.region.send("n1", order)
@@ -143,7 +147,7 @@ async def test_what_is_not_acknowledged_is_told_again(site: Any, agent: Any) -> 
 
 
 async def test_an_end_that_waits_when_the_agent_is_told_to_stop_is_told_by_its_next_life(
-    site: Any,
+    site: Site,
 ) -> None:
     agent = await spawned(site)
     site.region.acknowledges = False
@@ -163,7 +167,7 @@ async def test_an_end_that_waits_when_the_agent_is_told_to_stop_is_told_by_its_n
 
 
 async def test_a_move_run_is_stopped_when_its_lease_is_over_and_a_stay_run_goes_on(
-    site: Any, agent: Any, alive: Any
+    site: Site, agent: Agent, alive: Any
 ) -> None:
     site.region.lease_ms = 4_500
     move = site.order(f"echo $$; {COUNT}", shell=True, is_move=True, lease_ms=4_500)
@@ -173,10 +177,10 @@ async def test_a_move_run_is_stopped_when_its_lease_is_over_and_a_stay_run_goes_
     moving, staying = [
         int((await site.print_of("n1", order, b"\n2\n")).split()[0]) for order in (move, stay)
     ]
-    await let_pass(2.0, "longer than one lease lasts, while beats renew it")
+    await let_pass(2.0, "longer than one lease lasts, while heartbeats renew it")
     assert alive(moving)
     await site.region.down()
-    await eventually(lambda: not alive(moving), what="the keeper stops the move run")
+    await eventually(lambda: not alive(moving), what="the supervisor stops the move run")
     assert alive(staying)
     await site.region.up()
     end = await site.region.ended(move)
@@ -186,20 +190,20 @@ async def test_a_move_run_is_stopped_when_its_lease_is_over_and_a_stay_run_goes_
     await site.region.ended(stay)
 
 
-async def test_the_lease_ends_a_move_run_though_its_link_is_frozen(site: Any, alive: Any) -> None:
+async def test_the_lease_ends_a_move_run_though_its_link_is_frozen(site: Site, alive: Any) -> None:
     site.region.lease_ms = 4_500
     agent = await spawned(site)
     order = site.order(f"echo $$; {COUNT}", shell=True, is_move=True, lease_ms=4_500)
     site.region.send("n1", order)
     pid = int((await site.print_of("n1", order, b"\n1\n")).split()[0])
     os.kill(agent.process.pid, signal.SIGSTOP)
-    await eventually(lambda: not alive(pid), what="the keeper stops the move run")
+    await eventually(lambda: not alive(pid), what="the supervisor stops the move run")
     os.kill(agent.process.pid, signal.SIGCONT)
     assert "deadline" in (await site.region.ended(order)).evidence
 
 
-async def test_a_move_run_does_not_start_before_a_beat_was_answered(site: Any) -> None:
-    site.region.answers_beats = False
+async def test_a_move_run_does_not_start_before_a_heartbeat_was_answered(site: Site) -> None:
+    site.region.answers_heartbeats = False
     agent = site.agent()
     await agent.up()
     await site.region.attached("n1")
@@ -207,12 +211,12 @@ async def test_a_move_run_does_not_start_before_a_beat_was_answered(site: Any) -
     site.region.send("n1", order)
     await site.region.told(order, RunState.STARTING)
     await consistently(lambda: RunState.RUNNING not in site.region.book(order).states, 0.5)
-    site.region.answers_beats = True
+    site.region.answers_heartbeats = True
     assert (await site.region.ended(order)).exit_code == 0
 
 
 async def test_a_newer_token_supersedes_the_older_run_of_a_task(
-    site: Any, agent: Any, alive: Any
+    site: Site, agent: Agent, alive: Any
 ) -> None:
     old = site.order(f"echo $$; {COUNT}", shell=True)
     site.region.send("n1", old)
@@ -229,7 +233,7 @@ async def test_a_newer_token_supersedes_the_older_run_of_a_task(
 
 
 async def test_an_older_token_is_refused_even_when_the_newer_run_is_forgotten(
-    site: Any, agent: Any
+    site: Site, agent: Agent
 ) -> None:
     new = site.order("/bin/true", sub=5)
     site.region.send("n1", new)
@@ -240,7 +244,7 @@ async def test_an_older_token_is_refused_even_when_the_newer_run_is_forgotten(
     assert "superseded" in (await site.region.ended(old)).evidence
 
 
-async def test_a_second_agent_with_the_same_node_id_gets_no_work(site: Any, agent: Any) -> None:
+async def test_a_second_agent_with_the_same_node_id_gets_no_work(site: Site, agent: Agent) -> None:
     elsewhere = site.region.address.replace("127.0.0.1", "localhost")  # as if on another host
     other = site.agent("n1", state="other", scheduler=elsewhere)
     await other.up()
@@ -253,7 +257,7 @@ async def test_a_second_agent_with_the_same_node_id_gets_no_work(site: Any, agen
     assert len({hello.incarnation for hello in site.region.hellos}) == 1
 
 
-async def test_a_stop_that_came_before_a_restart_is_carried_out_after_it(site: Any) -> None:
+async def test_a_stop_that_came_before_a_restart_is_carried_out_after_it(site: Site) -> None:
     agent = await spawned(site)
     order = site.order(f"trap '' TERM; {COUNT}", shell=True)
     site.region.send("n1", order)

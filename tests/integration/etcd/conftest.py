@@ -11,7 +11,7 @@ from intertie.store.etcd.client import EtcdClient
 from intertie.testing.cut_proxy import CutProxy
 from intertie.testing.etcd import EtcdServers, etcd_binary, running_etcd
 
-LIMITS = Limits(call_s=3.0, attempt_s=0.5, beat_s=0.2, silence_s=0.8, backoff_max_s=0.2)
+LIMITS = Limits(call_s=3.0, attempt_s=0.5, heartbeat_s=0.2, silence_s=0.8, backoff_max_s=0.2)
 
 
 def _servers(tmp_path_factory: pytest.TempPathFactory, size: int) -> Iterator[EtcdServers]:

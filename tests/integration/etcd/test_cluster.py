@@ -11,7 +11,7 @@ from intertie.store.etcd.faults import EtcdUnavailableError
 from intertie.store.etcd.port import Write
 from intertie.store.etcd.registration import Registration, Standing, register
 from intertie.testing.etcd import EtcdNode, EtcdServers
-from intertie.testing.waiting import PATIENCE_S, eventually, let_pass
+from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually, let_pass
 from intertie.testing.watched import Watched
 
 CLOCK = SystemClock()
@@ -54,10 +54,10 @@ async def writer(three_etcds: EtcdServers, connect: Connect, root: str) -> Async
 async def check_that_all_goes_on(
     told: Watched, writer: Writer, registration: Registration, what: str
 ) -> None:
-    """Some more writes are written and told; the key is held; nothing was told anew."""
+    """Some more writes are written and told; the key is held; nothing was told again."""
     goal = writer.written + 20
     await told.until(lambda told: int(told.rows.get(writer._key, b"-1")) >= goal)
-    await asyncio.wait_for(registration.wait_held(), PATIENCE_S)
+    await asyncio.wait_for(registration.wait_held(), WAIT_TIMEOUT_S)
     assert registration.is_held(CLOCK.now())
     assert told.resyncs == 1
     print(f"\n{what}: longest gap between two writes {writer.gap_s:.2f} s")
@@ -128,7 +128,7 @@ async def test_none_of_fifty_regions_loses_its_session_with_the_leader(
         await eventually(
             lambda: all(each.is_held(CLOCK.now()) for each in sessions), what="all sessions"
         )
-        assert [await reader.get(key) for key in keys] == before, "none was claimed anew"
+        assert [await reader.get(key) for key in keys] == before, "none was claimed again"
     finally:
         await asyncio.gather(*(session.close() for session in sessions))
         three_etcds.start_node(leader)

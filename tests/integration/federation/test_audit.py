@@ -22,12 +22,13 @@ from intertie.sdk.audit.client import AuditClient
 from intertie.sdk.connection import Endpoint
 from intertie.testing.fake_region import FakeRegion
 from intertie.testing.waiting import eventually
+from tests.support.federation_harness import Place
 
 ADMIN = "admin/root"
 ANN = "spiffe://intertie.example/project/demo/ann"
 
 
-def auditor(place: Any, address: str, identity: str = ADMIN) -> AuditClient:
+def auditor(place: Place, address: str, identity: str = ADMIN) -> AuditClient:
     domain = place.pki.trust_domain
     return AuditClient(
         Endpoint(
@@ -39,12 +40,12 @@ def auditor(place: Any, address: str, identity: str = ADMIN) -> AuditClient:
     )
 
 
-async def entries(place: Any, replica: Application, **wanted: Any) -> list[AuditEntry]:
+async def entries(place: Place, replica: Application, **wanted: Any) -> list[AuditEntry]:
     async with auditor(place, replica.address) as client:
         return settled([entry async for entry in client.list_entries(Wanted(**wanted))])
 
 
-async def verified(place: Any, replica: Application) -> Report:
+async def verified(place: Place, replica: Application) -> Report:
     async with auditor(place, replica.address) as client:
         parts = aiter(client.export())
         header = await anext(parts)
@@ -57,7 +58,7 @@ async def verified(place: Any, replica: Application) -> Report:
 
 
 async def test_an_act_is_recorded_with_who_what_why_and_outcome(
-    place: Any, replica: Application, eu: FakeRegion, request_id: Callable[[int], str]
+    place: Place, replica: Application, eu: FakeRegion, request_id: Callable[[int], str]
 ) -> None:
     regions: Any = RegionServiceStub(place.channel(replica.address, ADMIN))
     cordon = region_pb.CordonRegionRequest(
@@ -78,7 +79,10 @@ async def test_an_act_is_recorded_with_who_what_why_and_outcome(
 
 
 async def test_an_act_that_fails_says_why(
-    place: Any, replica: Application, request_id: Callable[[int], str], reason: Any
+    place: Place,
+    replica: Application,
+    request_id: Callable[[int], str],
+    reason: Callable[[Any], Any],
 ) -> None:
     regions: Any = RegionServiceStub(place.channel(replica.address, ADMIN))
     remove = region_pb.RemoveRegionRequest(
@@ -93,7 +97,7 @@ async def test_an_act_that_fails_says_why(
 
 
 async def test_refused_calls_are_counted_and_not_written_one_by_one(
-    place: Any, replica: Application, reason: Any
+    place: Place, replica: Application, reason: Callable[[Any], Any]
 ) -> None:
     regions: Any = RegionServiceStub(place.channel(replica.address))
     request = region_pb.CordonRegionRequest(name="regions/eu", reason="mine now")
@@ -112,7 +116,7 @@ async def test_refused_calls_are_counted_and_not_written_one_by_one(
 
 
 async def test_a_change_in_the_database_is_found_and_named(
-    place: Any, replica: Application, tasks: Any, create: Any
+    place: Place, replica: Application, tasks: Any, create: Any
 ) -> None:
     made = [await tasks.CreateTask(create(n)) for n in range(1, 30)]
     assert (await verified(place, replica)).findings == []
@@ -134,7 +138,7 @@ def _alter(path: Any, shard: int) -> None:
     database.close()
 
 
-async def test_a_killed_replica_goes_on_with_its_chains(place: Any, create: Any) -> None:
+async def test_a_killed_replica_goes_on_with_its_chains(place: Place, create: Any) -> None:
     process, address = await place.spawn()
     tasks = place.tasks(address)
     calls = [asyncio.ensure_future(_created(tasks, create(n))) for n in range(1, 200)]
@@ -160,7 +164,7 @@ async def _created(tasks: Any, request: Any) -> bool:
 
 
 async def test_a_region_and_the_federation_tell_each_other_where_their_logs_stand(
-    place: Any, replica: Application, eu: FakeRegion
+    place: Place, replica: Application, eu: FakeRegion
 ) -> None:
     stub: Any = AuditServiceStub(place.channel(replica.address, "eu:scheduler"))
     head = pb.LogHead(shard=AUDIT, seq=7, link="ab" * 32)
@@ -170,7 +174,7 @@ async def test_a_region_and_the_federation_tell_each_other_where_their_logs_stan
     assert answer.head.seq >= entry.seq
 
 
-async def test_only_administrators_read_it(place: Any, replica: Application) -> None:
+async def test_only_administrators_read_it(place: Place, replica: Application) -> None:
     async with auditor(place, replica.address, "project/demo/ann") as client:
         with pytest.raises(IntertieError) as refused:
             [entry async for entry in client.list_entries(Wanted())]

@@ -19,6 +19,7 @@ from intertie.ports import Now
 from intertie.testing.fake_region import FakeRegion
 from intertie.testing.waiting import eventually
 from intertie.values import changed
+from tests.support.federation_harness import Place
 
 DATA = b"the weights of a project" * 1_000
 SHA = hashlib.sha256(DATA).hexdigest()
@@ -29,7 +30,7 @@ Refusal = Callable[..., Awaitable[IntertieError]]
 
 
 @pytest.fixture
-def blobs(place: Any) -> Callable[..., Any]:
+def blobs(place: Place) -> Callable[..., Any]:
     """A client of the replica that was started last, or of the one at an address."""
 
     def stub(identity: str = "project/demo/ann", address: str = "") -> Any:
@@ -63,7 +64,7 @@ def with_file(create: Create, n: int = 1, *, sha256: str = SHA, **more: Any) -> 
 
 
 async def test_a_blob_is_seen_by_the_project_that_uploaded_it_and_by_no_other(
-    replica: Application, blobs: Any, refusal: Refusal
+    replica: Application, blobs: Callable[..., Any], refusal: Refusal
 ) -> None:
     ann, bob, eve = blobs(), blobs("project/demo/bob"), blobs("project/other/eve")
     await upload(ann)
@@ -77,7 +78,7 @@ async def test_a_blob_is_seen_by_the_project_that_uploaded_it_and_by_no_other(
 
 
 async def test_naming_a_digest_is_not_having_its_bytes(
-    replica: Application, blobs: Any, refusal: Refusal
+    replica: Application, blobs: Callable[..., Any], refusal: Refusal
 ) -> None:
     await upload(blobs())
     eve = blobs("project/other/eve")
@@ -96,7 +97,9 @@ async def test_naming_a_digest_is_not_having_its_bytes(
     assert await read(eve) == DATA
 
 
-async def test_uploading_again_costs_the_owner_nothing(replica: Application, blobs: Any) -> None:
+async def test_uploading_again_costs_the_owner_nothing(
+    replica: Application, blobs: Callable[..., Any]
+) -> None:
     ann = blobs()
     await upload(ann)
     again = blob_pb.UploadBlobRequest(sha256=SHA, size_bytes=len(DATA), offset=0)
@@ -104,7 +107,7 @@ async def test_uploading_again_costs_the_owner_nothing(replica: Application, blo
 
 
 async def test_who_uploaded_what_outlives_a_restart(
-    place: Any, replica: Application, blobs: Any
+    place: Place, replica: Application, blobs: Callable[..., Any]
 ) -> None:
     await upload(blobs())
     await replica.stop()
@@ -117,7 +120,12 @@ async def test_who_uploaded_what_outlives_a_restart(
 
 
 async def test_a_task_may_name_only_what_its_project_uploaded(
-    place: Any, replica: Application, blobs: Any, tasks: Any, create: Create, refusal: Refusal
+    place: Place,
+    replica: Application,
+    blobs: Callable[..., Any],
+    tasks: Any,
+    create: Create,
+    refusal: Refusal,
 ) -> None:
     await upload(blobs("project/other/eve"))
     for validate_only in (False, True):
@@ -133,7 +141,7 @@ async def test_a_task_may_name_only_what_its_project_uploaded(
 
 
 async def test_items_of_a_batch_are_refused_one_by_one(
-    blobs: Any, tasks: Any, create: Create
+    blobs: Callable[..., Any], tasks: Any, create: Create
 ) -> None:
     await upload(blobs())
     items = [
@@ -161,7 +169,12 @@ async def test_an_item_without_blob_and_with_a_spoilt_request_id_spoils_no_other
 
 
 async def test_a_repeated_submission_is_answered_when_its_blob_is_gone(
-    place: Any, replica: Application, blobs: Any, tasks: Any, create: Create, request_id: Any
+    place: Place,
+    replica: Application,
+    blobs: Callable[..., Any],
+    tasks: Any,
+    create: Create,
+    request_id: Callable[[int], str],
 ) -> None:
     await upload(blobs())
     made = await tasks.CreateTask(with_file(create))
@@ -179,9 +192,9 @@ async def test_a_repeated_submission_is_answered_when_its_blob_is_gone(
 
 
 async def test_a_region_reads_a_blob_while_a_live_task_at_it_needs_it(
-    place: Any,
+    place: Place,
     replica: Application,
-    blobs: Any,
+    blobs: Callable[..., Any],
     tasks: Any,
     eu: FakeRegion,
     create: Create,
@@ -209,7 +222,11 @@ async def test_a_region_reads_a_blob_while_a_live_task_at_it_needs_it(
 
 
 async def test_a_blob_goes_when_no_task_needs_it_and_nobody_asked_for_long(
-    place: Any, blobs: Any, create: Create, request_id: Any, refusal: Refusal
+    place: Place,
+    blobs: Callable[..., Any],
+    create: Create,
+    request_id: Callable[[int], str],
+    refusal: Refusal,
 ) -> None:
     clock = _Shifted()
     place.overrides |= {"blob.keep": "10m", "blob.collect_every": "50ms"}
@@ -240,7 +257,7 @@ async def test_a_blob_goes_when_no_task_needs_it_and_nobody_asked_for_long(
 
 
 async def test_an_identity_has_so_many_unfinished_uploads(
-    place: Any, blobs: Any, refusal: Refusal
+    place: Place, blobs: Callable[..., Any], refusal: Refusal
 ) -> None:
     place.overrides |= {"blob.unfinished": "2"}
     replica = await place.start()
@@ -272,7 +289,7 @@ class _Shifted(SystemClock):
 
 
 async def test_a_store_of_before_keeps_what_its_live_tasks_need(
-    place: Any, replica: Application, blobs: Any, tasks: Any, create: Create
+    place: Place, replica: Application, blobs: Callable[..., Any], tasks: Any, create: Create
 ) -> None:
     await upload(blobs())
     await tasks.CreateTask(with_file(create))

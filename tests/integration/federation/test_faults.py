@@ -14,8 +14,9 @@ from intertie.api.federation.v1 import states_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import Reason
 from intertie.testing.faulty_store import FaultyStore
-from intertie.testing.waiting import PATIENCE_S, eventually
+from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually
 from intertie.transport.failure import error_from_rpc
+from tests.support.federation_harness import Place
 
 PARENT = "projects/demo"
 Create = Callable[..., pb.CreateTaskRequest]
@@ -44,7 +45,7 @@ async def all_names(tasks: Any) -> set[str]:
 
 @pytest.mark.parametrize("after", [1, 4])
 async def test_no_acked_task_is_lost_when_the_process_is_killed_amid_batches(
-    place: Any, create: Create, after: int
+    place: Place, create: Create, after: int
 ) -> None:
     process, address = await place.spawn()
     tasks = place.tasks(address)
@@ -58,7 +59,7 @@ async def test_no_acked_task_is_lost_when_the_process_is_killed_amid_batches(
             answered.set()
 
     calls = [asyncio.create_task(submit(n * BATCH)) for n in range(40)]
-    await asyncio.wait_for(answered.wait(), PATIENCE_S)
+    await asyncio.wait_for(answered.wait(), WAIT_TIMEOUT_S)
     process.kill()
     await process.wait()
     ended = await asyncio.gather(*calls, return_exceptions=True)
@@ -76,20 +77,20 @@ async def test_no_acked_task_is_lost_when_the_process_is_killed_amid_batches(
     assert len(acked) == 40 * BATCH
 
 
-async def test_a_process_that_is_told_to_stop_ends_well(place: Any, create: Create) -> None:
+async def test_a_process_that_is_told_to_stop_ends_well(place: Place, create: Create) -> None:
     process, address = await place.spawn()
     await place.tasks(address).CreateTask(create())
     process.terminate()
-    assert await asyncio.wait_for(process.wait(), PATIENCE_S) == 0
+    assert await asyncio.wait_for(process.wait(), WAIT_TIMEOUT_S) == 0
 
 
-async def test_a_second_process_on_the_same_state_is_refused(place: Any) -> None:
+async def test_a_second_process_on_the_same_state_is_refused(place: Place) -> None:
     await place.start()
     with pytest.raises(Exception, match="is used by process"):
         await place.start()
 
 
-async def test_a_port_that_is_taken_is_named(place: Any, replica: Application) -> None:
+async def test_a_port_that_is_taken_is_named(place: Place, replica: Application) -> None:
     other = type(place)(place.pki, place.state.with_name("other"))
     other.overrides["listen"] = replica.address
     with pytest.raises(Exception, match=replica.address):
@@ -115,7 +116,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 
 async def test_on_a_full_disk_it_stops_acking_keeps_reading_and_recovers(
-    small_disk: Path, place: Any, create: Create
+    small_disk: Path, place: Place, create: Create
 ) -> None:
     here = type(place)(place.pki, small_disk / "state")
     here.overrides["identity_dir"] = place.state.parent / "identity-r1"
@@ -159,7 +160,7 @@ def _free(path: Path) -> int:
 
 
 async def test_regions_attach_again_after_the_store_was_away(
-    small_disk: Path, place: Any, create: Create
+    small_disk: Path, place: Place, create: Create
 ) -> None:
     here = type(place)(place.pki, small_disk / "state")
     here.overrides["identity_dir"] = place.state.parent / "identity-r1"

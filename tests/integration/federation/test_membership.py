@@ -25,7 +25,8 @@ from intertie.store.etcd.client import EtcdClient
 from intertie.store.etcd.port import Entry, Write
 from intertie.store.open import open_store
 from intertie.testing.etcd import EtcdNode, EtcdServers, etcd_binary, running_etcd
-from intertie.testing.waiting import PATIENCE_S, eventually
+from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually
+from tests.support.federation_harness import Place
 
 
 @pytest.fixture
@@ -36,14 +37,14 @@ def etcd(tmp_path: Path) -> Iterator[EtcdServers]:
         yield servers
 
 
-def over(place: Any, endpoint: str) -> Any:
+def over(place: Place, endpoint: str) -> Any:
     place.overrides["etcd.endpoints"] = f'["{endpoint}"]'
     place.overrides["etcd.ttl_seconds"] = "2"
     return place
 
 
 async def test_a_replica_registers_and_gives_its_session_up_when_it_stops(
-    place: Any, etcd: EtcdServers
+    place: Place, etcd: EtcdServers
 ) -> None:
     client = EtcdClient(etcd.endpoints)
     replica = await over(place, etcd.endpoints[0]).start()
@@ -58,7 +59,10 @@ async def test_a_replica_registers_and_gives_its_session_up_when_it_stops(
 
 
 async def test_a_ban_in_etcd_reaches_the_replica_and_is_lifted_again(
-    place: Any, etcd: EtcdServers, create: Any, reason: Any
+    place: Place,
+    etcd: EtcdServers,
+    create: Callable[..., pb.CreateTaskRequest],
+    reason: Callable[[Any], Any],
 ) -> None:
     client = EtcdClient(etcd.endpoints)
     replica = await over(place, etcd.endpoints[0]).start()
@@ -84,7 +88,11 @@ async def restart(etcd: EtcdServers, between: Callable[[EtcdNode], None]) -> Non
 
 
 async def test_an_etcd_that_is_restored_from_before_a_ban_gets_it_back(
-    place: Any, etcd: EtcdServers, create: Any, reason: Any, tmp_path: Path
+    place: Place,
+    etcd: EtcdServers,
+    create: Callable[..., pb.CreateTaskRequest],
+    reason: Callable[[Any], Any],
+    tmp_path: Path,
 ) -> None:
     replica = await over(place, etcd.endpoints[0]).start()
     await restart(etcd, lambda node: node.save(tmp_path / "copy"))
@@ -111,9 +119,11 @@ async def test_an_etcd_that_is_restored_from_before_a_ban_gets_it_back(
     await client.close()
 
 
-async def test_submissions_go_on_without_any_etcd(place: Any, create: Any) -> None:
+async def test_submissions_go_on_without_any_etcd(
+    place: Place, create: Callable[..., pb.CreateTaskRequest]
+) -> None:
     replica = await over(place, "127.0.0.1:9").start()
-    made = await asyncio.wait_for(place.tasks(replica.address).CreateTask(create()), PATIENCE_S)
+    made = await asyncio.wait_for(place.tasks(replica.address).CreateTask(create()), WAIT_TIMEOUT_S)
     assert made.name
 
 
@@ -122,7 +132,11 @@ async def kept(client: EtcdClient) -> Entry | None:
 
 
 async def test_a_restored_store_is_noticed_at_its_start_though_no_region_is_attached(
-    place: Any, etcd: EtcdServers, create: Any, refusal: Any, tmp_path: Path
+    place: Place,
+    etcd: EtcdServers,
+    create: Callable[..., pb.CreateTaskRequest],
+    refusal: Callable[[Any], Any],
+    tmp_path: Path,
 ) -> None:
     over(place, etcd.endpoints[0])
     await (await place.start()).stop()
@@ -156,7 +170,7 @@ async def have_left(url: str, **at_ms: int) -> None:
 
 
 async def test_tasks_of_a_restored_copy_wait_for_a_region_that_joined_since(
-    place: Any, etcd: EtcdServers, create: Any
+    place: Place, etcd: EtcdServers, create: Callable[..., pb.CreateTaskRequest]
 ) -> None:
     replica = await over(place, etcd.endpoints[0]).start()
     made = await place.tasks(replica.address).CreateTask(create())
@@ -178,7 +192,7 @@ async def test_tasks_of_a_restored_copy_wait_for_a_region_that_joined_since(
 
 
 async def test_while_etcd_is_away_the_guard_holds_back_what_would_move(
-    place: Any, etcd: EtcdServers
+    place: Place, etcd: EtcdServers
 ) -> None:
     place.overrides["timing.lease"] = "60s"  # longer than it takes to find etcd away
     replica = await over(place, etcd.endpoints[0]).start()
@@ -193,10 +207,10 @@ async def test_while_etcd_is_away_the_guard_holds_back_what_would_move(
 
     etcd.nodes[0].kill()
     await eu.detach()
-    await eventually(is_frozen, 2 * PATIENCE_S, what="the guard")
+    await eventually(is_frozen, 2 * WAIT_TIMEOUT_S, what="the guard")
     etcd.start()
 
     async def is_over() -> bool:
         return not await is_frozen()
 
-    await eventually(is_over, 2 * PATIENCE_S, what="its end")
+    await eventually(is_over, 2 * WAIT_TIMEOUT_S, what="its end")

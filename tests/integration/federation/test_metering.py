@@ -31,6 +31,7 @@ from intertie.metering.observation import with_tolerance
 from intertie.metering.records import RunKey, Span
 from intertie.testing.fake_region import FakeRegion
 from intertie.testing.waiting import eventually
+from tests.support.federation_harness import Place
 
 ORIGIN = "intertie.example/region/eu/metering"
 Refusal = Callable[[Any], Awaitable[IntertieError]]
@@ -74,7 +75,7 @@ def log() -> Log:
 
 
 @pytest.fixture
-async def eu(place: Any, replica: Application, log: Log) -> FakeRegion:
+async def eu(place: Place, replica: Application, log: Log) -> FakeRegion:
     """A region that has told its log key."""
     region: FakeRegion = place.region(replica.address, log_vkey=log.signer.key.vkey)
     await region.attach()
@@ -82,11 +83,11 @@ async def eu(place: Any, replica: Application, log: Log) -> FakeRegion:
 
 
 @pytest.fixture
-def scheduler(place: Any, replica: Application, eu: FakeRegion) -> Any:
+def scheduler(place: Place, replica: Application, eu: FakeRegion) -> Any:
     return MeteringServiceStub(place.channel(replica.address, "eu:scheduler"))
 
 
-def reader(place: Any, replica: Application, identity: str = "billing/bob") -> Any:
+def reader(place: Place, replica: Application, identity: str = "billing/bob") -> Any:
     return MeteringServiceStub(place.channel(replica.address, identity))
 
 
@@ -117,7 +118,7 @@ async def published(stub: Any) -> Sequence[bytes]:
 
 
 async def test_a_log_is_cosigned_and_read_by_billing_as_it_was_written(
-    place: Any, replica: Application, scheduler: Any, log: Log
+    place: Place, replica: Application, scheduler: Any, log: Log
 ) -> None:
     log.add_heartbeats(700)
     assert await push(scheduler, log) == 700
@@ -206,7 +207,7 @@ async def test_entries_that_were_cosigned_cannot_be_replaced(
 
 
 async def test_entries_that_no_checkpoint_covers_may_be_replaced(
-    place: Any, replica: Application, scheduler: Any, log: Log
+    place: Place, replica: Application, scheduler: Any, log: Log
 ) -> None:
     log.add_heartbeats(10)
     await push(scheduler, log)
@@ -221,7 +222,7 @@ async def test_entries_that_no_checkpoint_covers_may_be_replaced(
 
 
 async def test_a_checkpoint_over_entries_that_differ_from_the_mirror_drops_them(
-    place: Any, replica: Application, scheduler: Any, log: Log, refusal: Refusal
+    place: Place, replica: Application, scheduler: Any, log: Log, refusal: Refusal
 ) -> None:
     log.add_heartbeats(10)
     await push(scheduler, log)
@@ -247,7 +248,7 @@ async def test_entries_that_do_not_hash_to_what_was_cosigned_are_not_mirrored(
 
 
 async def test_the_mirror_and_the_witness_survive_a_restart(
-    place: Any, replica: Application, scheduler: Any, log: Log
+    place: Place, replica: Application, scheduler: Any, log: Log
 ) -> None:
     log.add_heartbeats(300)
     await push(scheduler, log)
@@ -265,7 +266,7 @@ async def test_the_mirror_and_the_witness_survive_a_restart(
 
 
 async def test_a_region_with_another_log_key_is_refused(
-    place: Any, replica: Application, eu: FakeRegion
+    place: Place, replica: Application, eu: FakeRegion
 ) -> None:
     await eu.detach()
     other = Signer.from_seed(ORIGIN, b"\5" * 32)
@@ -294,7 +295,7 @@ def usage(project: str, interval: int, *, grant: str = "") -> records.Body:
 
 
 async def test_a_project_sees_its_own_records_and_only_hashes_of_others(
-    place: Any, replica: Application, scheduler: Any, log: Log, refusal: Refusal
+    place: Place, replica: Application, scheduler: Any, log: Log, refusal: Refusal
 ) -> None:
     log.add(usage("demo", 1), usage("other", 2), records.heartbeat("eu", 1))
     await push(scheduler, log)
@@ -316,7 +317,7 @@ async def test_a_project_sees_its_own_records_and_only_hashes_of_others(
 
 
 async def test_a_project_with_a_regions_name_sees_nothing_of_the_regions_own_work(
-    place: Any, replica: Application, scheduler: Any, log: Log, refusal: Refusal
+    place: Place, replica: Application, scheduler: Any, log: Log, refusal: Refusal
 ) -> None:
     log.add(usage("eu", 1))
     await push(scheduler, log)
@@ -329,7 +330,7 @@ async def test_a_project_with_a_regions_name_sees_nothing_of_the_regions_own_wor
 
 
 async def test_a_region_touches_its_own_log_only(
-    place: Any, replica: Application, eu: FakeRegion, log: Log, refusal: Refusal
+    place: Place, replica: Application, eu: FakeRegion, log: Log, refusal: Refusal
 ) -> None:
     log.add_heartbeats(1)
     us = reader(place, replica, "us:scheduler")
@@ -347,7 +348,7 @@ async def test_a_region_touches_its_own_log_only(
 
 
 async def test_grants_are_handed_to_billing_and_to_their_own_project_only(
-    place: Any, replica: Application, eu: FakeRegion, create: Any, refusal: Refusal
+    place: Place, replica: Application, eu: FakeRegion, create: Any, refusal: Refusal
 ) -> None:
     tasks = place.tasks(replica.address)
     made = await tasks.CreateTask(create())
@@ -390,7 +391,7 @@ class Granted:
 
 
 @pytest.fixture
-async def granted(place: Any, replica: Application, eu: FakeRegion, create: Any) -> Granted:
+async def granted(place: Place, replica: Application, eu: FakeRegion, create: Any) -> Granted:
     tasks = place.tasks(replica.address)
     made = await tasks.CreateTask(create())
 
@@ -401,7 +402,7 @@ async def granted(place: Any, replica: Application, eu: FakeRegion, create: Any)
     return Granted(made.name.rpartition("/")[2], await eventually(cited))
 
 
-async def stated(place: Any, replica: Application, payer: str = "demo") -> dict[str, Any]:
+async def stated(place: Place, replica: Application, payer: str = "demo") -> dict[str, Any]:
     billing = reader(place, replica)
     answer = await billing.GetStatement(pb.GetStatementRequest(payer=payer))
     public = bytes.fromhex((place.state / "keys" / "grant.pub").read_text().strip())
@@ -413,7 +414,7 @@ async def stated(place: Any, replica: Application, payer: str = "demo") -> dict[
 
 
 async def test_a_statement_bills_what_was_granted_and_counts_the_rest_apart(
-    place: Any, replica: Application, scheduler: Any, log: Log, granted: Granted
+    place: Place, replica: Application, scheduler: Any, log: Log, granted: Granted
 ) -> None:
     log.add(granted.usage(1), usage("demo", 2))
     await push(scheduler, log)
@@ -426,7 +427,7 @@ async def test_a_statement_bills_what_was_granted_and_counts_the_rest_apart(
 
 
 async def test_each_record_is_compared_with_its_own_grant_also_after_one_that_fitted(
-    place: Any, replica: Application, scheduler: Any, log: Log, granted: Granted
+    place: Place, replica: Application, scheduler: Any, log: Log, granted: Granted
 ) -> None:
     elsewhere = f"ff{granted.task[2:]}"  # cited before the honest record, from another shard
     log.add(
@@ -456,7 +457,7 @@ async def test_each_record_is_compared_with_its_own_grant_also_after_one_that_fi
 
 
 async def test_no_more_than_the_cap_of_a_grant_is_stated(
-    place: Any, replica: Application, scheduler: Any, log: Log, granted: Granted
+    place: Place, replica: Application, scheduler: Any, log: Log, granted: Granted
 ) -> None:
     log.add(granted.usage(1))
     log.add(records.adjustment(log.leaves[0], n=1, quantity=HOUR_MS, reason="inflated"))
@@ -474,7 +475,7 @@ async def test_no_more_than_the_cap_of_a_grant_is_stated(
 
 
 async def test_a_leaf_that_is_no_record_stops_no_statement(
-    place: Any, replica: Application, scheduler: Any, log: Log, granted: Granted
+    place: Place, replica: Application, scheduler: Any, log: Log, granted: Granted
 ) -> None:
     log.leaves += [
         b'{"payer":"demo"}',
@@ -490,7 +491,7 @@ async def test_a_leaf_that_is_no_record_stops_no_statement(
 
 
 async def test_a_payer_who_used_nothing_gets_a_statement_without_a_total(
-    create: Any, place: Any, replica: Application, scheduler: Any, log: Log
+    create: Any, place: Place, replica: Application, scheduler: Any, log: Log
 ) -> None:
     await place.tasks(replica.address).CreateTask(create())
     statement = await stated(place, replica, "demo")

@@ -13,7 +13,8 @@ from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.errors import IntertieError, Reason
 from intertie.testing.fake_region import FakeRegion
 from intertie.testing.faulty_store import Fault, FaultyStore
-from intertie.testing.waiting import PATIENCE_S, eventually
+from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually
+from tests.support.federation_harness import Place
 
 PARENT = "projects/demo"
 Create = Callable[..., pb.CreateTaskRequest]
@@ -27,7 +28,7 @@ async def names(tasks: Any, **more: Any) -> list[str]:
 
 
 async def test_lists_show_the_newest_first_whether_live_or_done(
-    tasks: Any, create: Create, request_id: Any
+    tasks: Any, create: Create, request_id: Callable[[int], str]
 ) -> None:
     made = [await tasks.CreateTask(create(n, name=f"t{n}")) for n in range(6)]
     for n in (0, 2, 4):
@@ -143,7 +144,7 @@ async def events_of(stream: Any, count: int) -> tuple[list[str], str]:
     """The first changes of a watch as `task:reason`, and the token after them."""
     seen: list[str] = []
     token = ""
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(WAIT_TIMEOUT_S):
         async for response in stream:
             seen += [f"{event.task}:{event.reason}" for event in response.events]
             token = response.resume_token
@@ -172,7 +173,7 @@ async def test_a_watch_shows_each_change_with_the_present_state(tasks: Any, crea
 
 
 async def test_a_watch_that_resumes_misses_nothing_and_repeats_nothing(
-    place: Any, replica: Application, tasks: Any, create: Create
+    place: Place, replica: Application, tasks: Any, create: Create
 ) -> None:
     await tasks.CreateTask(create(0))
     stream = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, tasks=[], send_initial=True))
@@ -194,7 +195,7 @@ async def token_of_now(tasks: Any) -> str:
 
 
 async def test_a_resumed_watch_sees_both_a_persons_change_and_a_run_update_that_came_at_once(
-    tasks: Any, create: Create, eu: FakeRegion, request_id: Any
+    tasks: Any, create: Create, eu: FakeRegion, request_id: Callable[[int], str]
 ) -> None:
     one, other = [(await tasks.CreateTask(create(n))).name for n in range(2)]
 
@@ -212,7 +213,11 @@ async def test_a_resumed_watch_sees_both_a_persons_change_and_a_run_update_that_
 
 
 async def test_a_watch_sees_an_end_that_was_committed_and_never_published(
-    replica: Application, tasks: Any, create: Create, request_id: Any, reason: ReasonOf
+    replica: Application,
+    tasks: Any,
+    create: Create,
+    request_id: Callable[[int], str],
+    reason: ReasonOf,
 ) -> None:
     made = await tasks.CreateTask(create())
     watch = pb.WatchTasksRequest(parent=PARENT, resume_token=await token_of_now(tasks))
@@ -230,14 +235,14 @@ async def test_a_reload_wakes_watchers_before_their_heartbeat(
 ) -> None:
     assert replica._pump is not None
     store = replica._pump.store = FaultyStore(replica._pump.store)
-    watcher = asyncio.create_task(replica._changes.wait(2 * PATIENCE_S))
+    watcher = asyncio.create_task(replica._changes.wait(2 * WAIT_TIMEOUT_S))
     store.inject(Fault.FAIL_AFTER)
     assert await reason(tasks.CreateTask(create())) is Reason.STORE_UNAVAILABLE
     await eventually(watcher.done, what="the watcher wakes")
 
 
 async def test_a_watch_resumes_after_a_restart_of_the_replica(
-    place: Any, replica: Application, tasks: Any, create: Create
+    place: Place, replica: Application, tasks: Any, create: Create
 ) -> None:
     stream = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, send_initial=True))
     token = (await anext(aiter(stream))).resume_token
@@ -252,7 +257,7 @@ async def test_a_watch_resumes_after_a_restart_of_the_replica(
 
 
 async def test_a_watch_of_one_task_sends_its_state_first_and_then_only_its_changes(
-    tasks: Any, create: Create, request_id: Any
+    tasks: Any, create: Create, request_id: Callable[[int], str]
 ) -> None:
     made = await tasks.CreateTask(create(1))
     await tasks.CreateTask(create(2))
@@ -287,7 +292,12 @@ async def test_a_watch_token_is_bound_to_what_is_watched(
 
 
 async def test_another_projects_task_is_invisible_in_every_call(
-    place: Any, replica: Application, tasks: Any, create: Create, request_id: Any, reason: ReasonOf
+    place: Place,
+    replica: Application,
+    tasks: Any,
+    create: Create,
+    request_id: Callable[[int], str],
+    reason: ReasonOf,
 ) -> None:
     made = await tasks.CreateTask(create())
     eve = place.tasks(replica.address, "project/other/eve")
@@ -312,7 +322,7 @@ async def test_another_projects_task_is_invisible_in_every_call(
 
 @pytest.mark.parametrize("identity", ["billing/bob", "eu:operator/joe", "eu:node/n1"])
 async def test_roles_that_have_no_business_with_tasks_are_refused(
-    place: Any, replica: Application, create: Create, reason: ReasonOf, identity: str
+    place: Place, replica: Application, create: Create, reason: ReasonOf, identity: str
 ) -> None:
     stub = place.tasks(replica.address, identity)
     assert await reason(stub.CreateTask(create())) is Reason.PERMISSION_DENIED
@@ -321,7 +331,7 @@ async def test_roles_that_have_no_business_with_tasks_are_refused(
 
 
 async def test_an_admin_reads_every_project_and_submits_in_none(
-    place: Any, replica: Application, tasks: Any, create: Create, reason: ReasonOf
+    place: Place, replica: Application, tasks: Any, create: Create, reason: ReasonOf
 ) -> None:
     made = await tasks.CreateTask(create())
     admin = place.tasks(replica.address, "admin/root")
@@ -330,7 +340,7 @@ async def test_an_admin_reads_every_project_and_submits_in_none(
 
 
 async def test_an_operator_reads_its_own_region_only(
-    place: Any, replica: Application, eu: FakeRegion, reason: ReasonOf
+    place: Place, replica: Application, eu: FakeRegion, reason: ReasonOf
 ) -> None:
     stub: Any = RegionServiceStub(place.channel(replica.address, "us:operator/joe"))
     request = region_service_pb2.GetRegionRequest(name="regions/eu")

@@ -20,6 +20,7 @@ from intertie.telemetry.metrics import ALARMS
 from intertie.testing.fake_region import FakeRegion
 from intertie.testing.waiting import eventually
 from intertie.transport.failure import error_from_rpc
+from tests.support.federation_harness import Place
 
 Create = Callable[..., pb.CreateTaskRequest]
 Refusal = Callable[[Any], Awaitable[IntertieError]]
@@ -76,7 +77,7 @@ async def test_many_tasks_that_are_assigned_together_have_one_signature(
 
 
 async def test_a_running_task_is_cancelled_by_its_region(
-    tasks: Any, eu: FakeRegion, create: Create, request_id: Any
+    tasks: Any, eu: FakeRegion, create: Create, request_id: Callable[[int], str]
 ) -> None:
     made = await tasks.CreateTask(create())
     await reaches(tasks, made.name, "RUNNING")
@@ -127,7 +128,7 @@ async def test_a_region_that_forgot_a_run_frees_nothing_by_it(
 
 
 async def test_a_task_that_may_move_runs_elsewhere_after_the_lease_and_never_twice(
-    place: Any, tasks: Any, replica: Application, eu: FakeRegion, create: Create
+    place: Place, tasks: Any, replica: Application, eu: FakeRegion, create: Create
 ) -> None:
     us = place.region(replica.address, "us", jurisdiction="US/US-VA/iad1")
     tolerance = Tolerance(on_disconnect=OnDisconnect.MOVE, move_after=100)
@@ -165,7 +166,7 @@ async def test_a_refusal_for_residency_is_remembered(
 
 
 async def test_a_plan_shows_every_region_with_its_checks(
-    place: Any, tasks: Any, replica: Application, eu: FakeRegion, create: Create
+    place: Place, tasks: Any, replica: Application, eu: FakeRegion, create: Create
 ) -> None:
     us = place.region(replica.address, "us", jurisdiction="US/US-VA/iad1")
     await us.attach()
@@ -250,7 +251,7 @@ async def test_followed_logs_end_when_the_run_has_ended(
 
 
 async def test_a_follower_of_a_task_that_waits_gets_the_log_of_its_first_run(
-    place: Any, replica: Application, tasks: Any, create: Create
+    place: Place, replica: Application, tasks: Any, create: Create
 ) -> None:
     made = await tasks.CreateTask(create())
     stream = aiter(tasks.ReadTaskLogs(pb.ReadTaskLogsRequest(name=made.name, follow=True)))
@@ -293,7 +294,7 @@ async def test_reading_from_a_region_that_is_away_says_so(
     await reaches(tasks, made.name, "RUNNING")
     await eu.detach()
     refused = await refusal(tasks.ReadTaskLogs(pb.ReadTaskLogsRequest(name=made.name)))
-    assert refused.reason is Reason.REGION_OUT_OF_TOUCH
+    assert refused.reason is Reason.REGION_UNREACHABLE
 
 
 # --- what a region may not do ---------------------------------------------------------------------
@@ -305,14 +306,14 @@ async def attach_refused(region: FakeRegion) -> IntertieError:
     return error_from_rpc(refused.value)
 
 
-async def test_a_region_is_who_its_certificate_says(place: Any, replica: Application) -> None:
+async def test_a_region_is_who_its_certificate_says(place: Place, replica: Application) -> None:
     liar = place.region(replica.address, "us")
     liar.region = "eu"
     assert (await attach_refused(liar)).reason is Reason.PERMISSION_DENIED
 
 
 async def test_a_region_that_moved_is_refused_with_both_places(
-    place: Any, replica: Application, eu: FakeRegion
+    place: Place, replica: Application, eu: FakeRegion
 ) -> None:
     await eu.detach()
     moved = place.region(replica.address, jurisdiction="US/US-VA/iad1", incarnation=eu.incarnation)
@@ -324,7 +325,11 @@ async def test_a_region_that_moved_is_refused_with_both_places(
 
 
 async def test_a_project_with_the_name_of_a_region_may_not_submit(
-    place: Any, replica: Application, eu: FakeRegion, create: Create, refusal: Any
+    place: Place,
+    replica: Application,
+    eu: FakeRegion,
+    create: Create,
+    refusal: Callable[[Any], Any],
 ) -> None:
     namesake = place.tasks(replica.address, "project/eu/ann")
     refused = await refusal(namesake.CreateTask(create(parent="projects/eu")))
@@ -332,14 +337,14 @@ async def test_a_project_with_the_name_of_a_region_may_not_submit(
 
 
 async def test_a_region_of_another_protocol_is_refused_by_name(
-    place: Any, replica: Application
+    place: Place, replica: Application
 ) -> None:
     old = place.region(replica.address, protocol=(7, 9))
     assert (await attach_refused(old)).reason is Reason.VERSION_UNSUPPORTED
 
 
 async def test_a_second_process_of_a_region_is_refused_while_the_first_is_attached(
-    place: Any, replica: Application, eu: FakeRegion
+    place: Place, replica: Application, eu: FakeRegion
 ) -> None:
     twin = place.region(replica.address, incarnation="life-2")
     assert (await attach_refused(twin)).reason is Reason.SESSION_TAKEN
@@ -356,7 +361,7 @@ async def test_a_second_process_of_a_region_is_refused_while_the_first_is_attach
 
 
 async def test_a_clone_of_a_region_that_lives_raises_an_alarm(
-    place: Any, replica: Application, eu: FakeRegion
+    place: Place, replica: Application, eu: FakeRegion
 ) -> None:
     await attach_refused(place.region(replica.address, incarnation="life-2"))
     await eu.summarise()
@@ -364,7 +369,7 @@ async def test_a_clone_of_a_region_that_lives_raises_an_alarm(
 
 
 async def test_a_new_stream_of_the_same_process_takes_over(
-    place: Any, replica: Application, eu: FakeRegion
+    place: Place, replica: Application, eu: FakeRegion
 ) -> None:
     again = place.region(replica.address)
     await again.attach()
@@ -409,7 +414,7 @@ async def test_a_banned_region_is_cut_from_its_open_link(
 
 
 async def test_updates_of_another_regions_run_change_nothing(
-    place: Any, tasks: Any, replica: Application, eu: FakeRegion, create: Create
+    place: Place, tasks: Any, replica: Application, eu: FakeRegion, create: Create
 ) -> None:
     made = await tasks.CreateTask(create())
     run = await eu.run_of(made.name)
@@ -423,7 +428,7 @@ async def test_updates_of_another_regions_run_change_nothing(
 
 
 async def test_regions_are_listed_with_what_is_seen_of_them(
-    place: Any, replica: Application, eu: FakeRegion
+    place: Place, replica: Application, eu: FakeRegion
 ) -> None:
     stub: Any = RegionServiceStub(place.channel(replica.address, "admin/ann"))
 
@@ -438,6 +443,6 @@ async def test_regions_are_listed_with_what_is_seen_of_them(
 
     async def lost() -> bool:
         listed = await stub.ListRegions(region_service_pb2.ListRegionsRequest())
-        return bool(listed.regions[0].reachability == states_pb2.REACHABILITY_OUT_OF_TOUCH)
+        return bool(listed.regions[0].reachability == states_pb2.REACHABILITY_UNREACHABLE)
 
     await eventually(lost)

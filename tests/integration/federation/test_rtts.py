@@ -1,5 +1,6 @@
 """Round trips that regions report, over a real replica: listed, held against bounds, refused."""
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -9,9 +10,11 @@ from intertie.api.federation.v1 import region_service_pb2 as regions_pb
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.model.link import Beacons, RoundTrip, RttReport
-from intertie.model.spec import Latency
+from intertie.model.spec import Latency, TaskSpec
+from intertie.testing.fake_region import FakeRegion
 from intertie.testing.waiting import eventually
 from intertie.wire.tasks import spec_to_pb
+from tests.support.federation_harness import Place
 
 
 def report(region: str, p95_us: int) -> RttReport:
@@ -19,7 +22,7 @@ def report(region: str, p95_us: int) -> RttReport:
 
 
 @pytest.fixture
-def listed(place: Any, replica: Application) -> Any:
+def listed(place: Place, replica: Application) -> Any:
     stub = RegionServiceStub(place.channel(replica.address))
 
     async def ask() -> dict[tuple[str, str], int | None]:
@@ -30,7 +33,12 @@ def listed(place: Any, replica: Application) -> Any:
 
 
 async def test_what_a_region_measured_is_listed_and_held_against_a_bound(
-    place: Any, replica: Application, eu: Any, tasks: Any, spec: Any, listed: Any
+    place: Place,
+    replica: Application,
+    eu: FakeRegion,
+    tasks: Any,
+    spec: Callable[..., TaskSpec],
+    listed: Any,
 ) -> None:
     us = place.region(replica.address, "us", jurisdiction="US/US-VA/iad1")
     await us.attach()
@@ -60,7 +68,7 @@ async def test_what_a_region_measured_is_listed_and_held_against_a_bound(
 
 
 async def test_a_region_that_speaks_of_beacons_hears_where_they_are(
-    place: Any, replica: Application
+    place: Place, replica: Application
 ) -> None:
     us = place.region(replica.address, "us", features=("beacons",))
     await us.attach()

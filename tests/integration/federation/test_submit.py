@@ -9,10 +9,11 @@ from federation.app import Application
 from intertie.api.federation.v1 import states_pb2, task_spec_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import IntertieError, Reason
-from intertie.model.spec import RunSpec
+from intertie.model.spec import RunSpec, TaskSpec
 from intertie.transport.status import error_of
 from intertie.wire.canonical import encode_spec
 from intertie.wire.tasks import spec_from_pb, spec_to_pb
+from tests.support.federation_harness import Place
 
 PARENT = "projects/demo"
 Create = Callable[..., pb.CreateTaskRequest]
@@ -29,7 +30,7 @@ async def test_a_created_task_is_read_back_as_it_was_asked_for(tasks: Any, creat
     assert read.state == made.state
 
 
-async def test_a_task_survives_a_restart_of_its_replica(place: Any, create: Create) -> None:
+async def test_a_task_survives_a_restart_of_its_replica(place: Place, create: Create) -> None:
     first = await place.start()
     made = await place.tasks(first.address).CreateTask(create())
     await first.stop()
@@ -57,7 +58,7 @@ async def test_the_same_request_id_with_another_payload_is_refused(
 
 
 async def test_two_projects_may_use_the_same_request_id(
-    place: Any, replica: Application, create: Create
+    place: Place, replica: Application, create: Create
 ) -> None:
     first = await place.tasks(replica.address).CreateTask(create(7))
     other = place.tasks(replica.address, "project/other/eve")
@@ -66,7 +67,7 @@ async def test_two_projects_may_use_the_same_request_id(
 
 
 async def test_items_of_a_batch_succeed_and_fail_each_by_itself(
-    tasks: Any, create: Create, spec: Any
+    tasks: Any, create: Create, spec: Callable[..., TaskSpec]
 ) -> None:
     bad = spec_to_pb(spec(run=RunSpec()))
     items = [
@@ -117,7 +118,7 @@ async def test_a_batch_has_between_one_and_a_thousand_items(
 
 
 async def test_a_full_batch_is_durable_and_listed_whole(
-    place: Any, replica: Application, create: Create
+    place: Place, replica: Application, create: Create
 ) -> None:
     tasks = place.tasks(replica.address)
     items = [
@@ -178,7 +179,7 @@ async def test_validate_only_checks_everything_and_creates_nothing(
         (lambda r: r.spec.run.command.append("y" * 200_000), Reason.TOO_LARGE, "run.command"),
         (lambda r: setattr(r.spec.run, "image", "busybox"), Reason.INVALID_FIELD, "run.image"),
     ],
-    ids=["nothing-to-run", "array", "project", "no-id", "order", "env", "argv", "unserved"],
+    ids=["nothing-to-run", "array", "project", "no-id", "order", "env", "argv", "unsupported"],
 )
 async def test_a_bad_request_is_refused_by_the_path_of_its_field(
     tasks: Any,
@@ -222,7 +223,7 @@ def cancel(name: str, request_id: str, **more: Any) -> pb.CancelTaskRequest:
 
 
 async def test_a_waiting_task_is_cancelled_and_stays_cancelled(
-    tasks: Any, create: Create, request_id: Any
+    tasks: Any, create: Create, request_id: Callable[[int], str]
 ) -> None:
     made = await tasks.CreateTask(create())
     request = cancel(made.name, request_id(50))
@@ -235,7 +236,7 @@ async def test_a_waiting_task_is_cancelled_and_stays_cancelled(
 
 
 async def test_a_cancel_under_an_old_etag_is_refused(
-    tasks: Any, create: Create, request_id: Any, reason: ReasonOf
+    tasks: Any, create: Create, request_id: Callable[[int], str], reason: ReasonOf
 ) -> None:
     made = await tasks.CreateTask(create())
     assert (
@@ -245,7 +246,7 @@ async def test_a_cancel_under_an_old_etag_is_refused(
 
 
 async def test_cancelling_what_does_not_exist_is_not_found(
-    tasks: Any, request_id: Any, reason: ReasonOf
+    tasks: Any, request_id: Callable[[int], str], reason: ReasonOf
 ) -> None:
     name = f"{PARENT}/tasks/01-00000000-0000-7000-8000-000000000000"
     assert await reason(tasks.CancelTask(cancel(name, request_id(50)))) is Reason.NOT_FOUND

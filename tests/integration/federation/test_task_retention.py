@@ -49,7 +49,11 @@ async def cancelled(tasks: Any, request: pb.CreateTaskRequest, request_id: str) 
 
 
 async def test_a_final_task_is_forgotten_after_its_time_and_a_live_one_is_not(
-    replica: Application, tasks: Any, create: Create, request_id: Any, refusal: Refusal
+    replica: Application,
+    tasks: Any,
+    create: Create,
+    request_id: Callable[[int], str],
+    refusal: Refusal,
 ) -> None:
     ended = await cancelled(tasks, create(1), request_id(91))
     live = await tasks.CreateTask(create(2))
@@ -67,7 +71,7 @@ async def test_a_final_task_is_forgotten_after_its_time_and_a_live_one_is_not(
 
 
 async def test_a_watcher_that_comes_back_late_gets_the_changes_of_forgotten_tasks(
-    replica: Application, tasks: Any, create: Create, request_id: Any
+    replica: Application, tasks: Any, create: Create, request_id: Callable[[int], str]
 ) -> None:
     token = await _token(tasks)
     ended = await cancelled(tasks, create(1), request_id(91))
@@ -82,7 +86,11 @@ async def test_a_watcher_that_comes_back_late_gets_the_changes_of_forgotten_task
 
 
 async def test_the_shared_spec_of_an_array_goes_a_sweep_after_its_last_task(
-    replica: Application, tasks: Any, create: Create, request_id: Any, monkeypatch: Any
+    replica: Application,
+    tasks: Any,
+    create: Create,
+    request_id: Callable[[int], str],
+    monkeypatch: Any,
 ) -> None:
     monkeypatch.setattr(task_retention, "STEP", 2)
     first = await tasks.CreateTask(create(1, array=3))

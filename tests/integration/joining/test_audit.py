@@ -7,11 +7,12 @@ from typing import Any
 from intertie.audit.chain import GENESIS, link
 from intertie.audit.entry import AUDIT
 from intertie.testing.waiting import eventually_sync
+from tests.support.joining_harness import Place
 
 ROOT = "spiffe://intertie.example/admin/root"
 
 
-def _acts(place: Any, *arguments: str, config: str = "admin.toml") -> list[tuple[str, str, str]]:
+def _acts(place: Place, *arguments: str, config: str = "admin.toml") -> list[tuple[str, str, str]]:
     found = place.json("audit", "list", "--kind", "act", *arguments, config=config)["entries"]
     return [
         (act["act"].partition("/")[2], act.get("actor", ""), act.get("outcome", ""))
@@ -19,7 +20,7 @@ def _acts(place: Any, *arguments: str, config: str = "admin.toml") -> list[tuple
     ]
 
 
-def _join(place: Any, directory: Path) -> Any:
+def _join(place: Place, directory: Path) -> Any:
     place.join_region(place.token("region", "--region", "eu", "--pre-approved"), directory)
     region = place.serve_region(directory)
     place.use_region_address("eu", region)
@@ -27,7 +28,7 @@ def _join(place: Any, directory: Path) -> Any:
 
 
 def test_joining_is_recorded_with_actors_reasons_and_without_secrets(
-    place: Any, tmp_path: Path
+    place: Place, tmp_path: Path
 ) -> None:
     token = place.token("region", "--region", "eu")
     place.join_region(token, tmp_path / "eu", "--no-wait")
@@ -47,7 +48,7 @@ def test_joining_is_recorded_with_actors_reasons_and_without_secrets(
 
 
 def test_a_region_s_operator_sees_and_verifies_the_region_s_own_log(
-    place: Any, tmp_path: Path
+    place: Place, tmp_path: Path
 ) -> None:
     _join(place, tmp_path / "eu")
     place.token("node", config="eu.toml")
@@ -60,7 +61,7 @@ def test_a_region_s_operator_sees_and_verifies_the_region_s_own_log(
 
 
 def test_a_log_written_anew_is_found_by_what_the_other_side_was_told(
-    place: Any, tmp_path: Path
+    place: Place, tmp_path: Path
 ) -> None:
     _join(place, tmp_path / "eu")
     place.token("node", config="eu.toml")
@@ -77,7 +78,7 @@ def test_a_log_written_anew_is_found_by_what_the_other_side_was_told(
     assert "the log was rewritten" in found
 
 
-def _told(place: Any) -> int:
+def _told(place: Place) -> int:
     """How far the region's log was when the federation was last told."""
     told = place.json("audit", "list", "--kind", "told", "--subject", "regions/eu")["entries"]
     return max([int(head["seq"]) for entry in told for head in entry["heads"]], default=0)

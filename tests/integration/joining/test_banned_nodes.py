@@ -7,12 +7,13 @@ import pytest
 
 from intertie.pki.load import load
 from intertie.testing.waiting import eventually_sync
+from tests.support.joining_harness import Place
 
 TD = "intertie.example"
 
 
 @pytest.fixture
-def region(place: Any, tmp_path: Path) -> Any:
+def region(place: Place, tmp_path: Path) -> Any:
     """Region eu with two attached nodes; its operator's context is in `eu.toml`."""
     place.join_region(place.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu")
     region = place.serve_region(tmp_path / "eu")
@@ -27,7 +28,7 @@ def region(place: Any, tmp_path: Path) -> Any:
 
 
 def test_an_operators_ban_of_a_node_cuts_it_and_no_other(
-    place: Any, region: Any, tmp_path: Path
+    place: Place, region: Any, tmp_path: Path
 ) -> None:
     place.cli("node", "revoke", "n1", "--reason", "stolen", config="eu.toml")
     eventually_sync(lambda: len(region.nodes) == 1, what="the cut")
@@ -45,7 +46,7 @@ def test_an_operators_ban_of_a_node_cuts_it_and_no_other(
 
 
 def test_a_ban_of_one_certificate_leaves_the_name_to_a_new_key(
-    place: Any, region: Any, tmp_path: Path
+    place: Place, region: Any, tmp_path: Path
 ) -> None:
     serial = load(tmp_path / "n1" / "identity", TD).identity.serial
     place.cli("node", "revoke", "--serial", serial, "--reason", "disk lost", config="eu.toml")
@@ -54,7 +55,7 @@ def test_a_ban_of_one_certificate_leaves_the_name_to_a_new_key(
 
 
 def test_a_ban_by_the_federation_reaches_a_region_without_etcd_and_outlasts_a_restart(
-    place: Any, region: Any, tmp_path: Path
+    place: Place, region: Any, tmp_path: Path
 ) -> None:
     place.cli("identity", "revoke", f"spiffe://eu.{TD}/node/n1", "--reason", "audit 3")
     place.cli("identity", "revoke", f"spiffe://{TD}/project/demo/ann", "--reason", "left")
@@ -66,7 +67,7 @@ def test_a_ban_by_the_federation_reaches_a_region_without_etcd_and_outlasts_a_re
     assert again.bans.ids == {f"spiffe://eu.{TD}/node/n1"}
 
 
-def test_an_operator_bans_nobody_but_the_regions_own(place: Any, region: Any) -> None:
+def test_an_operator_bans_nobody_but_the_regions_own(place: Place, region: Any) -> None:
     for wrong in (f"spiffe://{TD}/admin/root", f"spiffe://eu.{TD}/scheduler"):
         place.cli("node", "revoke", wrong, "--reason", "x", config="eu.toml", expect=2)
     place.cli("node", "revoke", "n1", config="eu.toml", expect=2)

@@ -8,9 +8,10 @@ import pytest
 
 from intertie.pki.load import load
 from intertie.testing.waiting import eventually_sync
+from tests.support.joining_harness import Place
 
 
-def attached(place: Any, directory: Path) -> Any:
+def attached(place: Place, directory: Path) -> Any:
     """A region that joined, attached once, and whose log the federation knows."""
     name = directory.name
     place.join_region(place.token("region", "--region", name, "--pre-approved"), directory)
@@ -19,12 +20,12 @@ def attached(place: Any, directory: Path) -> Any:
     return region
 
 
-def rejoin(place: Any, directory: Path, expect: int = 0, host: str = "localhost") -> str:
+def rejoin(place: Place, directory: Path, expect: int = 0, host: str = "localhost") -> str:
     argv = ("rejoin", "--endpoint", place.endpoint, "--dir", str(directory), "--host", host)
     return str(place.cli(*argv, config="eu.toml", expect=expect).output)
 
 
-def test_a_region_that_lost_its_ca_comes_back_by_its_logs_key(place: Any, tmp_path: Path) -> None:
+def test_a_region_that_lost_its_ca_comes_back_by_its_logs_key(place: Place, tmp_path: Path) -> None:
     region = attached(place, tmp_path / "eu")
     place.stop_region(region)
     (tmp_path / "eu" / "ca" / "ca-key.pem").unlink()
@@ -38,7 +39,7 @@ def test_a_region_that_lost_its_ca_comes_back_by_its_logs_key(place: Any, tmp_pa
     eventually_sync(lambda: place.reachability("eu") == "REACHABILITY_REACHABLE", what="eu")
 
 
-def test_another_log_key_brings_nobody_back(place: Any, tmp_path: Path) -> None:
+def test_another_log_key_brings_nobody_back(place: Place, tmp_path: Path) -> None:
     place.stop_region(attached(place, tmp_path / "eu"))
     log_key = tmp_path / "eu" / "state" / "keys" / "log.key"
     log_key.write_text("11" * 32)
@@ -47,7 +48,7 @@ def test_another_log_key_brings_nobody_back(place: Any, tmp_path: Path) -> None:
     assert load(tmp_path / "eu" / "identity", "intertie.example").identity.serial == before
 
 
-def test_a_region_that_left_does_not_come_back_by_its_log(place: Any, tmp_path: Path) -> None:
+def test_a_region_that_left_does_not_come_back_by_its_log(place: Place, tmp_path: Path) -> None:
     attached(place, tmp_path / "eu")
     argv = ("region", "drain", "eu", "--reason", "end of lease", "--leave")
     assert place.json(*argv)["state"] == "DRAIN_STATE_DONE"
@@ -58,7 +59,7 @@ def test_a_region_that_left_does_not_come_back_by_its_log(place: Any, tmp_path: 
     eventually_sync(lambda: place.reachability("eu") == "REACHABILITY_REACHABLE", what="back")
 
 
-def test_an_operator_cordons_its_own_region_and_no_other(place: Any, tmp_path: Path) -> None:
+def test_an_operator_cordons_its_own_region_and_no_other(place: Place, tmp_path: Path) -> None:
     attached(place, tmp_path / "eu")
     attached(place, tmp_path / "us")
     own = place.json("region", "cordon", "eu", "--reason", "cooling", config="eu.toml")
@@ -70,7 +71,7 @@ def test_an_operator_cordons_its_own_region_and_no_other(place: Any, tmp_path: P
     place.cli("region", "uncordon", "eu", "--reason", "cool again", config="eu.toml")
 
 
-def test_a_drain_waits_is_seen_and_is_cancelled(place: Any, tmp_path: Path) -> None:
+def test_a_drain_waits_is_seen_and_is_cancelled(place: Place, tmp_path: Path) -> None:
     region = attached(place, tmp_path / "eu")
     place.use_region_address("eu", region)
     place.join_node(place.token("node", config="eu.toml"), tmp_path / "n1", region, "n1")
@@ -112,13 +113,13 @@ def test_a_drain_waits_is_seen_and_is_cancelled(place: Any, tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("place", ["intermediate"], indirect=True)
-def test_an_intermediate_certifies_while_the_root_is_offline(place: Any, tmp_path: Path) -> None:
+def test_an_intermediate_certifies_while_the_root_is_offline(place: Place, tmp_path: Path) -> None:
     attached(place, tmp_path / "eu")
     place.join(place.token("client", "--project", "demo", "--name", "ann"), config="ann.toml")
     assert place.json("whoami", config="ann.toml")["project"] == "demo"
 
 
-def test_an_intermediate_is_made_by_hand(place: Any, tmp_path: Path) -> None:
+def test_an_intermediate_is_made_by_hand(place: Place, tmp_path: Path) -> None:
     argv = ("ca", "init", str(tmp_path / "signer"), "--intermediate", "--root")
     place.cli(*argv, str(tmp_path / "ca"))
     assert (tmp_path / "signer" / "chain.pem").read_text().count("BEGIN") == 1

@@ -2,7 +2,6 @@
 
 import re
 from pathlib import Path
-from typing import Any
 
 from intertie.clock import SystemClock
 from intertie.pki.authority import create_regional
@@ -14,6 +13,7 @@ from intertie.pki.profile import REGIONAL_CA_LIFE_MS
 from intertie.pki.spiffe import SERVING_ROLES, parse
 from intertie.testing.waiting import eventually_sync
 from intertie.values import changed
+from tests.support.joining_harness import Place
 
 TD = "intertie.example"
 OUTAGE_MS = 3 * 86_400_000
@@ -34,7 +34,7 @@ def expire(identity: Path, ca: Path) -> str:
 
 
 def test_a_region_whose_certificate_ended_while_it_was_down_renews_itself_and_attaches(
-    place: Any, tmp_path: Path
+    place: Place, tmp_path: Path
 ) -> None:
     place.join_region(place.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu")
     place.stop_region(place.serve_region(tmp_path / "eu"))
@@ -45,7 +45,7 @@ def test_a_region_whose_certificate_ended_while_it_was_down_renews_itself_and_at
 
 
 def test_a_node_whose_certificate_ended_while_it_was_off_is_told_how_it_joins_again(
-    place: Any, tmp_path: Path, log_file: Path
+    place: Place, tmp_path: Path, log_file: Path
 ) -> None:
     place.join_region(place.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu")
     region = place.serve_region(tmp_path / "eu")
@@ -63,7 +63,7 @@ def test_a_node_whose_certificate_ended_while_it_was_off_is_told_how_it_joins_ag
 
 
 def test_a_region_whose_ca_ended_is_told_to_rejoin_and_comes_back(
-    place: Any, tmp_path: Path, log_file: Path
+    place: Place, tmp_path: Path, log_file: Path
 ) -> None:
     place.join_region(place.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu")
     region = place.serve_region(tmp_path / "eu")
@@ -76,7 +76,7 @@ def test_a_region_whose_ca_ended_is_told_to_rejoin_and_comes_back(
     expire(tmp_path / "eu" / "identity", tmp_path / "eu" / "ca")
     region = place.serve_region(tmp_path / "eu")
     told = "The certificate of the CA of eu ended"
-    eventually_sync(lambda: told in log_file.read_text(), what="why it is out of touch")
+    eventually_sync(lambda: told in log_file.read_text(), what="why it is unreachable")
     assert "intertie rejoin --endpoint HOST:PORT --dir DIR" in log_file.read_text()
     place.stop_region(region)
     argv = ("rejoin", "--endpoint", place.endpoint, "--dir", str(tmp_path / "eu"))

@@ -18,12 +18,13 @@ from intertie.sdk.contexts import load_contexts
 from intertie.sdk.membership.admin import AdminClient
 from intertie.testing.waiting import eventually_sync
 from intertie.transport.joining.renewal import Renewal
+from tests.support.joining_harness import Place
 
 TD = "intertie.example"
 CUT_WITHIN_S = 5
 
 
-def joined(place: Any, name: str = "ann") -> Path:
+def joined(place: Place, name: str = "ann") -> Path:
     """A client of the project; its contexts are in `<name>.toml`."""
     place.join(place.token("client", "--project", "demo", "--name", name), config=f"{name}.toml")
     return Path(load_contexts(place.path / f"{name}.toml").get().identity)
@@ -44,7 +45,7 @@ def serial(path: Path) -> str:
     return load(path, TD).identity.serial
 
 
-def test_a_person_joins_and_their_client_renews(place: Any) -> None:
+def test_a_person_joins_and_their_client_renews(place: Place) -> None:
     identity = joined(place)
     before = serial(identity)
 
@@ -61,7 +62,7 @@ def test_a_person_joins_and_their_client_renews(place: Any) -> None:
     assert listed["serial"] == serial(identity)
 
 
-def test_the_same_command_joins_a_person_once(place: Any) -> None:
+def test_the_same_command_joins_a_person_once(place: Place) -> None:
     token = place.token("billing", "--name", "erp")
     for _ in range(2):
         assert f"joined as spiffe://{TD}/billing/erp" in place.join(token, config="erp.toml").stdout
@@ -69,7 +70,7 @@ def test_the_same_command_joins_a_person_once(place: Any) -> None:
     assert len(place.json("identity", "list")["identities"]) == 1
 
 
-def test_a_token_may_come_from_stdin(place: Any) -> None:
+def test_a_token_may_come_from_stdin(place: Place) -> None:
     token = place.token("admin", "--name", "bob")
     environment = {"INTERTIE_CONFIG": str(place.path / "bob.toml")}
     argv = ["join", "-", "--endpoint", place.endpoint]
@@ -77,7 +78,7 @@ def test_a_token_may_come_from_stdin(place: Any) -> None:
     assert place.json("whoami", config="bob.toml")["role"] == "admin"
 
 
-def test_an_older_certificate_does_not_renew(place: Any) -> None:
+def test_an_older_certificate_does_not_renew(place: Place) -> None:
     identity = joined(place)
     endpoint = load_contexts(place.path / "ann.toml").get().federation()
 
@@ -96,7 +97,7 @@ def test_an_older_certificate_does_not_renew(place: Any) -> None:
 
 @pytest.mark.alone
 @pytest.mark.parametrize("place", ["store", "etcd"], indirect=True)
-def test_a_ban_of_a_person_cuts_an_open_stream_within_five_seconds(place: Any) -> None:
+def test_a_ban_of_a_person_cuts_an_open_stream_within_five_seconds(place: Place) -> None:
     joined(place)
     context = load_contexts(place.path / "ann.toml").get()
 
@@ -119,7 +120,7 @@ def test_a_ban_of_a_person_cuts_an_open_stream_within_five_seconds(place: Any) -
     assert listed["banned"]
 
 
-def test_a_banned_serial_leaves_the_name_to_a_new_key(place: Any) -> None:
+def test_a_banned_serial_leaves_the_name_to_a_new_key(place: Place) -> None:
     stolen = serial(joined(place))
     place.cli("identity", "revoke", stolen.upper(), "--reason", "stolen laptop")
     assert "is banned" in place.cli("whoami", config="ann.toml", expect=6).output
@@ -129,7 +130,7 @@ def test_a_banned_serial_leaves_the_name_to_a_new_key(place: Any) -> None:
     place.cli("identity", "revoke", "spiffe://other.example/x", "--reason", "x", expect=6)
 
 
-def test_a_ban_of_a_scheduler_cuts_its_link_and_keeps_it_out(place: Any, tmp_path: Path) -> None:
+def test_a_ban_of_a_scheduler_cuts_its_link_and_keeps_it_out(place: Place, tmp_path: Path) -> None:
     place.join_region(place.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu")
     place.serve_region(tmp_path / "eu")
     eventually_sync(lambda: place.reachability("eu") == "REACHABILITY_REACHABLE", what="eu")
@@ -137,7 +138,7 @@ def test_a_ban_of_a_scheduler_cuts_its_link_and_keeps_it_out(place: Any, tmp_pat
     eventually_sync(lambda: place.reachability("eu") != "REACHABILITY_REACHABLE", what="cut")
 
 
-def test_a_node_renews_with_its_region_and_stays_attached(place: Any, tmp_path: Path) -> None:
+def test_a_node_renews_with_its_region_and_stays_attached(place: Place, tmp_path: Path) -> None:
     place.join_region(place.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu")
     region = place.serve_region(tmp_path / "eu")
     place.use_region_address("eu", region)
@@ -156,7 +157,7 @@ def test_a_node_renews_with_its_region_and_stays_attached(place: Any, tmp_path: 
     assert "was used already, for another key" in told.output
 
 
-def test_a_scheduler_renews_itself_by_its_own_ca(place: Any, tmp_path: Path) -> None:
+def test_a_scheduler_renews_itself_by_its_own_ca(place: Place, tmp_path: Path) -> None:
     place.join_region(place.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu")
     region = place.serve_region(tmp_path / "eu")
     before = serial(tmp_path / "eu" / "identity")
@@ -168,7 +169,7 @@ def test_a_scheduler_renews_itself_by_its_own_ca(place: Any, tmp_path: Path) -> 
     assert place.nodes("eu.toml") == []
 
 
-def test_a_node_token_is_taken_back(place: Any, tmp_path: Path) -> None:
+def test_a_node_token_is_taken_back(place: Place, tmp_path: Path) -> None:
     place.join_region(place.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu")
     region = place.serve_region(tmp_path / "eu")
     place.use_region_address("eu", region)

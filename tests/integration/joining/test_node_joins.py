@@ -1,16 +1,16 @@
 """A region and its agent join live by tokens, and the agent runs a task."""
 
 from pathlib import Path
-from typing import Any
 
 from intertie.testing.waiting import eventually_sync
+from tests.support.joining_harness import Place
 
 TASK = (
     'name: hello\nrun: {{command: ["true"]}}\nresources: {{cpu: 0.1, memory: 64MiB, disk: 64MiB}}\n'
 )
 
 
-def test_a_region_and_its_agent_join_by_tokens_and_run_a_task(place: Any, tmp_path: Path) -> None:
+def test_a_region_and_its_agent_join_by_tokens_and_run_a_task(place: Place, tmp_path: Path) -> None:
     place.join_region(place.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu")
     region = place.serve_region(tmp_path / "eu")
     eventually_sync(lambda: place.reachability("eu") == "REACHABILITY_REACHABLE", what="eu")
@@ -26,7 +26,7 @@ def test_a_region_and_its_agent_join_by_tokens_and_run_a_task(place: Any, tmp_pa
     place.cli("submit", str(task), "--wait", config="ann.toml")
 
 
-def test_every_command_takes_the_names_that_the_lists_show(place: Any, tmp_path: Path) -> None:
+def test_every_command_takes_the_names_that_the_lists_show(place: Place, tmp_path: Path) -> None:
     place.join_region(place.token("region", "--region", "eu"), tmp_path / "eu", "--no-wait")
     [asked] = place.json("region", "requests")["joins"]
     place.cli("region", "approve", asked["name"])

@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -16,7 +15,8 @@ from intertie.model.spec import RunSpec, TaskSpec
 from intertie.sdk.client import Client
 from intertie.sdk.connection import Endpoint
 from intertie.sdk.contexts import load_contexts
-from intertie.testing.waiting import PATIENCE_S, eventually_sync
+from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually_sync
+from tests.support.joining_harness import Place
 
 pytestmark = pytest.mark.parametrize("place", ["etcd"], indirect=True)
 
@@ -26,7 +26,7 @@ async def to_the_end(stream: AsyncIterator[object]) -> None:
         pass
 
 
-def test_a_region_joins_by_a_token_in_etcd(place: Any, tmp_path: Path) -> None:
+def test_a_region_joins_by_a_token_in_etcd(place: Place, tmp_path: Path) -> None:
     token = place.token("region", "--region", "eu")
     place.join_region(token, tmp_path / "eu", "--no-wait")
     place.cli("region", "approve", "eu")
@@ -36,7 +36,9 @@ def test_a_region_joins_by_a_token_in_etcd(place: Any, tmp_path: Path) -> None:
     assert len(place.json("identity", "list")["identities"]) == 1
 
 
-def test_a_ban_reaches_another_replica_and_cuts_a_stream_there(place: Any, tmp_path: Path) -> None:
+def test_a_ban_reaches_another_replica_and_cuts_a_stream_there(
+    place: Place, tmp_path: Path
+) -> None:
     place.join(place.token("client", "--project", "demo", "--name", "ann"), config="ann.toml")
     own = load_contexts(tmp_path / "ann.toml").get().federation()
     place.pki.directory("federation/r2", path=tmp_path / "identity-2")
@@ -61,7 +63,7 @@ def test_a_ban_reaches_another_replica_and_cuts_a_stream_there(place: Any, tmp_p
         place.background.run(other.stop())
 
 
-async def _cut(there: Endpoint, place: Any) -> Reason:
+async def _cut(there: Endpoint, place: Place) -> Reason:
     """Watch at one replica, ban at the other; why the stream ended."""
     async with Client(there, project="demo") as ann:
         await ann.create_task(TaskSpec(run=RunSpec(command=("true",))))
@@ -71,5 +73,5 @@ async def _cut(there: Endpoint, place: Any) -> Reason:
         ban = partial(place.cli, *argv, "--reason", "left")
         await asyncio.to_thread(ban)
         with pytest.raises(IntertieError) as caught:
-            await asyncio.wait_for(to_the_end(stream), PATIENCE_S)
+            await asyncio.wait_for(to_the_end(stream), WAIT_TIMEOUT_S)
         return caught.value.reason

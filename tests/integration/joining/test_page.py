@@ -1,7 +1,7 @@
 """The page "First federation on three hosts" is run, command by command, on one host.
 
-Host names become localhost, ports free ones, and each host of the page is a folder with a home of
-its own. Services run as the real processes that their commands start.
+Host names become localhost, ports free ones, and each host of the page is a directory with a home
+of its own. Services run as the real processes that their commands start.
 """
 
 import os
@@ -20,7 +20,7 @@ from pathlib import Path
 
 import pytest
 
-from intertie.cli.dev.cluster import keeper_pids
+from intertie.cli.dev.cluster import supervisor_pids
 from intertie.cli.dev.layout import FIRST_PORT, LAST_PORT
 
 PAGE = Path(__file__).parents[3] / "docs" / "joining.md"
@@ -55,7 +55,7 @@ def steps() -> Iterator[Step]:
 
 @dataclass
 class Hosts:
-    """The hosts of the page, in one folder."""
+    """The hosts of the page, in one directory."""
 
     root: Path
     ports: dict[str, str]
@@ -72,14 +72,14 @@ class Hosts:
         text = re.sub(r"(fed|eu|n1)\.example\.net", "localhost", text)
         return text.replace("0.0.0.0:", "127.0.0.1:").replace("TOKEN", self.token)
 
-    def folder(self, host: str) -> Path:
+    def directory(self, host: str) -> Path:
         path = self.root / host.partition(".")[0].replace(" ", "-")
         path.mkdir(exist_ok=True)
         return path
 
     def do(self, step: Step) -> None:
         if step.file:
-            (self.folder(step.host) / step.file).write_text(self.here(step.text))
+            (self.directory(step.host) / step.file).write_text(self.here(step.text))
         elif " serve " in step.command:
             self._serve(step)
         else:
@@ -89,7 +89,7 @@ class Hosts:
         command = self.here(step.command)
         done = subprocess.run(
             ["/bin/sh", "-c", command],
-            cwd=self.folder(step.host),
+            cwd=self.directory(step.host),
             env=self._environment(step.host),
             capture_output=True,
             text=True,
@@ -102,10 +102,10 @@ class Hosts:
 
     def _serve(self, step: Step) -> None:
         command = self.here(step.command)
-        log = (self.folder(step.host) / "log").open("wb")
+        log = (self.directory(step.host) / "log").open("wb")
         service = subprocess.Popen(
             ["/bin/sh", "-c", f"exec {command}"],
-            cwd=self.folder(step.host),
+            cwd=self.directory(step.host),
             env=self._environment(step.host),
             stdout=subprocess.PIPE,
             stderr=log,
@@ -119,10 +119,10 @@ class Hosts:
         kept = {k: v for k, v in os.environ.items() if not k.startswith("INTERTIE_")}
         tasks = {"INTERTIE_AGENT_UID_BASE": "0", "INTERTIE_AGENT_TASK__CGROUP": "none"}
         path = f"{Path(sys.executable).parent}:{kept['PATH']}"
-        return kept | tasks | {"HOME": str(self.folder(host)), "PATH": path}
+        return kept | tasks | {"HOME": str(self.directory(host)), "PATH": path}
 
     def end(self) -> None:
-        keepers = keeper_pids(self.root / "n1" / "node" / "state")
+        supervisors = supervisor_pids(self.root / "n1" / "node" / "state")
         for service in reversed(self.services):
             service.send_signal(signal.SIGTERM)
             try:
@@ -132,7 +132,7 @@ class Hosts:
                 service.wait()
             if service.stdout is not None:
                 service.stdout.close()
-        for pid in keepers:
+        for pid in supervisors:
             os.kill(pid, signal.SIGTERM)
         shutil.rmtree(self.root, ignore_errors=True)
 

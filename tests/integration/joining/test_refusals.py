@@ -17,6 +17,7 @@ from intertie.pki.join.guesses import MOST
 from intertie.pki.join.strings import Purpose, new_join_string, parse_join_string
 from intertie.sdk.membership.joiner import Joiner
 from intertie.transport.joining.pinning import fetch_pinned
+from tests.support.joining_harness import Place
 
 PLACE: dict[str, Any] = {"jurisdiction": "DE/DE-HE/fra1"}
 MINUTE_MS = 60_000
@@ -36,7 +37,7 @@ def why(problem: IntertieError) -> str:
     return problem.metadata["why"]
 
 
-def test_another_key_gets_nothing_from_a_used_token(place: Any) -> None:
+def test_another_key_gets_nothing_from_a_used_token(place: Place) -> None:
     token = place.token("region", "--region", "eu")
 
     async def go() -> None:
@@ -50,14 +51,14 @@ def test_another_key_gets_nothing_from_a_used_token(place: Any) -> None:
     asyncio.run(go())
 
 
-def test_a_second_region_of_the_same_name_is_refused(place: Any, tmp_path: Path) -> None:
+def test_a_second_region_of_the_same_name_is_refused(place: Place, tmp_path: Path) -> None:
     place.join_region(place.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu")
     second = place.token("region", "--region", "eu", "--pre-approved")
     told = place.join_region(second, tmp_path / "eu-2", expect=7)
     assert "is taken by another key" in told.output
 
 
-def test_a_directory_of_another_region_is_refused(place: Any, tmp_path: Path) -> None:
+def test_a_directory_of_another_region_is_refused(place: Place, tmp_path: Path) -> None:
     place.join_region(place.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu")
     other = place.token("region", "--region", "us", "--pre-approved")
     told = place.join_region(other, tmp_path / "eu", expect=2)
@@ -65,7 +66,7 @@ def test_a_directory_of_another_region_is_refused(place: Any, tmp_path: Path) ->
     place.join_region(other, tmp_path / "us")
 
 
-def test_a_request_is_not_repeated_with_another_place(place: Any, tmp_path: Path) -> None:
+def test_a_request_is_not_repeated_with_another_place(place: Place, tmp_path: Path) -> None:
     token = place.token("region", "--region", "eu")
     place.join_region(token, tmp_path / "eu", "--no-wait")
     place.cli("region", "approve", "eu")
@@ -76,12 +77,12 @@ def test_a_request_is_not_repeated_with_another_place(place: Any, tmp_path: Path
     place.join_region(token, tmp_path / "eu")
 
 
-def test_a_region_that_does_not_say_where_it_is_is_told_to(place: Any) -> None:
+def test_a_region_that_does_not_say_where_it_is_is_told_to(place: Place) -> None:
     told = place.join(place.token("region", "--region", "eu"), "--check", expect=2)
     assert "--jurisdiction: must be given for a region" in told.output
 
 
-def test_a_removed_region_stays_removed(place: Any, tmp_path: Path) -> None:
+def test_a_removed_region_stays_removed(place: Place, tmp_path: Path) -> None:
     place.join_region(place.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu")
     waiting = place.token("region", "--region", "eu")
     place.cli("region", "remove", "eu", "--reason", "gone", "--yes")
@@ -90,14 +91,14 @@ def test_a_removed_region_stays_removed(place: Any, tmp_path: Path) -> None:
     place.cli("token", "create", "--role", "region", "--region", "eu", expect=6)
 
 
-def test_a_token_of_another_federation_is_unknown_here(place: Any) -> None:
+def test_a_token_of_another_federation_is_unknown_here(place: Place) -> None:
     pin = parse_join_string(place.token("region", "--region", "eu")).pin
     foreign = new_join_string(Purpose.REGION, pin, SystemIds()).reveal()
     problem = asyncio.run(refused(Joiner.open(place.endpoint, foreign)))
     assert why(problem) == "unknown"
 
 
-def test_a_server_with_another_root_is_told_nothing(place: Any) -> None:
+def test_a_server_with_another_root_is_told_nothing(place: Place) -> None:
     other = root_pin(create_root("other.example", SystemClock().now()).cert)
     token = new_join_string(Purpose.REGION, other, SystemIds()).reveal()
     told = place.join(token, "--dir", "x", "--jurisdiction", "DE/DE-HE/fra1", expect=6)
@@ -105,7 +106,7 @@ def test_a_server_with_another_root_is_told_nothing(place: Any) -> None:
     assert "somebody may be between you and the server" in told.output
 
 
-def test_a_clock_that_is_eleven_minutes_off_is_named(place: Any) -> None:
+def test_a_clock_that_is_eleven_minutes_off_is_named(place: Place) -> None:
     token = place.token("region", "--region", "eu")
     clock = SystemClock(offset_ms=11 * MINUTE_MS)
     problem = asyncio.run(refused(Joiner.open(place.endpoint, token, clock=clock)))
@@ -113,7 +114,7 @@ def test_a_clock_that_is_eleven_minutes_off_is_named(place: Any) -> None:
     assert "11.0 minutes ahead" in problem.message
 
 
-def test_names_in_a_csr_are_ignored(place: Any) -> None:
+def test_names_in_a_csr_are_ignored(place: Place) -> None:
     token = place.token("client", "--project", "demo", "--name", "ann")
     key = new_key()
     builder = (
@@ -153,14 +154,14 @@ def test_names_in_a_csr_are_ignored(place: Any) -> None:
         ({"csr": b"-----BEGIN NONSENSE-----"}, "csr_pem"),
     ],
 )
-def test_a_bad_field_is_named_and_uses_nothing_up(place: Any, more: Any, told: str) -> None:
+def test_a_bad_field_is_named_and_uses_nothing_up(place: Place, more: Any, told: str) -> None:
     token = place.token("region", "--region", "eu")
     problem = asyncio.run(refused(Joiner.open(place.endpoint, token), **more))
     assert problem.fields[0].field == told
     place.join_region(token, place.path / "eu", "--no-wait")
 
 
-def test_guesses_are_slowed_down_and_a_right_token_of_elsewhere_is_not(place: Any) -> None:
+def test_guesses_are_slowed_down_and_a_right_token_of_elsewhere_is_not(place: Place) -> None:
     pin = parse_join_string(place.token("region", "--region", "eu")).pin
 
     async def go() -> list[Reason]:
@@ -178,7 +179,7 @@ def test_guesses_are_slowed_down_and_a_right_token_of_elsewhere_is_not(place: An
     assert reasons[-1] is Reason.RATE_LIMITED
 
 
-def test_the_joining_port_serves_nothing_else(place: Any) -> None:
+def test_the_joining_port_serves_nothing_else(place: Place) -> None:
     place.cli("whoami")
     told = place.cli(
         "context",
@@ -193,7 +194,7 @@ def test_the_joining_port_serves_nothing_else(place: Any) -> None:
     assert "client certificate" in place.cli("whoami", expect=6).output
 
 
-def test_a_check_says_what_is_in_order_and_changes_nothing(place: Any) -> None:
+def test_a_check_says_what_is_in_order_and_changes_nothing(place: Place) -> None:
     token = place.token("region", "--region", "eu")
     argv = ("--jurisdiction", "DE/DE-HE/fra1", "--host", "localhost", "--check")
     for _ in range(2):
@@ -202,13 +203,13 @@ def test_a_check_says_what_is_in_order_and_changes_nothing(place: Any) -> None:
     assert place.json("region", "requests")["joins"] == []
 
 
-def test_an_unreachable_federation_is_told_with_a_remedy(place: Any) -> None:
+def test_an_unreachable_federation_is_told_with_a_remedy(place: Place) -> None:
     token = place.token("client", "--project", "demo", "--name", "ann")
     told = place.cli("join", token, "--endpoint", "127.0.0.1:1", config="x.toml", expect=5)
     assert "Check the address" in told.output
 
 
-def test_a_rejected_region_hears_why(place: Any, tmp_path: Path) -> None:
+def test_a_rejected_region_hears_why(place: Place, tmp_path: Path) -> None:
     token = place.token("region", "--region", "eu")
     place.join_region(token, tmp_path / "eu", "--no-wait")
     place.cli("region", "reject", "eu", "--reason", "not a member of the campus")
@@ -216,7 +217,7 @@ def test_a_rejected_region_hears_why(place: Any, tmp_path: Path) -> None:
     assert "not a member of the campus" in told.output
 
 
-async def test_a_chain_without_the_pinned_root_is_not_believed(place: Any) -> None:
+async def test_a_chain_without_the_pinned_root_is_not_believed(place: Place) -> None:
     with pytest.raises(IntertieError) as caught:
         await fetch_pinned(place.endpoint, "0" * 64)
     assert caught.value.reason is Reason.IDENTITY_INVALID

@@ -2,12 +2,12 @@
 
 import re
 from pathlib import Path
-from typing import Any
 
 from intertie.testing.waiting import eventually_sync
+from tests.support.joining_harness import Place
 
 
-def test_a_region_joins_by_a_token_is_approved_and_attaches(place: Any, tmp_path: Path) -> None:
+def test_a_region_joins_by_a_token_is_approved_and_attaches(place: Place, tmp_path: Path) -> None:
     token = place.token("region", "--region", "eu")
     directory = tmp_path / "eu"
     assert "region approve" in place.join_region(token, directory, "--no-wait").output
@@ -28,7 +28,7 @@ def test_a_region_joins_by_a_token_is_approved_and_attaches(place: Any, tmp_path
     assert place.json("region", "requests")["joins"] == []
 
 
-def test_a_pre_approved_region_joins_at_once(place: Any, tmp_path: Path) -> None:
+def test_a_pre_approved_region_joins_at_once(place: Place, tmp_path: Path) -> None:
     token = place.token("region", "--region", "eu", "--pre-approved")
     assert "joined intertie.example" in place.join_region(token, tmp_path / "eu").stdout
     place.use_region_address("eu", place.serve_region(tmp_path / "eu"))

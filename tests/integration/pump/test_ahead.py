@@ -9,9 +9,10 @@ import pytest
 from intertie.errors import IntertieError, Reason
 from intertie.ports import StoreUnavailableError
 from intertie.testing.faulty_store import Fault
+from tests.support.pump_harness import StartBank
 
 
-async def test_a_full_batch_is_decided_while_another_is_written(start_bank: Any) -> None:
+async def test_a_full_batch_is_decided_while_another_is_written(start_bank: StartBank) -> None:
     bank = await start_bank(max_batch=3)
     gate = bank.store.delay()
     answers = [bank.move(1) for _ in range(7)]
@@ -24,7 +25,7 @@ async def test_a_full_batch_is_decided_while_another_is_written(start_bank: Any)
     assert await bank.stored() == 7
 
 
-async def test_retries_beside_their_own_commit_make_one_change(start_bank: Any) -> None:
+async def test_retries_beside_their_own_commit_make_one_change(start_bank: StartBank) -> None:
     bank = await start_bank(max_batch=3)
     gate = bank.store.delay()
     answers = [bank.move(5, "m1") for _ in range(9)]
@@ -36,7 +37,7 @@ async def test_retries_beside_their_own_commit_make_one_change(start_bank: Any) 
 
 
 async def test_a_lookup_that_fails_takes_nothing_with_it_that_is_stored(
-    start_bank: Any, monkeypatch: pytest.MonkeyPatch
+    start_bank: StartBank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bank = await start_bank(max_batch=3)
     looked_up, calls = bank.store.claims, itertools.count(1)
@@ -57,7 +58,7 @@ async def test_a_lookup_that_fails_takes_nothing_with_it_that_is_stored(
 
 
 async def test_a_failed_commit_takes_the_batch_with_it_that_was_decided_ahead(
-    start_bank: Any,
+    start_bank: StartBank,
 ) -> None:
     bank = await start_bank(max_batch=3)
     bank.store.inject(Fault.FAIL_BEFORE)
@@ -71,7 +72,7 @@ async def test_a_failed_commit_takes_the_batch_with_it_that_was_decided_ahead(
 
 
 async def test_a_core_that_breaks_ahead_ends_the_pump_though_the_commit_beside_it_fails(
-    start_bank: Any,
+    start_bank: StartBank,
 ) -> None:
     bank = await start_bank(max_batch=3)
     bank.store.inject(Fault.FAIL_BEFORE)

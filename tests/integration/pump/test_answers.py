@@ -1,7 +1,6 @@
 """What callers of a pump get, and when: answers, order, callers that went away, room."""
 
 import asyncio
-from typing import Any
 
 import pytest
 
@@ -9,10 +8,11 @@ from intertie.drive.effects import Replayed
 from intertie.errors import IntertieError, Reason
 from intertie.store import pump as pump_module
 from intertie.testing.cores.bank import Move, Notice
-from intertie.testing.waiting import PATIENCE_S, consistently, eventually
+from intertie.testing.waiting import WAIT_TIMEOUT_S, consistently, eventually
+from tests.support.pump_harness import RunningBank
 
 
-async def test_an_answer_means_that_the_change_is_stored_and_seen(bank: Any) -> None:
+async def test_an_answer_means_that_the_change_is_stored_and_seen(bank: RunningBank) -> None:
     assert await bank.move(5) == 5
     assert bank.seen() == 5
     assert await bank.stored() == 5
@@ -20,13 +20,13 @@ async def test_an_answer_means_that_the_change_is_stored_and_seen(bank: Any) -> 
     assert len(bank.logged) == 2
 
 
-async def test_a_refusal_of_the_core_is_raised_to_its_caller(bank: Any) -> None:
+async def test_a_refusal_of_the_core_is_raised_to_its_caller(bank: RunningBank) -> None:
     with pytest.raises(IntertieError, match="amount") as refused:
         await bank.move(-5)
     assert refused.value.reason is Reason.INVALID_FIELD
 
 
-async def test_a_retry_is_answered_with_what_was_made(bank: Any) -> None:
+async def test_a_retry_is_answered_with_what_was_made(bank: RunningBank) -> None:
     assert await bank.move(5, "m1") == 5
     assert await bank.move(5, "m1") == Replayed("m1 of 5")
     with pytest.raises(IntertieError) as refused:
@@ -35,20 +35,20 @@ async def test_a_retry_is_answered_with_what_was_made(bank: Any) -> None:
     assert bank.seen() == 5
 
 
-async def test_retries_at_the_same_time_make_one_change(bank: Any) -> None:
+async def test_retries_at_the_same_time_make_one_change(bank: RunningBank) -> None:
     answers = await asyncio.gather(*(bank.move(5, "m1") for _ in range(50)))
     assert sorted(map(repr, answers)) == sorted(["5"] + [repr(Replayed("m1 of 5"))] * 49)
     assert await bank.stored() == 5
 
 
-async def test_what_is_submitted_together_shares_one_commit(bank: Any) -> None:
+async def test_what_is_submitted_together_shares_one_commit(bank: RunningBank) -> None:
     before = bank.store.commits
     answers = await asyncio.gather(*(bank.move(1) for _ in range(200)))
     assert answers == list(range(1, 201))
     assert bank.store.commits == before + 1
 
 
-async def test_nothing_leaves_while_the_commit_runs(bank: Any) -> None:
+async def test_nothing_leaves_while_the_commit_runs(bank: RunningBank) -> None:
     gate = bank.store.delay()
     answer = bank.move(5)
     await gate.reached()
@@ -59,7 +59,7 @@ async def test_nothing_leaves_while_the_commit_runs(bank: Any) -> None:
     assert bank.released == [Notice("", 5)]
 
 
-async def test_what_comes_during_a_commit_shares_the_next_one(bank: Any) -> None:
+async def test_what_comes_during_a_commit_shares_the_next_one(bank: RunningBank) -> None:
     before = bank.store.commits
     gate = bank.store.delay()
     first = bank.move(1)
@@ -70,7 +70,9 @@ async def test_what_comes_during_a_commit_shares_the_next_one(bank: Any) -> None
     assert bank.store.commits == before + 2
 
 
-async def test_a_caller_that_goes_away_leaves_its_change_and_the_pump_alone(bank: Any) -> None:
+async def test_a_caller_that_goes_away_leaves_its_change_and_the_pump_alone(
+    bank: RunningBank,
+) -> None:
     gate = bank.store.delay()
     gone = asyncio.ensure_future(bank.pump.ask(lambda t: Move(t, "ann", "bob", 5)))
     await gate.reached()
@@ -82,14 +84,14 @@ async def test_a_caller_that_goes_away_leaves_its_change_and_the_pump_alone(bank
     assert await bank.stored() == 6
 
 
-async def test_events_that_are_told_are_handled_without_an_answer(bank: Any) -> None:
+async def test_events_that_are_told_are_handled_without_an_answer(bank: RunningBank) -> None:
     for _ in range(10):
         bank.pump.tell(Move(0, "ann", "bob", 1))
     await eventually(lambda: bank.seen() == 10)
     assert await bank.stored() == 10
 
 
-async def test_whoever_tells_a_lot_waits_for_room(bank: Any) -> None:
+async def test_whoever_tells_a_lot_waits_for_room(bank: RunningBank) -> None:
     gate = bank.store.delay()
     first = bank.move(1)
     await gate.reached()
@@ -98,12 +100,12 @@ async def test_whoever_tells_a_lot_waits_for_room(bank: Any) -> None:
     room = asyncio.ensure_future(bank.pump.room(5))
     await consistently(lambda: not room.done(), 0.05)
     gate.release()
-    await asyncio.wait_for(room, PATIENCE_S)
+    await asyncio.wait_for(room, WAIT_TIMEOUT_S)
     assert await first == 1
 
 
 async def test_callers_beyond_the_limit_are_told_to_come_back(
-    bank: Any, monkeypatch: pytest.MonkeyPatch
+    bank: RunningBank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pump_module, "MAX_WAITING", 3)
     gate = bank.store.delay()

@@ -2,7 +2,6 @@
 
 import threading
 from collections.abc import Iterable
-from typing import Any
 
 import pytest
 
@@ -11,10 +10,11 @@ from intertie.errors import IntertieError
 from intertie.ports import Now
 from intertie.testing.faulty_store import Fault
 from intertie.testing.waiting import eventually
+from tests.support.pump_harness import RunningBank
 
 
 async def test_readers_see_the_last_commits_while_a_core_is_made(
-    bank: Any, monkeypatch: pytest.MonkeyPatch
+    bank: RunningBank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert await bank.move(5) == 5
     make, begun, may_end = bank.pump.drive._make_core, threading.Event(), threading.Event()

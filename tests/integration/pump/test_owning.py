@@ -1,14 +1,14 @@
 """How long a replica takes itself for the owner while its store is silent, refuses, or fences."""
 
 import asyncio
-from typing import Any
 
 import pytest
 
 from federation.adapters import owning
 from intertie.ports import FencedError, StoreUnavailableError
 from intertie.testing.faulty_store import Fault
-from intertie.testing.waiting import PATIENCE_S, consistently, eventually
+from intertie.testing.waiting import WAIT_TIMEOUT_S, consistently, eventually
+from tests.support.pump_harness import RunningBank, StartBank
 
 UNASKED_S = 0.2
 
@@ -18,22 +18,24 @@ def often(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(owning, "EVERY_S", 0.01)
 
 
-async def test_it_ends_when_a_call_to_the_store_is_not_answered(bank: Any) -> None:
+async def test_it_ends_when_a_call_to_the_store_is_not_answered(bank: RunningBank) -> None:
     ending = asyncio.ensure_future(owning.ended(bank.pump, UNASKED_S))
     await eventually(lambda: bank.store.commits > 3, what="answers")
     gate = bank.store.delay()
     await gate.reached()
     with pytest.raises(StoreUnavailableError):
-        await asyncio.wait_for(ending, PATIENCE_S)
+        await asyncio.wait_for(ending, WAIT_TIMEOUT_S)
 
 
-async def test_it_ends_when_the_store_cannot_be_reached(bank: Any) -> None:
+async def test_it_ends_when_the_store_cannot_be_reached(bank: RunningBank) -> None:
     bank.store.unreachable = True
     with pytest.raises(StoreUnavailableError):
-        await asyncio.wait_for(owning.ended(bank.pump, UNASKED_S), PATIENCE_S)
+        await asyncio.wait_for(owning.ended(bank.pump, UNASKED_S), WAIT_TIMEOUT_S)
 
 
-async def test_it_goes_on_while_the_store_answers_though_it_takes_no_commit(bank: Any) -> None:
+async def test_it_goes_on_while_the_store_answers_though_it_takes_no_commit(
+    bank: RunningBank,
+) -> None:
     """A full disk is full for every replica."""
     bank.store.inject(*[Fault.FAIL_BEFORE] * 10_000)
     ending = asyncio.ensure_future(owning.ended(bank.pump, UNASKED_S))
@@ -41,16 +43,16 @@ async def test_it_goes_on_while_the_store_answers_though_it_takes_no_commit(bank
     ending.cancel()
 
 
-async def test_it_ends_when_another_has_its_shards(start_bank: Any) -> None:
+async def test_it_ends_when_another_has_its_shards(start_bank: StartBank) -> None:
     bank = await start_bank(gives_way=True)
     await bank.store.inner.acquire(0)
     with pytest.raises(FencedError):
-        await asyncio.wait_for(owning.ended(bank.pump, UNASKED_S), PATIENCE_S)
+        await asyncio.wait_for(owning.ended(bank.pump, UNASKED_S), WAIT_TIMEOUT_S)
 
 
-async def test_an_owner_without_others_asks_nothing(bank: Any) -> None:
+async def test_an_owner_without_others_asks_nothing(bank: RunningBank) -> None:
     bank.store.unreachable = True
     ending = asyncio.ensure_future(owning.ended(bank.pump, None))
     await consistently(lambda: not ending.done(), 2 * UNASKED_S)
     await bank.pump.stop()
-    await asyncio.wait_for(ending, PATIENCE_S)
+    await asyncio.wait_for(ending, WAIT_TIMEOUT_S)

@@ -11,8 +11,9 @@ from intertie.drive.effects import Replayed
 from intertie.errors import IntertieError, Reason
 from intertie.ports import FencedError
 from intertie.testing.cores.bank import SHARDS, Move, Notice, Promise
-from intertie.testing.faulty_store import Fault
+from intertie.testing.faulty_store import Fault, FaultyStore
 from intertie.testing.waiting import consistently, eventually
+from tests.support.pump_harness import RunningBank, StartBank
 
 FAILURES = [Fault.FAIL_BEFORE, Fault.FAIL_AFTER, Fault.FENCE]
 
@@ -25,7 +26,9 @@ async def unconfirmed(answer: Any) -> None:
 
 
 @pytest.mark.parametrize("fault", FAILURES)
-async def test_a_failed_commit_is_told_and_a_retry_happens_once(bank: Any, fault: Fault) -> None:
+async def test_a_failed_commit_is_told_and_a_retry_happens_once(
+    bank: RunningBank, fault: Fault
+) -> None:
     bank.store.inject(fault)
     await unconfirmed(bank.move(5, "m1"))
     answer = await bank.move(5, "m1")
@@ -36,7 +39,7 @@ async def test_a_failed_commit_is_told_and_a_retry_happens_once(bank: Any, fault
 
 @pytest.mark.parametrize("fault", FAILURES)
 async def test_nothing_is_released_for_a_commit_that_was_not_confirmed(
-    bank: Any, fault: Fault
+    bank: RunningBank, fault: Fault
 ) -> None:
     bank.store.inject(fault)
     await unconfirmed(bank.move(5))
@@ -44,7 +47,7 @@ async def test_nothing_is_released_for_a_commit_that_was_not_confirmed(
     assert bank.released == [Notice("", 7)]
 
 
-async def test_readers_see_an_unknown_commit_after_the_reload(bank: Any) -> None:
+async def test_readers_see_an_unknown_commit_after_the_reload(bank: RunningBank) -> None:
     bank.store.inject(Fault.FAIL_AFTER)
     await unconfirmed(bank.move(5))
     await eventually(lambda: bank.pump.is_loaded and bank.seen() == 5)
@@ -52,7 +55,7 @@ async def test_readers_see_an_unknown_commit_after_the_reload(bank: Any) -> None
     assert sum(head.last_seq for head in heads) == 2
 
 
-async def test_all_callers_of_a_failed_batch_are_told(bank: Any) -> None:
+async def test_all_callers_of_a_failed_batch_are_told(bank: RunningBank) -> None:
     bank.store.inject(Fault.FAIL_BEFORE)
     answers = [bank.move(1) for _ in range(30)]
     for answer in answers:
@@ -60,16 +63,16 @@ async def test_all_callers_of_a_failed_batch_are_told(bank: Any) -> None:
     assert await bank.move(1) == 1
 
 
-async def test_a_caller_that_the_core_still_owes_an_answer_is_told(bank: Any) -> None:
+async def test_a_caller_that_the_core_still_owes_an_answer_is_told(bank: RunningBank) -> None:
     far = SystemClock().now().boot_ns + 3_600 * 10**9
-    owed = bank.pump.submit(lambda ticket: Promise(ticket, far))
+    owed = bank.pump.submit(lambda correlation_id: Promise(correlation_id, far))
     await bank.move(1)
     bank.store.inject(Fault.FAIL_BEFORE)
     await unconfirmed(bank.move(1))
     await unconfirmed(owed)
 
 
-async def test_while_the_store_is_away_callers_are_told_at_once(bank: Any) -> None:
+async def test_while_the_store_is_away_callers_are_told_at_once(bank: RunningBank) -> None:
     await bank.move(1)
     bank.store.unreachable = True
     for _ in range(20):
@@ -82,7 +85,7 @@ async def test_while_the_store_is_away_callers_are_told_at_once(bank: Any) -> No
     assert await bank.move(1) == 2
 
 
-async def test_messages_wait_until_the_store_is_back(bank: Any) -> None:
+async def test_messages_wait_until_the_store_is_back(bank: RunningBank) -> None:
     bank.store.unreachable = True
     await unconfirmed(bank.move(1))
     for _ in range(5):
@@ -92,7 +95,7 @@ async def test_messages_wait_until_the_store_is_back(bank: Any) -> None:
 
 
 async def test_callers_do_not_hasten_the_next_try(
-    bank: Any, monkeypatch: pytest.MonkeyPatch
+    bank: RunningBank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tries = 0
     acquire = bank.store.acquire
@@ -112,7 +115,7 @@ async def test_callers_do_not_hasten_the_next_try(
 
 
 async def test_commits_that_always_fail_are_tried_less_and_less_often(
-    bank: Any, monkeypatch: pytest.MonkeyPatch
+    bank: RunningBank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(holding, "RETRY_FIRST_MS", 60_000)
     monkeypatch.setattr(holding, "RETRY_MOST_MS", 60_000)
@@ -126,7 +129,7 @@ async def test_commits_that_always_fail_are_tried_less_and_less_often(
 
 
 async def test_a_commit_that_passes_ends_the_backoff(
-    bank: Any, monkeypatch: pytest.MonkeyPatch
+    bank: RunningBank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(holding, "RETRY_FIRST_MS", 60_000)
     monkeypatch.setattr(holding, "RETRY_MOST_MS", 60_000)
@@ -138,7 +141,7 @@ async def test_a_commit_that_passes_ends_the_backoff(
 
 
 async def test_a_store_that_is_away_at_the_start_is_the_callers_problem(
-    store: Any, start_bank: Any
+    store: FaultyStore, start_bank: StartBank
 ) -> None:
     store.unreachable = True
     with pytest.raises(Exception, match="unreachable"):
@@ -146,7 +149,7 @@ async def test_a_store_that_is_away_at_the_start_is_the_callers_problem(
 
 
 async def test_a_second_owner_takes_over_and_the_first_does_not_write(
-    bank: Any, start_bank: Any
+    bank: RunningBank, start_bank: StartBank
 ) -> None:
     await bank.move(1)
     second = await start_bank()
@@ -155,7 +158,9 @@ async def test_a_second_owner_takes_over_and_the_first_does_not_write(
     assert await second.stored() == 1
 
 
-async def test_an_owner_that_gives_way_leaves_its_shards_to_the_next_one(start_bank: Any) -> None:
+async def test_an_owner_that_gives_way_leaves_its_shards_to_the_next_one(
+    start_bank: StartBank,
+) -> None:
     first = await start_bank(gives_way=True)
     await first.move(1)
     second = await start_bank(gives_way=True)
@@ -170,7 +175,7 @@ async def test_an_owner_that_gives_way_leaves_its_shards_to_the_next_one(start_b
 
 
 async def test_an_owner_that_gives_way_does_not_take_back_what_was_taken_in_an_outage(
-    start_bank: Any,
+    start_bank: StartBank,
 ) -> None:
     first = await start_bank(gives_way=True)
     first.store.inject(Fault.FAIL_AFTER)
@@ -185,4 +190,4 @@ async def test_an_owner_that_gives_way_does_not_take_back_what_was_taken_in_an_o
     with pytest.raises(FencedError):
         await first.pump.ended()
     heads = [await first.store.inner.acquire(shard) for shard in range(SHARDS)]
-    assert {head.epoch for head in heads} == {4}, "taken, taken anew, taken by another, and now"
+    assert {head.epoch for head in heads} == {4}, "taken, taken again, taken by another, and now"

@@ -5,28 +5,30 @@ import random
 from typing import Any
 
 from intertie.metering.log.merkle import CompactRange
+from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.testing.waiting import eventually, let_pass
+from tests.support.regional_harness import Place
 
 
-def _records(place: Any) -> list[dict[str, Any]]:
+def _records(place: Place) -> list[dict[str, Any]]:
     size = place.witness.size(place.origin)
     return [json.loads(entry) for entry in place.witness.mirror.get(place.origin, [])[:size]]
 
 
-def _ends(place: Any) -> dict[str, dict[str, Any]]:
+def _ends(place: Place) -> dict[str, dict[str, Any]]:
     ends = [r for r in _records(place) if r["kind"] == "run_end"]
     by_task = {r["task"]: r for r in ends}
     assert len(by_task) == len(ends), "one end per task"
     return by_task
 
 
-async def _restart(place: Any, started: Any) -> Any:
+async def _restart(place: Place, started: Any) -> Any:
     await started.kill()
     return await place.spawn()
 
 
-async def test_an_acknowledged_assignment_survives(place: Any, spec: Any) -> None:
+async def test_an_acknowledged_assignment_survives(place: Place, spec: TaskSpec) -> None:
     started = await place.spawn()
     await place.attached()
     task = place.federation.assign("eu", spec).task
@@ -37,7 +39,7 @@ async def test_an_acknowledged_assignment_survives(place: Any, spec: Any) -> Non
     assert agent.run_of(task).order.token.sub == 1
 
 
-async def test_a_running_task_is_adopted_and_ends_once(place: Any, spec: Any) -> None:
+async def test_a_running_task_is_adopted_and_ends_once(place: Place, spec: TaskSpec) -> None:
     started = await place.spawn()
     agent = await place.agent()
     await place.attached()
@@ -62,7 +64,7 @@ async def test_a_running_task_is_adopted_and_ends_once(place: Any, spec: Any) ->
     assert intervals == {"1", "2"}
 
 
-async def test_usage_that_waits_for_the_log_survives(place: Any, spec: Any) -> None:
+async def test_usage_that_waits_for_the_log_survives(place: Place, spec: TaskSpec) -> None:
     place.witness.is_away = True
     started = await place.spawn()
     agent = await place.agent()
@@ -78,7 +80,7 @@ async def test_usage_that_waits_for_the_log_survives(place: Any, spec: Any) -> N
 
 
 async def test_many_tasks_through_many_kills_end_once_with_complete_usage(
-    place: Any, spec: Any
+    place: Place, spec: TaskSpec
 ) -> None:
     rng = random.Random(7)
     started = await place.spawn()
@@ -116,7 +118,7 @@ async def test_many_tasks_through_many_kills_end_once_with_complete_usage(
     assert CompactRange().absorb(mirror[: state.size]).root() == state.root
 
 
-async def test_a_scheduler_that_is_asked_to_stop_ends_with_success(place: Any) -> None:
+async def test_a_scheduler_that_is_asked_to_stop_ends_with_success(place: Place) -> None:
     started = await place.spawn()
     started.process.terminate()
     assert await started.process.wait() == 0

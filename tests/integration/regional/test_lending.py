@@ -12,16 +12,18 @@ from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.api.regional.v1.pool_service_pb2_grpc import PoolServiceStub
 from intertie.errors import IntertieError, Reason
 from intertie.model.agentlink import StopRun
+from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome
 from intertie.testing.waiting import eventually
 from intertie.transport.failure import error_from_rpc
+from tests.support.regional_harness import Place
 
 
 def request_id(n: int = 1) -> str:
     return str(uuid.UUID(int=n))
 
 
-def pool_of(place: Any, identity: str = "eu:operator/o1") -> Any:
+def pool_of(place: Place, identity: str = "eu:operator/o1") -> Any:
     return PoolServiceStub(place.identity_channels(identity).get(place.address, place.server_name))
 
 
@@ -49,7 +51,7 @@ def taking(n: int = 1, *, seconds: int = 60, **quantity: int) -> pb.CreateReclai
     )
 
 
-async def test_a_region_lends_everything_until_its_owner_says_otherwise(place: Any) -> None:
+async def test_a_region_lends_everything_until_its_owner_says_otherwise(place: Place) -> None:
     await place.start()
     pool = pool_of(place)
     found = await pool.GetLendingPolicy(pb.GetLendingPolicyRequest())
@@ -60,7 +62,7 @@ async def test_a_region_lends_everything_until_its_owner_says_otherwise(place: A
 
 
 async def test_a_policy_is_replaced_once_for_a_repeated_request_and_not_over_anothers(
-    place: Any,
+    place: Place,
 ) -> None:
     await place.start()
     pool = pool_of(place)
@@ -88,7 +90,7 @@ async def test_a_policy_is_replaced_once_for_a_repeated_request_and_not_over_ano
     ids=lambda value: value if isinstance(value, str) else "",
 )
 async def test_a_policy_that_cannot_be_meant_is_refused_by_its_field(
-    place: Any, request_: pb.SetLendingPolicyRequest, field: str
+    place: Place, request_: pb.SetLendingPolicyRequest, field: str
 ) -> None:
     await place.start()
     refusal = await refused(pool_of(place).SetLendingPolicy(request_))
@@ -96,7 +98,7 @@ async def test_a_policy_that_cannot_be_meant_is_refused_by_its_field(
 
 
 async def test_a_reclaim_sends_a_guest_away_and_says_when_it_has_gone(
-    place: Any, spec: Any
+    place: Place, spec: TaskSpec
 ) -> None:
     await place.start()
     agent = await place.agent()
@@ -137,14 +139,14 @@ async def test_a_reclaim_sends_a_guest_away_and_says_when_it_has_gone(
     ids=["nothing", "negative", "no time"],
 )
 async def test_a_reclaim_that_cannot_be_meant_is_refused_by_its_field(
-    place: Any, request_: pb.CreateReclaimRequest, field: str
+    place: Place, request_: pb.CreateReclaimRequest, field: str
 ) -> None:
     await place.start()
     refusal = await refused(pool_of(place).CreateReclaim(request_))
     assert [violation.field for violation in refusal.fields] == [field]
 
 
-async def test_a_reclaim_that_is_not_there_is_not_found(place: Any) -> None:
+async def test_a_reclaim_that_is_not_there_is_not_found(place: Place) -> None:
     await place.start()
     refusal = await refused(pool_of(place).GetReclaim(pb.GetReclaimRequest(name="reclaims/x")))
     assert refusal.reason is Reason.NOT_FOUND

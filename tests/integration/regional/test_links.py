@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 from intertie.api.agent.v1 import link_service_pb2 as pb
 from intertie.api.agent.v1.link_service_pb2_grpc import AgentLinkServiceStub
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.agentlink import AgentHello, Beat, UsageSample
+from intertie.model.agentlink import AgentHello, Heartbeat, UsageSample
 from intertie.model.token import Epoch, Token
 from intertie.telemetry.metrics import ALARMS
 from intertie.testing.fakes.agent import SMALL
@@ -17,6 +17,7 @@ from intertie.testing.waiting import consistently, eventually
 from intertie.transport.failure import error_from_rpc, told_why
 from intertie.values import changed
 from intertie.wire.agent import agent_message_to_pb
+from tests.support.regional_harness import Place
 
 HELLO = AgentHello(
     node="n1",
@@ -31,7 +32,7 @@ HELLO = AgentHello(
 TASK = "projects/vision/tasks/03-01890000-0000-7000-8000-000000000001"
 
 
-async def _attach(place: Any, identity: str, *messages: Any) -> IntertieError:
+async def _attach(place: Place, identity: str, *messages: Any) -> IntertieError:
     """Say these messages; how the region ends the stream."""
     channels = place.identity_channels(identity)
     stub = AgentLinkServiceStub(channels.get(place.address, place.server_name))
@@ -45,7 +46,7 @@ async def _attach(place: Any, identity: str, *messages: Any) -> IntertieError:
     return error(Reason.UNREACHABLE, "ended without an error")
 
 
-async def test_a_second_agent_with_a_node_id_is_refused_while_the_first_lives(place: Any) -> None:
+async def test_a_second_agent_with_a_node_id_is_refused_while_the_first_lives(place: Place) -> None:
     application = await place.start()
     first = await place.agent("n1")
     second = place.make_agent("n1")
@@ -59,7 +60,7 @@ async def test_a_second_agent_with_a_node_id_is_refused_while_the_first_lives(pl
     await eventually(lambda: second.is_attached, what="the second takes over")
 
 
-async def test_a_refusal_that_every_dial_repeats_is_logged_once(place: Any) -> None:
+async def test_a_refusal_that_every_dial_repeats_is_logged_once(place: Place) -> None:
     place.federation.refuses_links = error(Reason.PERMISSION_DENIED, "eu left the federation.")
     with capture_logs() as logs:
         await place.start()
@@ -68,7 +69,7 @@ async def test_a_refusal_that_every_dial_repeats_is_logged_once(place: Any) -> N
     assert ["left the federation" in line["problem"] for line in endings] == [True]
 
 
-async def test_the_same_agent_attaching_again_replaces_its_earlier_stream(place: Any) -> None:
+async def test_the_same_agent_attaching_again_replaces_its_earlier_stream(place: Place) -> None:
     application = await place.start()
     first = await place.agent("n1")
     again = place.make_agent("n1")
@@ -87,11 +88,11 @@ async def test_the_same_agent_attaching_again_replaces_its_earlier_stream(place:
         ("eu:node/n1", changed(HELLO, protocol_min=7, protocol_max=9), Reason.VERSION_UNSUPPORTED),
         ("eu:node/n1", changed(HELLO, site="FR/FR-75/par1"), Reason.RESIDENCY_VIOLATION),
         ("eu:node/n1", changed(HELLO, incarnation=""), Reason.INVALID_FIELD),
-        ("eu:node/n1", Beat(seq=1), Reason.INVALID_FIELD),
+        ("eu:node/n1", Heartbeat(seq=1), Reason.INVALID_FIELD),
     ],
 )
 async def test_who_may_not_attach_is_told_why(
-    place: Any, identity: str, hello: Any, reason: Reason
+    place: Place, identity: str, hello: Any, reason: Reason
 ) -> None:
     await place.start()
     assert (await _attach(place, identity, hello)).reason is reason
@@ -114,7 +115,7 @@ async def test_who_may_not_attach_is_told_why(
     ],
 )
 async def test_a_message_that_breaks_the_form_ends_the_link_and_nothing_else(
-    place: Any, broken: Any
+    place: Place, broken: Any
 ) -> None:
     application = await place.start()
     problem = await _attach(place, "eu:node/n1", HELLO, broken)
@@ -123,7 +124,7 @@ async def test_a_message_that_breaks_the_form_ends_the_link_and_nothing_else(
     await place.agent("n1")
 
 
-async def test_a_region_dials_again_when_its_link_breaks(place: Any) -> None:
+async def test_a_region_dials_again_when_its_link_breaks(place: Place) -> None:
     await place.start()
     await place.attached()
     place.federation.cut("eu")
@@ -132,7 +133,7 @@ async def test_a_region_dials_again_when_its_link_breaks(place: Any) -> None:
     assert first.incarnation == second.incarnation
 
 
-async def test_a_region_that_is_refused_keeps_asking_and_serves_its_nodes(place: Any) -> None:
+async def test_a_region_that_is_refused_keeps_asking_and_serves_its_nodes(place: Place) -> None:
     place.federation.refuses_links = error(
         Reason.SESSION_TAKEN, "Another process is attached as eu."
     )
@@ -144,7 +145,7 @@ async def test_a_region_that_is_refused_keeps_asking_and_serves_its_nodes(place:
     assert agent.is_attached
 
 
-async def test_a_banned_node_is_cut_at_once(place: Any) -> None:
+async def test_a_banned_node_is_cut_at_once(place: Place) -> None:
     application = await place.start()
     agent = await place.agent("n1")
     application.bans.ban(ids=[str(place.pki.spiffe_id("eu:node/n1"))])

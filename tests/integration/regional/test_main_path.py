@@ -5,17 +5,19 @@ from typing import Any
 
 from intertie.metering.log.checkpoint import Checkpoint
 from intertie.metering.log.note import Note
+from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.testing.waiting import eventually
+from tests.support.regional_harness import Place
 
 
-def _records(place: Any) -> list[dict[str, Any]]:
+def _records(place: Place) -> list[dict[str, Any]]:
     entries = place.witness.mirror.get(place.origin, [])
     return [json.loads(entry) for entry in entries[: place.witness.size(place.origin)]]
 
 
 async def test_an_assignment_runs_to_its_end_with_cosigned_complete_usage(
-    place: Any, spec: Any
+    place: Place, spec: TaskSpec
 ) -> None:
     application = await place.start()
     agent = await place.agent()

@@ -16,13 +16,14 @@ from intertie.model.states import Outcome
 from intertie.testing.waiting import eventually
 from intertie.transport.failure import error_from_rpc
 from intertie.wire.tasks import spec_to_pb
+from tests.support.regional_harness import Place
 
 
 def _request_id(n: int = 1) -> str:
     return str(uuid.UUID(int=n))
 
 
-def _pool(place: Any, identity: str = "eu:operator/o1") -> PoolServiceStub:
+def _pool(place: Place, identity: str = "eu:operator/o1") -> PoolServiceStub:
     channels = place.identity_channels(identity)
     return PoolServiceStub(channels.get(place.address, place.server_name))
 
@@ -41,13 +42,17 @@ def _native(spec: TaskSpec, n: int = 1) -> pb.CreateNativeTaskRequest:
     "identity",
     ["eu:node/n1", "admin/root", "project/vision/ann", "billing/b1"],
 )
-async def test_only_the_operator_of_the_region_may_see_the_pool(place: Any, identity: str) -> None:
+async def test_only_the_operator_of_the_region_may_see_the_pool(
+    place: Place, identity: str
+) -> None:
     await place.start()
     refusal = await _refused(_pool(place, identity).ListNodes(pb.ListNodesRequest()))
     assert refusal.reason is Reason.PERMISSION_DENIED
 
 
-async def test_nodes_are_listed_page_by_page_with_what_is_free(place: Any, spec: Any) -> None:
+async def test_nodes_are_listed_page_by_page_with_what_is_free(
+    place: Place, spec: TaskSpec
+) -> None:
     await place.start()
     for node in ("n1", "n2", "n3"):
         await place.agent(node)
@@ -67,7 +72,7 @@ async def test_nodes_are_listed_page_by_page_with_what_is_free(place: Any, spec:
     assert missing.reason is Reason.NOT_FOUND
 
 
-async def test_an_altered_page_token_is_refused(place: Any) -> None:
+async def test_an_altered_page_token_is_refused(place: Place) -> None:
     await place.start()
     for node in ("n1", "n2"):
         await place.agent(node)
@@ -80,7 +85,9 @@ async def test_an_altered_page_token_is_refused(place: Any) -> None:
     assert other.reason is Reason.TOKEN_INVALID
 
 
-async def test_a_native_task_runs_once_however_often_it_is_asked_for(place: Any, spec: Any) -> None:
+async def test_a_native_task_runs_once_however_often_it_is_asked_for(
+    place: Place, spec: TaskSpec
+) -> None:
     await place.start()
     agent = await place.agent()
     pool = _pool(place)
@@ -102,7 +109,7 @@ async def test_a_native_task_runs_once_however_often_it_is_asked_for(place: Any,
     assert replay.outcome == states_pb2.OUTCOME_SUCCEEDED
 
 
-async def test_a_native_task_without_its_files_is_refused(place: Any) -> None:
+async def test_a_native_task_without_its_files_is_refused(place: Place) -> None:
     await place.start()
     spec = TaskSpec(
         run=RunSpec(command=("x",), files=(FileRef(path="a.py", sha256="ab" * 32, size=3),))
@@ -113,7 +120,7 @@ async def test_a_native_task_without_its_files_is_refused(place: Any) -> None:
 
 
 async def test_runs_are_listed_newest_first_over_live_and_closed_ones(
-    place: Any, spec: Any
+    place: Place, spec: TaskSpec
 ) -> None:
     await place.start()
     agent = await place.agent()
@@ -138,7 +145,7 @@ async def test_runs_are_listed_newest_first_over_live_and_closed_ones(
     assert await listed() == list(reversed(tasks))
 
 
-async def test_an_evicted_guest_ends_evicted(place: Any, spec: Any) -> None:
+async def test_an_evicted_guest_ends_evicted(place: Place, spec: TaskSpec) -> None:
     await place.start()
     agent = await place.agent()
     await place.attached()
@@ -163,14 +170,14 @@ async def test_an_evicted_guest_ends_evicted(place: Any, spec: Any) -> None:
         pb.EvictRunRequest(reason="", request_id=_request_id()),
     ],
 )
-async def test_a_bad_request_names_its_field(place: Any, request_: Any) -> None:
+async def test_a_bad_request_names_its_field(place: Place, request_: Any) -> None:
     await place.start()
     refusal = await _refused(_pool(place).EvictRun(request_))
     assert refusal.reason is Reason.INVALID_FIELD
     assert refusal.fields
 
 
-async def test_usage_is_corrected_by_new_records(place: Any, spec: Any) -> None:
+async def test_usage_is_corrected_by_new_records(place: Place, spec: TaskSpec) -> None:
     await place.start()
     agent = await place.agent()
     await place.attached()

@@ -12,12 +12,14 @@ from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.errors import Reason
 from intertie.model.agentlink import AgentBytes, AgentRead
 from intertie.model.link import ReadBytes
+from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome
 from intertie.model.task import StoredFile
 from intertie.store.blobs import BlobStore
 from intertie.testing.waiting import eventually
 from intertie.transport.failure import error_from_rpc
 from intertie.values import changed
+from tests.support.regional_harness import Place
 
 
 def _question(task: str, **changes: Any) -> ReadBytes:
@@ -36,7 +38,7 @@ def _question(task: str, **changes: Any) -> ReadBytes:
     return ReadBytes(**fields)
 
 
-async def _running(place: Any, spec: Any, *, started: bool = False) -> tuple[Any, str]:
+async def _running(place: Place, spec: TaskSpec, *, started: bool = False) -> tuple[Any, str]:
     if not started:
         await place.start()
     agent = await place.agent()
@@ -46,12 +48,12 @@ async def _running(place: Any, spec: Any, *, started: bool = False) -> tuple[Any
     return agent, task
 
 
-async def _kept(place: Any, data: bytes) -> str:
+async def _kept(place: Place, data: bytes) -> str:
     """Bytes in the region's blob root, as the agent uploads them."""
     return await BlobStore(str(place.state / "blobs")).put(data)
 
 
-async def test_the_log_of_a_live_run_is_read_from_its_node(place: Any, spec: Any) -> None:
+async def test_the_log_of_a_live_run_is_read_from_its_node(place: Place, spec: TaskSpec) -> None:
     agent, task = await _running(place, spec)
     agent.logs["stdout"] = b"hello world"
     chunk = await place.federation.read("eu", _question(task, offset=6))
@@ -59,7 +61,7 @@ async def test_the_log_of_a_live_run_is_read_from_its_node(place: Any, spec: Any
 
 
 async def test_logs_and_outputs_of_an_ended_run_are_read_from_the_region(
-    place: Any, spec: Any
+    place: Place, spec: TaskSpec
 ) -> None:
     agent, task = await _running(place, spec)
     log, output = await _kept(place, b"tail of the log"), await _kept(place, b"result")
@@ -91,7 +93,7 @@ async def test_logs_and_outputs_of_an_ended_run_are_read_from_the_region(
     assert (chunk.data, chunk.final) == (b"result", True)
 
 
-async def test_what_cannot_be_read_is_told_with_its_reason(place: Any, spec: Any) -> None:
+async def test_what_cannot_be_read_is_told_with_its_reason(place: Place, spec: TaskSpec) -> None:
     agent, task = await _running(place, spec)
     read = place.federation.read
     assert (await read("eu", _question(task, run=9))).error == Reason.NOT_FOUND
@@ -100,11 +102,11 @@ async def test_what_cannot_be_read_is_told_with_its_reason(place: Any, spec: Any
     assert (await read("eu", _question(task, limit=0))).error == Reason.INVALID_FIELD
     assert (await read("eu", _question("nonsense"))).error == Reason.INVALID_FIELD
     await agent.stop()
-    assert (await read("eu", _question(task))).error == Reason.NODE_OUT_OF_TOUCH
+    assert (await read("eu", _question(task))).error == Reason.NODE_UNREACHABLE
 
 
 async def test_a_run_that_ends_while_its_node_is_asked_is_read_from_the_region(
-    place: Any, spec: Any
+    place: Place, spec: TaskSpec
 ) -> None:
     region = await place.start()
     agent, task = await _running(place, spec, started=True)
@@ -125,7 +127,7 @@ async def test_a_run_that_ends_while_its_node_is_asked_is_read_from_the_region(
 
 
 async def test_a_run_that_its_node_has_not_heard_of_yet_has_no_log_yet(
-    place: Any, spec: Any
+    place: Place, spec: TaskSpec
 ) -> None:
     region = await place.start()
     agent = await place.agent()
@@ -151,7 +153,7 @@ async def test_a_run_that_its_node_has_not_heard_of_yet_has_no_log_yet(
     assert (chunk.data, chunk.final, chunk.error) == (b"", False, "")
 
 
-async def test_a_run_that_waits_has_no_log_yet(place: Any, spec: Any) -> None:
+async def test_a_run_that_waits_has_no_log_yet(place: Place, spec: TaskSpec) -> None:
     await place.start()
     await place.attached()
     task = place.federation.assign("eu", spec).task
@@ -163,7 +165,7 @@ async def test_a_run_that_waits_has_no_log_yet(place: Any, spec: Any) -> None:
 # --- blobs ---------------------------------------------------------------------------------------
 
 
-def _blobs(place: Any, identity: str) -> BlobServiceStub:
+def _blobs(place: Place, identity: str) -> BlobServiceStub:
     channels = place.identity_channels(identity)
     return BlobServiceStub(channels.get(place.address, place.server_name))
 
@@ -173,7 +175,7 @@ async def _read(stub: BlobServiceStub, sha256: str) -> bytes:
     return b"".join([chunk.data async for chunk in call])
 
 
-async def test_a_node_reads_what_only_the_federation_has(place: Any) -> None:
+async def test_a_node_reads_what_only_the_federation_has(place: Place) -> None:
     await place.start()
     data = b"weights" * 100_000
     sha256 = await place.federation_blobs.put(data)
@@ -183,7 +185,7 @@ async def test_a_node_reads_what_only_the_federation_has(place: Any) -> None:
     assert stat.exists
 
 
-async def test_a_blob_that_nobody_has_is_not_found(place: Any) -> None:
+async def test_a_blob_that_nobody_has_is_not_found(place: Place) -> None:
     await place.start()
     stub = _blobs(place, "eu:node/n1")
     with pytest.raises(grpc.aio.AioRpcError) as failure:
@@ -192,7 +194,7 @@ async def test_a_blob_that_nobody_has_is_not_found(place: Any) -> None:
 
 
 async def test_a_node_reads_what_only_a_peer_has_also_while_no_federation_answers(
-    place: Any, tmp_path: Path
+    place: Place, tmp_path: Path
 ) -> None:
     lost = tmp_path / "lost-region"
     data = b"state of step 7" * 100_000
@@ -210,7 +212,7 @@ async def test_a_node_reads_what_only_a_peer_has_also_while_no_federation_answer
     assert not (tmp_path / "no-such-root").exists(), "what is another's is only read"
 
 
-async def test_a_damaged_blob_of_a_peer_is_not_handed_on(place: Any, tmp_path: Path) -> None:
+async def test_a_damaged_blob_of_a_peer_is_not_handed_on(place: Place, tmp_path: Path) -> None:
     sha256 = await BlobStore(str(tmp_path / "peer")).put(b"state")
     kept = tmp_path / "peer" / sha256[:2] / sha256
     kept.chmod(0o600)
@@ -222,7 +224,7 @@ async def test_a_damaged_blob_of_a_peer_is_not_handed_on(place: Any, tmp_path: P
     assert error_from_rpc(failure.value).reason is Reason.DIGEST_MISMATCH
 
 
-async def test_a_node_uploads_to_its_region_and_a_project_may_not(place: Any) -> None:
+async def test_a_node_uploads_to_its_region_and_a_project_may_not(place: Place) -> None:
     await place.start()
     data = b"checkpoint"
     sha256 = hashlib.sha256(data).hexdigest()

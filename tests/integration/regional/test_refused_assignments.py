@@ -10,11 +10,12 @@ import pytest
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.grant import parse_grant, sign_grants
 from intertie.model.link import Assign
-from intertie.model.spec import Residency, Tolerance
+from intertie.model.spec import Residency, TaskSpec, Tolerance
 from intertie.model.token import Epoch
 from intertie.testing.waiting import eventually
 from intertie.values import changed
 from intertie.wire.canonical import decode_spec, encode_spec
+from tests.support.regional_harness import Place
 
 
 def _resigned(assign: Assign, signer: StatementSigner, **changes: Any) -> Assign:
@@ -66,7 +67,9 @@ CASES: dict[str, Callable[[Assign, StatementSigner], Assign]] = {
 
 
 @pytest.mark.parametrize("case", sorted(CASES))
-async def test_a_grant_that_does_not_hold_is_refused(place: Any, spec: Any, case: str) -> None:
+async def test_a_grant_that_does_not_hold_is_refused(
+    place: Place, spec: TaskSpec, case: str
+) -> None:
     await place.start()
     agent = await place.agent()
     await place.attached()
@@ -79,7 +82,7 @@ async def test_a_grant_that_does_not_hold_is_refused(place: Any, spec: Any, case
     assert agent.runs == {}
 
 
-async def test_a_grant_of_another_task_is_refused(place: Any, spec: Any) -> None:
+async def test_a_grant_of_another_task_is_refused(place: Place, spec: TaskSpec) -> None:
     await place.start()
     await place.attached()
     other = place.federation.new_task()
@@ -89,7 +92,9 @@ async def test_a_grant_of_another_task_is_refused(place: Any, spec: Any) -> None
 
 
 @pytest.mark.parametrize("spoil", [lambda b: b[:-1], lambda b: b + b" ", lambda b: b"{}"])
-async def test_a_spec_that_is_not_canonical_is_refused(place: Any, spec: Any, spoil: Any) -> None:
+async def test_a_spec_that_is_not_canonical_is_refused(
+    place: Place, spec: TaskSpec, spoil: Any
+) -> None:
     await place.start()
     await place.attached()
     task = place.federation.assign(
@@ -99,7 +104,9 @@ async def test_a_spec_that_is_not_canonical_is_refused(place: Any, spec: Any, sp
     assert place.federation.ack(task).accepted is False
 
 
-async def test_a_spec_that_no_federation_may_accept_is_refused(place: Any, spec: Any) -> None:
+async def test_a_spec_that_no_federation_may_accept_is_refused(
+    place: Place, spec: TaskSpec
+) -> None:
     await place.start()
     await place.attached()
     bad = encode_spec(changed(spec, tolerance=Tolerance(max_attempts=-4)))
@@ -113,7 +120,7 @@ async def test_a_spec_that_no_federation_may_accept_is_refused(place: Any, spec:
     assert place.federation.ack(task).reason == "INVALID_FIELD"
 
 
-async def test_residency_is_checked_by_the_region_itself(place: Any, spec: Any) -> None:
+async def test_residency_is_checked_by_the_region_itself(place: Place, spec: TaskSpec) -> None:
     await place.start()
     await place.attached()
     bound = changed(spec, residency=Residency(within=("FR",)))
@@ -123,7 +130,9 @@ async def test_residency_is_checked_by_the_region_itself(place: Any, spec: Any) 
     assert (ack.accepted, ack.reason) == (False, "RESIDENCY_VIOLATION")
 
 
-async def test_an_older_epoch_is_refused_and_the_newer_goes_on(place: Any, spec: Any) -> None:
+async def test_an_older_epoch_is_refused_and_the_newer_goes_on(
+    place: Place, spec: TaskSpec
+) -> None:
     await place.start()
     agent = await place.agent()
     await place.attached()

@@ -7,11 +7,13 @@ import pytest
 
 from intertie.clock import SystemClock
 from intertie.errors import IntertieError, Reason
+from intertie.model.spec import TaskSpec
 from intertie.pki.bans import Bans
 from intertie.store.enrollment.session import Session, remember_incarnation
 from intertie.store.etcd.model.memory import MemoryEtcd
 from intertie.store.etcd.port import Write
 from intertie.testing.waiting import consistently, eventually
+from tests.support.regional_harness import Place
 
 
 def _session(
@@ -79,14 +81,14 @@ async def test_only_the_last_incarnations_are_remembered(tmp_path: Path) -> None
     assert len(earlier) <= 9
 
 
-async def test_two_schedulers_cannot_use_one_state_directory(place: Any) -> None:
+async def test_two_schedulers_cannot_use_one_state_directory(place: Place) -> None:
     await place.start()
     with pytest.raises(IntertieError) as refusal:
         await place.start()
     assert refusal.value.reason is Reason.STATE_DIR_IN_USE
 
 
-async def test_a_port_that_is_taken_is_named(place: Any) -> None:
+async def test_a_port_that_is_taken_is_named(place: Place) -> None:
     application = await place.start()
     place.overrides |= {"listen": application.address, "state_dir": str(place.path / "other")}
     with pytest.raises(IntertieError) as refusal:
@@ -94,7 +96,7 @@ async def test_a_port_that_is_taken_is_named(place: Any) -> None:
     assert refusal.value.reason is Reason.PORT_IN_USE
 
 
-async def test_a_lost_log_key_is_not_replaced_in_silence(place: Any, spec: Any) -> None:
+async def test_a_lost_log_key_is_not_replaced_in_silence(place: Place, spec: TaskSpec) -> None:
     application = await place.start()
     agent = await place.agent()
     await place.attached()

@@ -4,18 +4,22 @@ from typing import Any
 
 from intertie.api.federation.v1.status_service_pb2 import GetStatusRequest
 from intertie.api.federation.v1.status_service_pb2_grpc import StatusServiceStub
+from intertie.model.spec import TaskSpec
 from intertie.store.backup.archive import RESTORED
 from intertie.testing.waiting import eventually
 from intertie.wire.status import STATUS
+from tests.support.regional_harness import Place
 
 
-async def conditions(place: Any) -> dict[tuple[str, str], Any]:
+async def conditions(place: Place) -> dict[tuple[str, str], Any]:
     channel = place.identity_channels("eu:operator/o1").get(place.address, place.server_name)
     answer = await StatusServiceStub(channel).GetStatus(GetStatusRequest())
     return {(c.subject, c.name): c for c in STATUS.from_pb(answer).conditions}
 
 
-async def test_a_scheduler_tells_its_way_up_its_log_and_its_nodes(place: Any, spec: Any) -> None:
+async def test_a_scheduler_tells_its_way_up_its_log_and_its_nodes(
+    place: Place, spec: TaskSpec
+) -> None:
     await place.start()
     agent = await place.agent()
     await place.attached()
@@ -36,7 +40,7 @@ async def test_a_scheduler_tells_its_way_up_its_log_and_its_nodes(place: Any, sp
 
 
 async def test_what_waits_for_a_cosignature_and_a_node_that_is_away_do_not_hold(
-    place: Any, spec: Any
+    place: Place, spec: TaskSpec
 ) -> None:
     place.witness.is_away = True
     await place.start()
@@ -51,7 +55,9 @@ async def test_what_waits_for_a_cosignature_and_a_node_that_is_away_do_not_hold(
     await eventually(is_told, what="the node is told to be away")
 
 
-async def test_a_restored_region_says_so_until_it_knows_what_became_of_its_runs(place: Any) -> None:
+async def test_a_restored_region_says_so_until_it_knows_what_became_of_its_runs(
+    place: Place,
+) -> None:
     place.state.mkdir()
     (place.state / RESTORED).touch()
     place.witness.is_away = True

@@ -8,7 +8,7 @@ import pytest
 
 from intertie.clock import SystemClock
 from intertie.model.manifest import Manifest, encode_manifest
-from intertie.model.spec import FileRef
+from intertie.model.spec import FileRef, TaskSpec
 from intertie.ports import Now
 from intertie.store.blobs import BlobStore
 from intertie.store.codec import decoder
@@ -17,6 +17,7 @@ from regional.adapters.sweeping.blobs import BlobNeeds
 from regional.adapters.sweeping.runs import RunRetention
 from regional.domain.core import DONE, RUN, SHARD
 from regional.domain.runs.run import RegionRun
+from tests.support.regional_harness import Place
 
 DAY_MS = 24 * 3_600_000
 decode = decoder(RegionRun)
@@ -38,7 +39,7 @@ async def rows(region: Any, kind: str) -> list[RegionRun]:
 
 
 @pytest.fixture
-async def closed(place: Any, spec: Any) -> Any:
+async def closed(place: Place, spec: TaskSpec) -> Any:
     """A region with one closed run and one that runs."""
     region = await place.start()
     agent = await place.agent()
@@ -68,7 +69,7 @@ async def test_a_run_is_forgotten_after_its_time_and_a_live_one_never(closed: An
 
 
 async def test_blobs_go_when_no_run_needs_them_any_longer(
-    place: Any, spec: Any, tmp_path: Path
+    place: Place, spec: TaskSpec, tmp_path: Path
 ) -> None:
     blobs = BlobStore(str(tmp_path / "region-blobs"))
     hour_ago_ms = SystemClock().now().utc_ms - 3_600_000

@@ -12,6 +12,7 @@ import pytest
 
 from intertie.testing.postgres.server import postgres_programs, running_postgres
 from intertie.testing.waiting import eventually
+from tests.support.replicas_harness import Replicas
 
 pytestmark = [
     pytest.mark.timeout(240),
@@ -32,7 +33,7 @@ class Hosts:
         return f"postgresql://intertie@{hosts}/postgres"
 
 
-async def start(replicas: Any) -> str:
+async def start(replicas: Replicas) -> str:
     """Two replicas; the name of the owner."""
     for name in ("r1", "r2"):
         await replicas.spawn(name)
@@ -44,12 +45,12 @@ async def more(load: Any, count: int, what: str) -> None:
     await eventually(lambda: len(load.acked) >= wanted, what=what)
 
 
-async def test_a_federation_goes_on_at_the_standby_of_its_database(replicas: Any) -> None:
+async def test_a_federation_goes_on_at_the_standby_of_its_database(replicas: Replicas) -> None:
     with (
         running_postgres() as primary,
-        tempfile.TemporaryDirectory(prefix="intertie-postgres-") as folder,
+        tempfile.TemporaryDirectory(prefix="intertie-postgres-") as directory,
     ):
-        standby = primary.make_standby(Path(folder))
+        standby = primary.make_standby(Path(directory))
         try:
             replicas.postgres = Hosts((standby.port, primary.port))
             await start(replicas)
@@ -68,7 +69,7 @@ async def test_a_federation_goes_on_at_the_standby_of_its_database(replicas: Any
 
 
 async def test_a_federation_without_a_connection_left_acks_nothing_until_there_is_one(
-    replicas: Any,
+    replicas: Replicas,
 ) -> None:
     settings = [f"max_connections = {MOST}", "superuser_reserved_connections = 0"]
     with running_postgres(settings=settings) as server:

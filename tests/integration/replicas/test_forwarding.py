@@ -24,6 +24,7 @@ from intertie.model.states import Outcome
 from intertie.testing.waiting import eventually
 from intertie.transport.failure import error_from_rpc
 from intertie.transport.methods import METHODS
+from tests.support.replicas_harness import Replicas
 
 PARENT = "projects/demo"
 
@@ -43,7 +44,9 @@ async def test_every_service_of_a_replica_is_passed_on() -> None:
     assert passed == ours
 
 
-async def test_a_replica_that_stands_by_takes_every_kind_of_call(both: Any) -> None:
+async def test_a_replica_that_stands_by_takes_every_kind_of_call(
+    both: tuple[Replicas, str, str],
+) -> None:
     replicas, owner, other = both
     there, here = replicas.tasks(owner), replicas.tasks(other)
     task = await here.CreateTask(replicas.create(1))
@@ -63,7 +66,9 @@ async def test_a_replica_that_stands_by_takes_every_kind_of_call(both: Any) -> N
     assert b"".join(read) == data
 
 
-async def test_who_calls_is_told_to_the_owner_and_has_no_other_rights_there(both: Any) -> None:
+async def test_who_calls_is_told_to_the_owner_and_has_no_other_rights_there(
+    both: tuple[Replicas, str, str],
+) -> None:
     replicas, _, other = both
     task = await replicas.tasks(other).CreateTask(replicas.create(11))
     who = EnrollmentServiceStub(replicas.channel(replicas.address(other)))
@@ -85,7 +90,9 @@ async def test_who_calls_is_told_to_the_owner_and_has_no_other_rights_there(both
     assert wrong.reason is Reason.PERMISSION_DENIED
 
 
-async def test_what_either_replica_refuses_is_in_one_audit_log(both: Any) -> None:
+async def test_what_either_replica_refuses_is_in_one_audit_log(
+    both: tuple[Replicas, str, str],
+) -> None:
     replicas, owner, other = both
     for name, caller in ((owner, "billing/here"), (other, "billing/there")):
         wrong = await refused(replicas.tasks(name, caller).CreateTask(replicas.create(21)))
@@ -100,7 +107,9 @@ async def test_what_either_replica_refuses_is_in_one_audit_log(both: Any) -> Non
     await eventually(both_told, what="both refusals")
 
 
-async def test_page_and_watch_tokens_of_one_replica_hold_at_the_other(both: Any) -> None:
+async def test_page_and_watch_tokens_of_one_replica_hold_at_the_other(
+    both: tuple[Replicas, str, str],
+) -> None:
     replicas, owner, other = both
     there, here = replicas.tasks(owner), replicas.tasks(other)
     names = {(await here.CreateTask(replicas.create(n))).name for n in range(21, 26)}
@@ -129,7 +138,9 @@ async def test_page_and_watch_tokens_of_one_replica_hold_at_the_other(both: Any)
     resumed.cancel()
 
 
-async def test_a_region_linked_through_a_replica_that_stands_by_gets_work(both: Any) -> None:
+async def test_a_region_linked_through_a_replica_that_stands_by_gets_work(
+    both: tuple[Replicas, str, str],
+) -> None:
     replicas, _, other = both
     region = replicas.region(replicas.address(other))
     await region.attach()
@@ -145,7 +156,7 @@ async def test_a_region_linked_through_a_replica_that_stands_by_gets_work(both: 
 
 
 async def test_bytes_of_a_restricted_task_go_by_no_replica_that_may_not_have_them(
-    both: Any,
+    both: tuple[Replicas, str, str],
 ) -> None:
     """One of the two is in France, and both count, whichever leads and whichever is called."""
     replicas, owner, other = both

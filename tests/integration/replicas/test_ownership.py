@@ -10,7 +10,7 @@ from federation.domain.recovery import election as module
 from federation.domain.recovery.election import KEY, Event, Look, Ready, Seek
 from intertie.store.etcd.model.memory import MemoryEtcd
 from intertie.testing.clock import FakeClock
-from intertie.testing.waiting import PATIENCE_S, consistently, eventually
+from intertie.testing.waiting import WAIT_TIMEOUT_S, consistently, eventually
 
 TTL_S = 5
 
@@ -63,7 +63,7 @@ async def test_an_owner_that_lets_go_is_followed_at_once(made: dict[str, Ownersh
     second = asyncio.ensure_future(has_won(made["r2"]))
     await eventually(lambda: made["r2"].election.owner == "r1:7443")
     await made["r1"].release()
-    await asyncio.wait_for(second, PATIENCE_S)
+    await asyncio.wait_for(second, WAIT_TIMEOUT_S)
     await eventually(lambda: made["r2"].election.owner == "")
 
 
@@ -79,12 +79,12 @@ async def test_a_key_that_was_lost_is_taken_by_another_and_the_first_hears_of_it
     second = asyncio.ensure_future(has_won(made["r2"]))
     etcd.away = False
     await asyncio.wait_for(
-        asyncio.wait([second, lost], return_when=asyncio.FIRST_COMPLETED), PATIENCE_S
+        asyncio.wait([second, lost], return_when=asyncio.FIRST_COMPLETED), WAIT_TIMEOUT_S
     )
     holder = await etcd.get(KEY)
     assert holder is not None
     if second.done():
-        await asyncio.wait_for(lost, PATIENCE_S)
+        await asyncio.wait_for(lost, WAIT_TIMEOUT_S)
     second.cancel()
     lost.cancel()
 

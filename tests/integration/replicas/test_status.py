@@ -10,9 +10,10 @@ from intertie.model.condition import Condition
 from intertie.pki.ca_files import write_authority
 from intertie.testing.waiting import eventually
 from intertie.wire.status import STATUS
+from tests.support.replicas_harness import Replicas
 
 
-async def conditions(replicas: Any, name: str) -> Mapping[str, Condition]:
+async def conditions(replicas: Replicas, name: str) -> Mapping[str, Condition]:
     """Of the replica itself, as a call at this one tells them."""
     stub: Any = StatusServiceStub(replicas.channel(replicas.address(name), "admin/root"))
     status = STATUS.from_pb(await stub.GetStatus(GetStatusRequest(), timeout=10))
@@ -20,7 +21,7 @@ async def conditions(replicas: Any, name: str) -> Mapping[str, Condition]:
 
 
 async def test_a_status_tells_of_all_replicas_their_shards_and_what_they_stand_on(
-    replicas: Any, pair: tuple[str, str]
+    replicas: Replicas, pair: tuple[str, str]
 ) -> None:
     owner, other = pair
     found = await conditions(replicas, other)
@@ -44,7 +45,7 @@ async def test_a_status_tells_of_all_replicas_their_shards_and_what_they_stand_o
 
 
 async def test_a_status_names_the_member_of_etcd_that_does_not_answer(
-    replicas: Any, pair: tuple[str, str]
+    replicas: Replicas, pair: tuple[str, str]
 ) -> None:
     owner, _ = pair
     (node,) = replicas.etcd.nodes
@@ -58,7 +59,7 @@ async def test_a_status_names_the_member_of_etcd_that_does_not_answer(
 
 
 async def test_who_follows_a_frozen_owner_serves_although_its_port_for_joining_is_taken(
-    replicas: Any,
+    replicas: Replicas,
 ) -> None:
     write_authority(replicas.root / "ca", replicas.pki.root)
     listen = f"127.0.0.1:{replicas.free_port()}"

@@ -1,13 +1,13 @@
 """Replicas whose way to the database is cut: that of the owner alone, or that of all."""
 
 from collections.abc import AsyncIterator
-from typing import Any
 
 import pytest
 
 from intertie.testing.cut_proxy import CutProxy
 from intertie.testing.postgres.server import PostgresServer
 from intertie.testing.waiting import eventually
+from tests.support.replicas_harness import Replicas
 
 
 class Behind:
@@ -28,13 +28,13 @@ async def way(postgres: PostgresServer) -> AsyncIterator[CutProxy]:
     await proxy.cut()
 
 
-def _gave_up(replicas: Any, name: str) -> bool:
+def _gave_up(replicas: Replicas, name: str) -> bool:
     return "no owner any more" in replicas.log(name)
 
 
 @pytest.mark.parametrize("is_silent", [True, False], ids=["silent", "refused"])
 async def test_an_owner_that_the_database_does_not_answer_is_followed_by_one_that_it_answers(
-    replicas: Any, postgres: PostgresServer, way: CutProxy, is_silent: bool
+    replicas: Replicas, postgres: PostgresServer, way: CutProxy, is_silent: bool
 ) -> None:
     replicas.postgres = Behind(way)
     await replicas.spawn("r1")
@@ -55,7 +55,7 @@ async def test_an_owner_that_the_database_does_not_answer_is_followed_by_one_tha
 
 
 async def test_a_database_that_answers_nobody_for_a_while_is_served_again_when_it_is_back(
-    replicas: Any, way: CutProxy
+    replicas: Replicas, way: CutProxy
 ) -> None:
     replicas.postgres = Behind(way)
     await replicas.spawn("r1")

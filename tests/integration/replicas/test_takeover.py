@@ -2,7 +2,6 @@
 
 import asyncio
 import signal
-from typing import Any
 
 import pytest
 
@@ -11,6 +10,7 @@ from intertie.api.federation.v1.states_pb2 import TASK_STATE_SUCCEEDED
 from intertie.model.link import Assign
 from intertie.model.states import Outcome
 from intertie.testing.waiting import eventually
+from tests.support.replicas_harness import Replicas
 
 PARENT = "projects/demo"
 LEASE_S = 2.0
@@ -21,7 +21,7 @@ for a machine that is busy with other things."""
 
 @pytest.mark.alone
 async def test_a_killed_owner_is_followed_within_its_lease_and_loses_no_acked_task(
-    replicas: Any, pair: tuple[str, str]
+    replicas: Replicas, pair: tuple[str, str]
 ) -> None:
     owner, other = pair
     load = replicas.load()
@@ -39,7 +39,7 @@ async def test_a_killed_owner_is_followed_within_its_lease_and_loses_no_acked_ta
 
 @pytest.mark.alone
 async def test_an_owner_that_leaves_in_good_order_is_followed_at_once(
-    replicas: Any, pair: tuple[str, str]
+    replicas: Replicas, pair: tuple[str, str]
 ) -> None:
     owner, other = pair
     load = replicas.load()
@@ -57,7 +57,7 @@ async def test_an_owner_that_leaves_in_good_order_is_followed_at_once(
 
 
 async def test_an_owner_that_was_frozen_wakes_as_one_that_stands_by_and_acks_nothing(
-    replicas: Any, pair: tuple[str, str]
+    replicas: Replicas, pair: tuple[str, str]
 ) -> None:
     owner, other = pair
     there = replicas.tasks(owner)
@@ -82,7 +82,7 @@ async def test_an_owner_that_was_frozen_wakes_as_one_that_stands_by_and_acks_not
 
 
 async def test_a_region_finds_its_runs_known_at_the_next_owner(
-    replicas: Any, pair: tuple[str, str]
+    replicas: Replicas, pair: tuple[str, str]
 ) -> None:
     owner, other = pair
     region = replicas.region(replicas.everywhere())
@@ -113,7 +113,7 @@ async def test_a_region_finds_its_runs_known_at_the_next_owner(
     assert len(epochs) == 1, "the run was given out again"
 
 
-async def test_loss_of_etcd_stops_no_submission(replicas: Any, pair: tuple[str, str]) -> None:
+async def test_loss_of_etcd_stops_no_submission(replicas: Replicas, pair: tuple[str, str]) -> None:
     owner, _ = pair
     there = replicas.tasks(owner)
     (node,) = replicas.etcd.nodes
@@ -128,7 +128,7 @@ async def test_loss_of_etcd_stops_no_submission(replicas: Any, pair: tuple[str, 
 
 
 async def test_replicas_that_share_a_database_keep_out_one_that_does_not(
-    replicas: Any, pair: tuple[str, str]
+    replicas: Replicas, pair: tuple[str, str]
 ) -> None:
     process = await asyncio.create_subprocess_exec(
         *replicas.command("r3", {"replicas.address": "", "etcd.endpoints": "[]"}),

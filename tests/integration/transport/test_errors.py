@@ -16,6 +16,7 @@ from intertie.transport.call import Context
 from intertie.transport.channel import ChannelOptions
 from intertie.transport.layers.bounds import Limits
 from intertie.transport.server import ServerOptions
+from tests.support.transport_harness import Bench
 
 Say = Callable[..., Awaitable[bytes]]
 
@@ -27,13 +28,13 @@ def raising(problem: BaseException) -> Callable[[bytes, Context], Awaitable[byte
     return say
 
 
-async def failure(bench: Any, call: Say, **arguments: Any) -> IntertieError:
+async def failure(bench: Bench, call: Say, **arguments: Any) -> IntertieError:
     with pytest.raises(IntertieError) as caught:
         await call(bench.channel(await bench.serve(**arguments)))
     return caught.value
 
 
-async def test_an_error_arrives_with_all_its_fields(bench: Any, call: Say) -> None:
+async def test_an_error_arrives_with_all_its_fields(bench: Bench, call: Say) -> None:
     sent = error(
         Reason.INVALID_FIELD,
         "resources.cpu: must be above 0.",
@@ -53,7 +54,9 @@ async def test_an_error_arrives_with_all_its_fields(bench: Any, call: Say) -> No
     assert type(told) is type(sent)
 
 
-async def test_an_unexpected_exception_tells_an_id_and_nothing_else(bench: Any, call: Say) -> None:
+async def test_an_unexpected_exception_tells_an_id_and_nothing_else(
+    bench: Bench, call: Say
+) -> None:
     bench.echo.say = raising(KeyError("the secret detail"))
     with capture_logs() as logs:
         told = await failure(bench, call)
@@ -72,7 +75,7 @@ async def test_an_unexpected_exception_tells_an_id_and_nothing_else(bench: Any, 
     ],
 )
 async def test_a_store_that_fails_asks_for_a_retry(
-    bench: Any, call: Say, problem: Exception, reason: Reason
+    bench: Bench, call: Say, problem: Exception, reason: Reason
 ) -> None:
     bench.echo.say = raising(problem)
     told = await failure(bench, call)
@@ -80,7 +83,7 @@ async def test_a_store_that_fails_asks_for_a_retry(
     assert "request_id" in told.remedy
 
 
-async def test_an_abort_of_the_handler_s_own_passes_through(bench: Any, call: Say) -> None:
+async def test_an_abort_of_the_handler_s_own_passes_through(bench: Bench, call: Say) -> None:
     async def say(_request: bytes, context: Context) -> bytes:
         await context.abort(grpc.StatusCode.NOT_FOUND, "nothing here")
 
@@ -91,7 +94,7 @@ async def test_an_abort_of_the_handler_s_own_passes_through(bench: Any, call: Sa
     await eventually(lambda: handled._value.get() == 1)
 
 
-async def test_a_call_without_a_deadline_gets_the_server_s(bench: Any) -> None:
+async def test_a_call_without_a_deadline_gets_the_server_s(bench: Bench) -> None:
     async def say(_request: bytes, _context: Context) -> bytes:
         await asyncio.Event().wait()
         return b""
@@ -111,7 +114,7 @@ async def test_a_call_without_a_deadline_gets_the_server_s(bench: Any) -> None:
     assert "the server's 0.05 s" in (caught.value.details() or "")
 
 
-async def test_a_client_sets_a_deadline_by_itself(bench: Any, call: Say) -> None:
+async def test_a_client_sets_a_deadline_by_itself(bench: Bench, call: Say) -> None:
     async def say(_request: bytes, _context: Context) -> bytes:
         await asyncio.Event().wait()
         return b""
@@ -125,7 +128,7 @@ async def test_a_client_sets_a_deadline_by_itself(bench: Any, call: Say) -> None
     await eventually(lambda: in_flight._value.get() == 0)
 
 
-async def test_too_many_calls_are_told_when_to_come_back(bench: Any, call: Say) -> None:
+async def test_too_many_calls_are_told_when_to_come_back(bench: Bench, call: Say) -> None:
     options = ServerOptions(limits=Limits(calls_per_s=0.1, burst=2))
     target = await bench.serve(options=options)
     ann, bob = bench.channel(target, "admin/ann"), bench.channel(target, "admin/bob")
@@ -138,7 +141,7 @@ async def test_too_many_calls_are_told_when_to_come_back(bench: Any, call: Say) 
     assert await call(bob)
 
 
-async def test_too_many_streams_are_refused_until_one_ends(bench: Any) -> None:
+async def test_too_many_streams_are_refused_until_one_ends(bench: Bench) -> None:
     options = ServerOptions(limits=Limits(streams=1))
     channel = bench.channel(await bench.serve(options=options))
     first = channel.stream_stream("/test.Echo/Chat")()
@@ -155,21 +158,21 @@ async def test_too_many_streams_are_refused_until_one_ends(bench: Any) -> None:
     assert await third.read() == b"three"
 
 
-async def test_a_message_over_the_limit_is_named(bench: Any, call: Say) -> None:
+async def test_a_message_over_the_limit_is_named(bench: Bench, call: Say) -> None:
     target = await bench.serve(options=ServerOptions(max_message_bytes=1000))
     with pytest.raises(IntertieError) as caught:
         await call(bench.channel(target), b"x" * 2000)
     assert caught.value.reason is Reason.TOO_LARGE
 
 
-async def test_an_unknown_method_is_a_matter_of_versions(bench: Any, call: Say) -> None:
+async def test_an_unknown_method_is_a_matter_of_versions(bench: Bench, call: Say) -> None:
     with pytest.raises(IntertieError) as caught:
         await call(bench.channel(await bench.serve()), method="FromTheFuture")
     assert caught.value.reason is Reason.VERSION_UNSUPPORTED
 
 
 async def test_authorization_comes_before_the_handler_sees_the_request(
-    bench: Any, call: Say
+    bench: Bench, call: Say
 ) -> None:
     seen: list[bytes] = []
 
@@ -185,7 +188,9 @@ async def test_authorization_comes_before_the_handler_sees_the_request(
     assert seen == []
 
 
-async def test_a_call_on_a_closed_connection_is_told_as_unreachable(bench: Any, call: Say) -> None:
+async def test_a_call_on_a_closed_connection_is_told_as_unreachable(
+    bench: Bench, call: Say
+) -> None:
     channel = bench.channel(await bench.serve())
     await call(channel)
     await channel.close()

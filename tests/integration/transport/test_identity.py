@@ -1,7 +1,6 @@
 """Every wrong certificate, against a real server and a real client; and that good ones work."""
 
 from collections.abc import Awaitable, Callable
-from typing import Any
 
 import pytest
 
@@ -13,6 +12,7 @@ from intertie.pki.load import write_identity
 from intertie.pki.profile import HOUR_MS, MINUTE_MS
 from intertie.testing.pki import FederationPki, Forgery, federation_pki
 from intertie.transport.credentials import anonymous_credentials
+from tests.support.transport_harness import Bench
 
 ADMIN = "spiffe://intertie.example/admin/ann"
 NODE = "spiffe://eu.intertie.example/node/n1"
@@ -28,12 +28,12 @@ async def reason_of(call: Awaitable[bytes]) -> tuple[Reason, str]:
 @pytest.mark.parametrize(
     "client", ["admin/ann", "project/genome/bob", "eu:scheduler", "eu:node/n1", "us:operator/olga"]
 )
-async def test_a_good_certificate_is_the_caller(bench: Any, call: Say, client: str) -> None:
+async def test_a_good_certificate_is_the_caller(bench: Bench, call: Say, client: str) -> None:
     channel = bench.channel(await bench.serve(), client)
     assert await call(channel) == f"hello {bench.pki.spiffe_id(client)}".encode()
 
 
-async def test_a_region_serves_under_its_own_name(bench: Any, call: Say) -> None:
+async def test_a_region_serves_under_its_own_name(bench: Bench, call: Say) -> None:
     target = await bench.serve("eu:scheduler", home_region="eu")
     name = "scheduler.eu.intertie.example"
     assert (await call(bench.channel(target, "eu:node/n1", name=name))).startswith(b"hello")
@@ -54,7 +54,7 @@ async def test_a_region_serves_under_its_own_name(bench: Any, call: Say) -> None
     ],
 )
 async def test_what_the_handshake_lets_through_the_check_refuses(
-    bench: Any, call: Say, forgery: Forgery, message: str
+    bench: Bench, call: Say, forgery: Forgery, message: str
 ) -> None:
     channel = bench.channel(await bench.serve(), bench.pki.forge(forgery))
     reason, text = await reason_of(call(channel))
@@ -73,7 +73,7 @@ async def test_what_the_handshake_lets_through_the_check_refuses(
     ],
 )
 async def test_a_leaf_outside_its_ca_s_name_constraint_fails_the_handshake(
-    bench: Any, call: Say, forgery: Forgery
+    bench: Bench, call: Say, forgery: Forgery
 ) -> None:
     path = bench.pki.forge(forgery, bench.pki.regions["eu"])
     reason, _ = await reason_of(call(bench.channel(await bench.serve(), path)))
@@ -89,14 +89,14 @@ async def test_a_leaf_outside_its_ca_s_name_constraint_fails_the_handshake(
     ids=["expired", "not yet valid"],
 )
 async def test_a_leaf_out_of_its_time_fails_the_handshake(
-    bench: Any, call: Say, forgery: Forgery
+    bench: Bench, call: Say, forgery: Forgery
 ) -> None:
     reason, _ = await reason_of(call(bench.channel(await bench.serve(), bench.pki.forge(forgery))))
     assert reason is Reason.UNREACHABLE
 
 
 async def test_a_client_of_another_root_fails_the_handshake(
-    bench: Any, call: Say, pki: FederationPki
+    bench: Bench, call: Say, pki: FederationPki
 ) -> None:
     other = federation_pki(pki.path / "other")
     stranger = other.directory("admin/ann")
@@ -105,7 +105,7 @@ async def test_a_client_of_another_root_fails_the_handshake(
     assert reason is Reason.UNREACHABLE
 
 
-async def test_a_client_without_a_certificate_fails_the_handshake(bench: Any, call: Say) -> None:
+async def test_a_client_without_a_certificate_fails_the_handshake(bench: Bench, call: Say) -> None:
     target = await bench.serve()
     trust = (bench.pki.directory("admin/x") / "trust.pem").read_bytes()
     channel = bench.channel(target, credentials=anonymous_credentials(trust))
@@ -113,7 +113,7 @@ async def test_a_client_without_a_certificate_fails_the_handshake(bench: Any, ca
     assert reason is Reason.UNREACHABLE
 
 
-async def test_a_joining_port_admits_the_unnamed_to_joining_only(bench: Any, call: Say) -> None:
+async def test_a_joining_port_admits_the_unnamed_to_joining_only(bench: Bench, call: Say) -> None:
     target = await bench.serve(anonymous=True)
     trust = (bench.pki.directory("admin/x") / "trust.pem").read_bytes()
     channel = bench.channel(target, credentials=anonymous_credentials(trust))
@@ -122,7 +122,7 @@ async def test_a_joining_port_admits_the_unnamed_to_joining_only(bench: Any, cal
     assert reason is Reason.UNAUTHENTICATED
 
 
-async def test_a_server_with_another_name_is_refused_by_the_client(bench: Any, call: Say) -> None:
+async def test_a_server_with_another_name_is_refused_by_the_client(bench: Bench, call: Say) -> None:
     target = await bench.serve("federation/r1")
     wrong = bench.channel(target, name="r2.federation.intertie.example")
     reason, text = await reason_of(call(wrong))
@@ -131,13 +131,13 @@ async def test_a_server_with_another_name_is_refused_by_the_client(bench: Any, c
     assert await call(bench.channel(target, name="r1.federation.intertie.example"))
 
 
-async def test_a_node_cannot_pose_as_a_server_of_the_federation(bench: Any, call: Say) -> None:
+async def test_a_node_cannot_pose_as_a_server_of_the_federation(bench: Bench, call: Say) -> None:
     target = await bench.serve("eu:node/n1")
     reason, _ = await reason_of(call(bench.channel(target)))
     assert reason is Reason.UNREACHABLE
 
 
-async def test_a_server_of_another_root_is_refused_by_the_client(bench: Any, call: Say) -> None:
+async def test_a_server_of_another_root_is_refused_by_the_client(bench: Bench, call: Say) -> None:
     other = create_root("intertie.example", SystemClock().now())
     server = Forgery(
         uris=("spiffe://intertie.example/federation/r1",), dns=("federation.intertie.example",)
@@ -148,20 +148,20 @@ async def test_a_server_of_another_root_is_refused_by_the_client(bench: Any, cal
 
 
 @pytest.mark.parametrize("minutes", [-9, 9])
-async def test_clocks_nine_minutes_apart_work(bench: Any, call: Say, minutes: int) -> None:
+async def test_clocks_nine_minutes_apart_work(bench: Bench, call: Say, minutes: int) -> None:
     target = await bench.serve(clock=SystemClock(offset_ms=minutes * MINUTE_MS))
     assert await call(bench.channel(target))
 
 
 @pytest.mark.parametrize("minutes", [-11, 11])
-async def test_clocks_eleven_minutes_apart_are_named(bench: Any, call: Say, minutes: int) -> None:
+async def test_clocks_eleven_minutes_apart_are_named(bench: Bench, call: Say, minutes: int) -> None:
     target = await bench.serve(clock=SystemClock(offset_ms=minutes * MINUTE_MS))
     reason, text = await reason_of(call(bench.channel(target)))
     assert reason is Reason.CLOCK_SKEW
     assert "11.0 minutes" in text
 
 
-async def test_a_clock_that_is_no_number_is_refused(bench: Any, call: Say) -> None:
+async def test_a_clock_that_is_no_number_is_refused(bench: Bench, call: Say) -> None:
     channel = bench.channel(await bench.serve())
     reason, _ = await reason_of(call(channel, metadata=(("intertie-utc-ms", "noon"),)))
     assert reason is Reason.INVALID_FIELD
@@ -177,7 +177,7 @@ async def test_a_clock_that_is_no_number_is_refused(bench: Any, call: Say) -> No
     ],
 )
 async def test_a_region_serves_under_the_hosts_that_the_root_allowed(
-    bench: Any, call: Say, allowed: tuple[str, ...], used: str, works: bool
+    bench: Bench, call: Say, allowed: tuple[str, ...], used: str, works: bool
 ) -> None:
     now, pki = SystemClock().now(), bench.pki
     authority = create_regional(pki.root, "eu", now, hosts=allowed)
@@ -195,7 +195,7 @@ async def test_a_region_serves_under_the_hosts_that_the_root_allowed(
         assert reason is Reason.UNREACHABLE
 
 
-async def test_only_a_replica_may_act_for_another(bench: Any, call: Say) -> None:
+async def test_only_a_replica_may_act_for_another(bench: Bench, call: Say) -> None:
     target = await bench.serve()
     wish = (("intertie-on-behalf-of", "spiffe://intertie.example/project/genome/bob"),)
     replica = bench.channel(target, "federation/r2")

@@ -12,6 +12,7 @@ import grpc.aio
 from intertie.testing.waiting import eventually, let_pass
 from intertie.transport.channel import ChannelOptions
 from intertie.transport.server import ServerOptions
+from tests.support.transport_harness import Bench
 
 CLIENT_MS = ChannelOptions().keepalive_ms
 ALLOWED_MS = ServerOptions().min_ping_interval_ms
@@ -21,7 +22,7 @@ PATIENT_MS = 20_000
 """For answers: they take as long as ever."""
 
 
-async def idle_stream(bench: Any, allowed_ms: int) -> Any:
+async def idle_stream(bench: Bench, allowed_ms: int) -> Any:
     """A stream that has passed one word; its client asks as often as it can."""
     server = ServerOptions(min_ping_interval_ms=allowed_ms, keepalive_timeout_ms=PATIENT_MS)
     client = ChannelOptions(keepalive_ms=LEAST_MS, keepalive_timeout_ms=PATIENT_MS)
@@ -32,14 +33,14 @@ async def idle_stream(bench: Any, allowed_ms: int) -> Any:
     return stream
 
 
-async def test_a_client_that_asks_as_often_as_ours_does_keeps_its_idle_stream(bench: Any) -> None:
+async def test_a_client_that_asks_as_often_as_ours_does_keeps_its_idle_stream(bench: Bench) -> None:
     stream = await idle_stream(bench, ALLOWED_MS * LEAST_MS // CLIENT_MS)
     await let_pass(6 * LEAST_MS / 1000, "six questions")
     await stream.write(b"after")
     assert await stream.read() == b"after"
 
 
-async def test_a_client_that_asks_too_often_loses_it(bench: Any) -> None:
+async def test_a_client_that_asks_too_often_loses_it(bench: Bench) -> None:
     """So the test above would see it."""
     stream = await idle_stream(bench, 3 * LEAST_MS)
     await eventually(stream.done, what="the end of the stream")

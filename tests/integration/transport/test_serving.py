@@ -19,12 +19,14 @@ from intertie.telemetry.metrics import CERTIFICATE_END, CERTIFICATE_ROTATIONS, C
 from intertie.testing.waiting import eventually
 from intertie.transport.call import Context
 from intertie.transport.channels import Channels
+from intertie.transport.server import ServerOptions
+from tests.support.transport_harness import Bench
 
 Say = Callable[..., Awaitable[bytes]]
 SERVER_NAME = "federation.intertie.example"
 
 
-async def test_a_taken_port_is_a_typed_error(bench: Any) -> None:
+async def test_a_taken_port_is_a_typed_error(bench: Bench) -> None:
     address = await bench.serve()
     second = bench.server(bench.pki.directory("federation/r2"))
     with pytest.raises(IntertieError) as caught:
@@ -34,7 +36,7 @@ async def test_a_taken_port_is_a_typed_error(bench: Any) -> None:
 
 
 @pytest.mark.parametrize("address", ["203.0.113.7:0", "127.0.0.1:notaport"])
-async def test_an_address_that_cannot_be_bound_is_named(bench: Any, address: str) -> None:
+async def test_an_address_that_cannot_be_bound_is_named(bench: Bench, address: str) -> None:
     server = bench.server(bench.pki.directory("federation/r1"))
     with pytest.raises(IntertieError) as caught:
         server.listen(address)
@@ -42,13 +44,13 @@ async def test_an_address_that_cannot_be_bound_is_named(bench: Any, address: str
     assert address in caught.value.message
 
 
-async def test_a_method_without_a_row_is_refused_when_added(bench: Any) -> None:
+async def test_a_method_without_a_row_is_refused_when_added(bench: Bench) -> None:
     server = bench.server(bench.pki.directory("federation/r1"))
     with pytest.raises(AssertionError, match=r"test\.New/Say"):
         server.add_registered_method_handlers("test.New", bench.echo.handlers())
 
 
-async def test_health_tells_each_service_and_the_whole(bench: Any) -> None:
+async def test_health_tells_each_service_and_the_whole(bench: Bench) -> None:
     stub = health_pb2_grpc.HealthStub(bench.channel(await bench.serve()))
     serving = health_pb2.HealthCheckResponse.SERVING
     for service in ("", "test.Echo"):
@@ -59,7 +61,7 @@ async def test_health_tells_each_service_and_the_whole(bench: Any) -> None:
     assert answer.status == health_pb2.HealthCheckResponse.NOT_SERVING
 
 
-async def test_reflection_lists_what_is_served(bench: Any) -> None:
+async def test_reflection_lists_what_is_served(bench: Bench) -> None:
     target = await bench.serve()
     credentials = bench.channel_credentials("admin/ann")
 
@@ -73,7 +75,7 @@ async def test_reflection_lists_what_is_served(bench: Any) -> None:
 
 
 async def test_a_server_rotates_its_certificate_without_dropping_a_call(
-    bench: Any, call: Say
+    bench: Bench, call: Say
 ) -> None:
     path: Path = bench.pki.directory("federation/r1")
     target = await bench.serve(path)
@@ -88,7 +90,7 @@ async def test_a_server_rotates_its_certificate_without_dropping_a_call(
     assert await stream.read() == b"after"
 
 
-async def test_new_connections_get_the_new_certificate(bench: Any, call: Say) -> None:
+async def test_new_connections_get_the_new_certificate(bench: Bench, call: Say) -> None:
     path: Path = bench.pki.directory("federation/r1")
     target = await bench.serve(path)
     name = "r2.federation.intertie.example"
@@ -98,7 +100,7 @@ async def test_new_connections_get_the_new_certificate(bench: Any, call: Say) ->
     assert await call(bench.channel(target, name=name))
 
 
-async def test_a_broken_rotation_keeps_the_old_certificate(bench: Any, call: Say) -> None:
+async def test_a_broken_rotation_keeps_the_old_certificate(bench: Bench, call: Say) -> None:
     path: Path = bench.pki.directory("federation/r1")
     target = await bench.serve(path)
     (path / "cert.pem").write_bytes(b"nonsense")
@@ -106,7 +108,7 @@ async def test_a_broken_rotation_keeps_the_old_certificate(bench: Any, call: Say
     assert bench.metrics.counter(CERTIFICATE_ROTATIONS, "failed")._value.get() >= 1
 
 
-async def test_channels_are_rebuilt_with_a_new_leaf_and_old_calls_may_end(bench: Any) -> None:
+async def test_channels_are_rebuilt_with_a_new_leaf_and_old_calls_may_end(bench: Bench) -> None:
     release = asyncio.Event()
 
     async def say(request: bytes, context: Context) -> bytes:
@@ -140,7 +142,7 @@ async def test_channels_are_rebuilt_with_a_new_leaf_and_old_calls_may_end(bench:
         await channels.close()
 
 
-async def test_a_stub_is_made_once_for_each_channel(bench: Any) -> None:
+async def test_a_stub_is_made_once_for_each_channel(bench: Bench) -> None:
     target = await bench.serve()
     path: Path = bench.pki.directory("admin/ann")
     identity = IdentityDirectory(path, bench.pki.trust_domain)
@@ -158,7 +160,7 @@ async def test_a_stub_is_made_once_for_each_channel(bench: Any) -> None:
         await channels.close()
 
 
-async def test_an_unusable_rotation_leaves_the_channels_as_they_are(bench: Any) -> None:
+async def test_an_unusable_rotation_leaves_the_channels_as_they_are(bench: Bench) -> None:
     path: Path = bench.pki.directory("admin/ann")
     channels = Channels(
         IdentityDirectory(path, bench.pki.trust_domain), SystemClock(), bench.metrics
@@ -171,7 +173,7 @@ async def test_an_unusable_rotation_leaves_the_channels_as_they_are(bench: Any) 
     await channels.close()
 
 
-async def test_a_graceful_stop_lets_open_calls_end(bench: Any, call: Say) -> None:
+async def test_a_graceful_stop_lets_open_calls_end(bench: Bench, call: Say) -> None:
     entered, release = asyncio.Event(), asyncio.Event()
 
     async def say(_request: bytes, _context: Context) -> bytes:
@@ -192,7 +194,7 @@ async def test_a_graceful_stop_lets_open_calls_end(bench: Any, call: Say) -> Non
     assert caught.value.reason is Reason.UNREACHABLE
 
 
-async def test_a_dead_server_is_unreachable_with_a_hint(bench: Any, call: Say) -> None:
+async def test_a_dead_server_is_unreachable_with_a_hint(bench: Bench, call: Say) -> None:
     target = await bench.serve()
     await bench.servers[0].stop(0)
     with pytest.raises(IntertieError, match="Check the address") as caught:
@@ -201,7 +203,7 @@ async def test_a_dead_server_is_unreachable_with_a_hint(bench: Any, call: Say) -
 
 
 async def test_an_old_connection_is_replaced_without_failing_calls(
-    bench: Any, call: Say, short_options: Any
+    bench: Bench, call: Say, short_options: ServerOptions
 ) -> None:
     channel = bench.channel(await bench.serve(options=short_options))
     peers: set[str] = set()

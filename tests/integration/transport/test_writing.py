@@ -1,7 +1,7 @@
 """A server that ends a call while its client writes: the client learns why."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
 import grpc
@@ -48,7 +48,7 @@ async def channel() -> AsyncIterator[grpc.aio.Channel]:
     await server.stop(None)
 
 
-async def _write_until_it_fails(call: Any) -> BaseException:
+async def _write_until_it_fails(call: Callable[..., Awaitable[bytes]]) -> BaseException:
     while True:
         try:
             await call.write(b"x")

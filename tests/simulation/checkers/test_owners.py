@@ -20,6 +20,6 @@ def test_who_was_refused_leaves_the_shards_to_others_for_a_while() -> None:
 
 
 def test_who_takes_its_own_shards_anew_is_refused_by_nobody_else() -> None:
-    first, anew = Owned(0, "taken", 0, 1, "fed-1/1"), Owned(500, "taken", 0, 2, "fed-1/1")
+    first, again = Owned(0, "taken", 0, 1, "fed-1/1"), Owned(500, "taken", 0, 2, "fed-1/1")
     refused = Owned(501, "refused to", 0, 1, "fed-1/1")
-    assert _found(first, anew, refused, Owned(510, "taken", 1, 2, "fed-1/1")) == []
+    assert _found(first, again, refused, Owned(510, "taken", 1, 2, "fed-1/1")) == []

@@ -17,8 +17,8 @@ def commit(seq: int, epoch: int = 1) -> Sequence[ShardCommit]:
     return [ShardCommit(0, epoch, seq, (Put("task", "t", body),), (Event("t", "demo", body),))]
 
 
-def events(folder: Path) -> list[object]:
-    return [event for _, held in read_commits(folder, lambda _: BODIES) for event in held.events]
+def events(directory: Path) -> list[object]:
+    return [event for _, held in read_commits(directory, lambda _: BODIES) for event in held.events]
 
 
 def test_a_commit_without_an_answer_holds_if_the_next_owner_found_its_events(
@@ -54,7 +54,7 @@ def test_an_owner_that_slept_after_its_commit_made_it_before_the_next_one_began(
     assert events(tmp_path) == ["v1", "v2"]
 
 
-def test_a_life_names_its_node_and_token_by_its_folder() -> None:
+def test_a_life_names_its_node_and_token_by_its_directory() -> None:
     id_ = "3f-01a2a7fe-05c7-733a-9335-5129b3a7cf54"
     life = Life(f"projects/demo/tasks/{id_}", 7, 1.5, 2.5, f"/dev/n1/runs/{id_}-1-2.3/work")
     begin, end = lived(life, {"n1": "eu"}, cpu=100, memory=1)

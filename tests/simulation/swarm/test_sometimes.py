@@ -49,10 +49,10 @@ def test_who_serves_freezes_and_another_replica_follows() -> None:
 
 
 def test_an_old_owner_that_wakes_stops_nothing() -> None:
-    anew = Fault(kind="crash", at_ms=500, for_ms=100, target="federation")
+    again = Fault(kind="crash", at_ms=500, for_ms=100, target="federation")
     woken = Fault(kind="old_owner", at_ms=10_000, for_ms=20_000, target="suzhou")
     end = Ask(kind="end", at_ms=61_000, n=0)
-    plan = Plan(seed=1, regions=(PARK,), asks=(SUBMIT, end), faults=(anew, woken))
+    plan = Plan(seed=1, regions=(PARK,), asks=(SUBMIT, end), faults=(again, woken))
     history: list[Entry] = []
     result = simulate(plan, watch=history.append)
     ends = [e.at_ms for e in history if isinstance(e, Lived) and e.what == "end"]
@@ -67,9 +67,9 @@ def test_an_owner_that_nobody_followed_is_not_old() -> None:
     assert result.ended == 1
 
 
-def test_a_death_that_only_a_boot_proves_gets_one_though_the_keeper_forgot_the_run() -> None:
+def test_a_death_that_only_a_boot_proves_gets_one_though_the_supervisor_forgot_the_run() -> None:
     stuck = Fault(kind="unkillable", at_ms=2_000, for_ms=13_000, target="suzhou-1")
-    died = Fault(kind="keeper_dies", at_ms=3_000, target="suzhou-1")
+    died = Fault(kind="supervisor_dies", at_ms=3_000, target="suzhou-1")
     moves = changed(SPEC, tolerance=Tolerance(on_disconnect=OnDisconnect.MOVE))
     whole = changed(SPEC, resources=changed(SPEC.resources, cpu=2_000))
     first = Ask(kind="submit", at_ms=1_000, spec=moves)

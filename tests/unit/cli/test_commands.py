@@ -127,7 +127,7 @@ def test_the_pages_of_commands_and_tasks_are_whole() -> None:
     assert all(line.count("|") >= 5 for line in page.splitlines() if line.startswith("| `"))
 
 
-def test_a_program_below_a_private_folder_is_closed_to_others(tmp_path: Path) -> None:
+def test_a_program_below_a_private_directory_is_closed_to_others(tmp_path: Path) -> None:
     program = tmp_path / "private" / "bin" / "python"
     program.parent.mkdir(parents=True)
     program.touch(mode=0o755)

@@ -32,11 +32,11 @@ def make_run(**fields: object) -> Run:
         (make_task(S.SUCCEEDED), 0),
         (make_task(S.FAILED), 10),
         (make_task(S.CANCELLED), 11),
-        (make_task(S.PARKED), 12),
+        (make_task(S.HELD), 12),
         (make_task(S.FAILED, failure_class=FailureClass.TIME_LIMIT), 13),
         (make_task(S.FAILED, failure_class=FailureClass.USER, exit_code=7), 10),
     ],
-    ids=["succeeded", "failed", "cancelled", "parked", "time-limit", "user"],
+    ids=["succeeded", "failed", "cancelled", "held", "time-limit", "user"],
 )
 def test_the_exit_code_tells_how_a_task_ended(task: Task, code: int) -> None:
     assert exit_code(task) == code

@@ -1,14 +1,17 @@
 """A batch that is decided while the one before it is written."""
 
-from typing import Any
+from collections.abc import Callable, Mapping, Sequence
 
 from intertie.drive.effects import Replayed
 from intertie.testing.cores.bank import ACCOUNT, Account
+from tests.support.drive import Crank
 
 FIRST = Replayed("m1 of 5")
 
 
-def test_a_batch_that_is_decided_ahead_builds_on_the_one_before(crank: Any, answers: Any) -> None:
+def test_a_batch_that_is_decided_ahead_builds_on_the_one_before(
+    crank: Crank, answers: Callable[[Sequence[object]], Mapping[int, object]]
+) -> None:
     crank.move(1, 5)
     written = crank.begin()
     crank.move(2, 7)
@@ -22,7 +25,7 @@ def test_a_batch_that_is_decided_ahead_builds_on_the_one_before(crank: Any, answ
 
 
 def test_a_retry_is_known_though_the_store_was_asked_before_it_had_the_name(
-    crank: Any, answers: Any
+    crank: Crank, answers: Callable[[Sequence[object]], Mapping[int, object]]
 ) -> None:
     crank.move(1, 5, "m1")
     crank.begin()
@@ -34,21 +37,21 @@ def test_a_retry_is_known_though_the_store_was_asked_before_it_had_the_name(
 
 
 def test_when_a_commit_fails_all_that_was_decided_after_it_is_lost(
-    crank: Any, answers: Any
+    crank: Crank, answers: Callable[[Sequence[object]], Mapping[int, object]]
 ) -> None:
     crank.move(1, 5, "m1")
     crank.begin()
     crank.move(2, 7, "m2")
     crank.begin()
-    assert [fail.ticket for fail in crank.drive.failed()] == [1, 2]
+    assert [fail.correlation_id for fail in crank.drive.failed()] == [1, 2]
     crank.load()
     crank.move(3, 7, "m2")
     assert answers(crank.turn().effects) == {3: 7}
 
 
-def test_a_batch_is_full_when_it_would_grow_no_more(small: Any) -> None:
-    for ticket in (1, 2):
-        small.move(ticket, 1)
+def test_a_batch_is_full_when_it_would_grow_no_more(small: Crank) -> None:
+    for correlation_id in (1, 2):
+        small.move(correlation_id, 1)
     assert not small.drive.is_full
     small.move(3, 1)
     assert small.drive.is_full

@@ -1,5 +1,6 @@
 """A commit that failed, or whose outcome nobody knows: the core is gone, and everyone is told."""
 
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import pytest
@@ -7,15 +8,16 @@ import pytest
 from intertie.drive.effects import Fail, Tick
 from intertie.errors import Reason
 from intertie.testing.cores.bank import ACCOUNT, Account, Promise
+from tests.support.drive import Crank
 
 
 def told(fails: Any) -> list[int]:
     assert all(isinstance(fail, Fail) for fail in fails)
     assert all(fail.error.reason is Reason.STORE_UNAVAILABLE for fail in fails)
-    return [fail.ticket for fail in fails]
+    return [fail.correlation_id for fail in fails]
 
 
-def test_a_failed_commit_discards_the_core_and_keeps_the_view(crank: Any) -> None:
+def test_a_failed_commit_discards_the_core_and_keeps_the_view(crank: Crank) -> None:
     crank.move(1, 5)
     crank.turn()
     crank.move(2, 6)
@@ -26,7 +28,9 @@ def test_a_failed_commit_discards_the_core_and_keeps_the_view(crank: Any) -> Non
     assert crank.drive.view.get(ACCOUNT, "bob") == Account("bob", 5, 1)
 
 
-def test_nothing_of_a_failed_batch_is_released_later(crank: Any, answers: Any) -> None:
+def test_nothing_of_a_failed_batch_is_released_later(
+    crank: Crank, answers: Callable[[Sequence[object]], Mapping[int, object]]
+) -> None:
     crank.move(1, 5)
     crank.begin()
     crank.drive.failed()
@@ -40,7 +44,7 @@ def test_nothing_of_a_failed_batch_is_released_later(crank: Any, answers: Any) -
     ]
 
 
-def test_a_batch_may_fail_before_it_is_decided(crank: Any) -> None:
+def test_a_batch_may_fail_before_it_is_decided(crank: Crank) -> None:
     crank.move(1, 5, "m1")
     crank.drive.take()
     assert told(crank.drive.failed()) == [1]
@@ -48,7 +52,7 @@ def test_a_batch_may_fail_before_it_is_decided(crank: Any) -> None:
 
 
 def test_callers_who_are_owed_an_answer_are_told_when_their_core_dies(
-    crank: Any, answers: Any
+    crank: Crank, answers: Callable[[Sequence[object]], Mapping[int, object]]
 ) -> None:
     crank.drive.push(Promise(1, crank.now.boot_ns + 50))
     crank.turn()
@@ -61,17 +65,17 @@ def test_callers_who_are_owed_an_answer_are_told_when_their_core_dies(
     assert told(crank.drive.failed()) == [1, 3]
 
 
-def test_callers_are_told_of_a_failure_once(crank: Any) -> None:
+def test_callers_are_told_of_a_failure_once(crank: Crank) -> None:
     crank.drive.push(Promise(1, crank.now.boot_ns + 50))
     crank.turn()
-    for ticket in (2, 3):
-        crank.move(ticket, 5)
+    for correlation_id in (2, 3):
+        crank.move(correlation_id, 5)
         crank.begin()
-        assert told(crank.drive.failed()) == ([1, 2] if ticket == 2 else [3])
+        assert told(crank.drive.failed()) == ([1, 2] if correlation_id == 2 else [3])
         crank.load()
 
 
-def test_events_without_a_waiter_are_lost_with_their_batch(crank: Any) -> None:
+def test_events_without_a_waiter_are_lost_with_their_batch(crank: Crank) -> None:
     crank.drive.push(Tick())
     crank.move(0, 5)
     crank.begin()
@@ -79,7 +83,9 @@ def test_events_without_a_waiter_are_lost_with_their_batch(crank: Any) -> None:
     assert crank.drive.backlog == 0
 
 
-def test_events_that_waited_are_handled_by_the_next_core(crank: Any, answers: Any) -> None:
+def test_events_that_waited_are_handled_by_the_next_core(
+    crank: Crank, answers: Callable[[Sequence[object]], Mapping[int, object]]
+) -> None:
     crank.move(1, 5)
     crank.begin()
     crank.move(2, 6)
@@ -89,7 +95,7 @@ def test_events_that_waited_are_handled_by_the_next_core(crank: Any, answers: An
     assert answers(crank.turn().effects) == {2: 6}
 
 
-def test_without_a_core_callers_are_refused_and_messages_kept(crank: Any) -> None:
+def test_without_a_core_callers_are_refused_and_messages_kept(crank: Crank) -> None:
     crank.move(1, 5)
     crank.begin()
     crank.drive.failed()
@@ -104,7 +110,7 @@ def test_without_a_core_callers_are_refused_and_messages_kept(crank: Any) -> Non
     assert crank.drive.view.get(ACCOUNT, "bob") == Account("bob", 5, 1)
 
 
-def test_a_tick_that_died_with_its_batch_can_be_queued_again(crank: Any) -> None:
+def test_a_tick_that_died_with_its_batch_can_be_queued_again(crank: Crank) -> None:
     crank.drive.push(Promise(1, crank.now.boot_ns))
     crank.turn()
     crank.drive.tick(crank.now)
@@ -117,7 +123,7 @@ def test_a_tick_that_died_with_its_batch_can_be_queued_again(crank: Any) -> None
     assert crank.drive.backlog == 1
 
 
-def test_numbers_go_on_from_the_heads_that_were_acquired_again(crank: Any) -> None:
+def test_numbers_go_on_from_the_heads_that_were_acquired_again(crank: Crank) -> None:
     crank.move(1, 5)
     crank.begin()
     crank.drive.failed()
@@ -126,16 +132,16 @@ def test_numbers_go_on_from_the_heads_that_were_acquired_again(crank: Any) -> No
     assert {(c.epoch, c.first_seq) for c in crank.begin()} == {(9, 13)}
 
 
-def test_a_new_core_is_made_from_rows_and_the_time_of_loading(crank: Any) -> None:
+def test_a_new_core_is_made_from_rows_and_the_time_of_loading(crank: Crank) -> None:
     crank.clock.advance(5)
     crank.load()
     assert crank.drive.core.made_at == crank.now
     assert not crank.drive.core.accounts
 
 
-def test_a_ticket_that_is_no_number_is_a_fault_of_ours(crank: Any) -> None:
+def test_a_ticket_that_is_no_number_is_a_fault_of_ours(crank: Crank) -> None:
     class Odd:
-        ticket = "seven"
+        correlation_id = "seven"
 
     crank.drive.push(Odd())
     with pytest.raises(AssertionError):

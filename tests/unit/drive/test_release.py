@@ -1,12 +1,13 @@
 """Commit before release: what leaves a drive, when, and in which order (invariant I13)."""
 
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import pytest
 
 from intertie.drive.drive import Drive, Loaded
 from intertie.drive.effects import Erase, Hold, Record, Reply, Reserve, Write
-from intertie.ports import Delete, Now, Put, ShardHead
+from intertie.ports import Delete, Now, Put, ShardCommit, ShardHead
 from intertie.store.codec import encode
 from intertie.testing.clock import FakeClock
 from intertie.testing.cores.bank import (
@@ -20,6 +21,7 @@ from intertie.testing.cores.bank import (
     Promise,
     shard_of,
 )
+from tests.support.drive import Crank
 
 
 class Scripted:
@@ -44,7 +46,7 @@ def decide(drive: Drive) -> Any:
     return drive.decide({}, FakeClock().now())
 
 
-def test_outward_effects_leave_in_the_order_of_their_events(crank: Any) -> None:
+def test_outward_effects_leave_in_the_order_of_their_events(crank: Crank) -> None:
     crank.move(1, 5)
     crank.move(2, 6)
     crank.move(3, 7)
@@ -58,7 +60,7 @@ def test_outward_effects_leave_in_the_order_of_their_events(crank: Any) -> None:
     ]
 
 
-def test_nothing_is_seen_or_counted_before_the_commit_is_durable(crank: Any) -> None:
+def test_nothing_is_seen_or_counted_before_the_commit_is_durable(crank: Crank) -> None:
     crank.move(1, 5)
     crank.begin()
     assert crank.drive.view.count(ACCOUNT) == 0
@@ -66,7 +68,7 @@ def test_nothing_is_seen_or_counted_before_the_commit_is_durable(crank: Any) -> 
     assert crank.drive.view.get(ACCOUNT, "bob") == Account("bob", 5, 1)
 
 
-def test_the_core_runs_ahead_of_what_readers_see(crank: Any) -> None:
+def test_the_core_runs_ahead_of_what_readers_see(crank: Crank) -> None:
     crank.move(1, 5)
     crank.turn()
     crank.move(2, 5)
@@ -75,7 +77,7 @@ def test_the_core_runs_ahead_of_what_readers_see(crank: Any) -> None:
     assert crank.drive.view.get(ACCOUNT, "bob") == Account("bob", 5, 1)
 
 
-def test_a_snapshot_of_the_view_survives_later_commits(crank: Any) -> None:
+def test_a_snapshot_of_the_view_survives_later_commits(crank: Crank) -> None:
     crank.move(1, 5)
     crank.turn()
     values = crank.drive.view.values(ACCOUNT)
@@ -85,7 +87,7 @@ def test_a_snapshot_of_the_view_survives_later_commits(crank: Any) -> None:
     assert crank.drive.view.get(ACCOUNT, "bob") is None
 
 
-def test_an_event_pushed_during_a_commit_waits_for_the_next_batch(crank: Any) -> None:
+def test_an_event_pushed_during_a_commit_waits_for_the_next_batch(crank: Crank) -> None:
     crank.move(1, 5)
     crank.begin()
     crank.move(2, 6)
@@ -94,9 +96,11 @@ def test_an_event_pushed_during_a_commit_waits_for_the_next_batch(crank: Any) ->
     assert [e for e in crank.turn().effects if isinstance(e, Reply)] == [Reply(2, 11)]
 
 
-def test_the_last_change_of_a_row_wins_and_is_the_only_one_written(crank: Any, puts: Any) -> None:
-    for ticket in range(1, 6):
-        crank.move(ticket, 1)
+def test_the_last_change_of_a_row_wins_and_is_the_only_one_written(
+    crank: Crank, puts: Callable[[Sequence[ShardCommit]], Sequence[Put]]
+) -> None:
+    for correlation_id in range(1, 6):
+        crank.move(correlation_id, 1)
     written = {put.key: put.body for put in puts(crank.begin())}
     assert written == {
         "ann": encode(Account("ann", -5, 5)),
@@ -138,7 +142,7 @@ def test_each_shard_numbers_its_entries_from_its_own_head(scripted: Drive) -> No
     assert [(entry.shard, entry.seq) for entry in logged] == [(0, 41), (1, 1), (0, 42)]
 
 
-def test_log_numbers_stay_dense_over_many_batches_and_shards(small: Any) -> None:
+def test_log_numbers_stay_dense_over_many_batches_and_shards(small: Crank) -> None:
     names = [f"account-{n}" for n in range(12)]
     seen: dict[int, list[int]] = {shard: [] for shard in range(SHARDS)}
     for n in range(120):
@@ -183,7 +187,9 @@ def test_a_promise_that_rests_on_owning_a_shard_waits_for_the_store_to_say_so(
     assert list(scripted.committed().effects) == [Reply(1, "granted")]
 
 
-def test_unseen_kinds_are_written_but_never_held(crank: Any, puts: Any) -> None:
+def test_unseen_kinds_are_written_but_never_held(
+    crank: Crank, puts: Callable[[Sequence[ShardCommit]], Sequence[Put]]
+) -> None:
     crank.move(1, 5)
     crank.turn()
     crank.drive.push(Close(2, "bob"))
@@ -193,7 +199,7 @@ def test_unseen_kinds_are_written_but_never_held(crank: Any, puts: Any) -> None:
     assert crank.drive.view.get(ACCOUNT, "bob") is None
 
 
-def test_unseen_kinds_reach_the_core_at_loading_but_not_the_view(crank: Any) -> None:
+def test_unseen_kinds_reach_the_core_at_loading_but_not_the_view(crank: Crank) -> None:
     seen: list[Loaded] = []
 
     def make(rows: Any, now: Now) -> Scripted:
@@ -211,9 +217,9 @@ def test_unseen_kinds_reach_the_core_at_loading_but_not_the_view(crank: Any) -> 
     assert drive.view.count(CLOSED) == 0
 
 
-def test_batches_hold_at_most_what_was_configured(small: Any) -> None:
-    for ticket in range(1, 8):
-        small.move(ticket, 1)
+def test_batches_hold_at_most_what_was_configured(small: Crank) -> None:
+    for correlation_id in range(1, 8):
+        small.move(correlation_id, 1)
     backlogs = []
     while small.drive.backlog:
         small.turn()
@@ -240,7 +246,7 @@ def test_names_of_different_spaces_do_not_meet(scripted: Drive) -> None:
     assert len(commit.changes) == 2
 
 
-def test_turning_the_crank_out_of_order_is_refused(crank: Any) -> None:
+def test_turning_the_crank_out_of_order_is_refused(crank: Crank) -> None:
     drive = crank.drive
     for wrong in (
         drive.committed,
@@ -259,7 +265,9 @@ def test_turning_the_crank_out_of_order_is_refused(crank: Any) -> None:
         crank.load()
 
 
-def test_a_tick_is_queued_once_when_the_deadline_is_reached(crank: Any, answers: Any) -> None:
+def test_a_tick_is_queued_once_when_the_deadline_is_reached(
+    crank: Crank, answers: Callable[[Sequence[object]], Mapping[int, object]]
+) -> None:
     drive = crank.drive
     drive.tick(crank.now)
     assert drive.backlog == 0
@@ -275,11 +283,13 @@ def test_a_tick_is_queued_once_when_the_deadline_is_reached(crank: Any, answers:
     assert drive.deadline is None
 
 
-def test_a_tick_stands_behind_the_events_that_came_before_it(small: Any, answers: Any) -> None:
+def test_a_tick_stands_behind_the_events_that_came_before_it(
+    small: Crank, answers: Callable[[Sequence[object]], Mapping[int, object]]
+) -> None:
     small.drive.push(Promise(99, small.now.boot_ns))
     small.turn()
-    for ticket in range(1, 5):
-        small.move(ticket, 1)
+    for correlation_id in range(1, 5):
+        small.move(correlation_id, 1)
     small.drive.tick(small.now)
     small.move(5, 1)
     assert 99 not in answers(small.turn().effects)

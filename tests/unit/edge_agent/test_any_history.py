@@ -1,10 +1,11 @@
 """Any history of orders, deaths, restarts and silences ends with every run told once and forgotten.
 
-The keeper and the files are models that answer late, in any order, or die; a restart keeps the rows
-and nothing else.
+The supervisor and the files are models that answer late, in any order, or die; a restart keeps the
+rows and nothing else.
 """
 
 from collections import Counter
+from collections.abc import Callable
 from typing import Any
 
 from hypothesis import given, settings
@@ -17,7 +18,6 @@ from edge_agent.domain.events import (
     Forget,
     Halt,
     HaltMissed,
-    KeeperDown,
     Launch,
     Process,
     ProcessEnd,
@@ -26,28 +26,30 @@ from edge_agent.domain.events import (
     RunKey,
     Stage,
     Staged,
+    SupervisorDown,
 )
 from intertie.model.agentlink import AckRun, AckUsage, StartRun, UsageSample
 from intertie.model.spec import FileRef
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import StoredFile
 from intertie.values import changed
+from tests.support.edge_agent import Desk
 
 FILE = StoredFile(path="a", sha256="ab" * 32, size=3)
 KINDS = (
     *("start", "start", "start", "stop", "staged", "launched", "exit", "collected", "restart"),
-    *("keeper_dies", "keeper_back", "away", "back", "time", "ack", "ack"),
+    *("supervisor_dies", "supervisor_back", "away", "back", "time", "ack", "ack"),
 )
 
 
 class World:
-    """A desk with a keeper and files that are played here."""
+    """A desk with a supervisor and files that are played here."""
 
-    def __init__(self, desk: Any) -> None:
+    def __init__(self, desk: Desk) -> None:
         self.desk = desk
         self.orders: dict[RunKey, StartRun] = {}
         self.processes: dict[RunKey, Process] = {}
-        self.keeper_is_up = True
+        self.supervisor_is_up = True
         self.wanted: list[object] = []
         self.launches: Counter[RunKey] = Counter()
         self.newest: dict[str, int] = {}
@@ -57,11 +59,11 @@ class World:
         effects, self.desk.outward = self.desk.outward, []
         for effect in effects:
             match effect:
-                case Launch(key=key) if self.keeper_is_up:
+                case Launch(key=key) if self.supervisor_is_up:
                     self._launched(key)
-                case Halt(key=key) if self.keeper_is_up:
+                case Halt(key=key) if self.supervisor_is_up:
                     self._halted(key)
-                case Forget(key=key) if self.keeper_is_up:
+                case Forget(key=key) if self.supervisor_is_up:
                     self.processes.pop(key, None)
                 case Abandon(key=key):
                     self.wanted = [w for w in self.wanted if getattr(w, "key", None) != key]
@@ -71,7 +73,7 @@ class World:
             self.take()
 
     def _launched(self, key: RunKey) -> None:
-        """As the keeper: a start under a key that it knows changes nothing."""
+        """As the supervisor: a start under a key that it knows changes nothing."""
         if key not in self.processes:
             self.launches[key] += 1
             self.processes[key] = self.desk.process(self.orders[key])
@@ -87,7 +89,7 @@ class World:
     def _end(self, key: RunKey, **changes: Any) -> None:
         end = ProcessEnd(at_ns=self.desk.clock.now().boot_ns, **changes)
         self.processes[key] = changed(self.processes[key], running=False, end=end)
-        if self.keeper_is_up:
+        if self.supervisor_is_up:
             self.desk.tell(ProcessSeen(self.processes[key]))
 
     # --- steps -----------------------------------------------------------------------------------
@@ -123,14 +125,14 @@ class World:
 
     def _launched_step(self, pick: int) -> None:
         waiting = [k for k, p in self.processes.items() if not p.running and p.end is None]
-        if waiting and self.keeper_is_up:
+        if waiting and self.supervisor_is_up:
             key = self._pick(waiting, pick)
             self.processes[key] = changed(self.processes[key], running=True)
             self.desk.tell(ProcessSeen(self.processes[key]))
 
     def _exit(self, pick: int) -> None:
         alive = [k for k, p in self.processes.items() if p.end is None]
-        if alive and self.keeper_is_up:
+        if alive and self.supervisor_is_up:
             self._end(self._pick(alive, pick), exit_code=pick % 3, cpu_ms=pick % 100)
 
     def _collected(self, pick: int) -> None:
@@ -143,27 +145,27 @@ class World:
     def _restart(self, _: int) -> None:
         self.wanted.clear()
         self.desk.restart()
-        if self.keeper_is_up:
-            self.desk.keeper(*self.processes.values())
+        if self.supervisor_is_up:
+            self.desk.supervisor(*self.processes.values())
 
-    def _keeper_dies(self, pick: int) -> None:
+    def _supervisor_dies(self, pick: int) -> None:
         """It may be noticed late: orders of the meantime are lost."""
-        if self.keeper_is_up:
-            self.keeper_is_up = False
+        if self.supervisor_is_up:
+            self.supervisor_is_up = False
             if pick % 2:
-                self.desk.tell(KeeperDown())
+                self.desk.tell(SupervisorDown())
 
-    def _keeper_back(self, _: int) -> None:
-        """A new keeper ends what its predecessor had as lost."""
-        if self.keeper_is_up:
+    def _supervisor_back(self, _: int) -> None:
+        """A new supervisor ends what its predecessor had as lost."""
+        if self.supervisor_is_up:
             return
-        self.keeper_is_up = True
+        self.supervisor_is_up = True
         for key in [k for k, p in self.processes.items() if p.end is None]:
-            self.keeper_is_up = False
+            self.supervisor_is_up = False
             self._end(key, evidence={"lost": "1"}, exit_code=None, lost=True)
-        self.keeper_is_up = True
-        self.desk.tell(KeeperDown())
-        self.desk.keeper(*self.processes.values())
+        self.supervisor_is_up = True
+        self.desk.tell(SupervisorDown())
+        self.desk.supervisor(*self.processes.values())
 
     def _away(self, _: int) -> None:
         if self.desk.core.telling.link:
@@ -200,10 +202,10 @@ class World:
 
     def heal(self) -> None:
         """Everything answers until nothing moves."""
-        for kind in ("keeper_back", "back"):
+        for kind in ("supervisor_back", "back"):
             self.step(kind, 0)
         for _ in range(200):
-            self.desk.beat()
+            self.desk.heartbeat()
             for kind in ("staged", "launched_step", "exit", "collected", "ack", "time"):
                 self.step(kind, 3)
             if not self.desk.core.runs:
@@ -233,7 +235,9 @@ class World:
 
 @settings(max_examples=300, deadline=None)
 @given(steps=st.lists(st.tuples(st.sampled_from(KINDS), st.integers(0, 1_000)), max_size=60))
-def test_every_run_is_told_once_and_forgotten(make_desk: Any, steps: list[tuple[str, int]]) -> None:
+def test_every_run_is_told_once_and_forgotten(
+    make_desk: Callable[[], Desk], steps: list[tuple[str, int]]
+) -> None:
     world = World(make_desk())
     for kind, pick in steps:
         world.step("launched_step" if kind == "launched" else kind, pick)

@@ -35,7 +35,7 @@ def test_sizes_and_durations_are_written_as_people_write_them() -> None:
     assert (settings.cpu, settings.memory) == (1_500, 512 << 20)
 
 
-def test_the_path_of_tasks_is_a_list_of_folders() -> None:
+def test_the_path_of_tasks_is_a_list_of_directories() -> None:
     assert read(task_path="/a/bin:/b/bin").as_settings().task_path == ("/a/bin", "/b/bin")
 
 

@@ -22,10 +22,10 @@ def root(tmp_path: Path) -> Path:
     for name in ("nvidia0", "nvidia1", "nvidiactl", "nvidia-uvm", "nvidia-caps/nvidia-cap1", "sda"):
         (dev / name).touch()
     for index, minor in ((0, 1), (1, 0)):
-        folder = tmp_path / f"proc/driver/nvidia/gpus/0000:0{index}:00.0"
-        folder.mkdir(parents=True)
+        directory = tmp_path / f"proc/driver/nvidia/gpus/0000:0{index}:00.0"
+        directory.mkdir(parents=True)
         text = f"Model: \t H\nGPU UUID: \t GPU-{index}\nDevice Minor: \t {minor}\n"
-        (folder / "information").write_text(text)
+        (directory / "information").write_text(text)
     return tmp_path
 
 

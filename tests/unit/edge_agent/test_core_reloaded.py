@@ -1,28 +1,27 @@
 """A core that was discarded may have launched what the next one does not know of."""
 
-from typing import Any
-
 from edge_agent.domain.events import CheckpointLooked, Halt, Launch, LookForCheckpoint, RunKey
 from intertie.drive.effects import Tick
 from intertie.model.states import Outcome, RunState
+from tests.support.edge_agent import Desk
 
 
-def test_no_end_is_told_before_the_keeper_was_asked(desk: Any) -> None:
+def test_no_end_is_told_before_the_supervisor_was_asked(desk: Desk) -> None:
     order = desk.start()
     desk.restart()
     desk.attach()
     desk.stop(order, Outcome.SUPERSEDED)
     assert RunState.ENDED not in [update.state for update in desk.updates(order)]
-    out = desk.keeper(desk.process(order, running=True))
+    out = desk.supervisor(desk.process(order, running=True))
     assert [effect.key.token for effect in out if isinstance(effect, Halt)] == [order.token]
 
 
-def test_an_answer_to_the_core_before_is_none_to_this_one(desk: Any) -> None:
+def test_an_answer_to_the_core_before_is_none_to_this_one(desk: Desk) -> None:
     """Events that wait outlive a failed commit; the core that asked for them does not."""
     order = desk.start(checkpoint_interval_ms=1_000)
-    desk.keeper(desk.process(order, running=True))
+    desk.supervisor(desk.process(order, running=True))
     desk.restart()
-    desk.keeper(desk.process(order, running=True))
+    desk.supervisor(desk.process(order, running=True))
     desk.attach()
     desk.tell(CheckpointLooked(key=RunKey(order.task, order.token), saved=None))
     desk.clock.advance(1.5)
@@ -30,9 +29,9 @@ def test_an_answer_to_the_core_before_is_none_to_this_one(desk: Any) -> None:
     assert any(isinstance(effect, LookForCheckpoint) for effect in out), "it looks by itself"
 
 
-def test_what_was_ordered_under_an_earlier_keeper_does_not_begin(desk: Any) -> None:
+def test_what_was_ordered_under_an_earlier_supervisor_does_not_begin(desk: Desk) -> None:
     order = desk.start()
     desk.restart()
-    assert not any(isinstance(effect, Launch) for effect in desk.keeper(incarnation="k2"))
+    assert not any(isinstance(effect, Launch) for effect in desk.supervisor(incarnation="k2"))
     desk.attach()
     assert desk.updates(order)[-1].evidence == {"lost": "1"}

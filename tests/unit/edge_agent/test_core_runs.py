@@ -11,7 +11,6 @@ from edge_agent.domain.events import (
     Forget,
     Halt,
     HaltMissed,
-    KeeperDown,
     Launch,
     LaunchRefused,
     ProcessEnd,
@@ -21,6 +20,7 @@ from edge_agent.domain.events import (
     Stage,
     Staged,
     StagingFailed,
+    SupervisorDown,
 )
 from edge_agent.domain.run import NEXT, PUBLIC
 from intertie.drive.effects import Tick
@@ -29,6 +29,7 @@ from intertie.model.spec import FileRef
 from intertie.model.states import RUN_TRANSITIONS, Outcome, RunState
 from intertie.model.task import StoredFile
 from intertie.values import changed
+from tests.support.edge_agent import Desk
 
 FILE = StoredFile(path="a", sha256="ab" * 32, size=3)
 
@@ -44,7 +45,7 @@ def test_the_phases_of_a_node_are_moves_that_a_region_knows() -> None:
             assert a is b or b in RUN_TRANSITIONS[a], f"{before} -> {after}"
 
 
-def test_a_run_without_files_is_launched_at_once_under_its_own_row(desk: Any) -> None:
+def test_a_run_without_files_is_launched_at_once_under_its_own_row(desk: Desk) -> None:
     order = desk.start()
     launch = desk.outward[-1]
     assert launch == Launch(key_of(order), order, 0, None, "k1")
@@ -52,14 +53,14 @@ def test_a_run_without_files_is_launched_at_once_under_its_own_row(desk: Any) ->
     assert [u.state for u in desk.updates(order)] == [RunState.STARTING]
 
 
-def test_a_repeated_order_starts_nothing_twice(desk: Any) -> None:
+def test_a_repeated_order_starts_nothing_twice(desk: Desk) -> None:
     order = desk.start()
     desk.start()
     assert desk.outward == [Launch(key_of(order), order, 0, None, "k1")]
     assert len([u for u in desk.updates(order) if u.state is RunState.STARTING]) == 2
 
 
-def test_files_are_staged_before_a_run_is_launched(desk: Any) -> None:
+def test_files_are_staged_before_a_run_is_launched(desk: Desk) -> None:
     order = desk.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
     assert desk.outward == [Stage(key_of(order), order, 0)]
     desk.tell(Staged(key=key_of(order), resumed_step=9))
@@ -69,21 +70,21 @@ def test_files_are_staged_before_a_run_is_launched(desk: Any) -> None:
     assert desk.end(order).resumed_step == 9
 
 
-def test_a_failed_staging_ends_the_run_with_closed_books(desk: Any) -> None:
+def test_a_failed_staging_ends_the_run_with_closed_books(desk: Desk) -> None:
     order = desk.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
     desk.tell(StagingFailed(key=key_of(order), message="no such blob"))
     assert desk.end(order).evidence == {"staging": "no such blob"}
     assert [(s.boot_ms, s.final) for s in desk.samples(order)] == [(0, True)]
 
 
-def test_a_stop_while_staging_abandons_it_and_ends_the_run(desk: Any) -> None:
+def test_a_stop_while_staging_abandons_it_and_ends_the_run(desk: Desk) -> None:
     order = desk.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
     assert Abandon(key_of(order)) in desk.stop(order)
     assert desk.end(order).evidence == {"stopped": "asked"}
     assert desk.tell(Staged(key=key_of(order), resumed_step=0)) == []
 
 
-def test_a_stop_of_a_launched_run_goes_to_the_keeper(desk: Any) -> None:
+def test_a_stop_of_a_launched_run_goes_to_the_supervisor(desk: Desk) -> None:
     order = desk.start()
     desk.runs(order)
     halt = next(e for e in desk.stop(order, notice_ms=700) if isinstance(e, Halt))
@@ -91,21 +92,21 @@ def test_a_stop_of_a_launched_run_goes_to_the_keeper(desk: Any) -> None:
     assert desk.updates(order)[-1].state is RunState.STOPPING
 
 
-def test_a_stop_between_launch_and_start_is_not_lost(desk: Any) -> None:
+def test_a_stop_between_launch_and_start_is_not_lost(desk: Desk) -> None:
     order = desk.start()
     desk.stop(order)
     desk.tell(LaunchRefused(key=key_of(order), retry=True))
     assert desk.end(order).evidence == {"stopped": "asked"}
 
 
-def test_a_stop_that_finds_no_process_ends_the_run(desk: Any) -> None:
+def test_a_stop_that_finds_no_process_ends_the_run(desk: Desk) -> None:
     order = desk.start()
     desk.stop(order)
     desk.tell(HaltMissed(key_of(order)))
     assert desk.end(order).evidence == {"stopped": "asked"}
 
 
-def test_a_second_stop_hastens_the_first(desk: Any) -> None:
+def test_a_second_stop_hastens_the_first(desk: Desk) -> None:
     order = desk.start()
     desk.runs(order)
     desk.stop(order, notice_ms=9_000)
@@ -113,7 +114,7 @@ def test_a_second_stop_hastens_the_first(desk: Any) -> None:
     assert [halt.notice_ms for halt in halts] == [0]
 
 
-def test_a_refused_launch_is_tried_again_only_where_that_helps(desk: Any) -> None:
+def test_a_refused_launch_is_tried_again_only_where_that_helps(desk: Desk) -> None:
     order = desk.start()
     desk.tell(LaunchRefused(key=key_of(order), retry=True))
     assert any(isinstance(e, Launch) for e in desk.tick(1.1))
@@ -121,14 +122,14 @@ def test_a_refused_launch_is_tried_again_only_where_that_helps(desk: Any) -> Non
     assert desk.end(order).evidence == {"errno": "E2BIG"}
 
 
-def test_an_older_order_is_refused_while_a_newer_run_is_here(desk: Any) -> None:
+def test_an_older_order_is_refused_while_a_newer_run_is_here(desk: Desk) -> None:
     desk.start(sub=3)
     old = desk.start(sub=2)
     assert "superseded" in desk.end(old).evidence
     assert len([e for e in desk.outward if isinstance(e, Launch)]) == 1
 
 
-def test_a_newer_order_stops_what_runs_under_the_older(desk: Any) -> None:
+def test_a_newer_order_stops_what_runs_under_the_older(desk: Desk) -> None:
     old = desk.start(sub=1)
     process = desk.runs(old)
     new = desk.start(sub=2)
@@ -139,7 +140,7 @@ def test_a_newer_order_stops_what_runs_under_the_older(desk: Any) -> None:
     assert any(isinstance(e, Launch) and e.key == key_of(new) for e in desk.outward)
 
 
-def test_a_node_outside_of_the_bounds_refuses_with_the_rule(desk: Any) -> None:
+def test_a_node_outside_of_the_bounds_refuses_with_the_rule(desk: Desk) -> None:
     order = desk.start(not_within=("DE/DE-HE",))
     end = desk.end(order)
     assert end.outcome is Outcome.REJECTED
@@ -147,13 +148,13 @@ def test_a_node_outside_of_the_bounds_refuses_with_the_rule(desk: Any) -> None:
     assert desk.outward == []
 
 
-def test_without_a_site_of_its_own_a_node_is_where_its_region_is(bare_desk: Any) -> None:
+def test_without_a_site_of_its_own_a_node_is_where_its_region_is(bare_desk: Desk) -> None:
     bare_desk.core.node = changed(bare_desk.core.node, site="")
     bare_desk.ready()
     assert bare_desk.end(bare_desk.start(within=("FR",))).outcome is Outcome.REJECTED
 
 
-def test_a_full_node_refuses_and_a_forgotten_run_makes_room(bare_desk: Any) -> None:
+def test_a_full_node_refuses_and_a_forgotten_run_makes_room(bare_desk: Desk) -> None:
     desk = type(bare_desk)(slots=1).ready()
     first = desk.start()
     other = desk.start(task=first.task[:-1] + "4", sub=9)
@@ -164,7 +165,7 @@ def test_a_full_node_refuses_and_a_forgotten_run_makes_room(bare_desk: Any) -> N
     assert any(isinstance(e, Launch) and e.key == key_of(third) for e in desk.outward)
 
 
-def test_an_end_is_told_after_collecting_and_forgotten_after_the_answer(desk: Any) -> None:
+def test_an_end_is_told_after_collecting_and_forgotten_after_the_answer(desk: Desk) -> None:
     order = desk.start(outputs=("out.txt",))
     process = desk.runs(order)
     desk.clock.advance(2.5)
@@ -179,7 +180,7 @@ def test_an_end_is_told_after_collecting_and_forgotten_after_the_answer(desk: An
     assert desk.rows == {}
 
 
-def test_a_missing_output_is_the_fault_of_a_run_that_did_its_work(desk: Any) -> None:
+def test_a_missing_output_is_the_fault_of_a_run_that_did_its_work(desk: Desk) -> None:
     order = desk.start(outputs=("out.txt",))
     desk.exits(desk.runs(order))
     desk.tell(Collected(key=key_of(order), fault="not written"))
@@ -188,7 +189,7 @@ def test_a_missing_output_is_the_fault_of_a_run_that_did_its_work(desk: Any) -> 
 
 @pytest.mark.parametrize(("code", "told"), [(3, {"tail": "ab12"}), (0, {})])
 def test_only_a_failure_tells_the_digest_of_its_last_words(
-    desk: Any, code: int, told: dict[str, str]
+    desk: Desk, code: int, told: dict[str, str]
 ) -> None:
     order = desk.start(outputs=("out.txt",))
     desk.exits(desk.runs(order), exit_code=code)
@@ -196,14 +197,14 @@ def test_only_a_failure_tells_the_digest_of_its_last_words(
     assert desk.end(order).evidence == told
 
 
-def test_a_run_that_left_nothing_ends_without_collecting(desk: Any) -> None:
+def test_a_run_that_left_nothing_ends_without_collecting(desk: Desk) -> None:
     order = desk.start()
     desk.exits(desk.runs(order))
     assert desk.end(order).exit_code == 0
     assert not any(isinstance(e, Collect) for e in desk.outward)
 
 
-def test_the_last_checkpoint_of_a_failed_run_goes_before_its_end(desk: Any) -> None:
+def test_the_last_checkpoint_of_a_failed_run_goes_before_its_end(desk: Desk) -> None:
     order = desk.start(checkpoint_interval_ms=60_000)
     process = desk.runs(order)
     desk.clock.advance(10)
@@ -218,14 +219,14 @@ def test_the_last_checkpoint_of_a_failed_run_goes_before_its_end(desk: Any) -> N
     assert desk.said[-1].state is RunState.ENDED
 
 
-def test_a_successful_run_gets_a_final_snapshot(desk: Any) -> None:
+def test_a_successful_run_gets_a_final_snapshot(desk: Desk) -> None:
     order = desk.start(checkpoint_interval_ms=60_000)
     desk.exits(desk.runs(order), has_outputs=True)
     assert any(isinstance(e, Collect) for e in desk.outward)
 
 
 def test_nothing_is_told_of_a_run_that_the_region_does_not_answer_for_but_its_end(
-    desk: Any,
+    desk: Desk,
 ) -> None:
     order = desk.order()
     desk.stop(order)
@@ -234,7 +235,7 @@ def test_nothing_is_told_of_a_run_that_the_region_does_not_answer_for_but_its_en
     assert desk.rows == {}
 
 
-def test_an_early_acknowledgement_forgets_nothing(desk: Any) -> None:
+def test_an_early_acknowledgement_forgets_nothing(desk: Desk) -> None:
     order = desk.start()
     desk.runs(order)
     desk.hear(AckRun(task=order.task, token=order.token))
@@ -242,7 +243,7 @@ def test_an_early_acknowledgement_forgets_nothing(desk: Any) -> None:
     assert not any(isinstance(e, Forget) for e in desk.outward)
 
 
-def test_an_unkillable_run_is_told_while_it_stops(desk: Any) -> None:
+def test_an_unkillable_run_is_told_while_it_stops(desk: Desk) -> None:
     order = desk.start()
     desk.runs(order)
     desk.stop(order)
@@ -250,17 +251,17 @@ def test_an_unkillable_run_is_told_while_it_stops(desk: Any) -> None:
     assert desk.updates(order)[-1].evidence == {"unkillable": "1"}
 
 
-def test_a_boot_proves_the_death_of_what_could_not_be_killed_before_it(desk: Any) -> None:
+def test_a_boot_proves_the_death_of_what_could_not_be_killed_before_it(desk: Desk) -> None:
     order = desk.start()
     process = desk.runs(order)
     desk.clock.reboot()
     desk.restart()
-    desk.keeper(process)
+    desk.supervisor(process)
     desk.exits(process, exit_code=None, lost=True, evidence={"lost": "1", "unkillable": "1"})
     assert desk.core.runs[process.key].end.evidence == {"lost": "1"}
 
 
-def test_an_order_to_stop_what_cannot_be_killed_is_not_answered_for_ever(desk: Any) -> None:
+def test_an_order_to_stop_what_cannot_be_killed_is_not_answered_for_ever(desk: Desk) -> None:
     """A region that gave the run up answers each word of it by such an order."""
     order = desk.start()
     desk.runs(order)
@@ -273,7 +274,7 @@ def test_an_order_to_stop_what_cannot_be_killed_is_not_answered_for_ever(desk: A
     assert len(desk.updates(order)) == told
 
 
-def test_an_order_to_stop_what_is_being_collected_is_answered_by_its_end(desk: Any) -> None:
+def test_an_order_to_stop_what_is_being_collected_is_answered_by_its_end(desk: Desk) -> None:
     order = desk.start(outputs=("out.txt",))
     desk.exits(desk.runs(order))
     told = len(desk.updates(order))
@@ -283,23 +284,24 @@ def test_an_order_to_stop_what_is_being_collected_is_answered_by_its_end(desk: A
     assert desk.updates(order)[-1].state is RunState.ENDED
 
 
-# --- the keeper --------------------------------------------------------------------------------
+# --- the supervisor
+# --------------------------------------------------------------------------------
 
 
-def test_nothing_is_launched_before_a_keeper_answers(bare_desk: Any) -> None:
+def test_nothing_is_launched_before_a_supervisor_answers(bare_desk: Desk) -> None:
     bare_desk.attach()
     order = bare_desk.start()
     assert bare_desk.outward == []
-    bare_desk.keeper()
+    bare_desk.supervisor()
     assert bare_desk.outward == [Launch(key_of(order), order, 0, None, "k1")]
 
 
-def test_a_restarted_link_adopts_what_its_keeper_runs(desk: Any) -> None:
+def test_a_restarted_link_adopts_what_its_supervisor_runs(desk: Desk) -> None:
     order = desk.start()
     process = desk.runs(order)
     desk.restart()
     desk.outward.clear()
-    desk.keeper(process)
+    desk.supervisor(process)
     desk.attach()
     assert desk.outward == []
     assert desk.updates(order)[-1].state is RunState.RUNNING
@@ -307,58 +309,58 @@ def test_a_restarted_link_adopts_what_its_keeper_runs(desk: Any) -> None:
     assert desk.end(order).exit_code == 0
 
 
-def test_a_restarted_link_stops_again_what_it_was_told_to_stop(desk: Any) -> None:
+def test_a_restarted_link_stops_again_what_it_was_told_to_stop(desk: Desk) -> None:
     order = desk.start()
     process = desk.runs(order)
     desk.stop(order)
     desk.restart()
     desk.outward.clear()
-    desk.keeper(process)
+    desk.supervisor(process)
     assert [type(e) for e in desk.outward] == [Halt]
 
 
-def test_a_restarted_link_stages_and_collects_anew(desk: Any) -> None:
+def test_a_restarted_link_stages_and_collects_anew(desk: Desk) -> None:
     staging = desk.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
     collecting = desk.start(task=staging.task[:-1] + "4", sub=2, outputs=("a",))
     desk.exits(desk.runs(collecting))
     desk.restart()
     desk.outward.clear()
-    desk.keeper()
+    desk.supervisor()
     assert {type(e) for e in desk.outward} == {Stage, Collect}
 
 
-def test_a_run_that_a_new_keeper_does_not_know_is_lost(desk: Any) -> None:
+def test_a_run_that_a_new_supervisor_does_not_know_is_lost(desk: Desk) -> None:
     order = desk.start()
     desk.runs(order)
     desk.clock.advance(3)
-    desk.tell(KeeperDown())
+    desk.tell(SupervisorDown())
     desk.clock.advance(10)
-    desk.keeper(incarnation="k2")
+    desk.supervisor(incarnation="k2")
     desk.tell(Collected(key=key_of(order)))
     end = desk.end(order)
     assert "lost" in end.evidence
     assert end.boot_ms == 3_000
 
 
-def test_a_lost_run_counts_until_the_keeper_was_last_seen(desk: Any) -> None:
+def test_a_lost_run_counts_until_the_supervisor_was_last_seen(desk: Desk) -> None:
     order = desk.start()
     process = desk.runs(order)
     desk.clock.advance(5)
-    desk.tell(KeeperDown())
+    desk.tell(SupervisorDown())
     desk.clock.advance(60)
     lost = ProcessEnd(at_ns=desk.clock.now().boot_ns, evidence={"lost": "1"}, lost=True)
-    desk.keeper(desk.process(order, started_ns=process.started_ns, end=lost))
+    desk.supervisor(desk.process(order, started_ns=process.started_ns, end=lost))
     desk.tell(Collected(key=key_of(order)))
     assert desk.end(order).boot_ms == 5_000
 
 
-def test_after_a_reboot_a_run_counts_what_its_samples_told(desk: Any) -> None:
+def test_after_a_reboot_a_run_counts_what_its_samples_told(desk: Desk) -> None:
     order = desk.start()
     process = desk.runs(order)
     desk.clock.reboot(30)
     desk.restart()
     lost = ProcessEnd(at_ns=desk.clock.now().boot_ns, evidence={"lost": "1"}, lost=True)
-    desk.keeper(desk.process(order, started_ns=process.started_ns, end=lost))
+    desk.supervisor(desk.process(order, started_ns=process.started_ns, end=lost))
     desk.attach()
     desk.tell(Collected(key=key_of(order)))
     end = desk.end(order)
@@ -366,17 +368,17 @@ def test_after_a_reboot_a_run_counts_what_its_samples_told(desk: Any) -> None:
     assert "lost" in end.evidence
 
 
-def test_a_run_that_only_the_keeper_knows_is_stopped_and_forgotten(desk: Any) -> None:
+def test_a_run_that_only_the_supervisor_knows_is_stopped_and_forgotten(desk: Desk) -> None:
     order = desk.order()
     process = desk.process(order, running=True)
-    desk.keeper(process)
+    desk.supervisor(process)
     assert [type(effect) for effect in desk.outward] == [Halt]
     desk.exits(process)
     assert desk.outward[-1] == Forget(key_of(order), 1)
 
 
 @pytest.mark.parametrize("times", [1, 3])
-def test_an_end_that_is_seen_again_changes_nothing(desk: Any, times: int) -> None:
+def test_an_end_that_is_seen_again_changes_nothing(desk: Desk, times: int) -> None:
     order = desk.start()
     process = desk.runs(order)
     for _ in range(times):
@@ -384,7 +386,7 @@ def test_an_end_that_is_seen_again_changes_nothing(desk: Any, times: int) -> Non
     assert len([u for u in desk.updates(order) if u.state is RunState.ENDED]) == 1
 
 
-def test_an_unanswered_end_is_told_again_with_its_samples(desk: Any) -> None:
+def test_an_unanswered_end_is_told_again_with_its_samples(desk: Desk) -> None:
     order = desk.start()
     desk.exits(desk.runs(order))
     again = desk.tick(3.1)
@@ -393,18 +395,18 @@ def test_an_unanswered_end_is_told_again_with_its_samples(desk: Any) -> None:
     assert desk.core.deadline is None or not any(isinstance(m, UsageSample) for m in desk.tick(10))
 
 
-def test_a_tick_without_anything_due_says_nothing(desk: Any) -> None:
+def test_a_tick_without_anything_due_says_nothing(desk: Desk) -> None:
     assert desk.tell(Tick()) == []
 
 
-def _found(bare_desk: Any, **end: Any) -> tuple[Any, StartRun]:
-    """The keeper has a run, and the journal was lost."""
+def _found(bare_desk: Desk, **end: Any) -> tuple[Any, StartRun]:
+    """The supervisor has a run, and the journal was lost."""
     desk, order = bare_desk, bare_desk.order()
     process = desk.process(order, running=not end, slot=3)
     desk.clock.advance(5)
     if end:
         process = changed(process, end=ProcessEnd(at_ns=desk.clock.now().boot_ns, **end))
-    assert desk.keeper(process) == [], "nothing is stopped, nothing forgotten"
+    assert desk.supervisor(process) == [], "nothing is stopped, nothing forgotten"
     (listed,) = desk.core.processes.lacking_orders
     assert (listed.task, listed.token, listed.lacks_order) == (order.task, order.token, True)
     desk.attach()
@@ -412,7 +414,7 @@ def _found(bare_desk: Any, **end: Any) -> tuple[Any, StartRun]:
 
 
 def test_a_run_that_lives_though_the_journal_was_lost_goes_on_under_its_order(
-    bare_desk: Any,
+    bare_desk: Desk,
 ) -> None:
     desk, order = _found(bare_desk)
     effects = desk.hear(order)
@@ -422,14 +424,14 @@ def test_a_run_that_lives_though_the_journal_was_lost_goes_on_under_its_order(
     assert desk.core.processes.lacking_orders == ()
 
 
-def test_samples_of_a_run_whose_journal_was_lost_are_cut_as_before(bare_desk: Any) -> None:
+def test_samples_of_a_run_whose_journal_was_lost_are_cut_as_before(bare_desk: Desk) -> None:
     desk, order = _found(bare_desk, exit_code=0)
     began_ms = desk.clock.now().utc_ms - 5_007  # the clocks were read a little apart
     desk.hear(changed(order, started_ms=began_ms))
     assert desk.samples(order)[0].start_ms == began_ms
 
 
-def test_an_end_that_only_the_keeper_knows_is_told_with_exit_and_usage(bare_desk: Any) -> None:
+def test_an_end_that_only_the_supervisor_knows_is_told_with_exit_and_usage(bare_desk: Desk) -> None:
     desk, order = _found(bare_desk, exit_code=7, cpu_ms=90, log_bytes=9)
     (collect,) = (each for each in desk.hear(order) if isinstance(each, Collect))
     assert collect.slot == 3
@@ -440,7 +442,7 @@ def test_an_end_that_only_the_keeper_knows_is_told_with_exit_and_usage(bare_desk
 
 
 def test_a_run_without_order_that_the_region_replaced_is_stopped_and_its_death_told(
-    bare_desk: Any,
+    bare_desk: Desk,
 ) -> None:
     desk, order = _found(bare_desk)
     for _ in range(2):

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.keeper.machine import quota
+from edge_agent.supervisor.machine import quota
 
 SIZE = 1 << 20
 

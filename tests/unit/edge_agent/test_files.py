@@ -1,4 +1,4 @@
-"""Folders, trees, the cache, and files that tasks wrote."""
+"""Directories, trees, the cache, and files that tasks wrote."""
 
 import asyncio
 import hashlib
@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from edge_agent.adapters.files.cache import BlobCache
-from edge_agent.adapters.files.folders import TASK_FOLDERS, Folders
+from edge_agent.adapters.files.directories import TASK_DIRECTORIES, Directories
 from edge_agent.adapters.files.trees import Trees, remove_tree
 from edge_agent.domain.events import RunKey
 from intertie.errors import IntertieError
@@ -26,9 +26,9 @@ def key(sub: int = 1) -> RunKey:
 
 @pytest.fixture
 def trees(tmp_path: Path) -> Iterator[Trees]:
-    folders = Folders(tmp_path, None)
-    folders.prepare()
-    trees = Trees(folders)
+    directories = Directories(tmp_path, None)
+    directories.prepare()
+    trees = Trees(directories)
     trees.start()
     yield trees
     trees.stop()
@@ -42,25 +42,25 @@ def gone(tmp_path: Path) -> None:
     eventually_sync(lambda: not list((tmp_path / "runs").iterdir()), what="the tree is gone")
 
 
-def test_the_folders_of_a_run_are_named_by_task_and_token(trees: Trees, tmp_path: Path) -> None:
-    folders = trees.make(key(), 0)
+def test_the_directories_of_a_run_are_named_by_task_and_token(trees: Trees, tmp_path: Path) -> None:
+    directories = trees.make(key(), 0)
     root = tmp_path / "runs" / "07-01a22e89-65ab-704c-b12f-be4a9bae32c3-1-2.1"
-    assert Path(folders.root) == root
+    assert Path(directories.root) == root
     assert root.stat().st_mode & 0o777 == 0o710
-    for name in (*TASK_FOLDERS, "logs"):
+    for name in (*TASK_DIRECTORIES, "logs"):
         assert (root / name).stat().st_mode & 0o777 == 0o700
 
 
-def test_a_name_that_is_no_task_makes_no_folder(trees: Trees, tmp_path: Path) -> None:
+def test_a_name_that_is_no_task_makes_no_directory(trees: Trees, tmp_path: Path) -> None:
     with pytest.raises(IntertieError):
         trees.make(RunKey("projects/p/tasks/../../etc", key().token), 0)
     assert not list((tmp_path / "runs").iterdir())
 
 
 def test_an_untouched_tree_is_used_again_without_its_logs(trees: Trees, tmp_path: Path) -> None:
-    folders = trees.make(key(), 0)
-    Path(folders.log("stdout") + ".0").write_text("printed")
-    inode = Path(folders.root).stat().st_ino
+    directories = trees.make(key(), 0)
+    Path(directories.log("stdout") + ".0").write_text("printed")
+    inode = Path(directories.root).stat().st_ino
     trees.discard(key())
     eventually_sync(lambda: trees._spare, what="a spare tree")
     again = trees.make(key(2), 1)
@@ -71,8 +71,8 @@ def test_an_untouched_tree_is_used_again_without_its_logs(trees: Trees, tmp_path
 
 @pytest.mark.parametrize("touch", ["file", "mode", "attribute", "replaced"])
 def test_a_touched_tree_is_never_used_again(trees: Trees, tmp_path: Path, touch: str) -> None:
-    folders = trees.make(key(), 0)
-    scratch = Path(folders.scratch)
+    directories = trees.make(key(), 0)
+    scratch = Path(directories.scratch)
     match touch:
         case "file":
             (scratch / "x").write_text("secret")
@@ -91,14 +91,14 @@ def test_a_touched_tree_is_never_used_again(trees: Trees, tmp_path: Path, touch:
 
 
 def test_a_file_that_came_and_went_is_a_touch_too(trees: Trees, tmp_path: Path) -> None:
-    folders = trees.make(key(), 0)
-    before = Path(folders.work).stat().st_ctime_ns
+    directories = trees.make(key(), 0)
+    before = Path(directories.work).stat().st_ctime_ns
 
     def come_and_go() -> bool:
         """Change times are no finer than a tick of the kernel."""
-        (Path(folders.work) / "x").write_text("")
-        (Path(folders.work) / "x").unlink()
-        return Path(folders.work).stat().st_ctime_ns != before
+        (Path(directories.work) / "x").write_text("")
+        (Path(directories.work) / "x").unlink()
+        return Path(directories.work).stat().st_ctime_ns != before
 
     eventually_sync(come_and_go, what="the kernel's tick")
     trees.discard(key())
@@ -110,7 +110,7 @@ def test_trees_of_an_earlier_life_are_not_trusted(trees: Trees, tmp_path: Path) 
     trees.make(key(), 0)
     trees.discard(key())
     eventually_sync(lambda: spares(tmp_path), what="a spare tree")
-    later = Trees(Folders(tmp_path, None))
+    later = Trees(Directories(tmp_path, None))
     later.start()
     assert not spares(tmp_path)
     later.stop()

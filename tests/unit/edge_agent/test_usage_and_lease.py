@@ -1,5 +1,6 @@
 """Samples that add up, and leases that count from when they were asked for."""
 
+from collections.abc import Callable
 from itertools import pairwise
 from typing import Any
 
@@ -7,11 +8,20 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from edge_agent.domain.events import BeatSent, Extend, Launch, Measure, Measured, RegionDown, RunKey
+from edge_agent.domain.events import (
+    Extend,
+    HeartbeatSent,
+    Launch,
+    Measure,
+    Measured,
+    RegionDown,
+    RunKey,
+)
 from edge_agent.domain.lease import Lease, Reserve
 from intertie.errors import IntertieError, Reason
 from intertie.metering.intervals import INTERVAL_MS
 from intertie.model.agentlink import AckUsage, UsageSample
+from tests.support.edge_agent import Desk
 
 MS = 1_000_000
 RESERVE = Reserve(kill_ms=2_000, delta_ms=1_000)
@@ -21,12 +31,12 @@ def key_of(order: Any) -> RunKey:
     return RunKey(order.task, order.token)
 
 
-def measured(desk: Any, order: Any, cpu_ms: int = 100) -> None:
+def measured(desk: Desk, order: Any, cpu_ms: int = 100) -> None:
     now = desk.clock.now()
     desk.tell(Measured(key=key_of(order), at_ns=now.boot_ns, cpu_ms=cpu_ms, memory_peak=1 << 20))
 
 
-def run_for(desk: Any, order: Any, seconds: float) -> None:
+def run_for(desk: Desk, order: Any, seconds: float) -> None:
     """Let a run go on; measurements are answered at once."""
     end_ns = desk.clock.now().boot_ns + round(seconds * 1e9)
     cpu_ms = 0
@@ -39,7 +49,7 @@ def run_for(desk: Any, order: Any, seconds: float) -> None:
                 measured(desk, order, cpu_ms)
 
 
-def test_a_long_run_is_cut_at_the_minutes_of_utc(desk: Any) -> None:
+def test_a_long_run_is_cut_at_the_minutes_of_utc(desk: Desk) -> None:
     desk.clock.advance(42.5)
     order = desk.start()
     process = desk.runs(order)
@@ -65,7 +75,7 @@ def test_a_long_run_is_cut_at_the_minutes_of_utc(desk: Any) -> None:
     last_ms=st.integers(0, 130_000),
 )
 def test_samples_add_up_whatever_happens_meanwhile(
-    make_desk: Any, starts_in_ms: int, steps: list[tuple[str, int]], last_ms: int
+    make_desk: Callable[[], Desk], starts_in_ms: int, steps: list[tuple[str, int]], last_ms: int
 ) -> None:
     desk = make_desk()
     desk.clock.advance(starts_in_ms / 1000)
@@ -91,7 +101,7 @@ def test_samples_add_up_whatever_happens_meanwhile(
     assert desk.end(order).boot_ms == ran_ms
 
 
-def _happen(desk: Any, order: Any, process: Any, what: str, amount: int) -> None:
+def _happen(desk: Desk, order: Any, process: Any, what: str, amount: int) -> None:
     match what:
         case "run":
             run_for(desk, order, amount / 1000)
@@ -103,12 +113,12 @@ def _happen(desk: Any, order: Any, process: Any, what: str, amount: int) -> None
             desk.attach()
         case "restart":
             desk.restart()
-            desk.keeper(process)
+            desk.supervisor(process)
         case "ack":
             desk.ack_all(order)
 
 
-def test_samples_are_sent_in_windows_and_go_on_with_acknowledgements(desk: Any) -> None:
+def test_samples_are_sent_in_windows_and_go_on_with_acknowledgements(desk: Desk) -> None:
     order = desk.start()
     desk.runs(order)
     desk.clock.advance(100 * 60)
@@ -119,7 +129,7 @@ def test_samples_are_sent_in_windows_and_go_on_with_acknowledgements(desk: Any) 
     assert [m.interval for m in more] == list(range(65, 75))
 
 
-def test_durable_samples_leave_the_rows(desk: Any) -> None:
+def test_durable_samples_leave_the_rows(desk: Desk) -> None:
     order = desk.start()
     desk.runs(order)
     desk.clock.advance(200)
@@ -133,7 +143,7 @@ def test_durable_samples_leave_the_rows(desk: Any) -> None:
 # --- leases ------------------------------------------------------------------------------------
 
 
-def test_a_lease_counts_from_when_its_beat_was_sent() -> None:
+def test_a_lease_counts_from_when_its_heartbeat_was_sent() -> None:
     lease = Lease(RESERVE)
     lease.sent(1, 10_000 * MS)
     assert lease.granted(1, 6_000)
@@ -179,7 +189,7 @@ def test_a_shorter_lease_takes_nothing_back_that_was_granted() -> None:
 
 
 @pytest.mark.parametrize("seq", [2, 7])
-def test_an_answer_to_no_beat_or_twice_grants_nothing(seq: int) -> None:
+def test_an_answer_to_no_heartbeat_or_twice_grants_nothing(seq: int) -> None:
     lease = Lease(RESERVE)
     lease.sent(1, 10_000 * MS)
     assert not lease.granted(seq, 6_000)
@@ -187,17 +197,17 @@ def test_an_answer_to_no_beat_or_twice_grants_nothing(seq: int) -> None:
     assert not lease.granted(1, 60_000)
 
 
-def test_a_start_counts_from_the_last_beat_that_was_answered() -> None:
+def test_a_start_counts_from_the_last_heartbeat_that_was_answered() -> None:
     lease = Lease(RESERVE)
     lease.sent(1, 10_000 * MS)
-    assert not lease.started_with(60_000), "no beat was answered yet"
+    assert not lease.started_with(60_000), "no heartbeat was answered yet"
     lease.granted(1, 6_000)
     lease.sent(2, 12_000 * MS)
     assert lease.started_with(8_000)
     assert lease.stop_at_ns == 15_000 * MS
 
 
-def test_many_unanswered_beats_are_not_kept_for_ever() -> None:
+def test_many_unanswered_heartbeats_are_not_kept_for_ever() -> None:
     lease = Lease(RESERVE)
     for seq in range(1, 1_000):
         lease.sent(seq, seq * MS)
@@ -205,23 +215,23 @@ def test_many_unanswered_beats_are_not_kept_for_ever() -> None:
     assert lease.granted(999, 6_000)
 
 
-def test_move_runs_wait_for_a_lease_and_live_by_it(desk: Any) -> None:
+def test_move_runs_wait_for_a_lease_and_live_by_it(desk: Desk) -> None:
     order = desk.start(is_move=True, lease_ms=0)
     assert not any(isinstance(e, Launch) for e in desk.outward)
     sent_ns = desk.clock.now().boot_ns
-    desk.tell(BeatSent(seq=1, sent_ns=sent_ns))
+    desk.tell(HeartbeatSent(seq=1, sent_ns=sent_ns))
     desk.clock.advance(0.4)
     effects = desk.lease(1, 6_000)
     launch = next(e for e in effects if isinstance(e, Launch))
     assert launch.deadline_ns == sent_ns + 3_000 * MS
     desk.runs(order)
     desk.clock.advance(1)
-    desk.tell(BeatSent(seq=2, sent_ns=desk.clock.now().boot_ns))
+    desk.tell(HeartbeatSent(seq=2, sent_ns=desk.clock.now().boot_ns))
     assert desk.lease(2, 6_000) == [Extend(desk.clock.now().boot_ns + 3_000 * MS)]
 
 
-def test_stay_runs_need_no_lease_and_move_nobodys_deadline(desk: Any) -> None:
+def test_stay_runs_need_no_lease_and_move_nobodys_deadline(desk: Desk) -> None:
     order = desk.start()
     assert desk.outward == [Launch(key_of(order), order, 0, None, "k1")]
-    desk.tell(BeatSent(seq=1, sent_ns=desk.clock.now().boot_ns))
+    desk.tell(HeartbeatSent(seq=1, sent_ns=desk.clock.now().boot_ns))
     assert desk.lease(1, 6_000) == []

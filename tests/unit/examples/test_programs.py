@@ -20,7 +20,7 @@ LayOutTask = Callable[[str, str], Any]
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_an_example_is_named_after_its_folder_and_says_what_it_is(name: str) -> None:
+def test_an_example_is_named_after_its_directory_and_says_what_it_is(name: str) -> None:
     spec = yaml.safe_load((EXAMPLES / name / "task.yaml").read_text())
     assert spec["name"] == name
     assert f"examples/{name}/task.yaml" in (EXAMPLES / name / "README.md").read_text()

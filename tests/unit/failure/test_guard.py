@@ -11,7 +11,7 @@ S = 1_000 * MS
 
 
 def _guard() -> Guard:
-    return Guard(lease_ms=LEASE_MS, beat_ms=2_000)
+    return Guard(lease_ms=LEASE_MS, heartbeat_ms=2_000)
 
 
 def _silent(count: int, over_s: int = 20) -> dict[str, int]:
@@ -98,7 +98,7 @@ def test_it_ends_when_nothing_is_held_any_longer() -> None:
     assert guard.frozen is None
 
 
-def test_a_pause_of_our_own_holds_everything_for_two_beats() -> None:
+def test_a_pause_of_our_own_holds_everything_for_two_heartbeats() -> None:
     guard = _guard()
     guard.woke(10 * S, 15 * S)
     guard.look(_silent(1), 10, 15 * S)

@@ -1,5 +1,6 @@
 """Whatever happens in whatever order: the promises that hold for every history."""
 
+from collections.abc import Callable
 from typing import Any
 
 from hypothesis import settings
@@ -18,7 +19,7 @@ from federation.domain.events import SendAssignment
 from intertie.drive.effects import Write
 from intertie.metering.grant import parse_grant
 from intertie.model.link import AssignAck, DigestEntry, DigestRequest, OfferRequest, RunDigest
-from intertie.model.spec import FileRef, RunSpec
+from intertie.model.spec import FileRef, RunSpec, TaskSpec
 from intertie.model.states import (
     TASK_FINAL,
     TASK_TRANSITIONS,
@@ -29,6 +30,7 @@ from intertie.model.states import (
 )
 from intertie.model.task import Task
 from intertie.model.token import Token
+from tests.support.federation import Room
 
 REGIONS = ("eu", "us")
 LIVE = [RunState.QUEUED, RunState.STAGING, RunState.STARTING, RunState.RUNNING, RunState.STOPPING]
@@ -226,7 +228,9 @@ class AnyHistory(RuleBasedStateMachine):
         return task
 
 
-def test_no_history_breaks_a_promise(make_room: Any, spec: Any) -> None:
+def test_no_history_breaks_a_promise(
+    make_room: Callable[..., Room], spec: Callable[..., TaskSpec]
+) -> None:
     machine = type("Machine", (AnyHistory,), {"make": make_room, "make_spec": staticmethod(spec)})
     run: Any = run_state_machine_as_test  # hypothesis has no type for it
     run(machine, settings=settings(max_examples=200, stateful_step_count=80))

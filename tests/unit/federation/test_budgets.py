@@ -146,7 +146,7 @@ def test_spent_money_still_counts_after_a_retry_with_a_larger_budget(room: Room)
     room.attach()
     room.give(
         RetryTask(
-            ticket=1,
+            correlation_id=1,
             id=task.id,
             project=task.project,
             reason="",

@@ -1,14 +1,17 @@
 """Cancelling in every state."""
 
+from collections.abc import Callable
 from typing import Any
 
 from intertie.drive.effects import Erase, Fail, Reply, Reserve, Write
 from intertie.errors import Reason
 from intertie.model.link import CancelRun, OfferRelease, OfferRequest
+from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState, TaskState
+from tests.support.federation import Room
 
 
-def test_a_waiting_task_is_cancelled_at_once(room: Any, pick: Any) -> None:
+def test_a_waiting_task_is_cancelled_at_once(room: Room, pick: Any) -> None:
     task = room.submit()
     effects = room.cancel(task)
     assert pick.one(effects, Reply).value.state is TaskState.CANCELLED
@@ -19,7 +22,7 @@ def test_a_waiting_task_is_cancelled_at_once(room: Any, pick: Any) -> None:
 
 
 def test_a_task_that_is_cancelled_between_offer_and_assignment_is_sent_nowhere(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     room.attach()
     task = room.submit()
@@ -31,7 +34,9 @@ def test_a_task_that_is_cancelled_between_offer_and_assignment_is_sent_nowhere(
     assert room.state(task) is TaskState.CANCELLED
 
 
-def test_a_task_in_backoff_is_cancelled_at_once_and_never_placed(room: Any, spec: Any) -> None:
+def test_a_task_in_backoff_is_cancelled_at_once_and_never_placed(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.running(spec())
     room.end(task, Outcome.EVICTED)
     room.cancel(task)
@@ -39,7 +44,7 @@ def test_a_task_in_backoff_is_cancelled_at_once_and_never_placed(room: Any, spec
     assert not room.place_again()
 
 
-def test_a_running_task_is_cancelling_until_its_region_confirms(room: Any, pick: Any) -> None:
+def test_a_running_task_is_cancelling_until_its_region_confirms(room: Room, pick: Any) -> None:
     task = room.running()
     effects = room.cancel(task)
     assert pick.one(effects, Reply).value.state is TaskState.CANCELLING
@@ -49,21 +54,21 @@ def test_a_running_task_is_cancelling_until_its_region_confirms(room: Any, pick:
     assert room.state(task) is TaskState.CANCELLED
 
 
-def test_a_task_that_ends_well_before_its_cancel_arrives_has_succeeded(room: Any) -> None:
+def test_a_task_that_ends_well_before_its_cancel_arrives_has_succeeded(room: Room) -> None:
     task = room.running()
     room.cancel(task)
     room.end(task, Outcome.SUCCEEDED, exit_code=0)
     assert room.state(task) is TaskState.SUCCEEDED
 
 
-def test_a_cancelling_task_whose_run_fails_is_cancelled_not_retried(room: Any) -> None:
+def test_a_cancelling_task_whose_run_fails_is_cancelled_not_retried(room: Room) -> None:
     task = room.running()
     room.cancel(task)
     room.end(task, Outcome.EVICTED)
     assert room.state(task) is TaskState.CANCELLED
 
 
-def test_cancelling_twice_changes_nothing(room: Any, pick: Any) -> None:
+def test_cancelling_twice_changes_nothing(room: Room, pick: Any) -> None:
     task = room.running()
     room.cancel(task)
     effects = room.cancel(task)
@@ -72,7 +77,7 @@ def test_cancelling_twice_changes_nothing(room: Any, pick: Any) -> None:
 
 
 def test_a_task_of_unknown_state_stays_cancelling_until_its_region_is_back(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     task = room.running()
     room.lose()
@@ -85,17 +90,17 @@ def test_a_task_of_unknown_state_stays_cancelling_until_its_region_is_back(
     assert room.state(task) is TaskState.CANCELLED
 
 
-def test_a_cancelling_task_says_whom_it_waits_for(room: Any) -> None:
+def test_a_cancelling_task_says_whom_it_waits_for(room: Room) -> None:
     task = room.running()
     room.cancel(task)
     assert room.wait_of(task).detail == "stopping run 1 at eu"
-    room.update(task, RunState.STOPPING, message="n1 is out of touch")
-    assert room.wait_of(task).detail == "n1 is out of touch"
+    room.update(task, RunState.STOPPING, message="n1 is unreachable")
+    assert room.wait_of(task).detail == "n1 is unreachable"
     room.lose()
     assert "hears of the cancellation when it is back" in room.wait_of(task).detail
 
 
-def test_a_late_update_of_a_cancelling_task_repeats_the_cancel(room: Any, pick: Any) -> None:
+def test_a_late_update_of_a_cancelling_task_repeats_the_cancel(room: Room, pick: Any) -> None:
     task = room.running()
     room.cancel(task)
     effects = room.update(task, RunState.STOPPING)
@@ -103,19 +108,19 @@ def test_a_late_update_of_a_cancelling_task_repeats_the_cancel(room: Any, pick: 
     assert len(pick.sends(effects, CancelRun)) == 1
 
 
-def test_a_task_that_is_over_is_not_found_by_the_core(room: Any, pick: Any) -> None:
+def test_a_task_that_is_over_is_not_found_by_the_core(room: Room, pick: Any) -> None:
     task = room.running()
     room.end(task)
     assert pick.one(room.cancel(task), Fail).error.reason is Reason.NOT_FOUND
 
 
-def test_a_task_of_another_project_is_not_found(room: Any, pick: Any) -> None:
+def test_a_task_of_another_project_is_not_found(room: Room, pick: Any) -> None:
     task = room.submit()
     refused = pick.one(room.cancel(task, project="other"), Fail)
     assert refused.error.reason is Reason.NOT_FOUND
 
 
-def test_an_etag_that_is_not_the_present_one_cancels_nothing(room: Any, pick: Any) -> None:
+def test_an_etag_that_is_not_the_present_one_cancels_nothing(room: Room, pick: Any) -> None:
     task = room.running()
     refused = pick.one(room.cancel(task, etag=str(task.version - 1)), Fail)
     assert refused.error.reason is Reason.ETAG_MISMATCH

@@ -50,9 +50,9 @@ def test_paths_follow_from_the_state_directory(tmp_path: Path) -> None:
     [
         ("timing.leese=20s", "timing.leese: is no setting; the nearest is timing.lease"),
         ("timing.lease=20", "timing.lease: '20' is not a duration"),
-        ("timing.lease=3s", "lease must be at least 6 beats"),
-        ("timing.unknown_after=1s", "unknown_after must be at least 2 beats"),
-        ("timing.summary_max_age=1s", "summary_max_age must be at least 2 beats"),
+        ("timing.lease=3s", "lease must be at least 6 heartbeats"),
+        ("timing.unknown_after=1s", "unknown_after must be at least 2 heartbeats"),
+        ("timing.summary_max_age=1s", "summary_max_age must be at least 2 heartbeats"),
         ("timing.hold=1s", "hold must be above offer_wait"),
         ("etcd.ca=ca.pem", "ca, cert and key go together"),
         ("replica=R 1", "replica: "),

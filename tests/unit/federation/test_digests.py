@@ -8,6 +8,7 @@ from intertie.model.link import CancelRun, DigestEntry, DigestRequest, RunClosed
 from intertie.model.names import TaskName
 from intertie.model.states import Outcome, RunState, TaskState
 from intertie.model.token import Epoch, Token
+from tests.support.federation import Room
 
 
 def entry_of(task: Any, state: RunState, sub: int = 1) -> DigestEntry:
@@ -15,13 +16,13 @@ def entry_of(task: Any, state: RunState, sub: int = 1) -> DigestEntry:
 
 
 def test_a_digest_is_asked_for_when_a_region_attaches_and_then_regularly(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     assert len(pick.sends(room.attach(), DigestRequest)) == 1
     assert len(pick.sends(room.wait(61), DigestRequest)) == 1
 
 
-def test_an_assignment_that_was_lost_is_sent_again_unchanged(room: Any, pick: Any) -> None:
+def test_an_assignment_that_was_lost_is_sent_again_unchanged(room: Room, pick: Any) -> None:
     room.attach()
     task = room.submit()
     (sent,) = room.place()
@@ -33,7 +34,7 @@ def test_an_assignment_that_was_lost_is_sent_again_unchanged(room: Any, pick: An
 
 
 def test_an_assignment_that_is_sent_again_after_new_prices_cites_the_grant_it_had(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     room.attach()
     task = room.submit()
@@ -47,7 +48,7 @@ def test_an_assignment_that_is_sent_again_after_new_prices_cites_the_grant_it_ha
     assert len([key for kind, key in room.rows if kind == "grant"]) == 1
 
 
-def test_a_grant_that_is_read_when_its_run_is_over_goes_nowhere(room: Any, pick: Any) -> None:
+def test_a_grant_that_is_read_when_its_run_is_over_goes_nowhere(room: Room, pick: Any) -> None:
     room.attach()
     task = room.submit()
     room.place()
@@ -60,7 +61,7 @@ def test_a_grant_that_is_read_when_its_run_is_over_goes_nowhere(room: Any, pick:
     assert not room.give(room.read_grant(asked)), "a grant of an earlier epoch"
 
 
-def test_a_run_that_its_region_has_forgotten_is_not_given_to_another(room: Any) -> None:
+def test_a_run_that_its_region_has_forgotten_is_not_given_to_another(room: Room) -> None:
     task = room.running()
     room.lose()
     room.digest(room.attach())
@@ -70,7 +71,7 @@ def test_a_run_that_its_region_has_forgotten_is_not_given_to_another(room: Any) 
 
 
 def test_an_update_that_was_lost_is_asked_for_by_sending_the_assignment_again(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     room.attach()
     task = room.submit()
@@ -80,7 +81,7 @@ def test_an_update_that_was_lost_is_asked_for_by_sending_the_assignment_again(
     assert len(pick.some(effects, SendAssignment)) == 1
 
 
-def test_a_cancel_that_was_lost_is_repeated(room: Any, pick: Any) -> None:
+def test_a_cancel_that_was_lost_is_repeated(room: Room, pick: Any) -> None:
     task = room.running()
     room.cancel(task)
     room.lose()
@@ -90,7 +91,7 @@ def test_a_cancel_that_was_lost_is_repeated(room: Any, pick: Any) -> None:
 
 
 def test_a_cancel_of_a_run_that_was_never_accepted_is_repeated_until_the_region_says_so(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     room.attach()
     task = room.submit()
@@ -103,7 +104,7 @@ def test_a_cancel_of_a_run_that_was_never_accepted_is_repeated_until_the_region_
     assert room.state(task) is TaskState.CANCELLED
 
 
-def test_a_live_run_of_a_task_that_is_over_is_stopped(room: Any, pick: Any) -> None:
+def test_a_live_run_of_a_task_that_is_over_is_stopped(room: Room, pick: Any) -> None:
     task = room.running()
     room.end(task)
     effects = room.digest(room.attach(), [entry_of(task, RunState.RUNNING)])
@@ -111,7 +112,7 @@ def test_a_live_run_of_a_task_that_is_over_is_stopped(room: Any, pick: Any) -> N
     assert stop.superseded
 
 
-def test_an_ended_run_of_a_task_that_is_over_is_closed(room: Any, pick: Any) -> None:
+def test_an_ended_run_of_a_task_that_is_over_is_closed(room: Room, pick: Any) -> None:
     task = room.running()
     room.end(task)
     effects = room.digest(room.attach(), [entry_of(task, RunState.ENDED)])
@@ -119,7 +120,7 @@ def test_an_ended_run_of_a_task_that_is_over_is_closed(room: Any, pick: Any) -> 
     assert not pick.some(effects, Write)
 
 
-def test_a_run_of_a_task_that_never_was_is_stopped(room: Any, pick: Any) -> None:
+def test_a_run_of_a_task_that_never_was_is_stopped(room: Room, pick: Any) -> None:
     stranger = TaskName("demo", "01-00000000-0000-7000-8000-000000000000")
     entry = DigestEntry(
         task=str(stranger), token=Token(Epoch(1, 1), 1), state=RunState.RUNNING, revision=1
@@ -129,7 +130,7 @@ def test_a_run_of_a_task_that_never_was_is_stopped(room: Any, pick: Any) -> None
 
 
 def test_parts_of_a_digest_count_together_and_only_when_the_last_has_come(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     first, second = room.running(), room.running()
     ((_, asked),) = pick.sends(room.attach(), DigestRequest)
@@ -140,7 +141,7 @@ def test_parts_of_a_digest_count_together_and_only_when_the_last_has_come(
     assert room.state(first) is TaskState.RUNNING
 
 
-def test_a_digest_that_was_not_asked_for_is_passed_over(room: Any, pick: Any) -> None:
+def test_a_digest_that_was_not_asked_for_is_passed_over(room: Room, pick: Any) -> None:
     task = room.running()
     effects = room.hear(RunDigest(id=999, entries=(), last=True))
     assert not effects
@@ -148,7 +149,7 @@ def test_a_digest_that_was_not_asked_for_is_passed_over(room: Any, pick: Any) ->
 
 
 def test_an_older_run_of_a_task_that_is_at_the_region_again_is_stopped(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     task = room.running()
     old = DigestEntry(

@@ -6,13 +6,14 @@ from federation.domain.core import DONE, GRANT, LIVE, SPEC
 from federation.domain.forgetting import ForgetTasks, created_ms_of
 from intertie.drive.effects import Erase, Reply
 from intertie.model.spec import RunSpec, TaskSpec
+from tests.support.federation import Room
 
 
-def forget(room: Any, *, tasks: tuple[str, ...] = (), specs: tuple[str, ...] = ()) -> Any:
-    return room.give(ForgetTasks(ticket=1, shard=1, tasks=tasks, specs=specs))
+def forget(room: Room, *, tasks: tuple[str, ...] = (), specs: tuple[str, ...] = ()) -> Any:
+    return room.give(ForgetTasks(correlation_id=1, shard=1, tasks=tasks, specs=specs))
 
 
-def test_a_final_task_goes_and_its_grant_stays(room: Any, pick: Any) -> None:
+def test_a_final_task_goes_and_its_grant_stays(room: Room, pick: Any) -> None:
     task = room.running()
     room.end(task)
     effects = forget(room, tasks=(task.id,))
@@ -21,13 +22,13 @@ def test_a_final_task_goes_and_its_grant_stays(room: Any, pick: Any) -> None:
     assert [kind for kind, _ in room.rows if kind == GRANT]
 
 
-def test_a_live_task_is_never_forgotten(room: Any) -> None:
+def test_a_live_task_is_never_forgotten(room: Room) -> None:
     task = room.submit()
     assert not any(isinstance(effect, Erase) for effect in forget(room, tasks=(task.id,)))
     assert (LIVE, task.id) in room.rows
 
 
-def test_a_shared_spec_goes_when_no_live_task_shares_it(room: Any, pick: Any) -> None:
+def test_a_shared_spec_goes_when_no_live_task_shares_it(room: Room, pick: Any) -> None:
     first = room.submit(TaskSpec(run=RunSpec(command=("true",)), array=2))
     room.cancel(first)
     assert not pick.some(forget(room, specs=(first.spec_ref,)), Erase)
@@ -36,7 +37,7 @@ def test_a_shared_spec_goes_when_no_live_task_shares_it(room: Any, pick: Any) ->
     assert pick.one(forget(room, specs=(first.spec_ref,)), Erase).kind == SPEC
 
 
-def test_an_id_says_when_its_task_was_made(room: Any) -> None:
+def test_an_id_says_when_its_task_was_made(room: Room) -> None:
     task = room.submit()
     assert created_ms_of(task.id) == task.created_ms
     array = room.submit(TaskSpec(run=RunSpec(command=("true",)), array=2))

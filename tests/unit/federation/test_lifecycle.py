@@ -1,5 +1,6 @@
 """One task from its submission to its end, as a list of instructions."""
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -9,13 +10,15 @@ from intertie.drive.effects import Erase, Fail, Record, Reply, Reserve, Write
 from intertie.errors import Reason
 from intertie.metering.grant import grant_sha256, parse_grant
 from intertie.model.link import CancelRun, RunClosed
-from intertie.model.spec import Residency
+from intertie.model.pool import NodeClass
+from intertie.model.spec import Residency, TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState, WaitReason
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Token
+from tests.support.federation import Room
 
 
-def test_a_submission_is_written_logged_reserved_and_then_answered(room: Any, pick: Any) -> None:
+def test_a_submission_is_written_logged_reserved_and_then_answered(room: Room, pick: Any) -> None:
     room.create()  # the first of a project writes the project down as well
     effects = room.create()
     assert [type(effect) for effect in effects] == [Write, Record, Reserve, Reply]
@@ -25,7 +28,7 @@ def test_a_submission_is_written_logged_reserved_and_then_answered(room: Any, pi
 
 
 def test_a_task_is_assigned_under_a_new_epoch_with_a_grant_that_cites_it(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     room.attach()
     task = room.submit()
@@ -41,7 +44,7 @@ def test_a_task_is_assigned_under_a_new_epoch_with_a_grant_that_cites_it(
     assert room.rows["grant", after.run.grant_sha256] == sent.grant
 
 
-def test_the_assignment_is_written_before_it_is_sent(room: Any) -> None:
+def test_the_assignment_is_written_before_it_is_sent(room: Room) -> None:
     room.attach()
     room.submit()
     room.place()
@@ -51,7 +54,7 @@ def test_the_assignment_is_written_before_it_is_sent(room: Any) -> None:
 
 
 def test_a_task_that_succeeds_leaves_memory_in_the_commit_that_ends_it(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     task = room.running()
     effects = room.end(task, exit_code=0)
@@ -64,7 +67,7 @@ def test_a_task_that_succeeds_leaves_memory_in_the_commit_that_ends_it(
     room.check()
 
 
-def test_the_end_told_again_is_closed_again_and_changes_nothing(room: Any, pick: Any) -> None:
+def test_the_end_told_again_is_closed_again_and_changes_nothing(room: Room, pick: Any) -> None:
     task = room.running()
     room.end(task)
     effects = room.end(task)
@@ -72,7 +75,7 @@ def test_the_end_told_again_is_closed_again_and_changes_nothing(room: Any, pick:
     assert len(pick.sends(effects, RunClosed)) == 1
 
 
-def test_an_update_told_twice_is_written_once(room: Any, pick: Any) -> None:
+def test_an_update_told_twice_is_written_once(room: Room, pick: Any) -> None:
     task = room.running()
     assert not pick.some(room.update(task, RunState.RUNNING), Write)
 
@@ -80,7 +83,7 @@ def test_an_update_told_twice_is_written_once(room: Any, pick: Any) -> None:
 @pytest.mark.parametrize(
     "failure", [FailureClass.USER, FailureClass.OOM_HOST, FailureClass.TIME_LIMIT]
 )
-def test_a_failure_that_would_repeat_is_not_retried(room: Any, failure: FailureClass) -> None:
+def test_a_failure_that_would_repeat_is_not_retried(room: Room, failure: FailureClass) -> None:
     task = room.running()
     room.end(task, Outcome.FAILED, failure, exit_code=1)
     assert room.state(task) is TaskState.FAILED
@@ -88,7 +91,7 @@ def test_a_failure_that_would_repeat_is_not_retried(room: Any, failure: FailureC
 
 
 def test_a_failure_of_the_place_is_retried_until_the_attempts_are_used(
-    room: Any, spec: Any
+    room: Room, spec: Callable[..., TaskSpec]
 ) -> None:
     task = room.running(spec(max_attempts=2))
     room.end(task, Outcome.FAILED, FailureClass.HARDWARE)
@@ -98,10 +101,10 @@ def test_a_failure_of_the_place_is_retried_until_the_attempts_are_used(
     assert room.task(task).epoch.n == 2
     room.update(task, RunState.RUNNING)
     room.end(task, Outcome.FAILED, FailureClass.HARDWARE)
-    assert room.state(task) is TaskState.PARKED
+    assert room.state(task) is TaskState.HELD
 
 
-def test_a_time_limit_ends_the_task_as_failed_for_time(room: Any) -> None:
+def test_a_time_limit_ends_the_task_as_failed_for_time(room: Room) -> None:
     task = room.running()
     room.end(task, Outcome.TIMED_OUT)
     assert room.state(task) is TaskState.FAILED
@@ -110,7 +113,7 @@ def test_a_time_limit_ends_the_task_as_failed_for_time(room: Any) -> None:
 
 @pytest.mark.parametrize("outcome", [Outcome.EVICTED, Outcome.RECLAIMED, Outcome.PREEMPTED])
 def test_what_an_owner_took_back_counts_as_no_attempt(
-    room: Any, spec: Any, outcome: Outcome
+    room: Room, spec: Callable[..., TaskSpec], outcome: Outcome
 ) -> None:
     task = room.running(spec(max_attempts=1))
     room.end(task, outcome)
@@ -118,7 +121,9 @@ def test_what_an_owner_took_back_counts_as_no_attempt(
     assert room.task(task).attempts == 0
 
 
-def test_a_task_that_is_sent_back_waits_longer_each_time(room: Any, spec: Any) -> None:
+def test_a_task_that_is_sent_back_waits_longer_each_time(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.running(spec(max_attempts=1))
     room.end(task, Outcome.EVICTED)
     wait = room.core.queue.wait_of(task.id)
@@ -127,7 +132,7 @@ def test_a_task_that_is_sent_back_waits_longer_each_time(room: Any, spec: Any) -
     assert room.task(task).backoff == 1
 
 
-def test_a_checkpoint_of_an_older_token_never_replaces_a_newer_one(room: Any) -> None:
+def test_a_checkpoint_of_an_older_token_never_replaces_a_newer_one(room: Room) -> None:
     task = room.running()
     newer = CheckpointRef(
         step=7, manifest="a" * 64, size=1, token=Token(task.epoch, 2), committed_ms=1
@@ -140,7 +145,7 @@ def test_a_checkpoint_of_an_older_token_never_replaces_a_newer_one(room: Any) ->
     assert room.task(task).checkpoint == newer
 
 
-def test_a_new_run_is_given_the_committed_checkpoint_of_the_one_before(room: Any) -> None:
+def test_a_new_run_is_given_the_committed_checkpoint_of_the_one_before(room: Room) -> None:
     task = room.running()
     saved = CheckpointRef(
         step=7, manifest="a" * 64, size=1, token=Token(task.epoch, 1), committed_ms=1
@@ -160,7 +165,7 @@ def test_a_new_run_is_given_the_committed_checkpoint_of_the_one_before(room: Any
     ],
 )
 def test_a_checkpoint_goes_to_another_region_only_if_the_law_lets_it_leave(
-    room: Any, spec: Any, residency: Residency, given: bool
+    room: Room, spec: Callable[..., TaskSpec], residency: Residency, given: bool
 ) -> None:
     """No rule of the policy lets data of that class go anywhere, though the task itself may."""
     task = room.running(spec(residency=residency))
@@ -175,7 +180,9 @@ def test_a_checkpoint_goes_to_another_region_only_if_the_law_lets_it_leave(
     assert sent.task.checkpoint == (saved if given else None)
 
 
-def test_an_array_shares_one_spec_and_counts_its_members(room: Any, spec: Any, pick: Any) -> None:
+def test_an_array_shares_one_spec_and_counts_its_members(
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
+) -> None:
     effects = room.create(spec(array=5))
     tasks = [w.value for w in pick.some(effects, Write) if w.kind == "task"]
     assert [task.index for task in tasks] == [0, 1, 2, 3, 4]
@@ -189,7 +196,7 @@ def test_an_array_shares_one_spec_and_counts_its_members(room: Any, spec: Any, p
 
 
 def test_a_project_at_its_limit_of_open_tasks_is_refused_until_one_ends(
-    make_room: Any, pick: Any
+    make_room: Callable[..., Room], pick: Any
 ) -> None:
     room = make_room(max_open=1)
     task = room.running()
@@ -201,7 +208,7 @@ def test_a_project_at_its_limit_of_open_tasks_is_refused_until_one_ends(
 
 
 def test_fail_if_unmatched_refuses_what_no_region_could_ever_run(
-    room: Any, node_class: Any, pick: Any
+    room: Room, node_class: Callable[..., NodeClass], pick: Any
 ) -> None:
     room.attach(classes=(node_class(max_cpu=500, free_cpu=500),))
     refused = pick.one(room.create(fail_if_unmatched=True), Fail)
@@ -209,7 +216,9 @@ def test_fail_if_unmatched_refuses_what_no_region_could_ever_run(
     assert "capability" in refused.error.message
 
 
-def test_only_the_newest_runs_of_a_task_are_remembered(room: Any, spec: Any) -> None:
+def test_only_the_newest_runs_of_a_task_are_remembered(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.running(spec(max_attempts=1))
     for _ in range(40):
         room.end(task, Outcome.EVICTED)
@@ -220,7 +229,7 @@ def test_only_the_newest_runs_of_a_task_are_remembered(room: Any, spec: Any) -> 
     assert runs[-1].n == room.task(task).epoch.n
 
 
-def test_cancelling_a_superseded_run_names_a_newer_one(room: Any, pick: Any) -> None:
+def test_cancelling_a_superseded_run_names_a_newer_one(room: Room, pick: Any) -> None:
     task = room.running()
     old = Token(task.epoch, 1)
     room.end(task, Outcome.EVICTED)
@@ -230,7 +239,7 @@ def test_cancelling_a_superseded_run_names_a_newer_one(room: Any, pick: Any) -> 
     assert stop.epoch == old.epoch
 
 
-def test_a_region_that_finds_it_may_not_run_a_task_is_never_asked_again(room: Any) -> None:
+def test_a_region_that_finds_it_may_not_run_a_task_is_never_asked_again(room: Room) -> None:
     task = room.running()
     room.end(task, Outcome.REJECTED, message="US is not in DE")
     after = room.task(task)

@@ -19,13 +19,14 @@ from intertie.metering.grant import (
     sign_grants,
     verify_grant,
 )
+from tests.support.metering import World
 
 SIGNER = StatementSigner.from_seed(b"\x05" * 32)
 STRANGER = StatementSigner.from_seed(b"\x06" * 32)
 
 
 @pytest.fixture
-def grants(world: Any) -> list[Grant]:
+def grants(world: World) -> list[Grant]:
     return [replace(world.grant, task=f"t-{n}", budget_ms=n) for n in range(7)]
 
 
@@ -67,7 +68,9 @@ def test_a_grant_that_was_changed_or_moved_is_refused(grants: list[Grant]) -> No
         {"type": "intertie.grants/v1", "root": "ab" * 32, "size": "1"},
     ],
 )
-def test_a_signed_statement_of_another_kind_is_no_root(world: Any, payload: dict[str, Any]) -> None:
+def test_a_signed_statement_of_another_kind_is_no_root(
+    world: World, payload: dict[str, Any]
+) -> None:
     envelope = SIGNER.sign(PAYLOAD_TYPE, canonical.encode(payload))
     signed = SignedGrant(world.grant.encode(), 0, (), envelope)
     refused(lambda: verify_grant(signed, [SIGNER.key]))
@@ -89,7 +92,7 @@ def test_a_signed_statement_of_another_kind_is_no_root(world: Any, payload: dict
         {"resources": 7},
     ],
 )
-def test_other_objects_are_no_grants(world: Any, change: dict[str, Any]) -> None:
+def test_other_objects_are_no_grants(world: World, change: dict[str, Any]) -> None:
     fields = canonical.parse(world.grant.encode())
     refused(lambda: parse_grant(canonical.encode(fields | change)))
     refused(lambda: parse_grant(canonical.encode({k: v for k, v in fields.items() if k != "task"})))

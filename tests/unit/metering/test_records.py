@@ -22,13 +22,14 @@ from intertie.metering.intervals import (
 from intertie.metering.rids import parse_rid
 from intertie.model.meters import METERS
 from intertie.model.states import FailureClass, Outcome
+from tests.support.metering import World
 
 HOUR = 3_600_000
 SEAL: dict[str, Any] = {"seq": 0, "recorded_ms": 1, "salt": "0" * 32}
 
 
 @pytest.fixture
-def bodies(world: Any) -> dict[str, records.Body]:
+def bodies(world: World) -> dict[str, records.Body]:
     """One body of each kind."""
     leaf = records.seal(world.usage(), seq=0, recorded_ms=1, salt="0" * 32)
     span = records.Span(0, 1000, 1000)
@@ -175,7 +176,7 @@ def test_sums_beyond_2_53_can_be_closed() -> None:
     assert body["sums"] == [str(2**70)]
 
 
-def test_builders_refuse_what_could_not_be_sealed(world: Any) -> None:
+def test_builders_refuse_what_could_not_be_sealed(world: World) -> None:
     with pytest.raises(MeteringError, match=r"^meter"):
         world.usage(meter="cpu.core_ms")
     with pytest.raises(MeteringError, match=r"^quantity"):
@@ -184,7 +185,7 @@ def test_builders_refuse_what_could_not_be_sealed(world: Any) -> None:
         world.usage(project="a/b")
 
 
-def test_native_work_pays_itself(world: Any) -> None:
+def test_native_work_pays_itself(world: World) -> None:
     assert world.key(payer="r1").native
     assert not world.key().native
     assert "grant_sha256" not in world.usage(payer="r1", grant_sha256="")
@@ -296,7 +297,7 @@ def test_the_meters_stand_as_the_contract_has_them() -> None:
         assert ".used_" not in name or not (meter.billable or meter.held)
 
 
-def test_leaves_are_what_json_says(world: Any) -> None:
+def test_leaves_are_what_json_says(world: World) -> None:
     leaf = records.seal(world.usage(), **SEAL)
     assert json.loads(leaf) == records.parse_record(leaf)
     with pytest.raises(MeteringError):

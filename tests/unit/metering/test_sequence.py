@@ -1,5 +1,6 @@
 """The sequencer: replay, conflict, poison, numbering, and what may be signed."""
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -13,9 +14,10 @@ from intertie.metering.log.checkpoint import Checkpoint
 from intertie.metering.log.merkle import CompactRange
 from intertie.metering.log.note import Note
 from intertie.model.states import Outcome
+from tests.support.metering import World
 
 
-def run_end(world: Any, **changes: Any) -> records.Body:
+def run_end(world: World, **changes: Any) -> records.Body:
     return records.run_end(
         world.key(**changes),
         records.Span(0, 1000, 1000),
@@ -26,7 +28,7 @@ def run_end(world: Any, **changes: Any) -> records.Body:
     )
 
 
-def test_bodies_become_leaves_in_order(world: Any) -> None:
+def test_bodies_become_leaves_in_order(world: World) -> None:
     batch = world.append(world.usage(1), world.usage(2))
     assert [leaf.seq for leaf in batch.leaves] == [0, 1]
     for leaf, body in zip(batch.leaves, [world.usage(1), world.usage(2)], strict=True):
@@ -38,7 +40,7 @@ def test_bodies_become_leaves_in_order(world: Any) -> None:
     assert len(batch.tiles) == 1
 
 
-def test_a_replay_is_a_no_op_within_and_across_batches(world: Any) -> None:
+def test_a_replay_is_a_no_op_within_and_across_batches(world: World) -> None:
     first = world.append(world.usage(1), world.usage(1))
     assert (len(first.leaves), first.replays) == (1, (1,))
     again = world.append(world.usage(1), at=99)
@@ -46,7 +48,7 @@ def test_a_replay_is_a_no_op_within_and_across_batches(world: Any) -> None:
     assert again.state == first.state
 
 
-def test_another_body_under_the_same_rid_is_a_conflict(world: Any) -> None:
+def test_another_body_under_the_same_rid_is_a_conflict(world: World) -> None:
     world.append(world.usage(1))
     batch = world.append(world.usage(1, quantity=7), world.usage(2), world.usage(2, quantity=1))
     assert [refusal.position for refusal in batch.conflicts] == [0, 2]
@@ -54,7 +56,7 @@ def test_another_body_under_the_same_rid_is_a_conflict(world: Any) -> None:
     assert [leaf.position for leaf in batch.leaves] == [1]
 
 
-def test_one_poison_record_does_not_stop_the_others(world: Any) -> None:
+def test_one_poison_record_does_not_stop_the_others(world: World) -> None:
     good = [records.pending_bytes(world.usage(n)) for n in (1, 2)]
     poison = [
         b"junk",
@@ -80,7 +82,7 @@ def test_one_poison_record_does_not_stop_the_others(world: Any) -> None:
     assert "expected r1, got r2" in batch.poison[3].message
 
 
-def test_a_run_end_says_where_its_usage_stands(world: Any) -> None:
+def test_a_run_end_says_where_its_usage_stands(world: World) -> None:
     world.append(world.usage(1), world.usage(1, rank=1))
     batch = world.append(world.usage(2), run_end(world), run_end(world, run="1-2.0"))
     ends = [records.parse_record(leaf.data) for leaf in batch.leaves[1:]]
@@ -90,7 +92,7 @@ def test_a_run_end_says_where_its_usage_stands(world: Any) -> None:
     assert world.append(run_end(world)).replays == (0,)
 
 
-def test_heartbeats_and_key_rotations_are_numbered_without_gaps(world: Any) -> None:
+def test_heartbeats_and_key_rotations_are_numbered_without_gaps(world: World) -> None:
     for number in (1, 2):
         assert b"heartbeat/%d" % number in sequence.next_heartbeat(world.state)
         world.append(canonical.parse(sequence.next_heartbeat(world.state)))
@@ -102,7 +104,7 @@ def test_heartbeats_and_key_rotations_are_numbered_without_gaps(world: Any) -> N
     assert len(world.leaves) == 3
 
 
-def test_nothing_is_signed_beyond_durable_leaves(world: Any) -> None:
+def test_nothing_is_signed_beyond_durable_leaves(world: World) -> None:
     world.append(world.usage(1), world.usage(2))
     signed = sequence.sign_durable(CompactRange(), world.leaves, world.state, world.log)
     received = Note.parse(signed)
@@ -123,7 +125,7 @@ def test_nothing_is_signed_beyond_durable_leaves(world: Any) -> None:
     data=st.data(),
 )
 def test_however_bodies_are_delivered_each_rid_is_sequenced_once(
-    deliveries: list[tuple[int, int]], data: st.DataObject, make_world: Any
+    deliveries: list[tuple[int, int]], data: st.DataObject, make_world: Callable[[], World]
 ) -> None:
     world = make_world()
     first: dict[int, int] = {}

@@ -22,13 +22,14 @@ from intertie.metering.log.merkle import CompactRange, leaf_hash
 from intertie.metering.log.note import Signer
 from intertie.metering.log.trust import Trust
 from intertie.metering.verify import Freshness, Report, region_of, root_pass, verify_log
+from tests.support.metering import World
 
 NOON = 1_796_036_400_000
 HOUR = 3_600_000
 DAY = 24 * HOUR
 
 
-def verify(world: Any, **changes: Any) -> Report:
+def verify(world: World, **changes: Any) -> Report:
     options: dict[str, Any] = {
         "cursor": world.start,
         "grants": {world.grant.sha256: world.observed(world.grant)},
@@ -44,7 +45,7 @@ def faults(report: Report) -> list[tuple[Fault, int | None]]:
     return [(finding.fault, finding.seq) for finding in report.findings]
 
 
-def test_an_honest_log_passes_and_moves_the_cursor(world: Any) -> None:
+def test_an_honest_log_passes_and_moves_the_cursor(world: World) -> None:
     world.append(*(world.usage(n) for n in range(1, 30)), records.heartbeat("r1", 1))
     world.append(records.adjustment(world.leaves[3], n=1, quantity=-7, reason="step"))
     world.append(records.void(world.leaves[4], n=1, reason="twice"))
@@ -57,7 +58,7 @@ def test_an_honest_log_passes_and_moves_the_cursor(world: Any) -> None:
     assert report.opened.checkpoint == world.state.head()
 
 
-def test_a_log_is_read_on_from_a_cursor(world: Any) -> None:
+def test_a_log_is_read_on_from_a_cursor(world: World) -> None:
     world.append(world.usage(1), world.usage(2), world.usage(3))
     first = verify(world).cursor
     again = Cursor.from_json(first.to_json())
@@ -71,7 +72,7 @@ def test_a_log_is_read_on_from_a_cursor(world: Any) -> None:
     assert whole == report.cursor
 
 
-def test_leaves_beyond_the_checkpoint_are_not_read(world: Any) -> None:
+def test_leaves_beyond_the_checkpoint_are_not_read(world: World) -> None:
     world.append(world.usage(1))
     signed = world.signed()
     world.append(world.usage(2))
@@ -80,7 +81,7 @@ def test_leaves_beyond_the_checkpoint_are_not_read(world: Any) -> None:
     assert report.records == 1
 
 
-def test_corrections_without_leaf_access_are_counted_as_unchecked(world: Any) -> None:
+def test_corrections_without_leaf_access_are_counted_as_unchecked(world: World) -> None:
     world.append(world.usage(1))
     world.append(records.adjustment(world.leaves[0], n=1, quantity=-7, reason="step"))
     report = verify(world, leaf_at=None)
@@ -117,37 +118,37 @@ def _flip(data: bytes, at: int, mask: int) -> bytes:
 # --- the head ------------------------------------------------------------------------------------
 
 
-def test_bad_note_when_the_checkpoint_is_no_note(world: Any) -> None:
+def test_bad_note_when_the_checkpoint_is_no_note(world: World) -> None:
     report = verify(world, signed=b"junk")
     assert faults(report) == [(Fault.BAD_NOTE, None)]
     assert report.opened is None
 
 
-def test_unknown_origin_when_nobody_vouches_for_the_log(world: Any) -> None:
+def test_unknown_origin_when_nobody_vouches_for_the_log(world: World) -> None:
     assert faults(verify(world, trust=Trust())) == [(Fault.UNKNOWN_ORIGIN, None)]
     elsewhere = Cursor.start("fed.example/region/r2/metering")
     assert faults(verify(world, cursor=elsewhere)) == [(Fault.UNKNOWN_ORIGIN, None)]
 
 
-def test_bad_log_sig_when_a_stranger_signed(world: Any) -> None:
+def test_bad_log_sig_when_a_stranger_signed(world: World) -> None:
     stranger = Signer.from_seed(world.log.key.name, b"\x09" * 32)
     report = verify(world, trust=replace(world.trust, logs=(stranger.key,)))
     assert faults(report) == [(Fault.BAD_LOG_SIG, None)]
 
 
-def test_quorum_not_met_without_the_witness(world: Any) -> None:
+def test_quorum_not_met_without_the_witness(world: World) -> None:
     alone = checkpoint.sign(world.state.head(), world.log)
     assert faults(verify(world, signed=alone)) == [(Fault.QUORUM_NOT_MET, None)]
 
 
-def test_stale_checkpoint_when_the_cosignature_is_old(world: Any) -> None:
+def test_stale_checkpoint_when_the_cosignature_is_old(world: World) -> None:
     signed = world.signed(time_s=1_000)
     for now_ms, expected in [(1_060_000, []), (1_060_001, [(Fault.STALE_CHECKPOINT, None)])]:
         report = verify(world, signed=signed, freshness=Freshness(now_ms, 60_000))
         assert faults(report) == expected
 
 
-def test_rollback_when_the_log_shrinks(world: Any) -> None:
+def test_rollback_when_the_log_shrinks(world: World) -> None:
     world.append(world.usage(1))
     old = world.signed()
     world.append(world.usage(2))
@@ -155,7 +156,7 @@ def test_rollback_when_the_log_shrinks(world: Any) -> None:
     assert faults(verify(world, cursor=ahead, signed=old)) == [(Fault.ROLLBACK, None)]
 
 
-def test_fork_when_one_size_has_two_roots(world: Any, make_world: Callable[[], Any]) -> None:
+def test_fork_when_one_size_has_two_roots(world: World, make_world: Callable[[], Any]) -> None:
     other = make_world()
     world.append(world.usage(1))
     other.append(other.usage(1, quantity=1))
@@ -164,7 +165,7 @@ def test_fork_when_one_size_has_two_roots(world: Any, make_world: Callable[[], A
 
 
 def test_a_region_that_shows_another_history_later_is_caught(
-    world: Any, make_world: Callable[[], Any]
+    world: World, make_world: Callable[[], Any]
 ) -> None:
     other = make_world()
     world.append(world.usage(1))
@@ -175,13 +176,13 @@ def test_a_region_that_shows_another_history_later_is_caught(
     assert report.cursor == seen
 
 
-def test_root_mismatch_when_leaves_are_moved(world: Any) -> None:
+def test_root_mismatch_when_leaves_are_moved(world: World) -> None:
     world.append(world.usage(1), world.usage(2))
     report = verify(world, leaves=world.leaves[::-1])
     assert faults(report) == [(Fault.ROOT_MISMATCH, None), (Fault.SEQ_GAP, 0), (Fault.SEQ_GAP, 1)]
 
 
-def test_seq_gap_when_leaves_are_missing(world: Any) -> None:
+def test_seq_gap_when_leaves_are_missing(world: World) -> None:
     world.append(world.usage(1), world.usage(2))
     report = verify(world, leaves=world.leaves[:1])
     assert faults(report) == [(Fault.SEQ_GAP, None)]
@@ -194,19 +195,19 @@ def test_seq_gap_when_leaves_are_missing(world: Any) -> None:
 # --- the records ---------------------------------------------------------------------------------
 
 
-def test_seq_gap_in_a_record(world: Any) -> None:
+def test_seq_gap_in_a_record(world: World) -> None:
     world.forge(world.usage(1), seq=5)
     assert faults(verify(world)) == [(Fault.SEQ_GAP, 0)]
 
 
-def test_non_canonical_when_a_leaf_is_no_record(world: Any) -> None:
+def test_non_canonical_when_a_leaf_is_no_record(world: World) -> None:
     world.append_raw(b'{"a": 1}', canonical.encode({"type": "fed.usage/v1"}))
     world.forge(world.usage(1), region="r2")
     found = faults(verify(world, grants=None))
     assert found == [(Fault.NON_CANONICAL, 0), (Fault.NON_CANONICAL, 1), (Fault.NON_CANONICAL, 2)]
 
 
-def test_duplicate_rid_when_a_rid_stands_twice(world: Any) -> None:
+def test_duplicate_rid_when_a_rid_stands_twice(world: World) -> None:
     world.append(world.usage(1), world.usage(2, meter="cpu.used_core_ms"))
     world.forge(world.usage(2, meter="cpu.used_core_ms", quantity=1))
     report = verify(world)
@@ -214,7 +215,7 @@ def test_duplicate_rid_when_a_rid_stands_twice(world: Any) -> None:
     assert "seq 1" in report.findings[0].detail
 
 
-def test_no_grant_when_none_fits_the_usage(world: Any) -> None:
+def test_no_grant_when_none_fits_the_usage(world: World) -> None:
     other = replace(world.grant, budget_ms=1)
     world.append(
         world.usage(1),
@@ -232,7 +233,7 @@ def test_no_grant_when_none_fits_the_usage(world: Any) -> None:
     assert faults(verify(world, grants=None)) == [(Fault.NO_GRANT, 1)], "whether one is cited"
 
 
-def test_native_and_informing_usage_needs_no_grant(world: Any) -> None:
+def test_native_and_informing_usage_needs_no_grant(world: World) -> None:
     world.append(
         world.usage(1, payer="r1", grant_sha256=""),
         world.usage(2, meter="cpu.used_core_ms", grant_sha256=""),
@@ -240,7 +241,7 @@ def test_native_and_informing_usage_needs_no_grant(world: Any) -> None:
     assert verify(world).ok
 
 
-def test_over_grant_when_more_is_billed_than_granted(world: Any) -> None:
+def test_over_grant_when_more_is_billed_than_granted(world: World) -> None:
     cap = replace(world.grant, resources={"cpu.held_core_ms": 500_000})
     for n in (1, 2, 3):
         world.append(world.usage(n, grant_sha256=cap.sha256))
@@ -253,7 +254,7 @@ def test_over_grant_when_more_is_billed_than_granted(world: Any) -> None:
     )
 
 
-def test_over_grant_when_a_correction_alone_passes_the_cap(world: Any) -> None:
+def test_over_grant_when_a_correction_alone_passes_the_cap(world: World) -> None:
     cap = replace(world.grant, resources={"cpu.held_core_ms": 500_000})
     world.append(world.usage(1, grant_sha256=cap.sha256))
     world.append(records.adjustment(world.leaves[0], n=1, quantity=300_000, reason="x"))
@@ -262,7 +263,7 @@ def test_over_grant_when_a_correction_alone_passes_the_cap(world: Any) -> None:
     assert "allows 500000, billed 540000" in report.findings[0].detail
 
 
-def test_over_grant_when_only_the_correction_is_read(world: Any) -> None:
+def test_over_grant_when_only_the_correction_is_read(world: World) -> None:
     cap = replace(world.grant, resources={"cpu.held_core_ms": 500_000})
     world.append(world.usage(1, grant_sha256=cap.sha256))
     known = {cap.sha256: world.observed(cap)}
@@ -275,14 +276,14 @@ def test_over_grant_when_only_the_correction_is_read(world: Any) -> None:
     ]
 
 
-def test_taking_back_usage_that_was_read_earlier_is_no_fault(world: Any) -> None:
+def test_taking_back_usage_that_was_read_earlier_is_no_fault(world: World) -> None:
     world.append(world.usage(1))
     seen = verify(world).cursor
     world.append(records.void(world.leaves[0], n=1, reason="x"))
     assert verify(world, cursor=seen, leaves=world.leaves[1:]).ok
 
 
-def test_corrections_of_native_and_informing_usage_need_no_grant(world: Any) -> None:
+def test_corrections_of_native_and_informing_usage_need_no_grant(world: World) -> None:
     world.append(
         world.usage(1, payer="r1", grant_sha256=""),
         world.usage(2, meter="cpu.used_core_ms", grant_sha256=""),
@@ -292,12 +293,12 @@ def test_corrections_of_native_and_informing_usage_need_no_grant(world: Any) -> 
     assert verify(world).ok
 
 
-def test_a_meter_that_was_not_granted_is_over_grant(world: Any) -> None:
+def test_a_meter_that_was_not_granted_is_over_grant(world: World) -> None:
     world.append(world.usage(1, meter="cu.held_ms", quantity=1))
     assert faults(verify(world)) == [(Fault.OVER_GRANT, 0)]
 
 
-def test_overlap_when_something_is_held_twice(world: Any) -> None:
+def test_overlap_when_something_is_held_twice(world: World) -> None:
     world.append(
         world.usage(1),
         world.usage(2, start=NOON + 59_999, end=NOON + 60_001),
@@ -309,7 +310,7 @@ def test_overlap_when_something_is_held_twice(world: Any) -> None:
     assert faults(verify(world)) == [(Fault.OVERLAP, 1), (Fault.OVERLAP, 3)]
 
 
-def test_bad_adjustment_when_a_correction_corrects_nothing(world: Any) -> None:
+def test_bad_adjustment_when_a_correction_corrects_nothing(world: World) -> None:
     world.append(
         world.usage(1, quantity=10), world.usage(2, quantity=10), records.heartbeat("r1", 1)
     )
@@ -317,14 +318,14 @@ def test_bad_adjustment_when_a_correction_corrects_nothing(world: Any) -> None:
     good = records.adjustment(world.leaves[0], n=1, quantity=-8, reason="x")
     target = good["adjusts"]
     junk = leaf_hash(world.leaves[3]).hex()
-    beat = leaf_hash(world.leaves[2]).hex()
+    heartbeat = leaf_hash(world.leaves[2]).hex()
     other = leaf_hash(world.leaves[1]).hex()
     world.forge(good)
     for changes in [
         {"adjusts": target | {"seq": 99}},
         {"adjusts": target | {"leaf_hash": "ab" * 32}},
         {"adjusts": {"seq": 3, "leaf_hash": junk}},
-        {"adjusts": {"seq": 2, "leaf_hash": beat}},
+        {"adjusts": {"seq": 2, "leaf_hash": heartbeat}},
         {"adjusts": {"seq": 1, "leaf_hash": other}},
         {"payer": "evil"},
         {"quantity": -3},
@@ -358,13 +359,13 @@ def test_bad_adjustment_when_a_correction_corrects_nothing(world: Any) -> None:
     ],
 )
 def test_clock_anomaly_when_instants_contradict_each_other(
-    world: Any, changes: dict[str, int]
+    world: World, changes: dict[str, int]
 ) -> None:
     world.append(world.usage(1, quantity=1, **changes))
     assert faults(verify(world)) == [(Fault.CLOCK_ANOMALY, 0)]
 
 
-def test_recording_time_may_not_run_back(world: Any) -> None:
+def test_recording_time_may_not_run_back(world: World) -> None:
     world.append(records.heartbeat("r1", 1), at=NOON)
     world.append(records.heartbeat("r1", 2), at=NOON - 600_000)
     assert verify(world).ok
@@ -372,7 +373,7 @@ def test_recording_time_may_not_run_back(world: Any) -> None:
     assert faults(verify(world)) == [(Fault.CLOCK_ANOMALY, 2)]
 
 
-def test_an_interval_may_end_exactly_at_the_hour(world: Any) -> None:
+def test_an_interval_may_end_exactly_at_the_hour(world: World) -> None:
     world.append(
         world.usage(1, start=NOON + HOUR - 60_000, end=NOON + HOUR),
         world.usage(2, start=NOON + HOUR, end=NOON + HOUR + 60_000),
@@ -380,20 +381,20 @@ def test_an_interval_may_end_exactly_at_the_hour(world: Any) -> None:
     assert verify(world).ok
 
 
-def test_late_when_usage_is_recorded_days_after(world: Any) -> None:
+def test_late_when_usage_is_recorded_days_after(world: World) -> None:
     world.append(world.usage(1), at=NOON + 8 * DAY)
     assert faults(verify(world)) == [(Fault.LATE, 0)]
     assert verify(world, late_ms=9 * DAY).ok
 
 
-def test_usage_for_a_closed_month_is_late(world: Any) -> None:
+def test_usage_for_a_closed_month_is_late(world: World) -> None:
     close = records.period_close("r1", payer="acme", month="2026-11", sums={}, record_count=0)
     world.append(world.usage(1), close)
     world.append(world.usage(2), world.usage(3, payer="r1", grant_sha256=""))
     assert faults(verify(world)) == [(Fault.LATE, 2)]
 
 
-def test_findings_are_bounded_but_counted(world: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_findings_are_bounded_but_counted(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(findings, "MAX_FINDINGS", 3)
     world.append_raw(*(b"junk %d" % n for n in range(5)))
     report = verify(world)
@@ -409,7 +410,7 @@ def test_every_reason_has_a_test_of_its_name() -> None:
 # --- parts ---------------------------------------------------------------------------------------
 
 
-def test_an_auditor_can_stay_between_pulls(world: Any) -> None:
+def test_an_auditor_can_stay_between_pulls(world: World) -> None:
     auditor = Auditor("r1", grants={world.grant.sha256: world.observed(world.grant)})
     world.append(world.usage(1))
     auditor.feed(0, world.leaves[0])
@@ -426,7 +427,7 @@ def test_origins_name_their_region() -> None:
     assert region_of("example.com/log") is None
 
 
-def test_a_log_with_a_free_origin_is_checked_without_a_region(world: Any) -> None:
+def test_a_log_with_a_free_origin_is_checked_without_a_region(world: World) -> None:
     log = Signer.from_seed("example.com/log", b"\x01" * 32)
     world.append(world.usage(1))
     head = Checkpoint("example.com/log", 1, world.state.head().root)
@@ -465,7 +466,7 @@ def test_held_intervals_agree_with_a_naive_count(spans: list[tuple[int, int]]) -
         {"checkpoint": "junk"},
     ],
 )
-def test_a_cursor_must_agree_with_its_checkpoint(world: Any, change: dict[str, Any]) -> None:
+def test_a_cursor_must_agree_with_its_checkpoint(world: World, change: dict[str, Any]) -> None:
     world.append(world.usage(1), world.usage(2))
     state = json.loads(verify(world).cursor.to_json())
     with pytest.raises(IntertieError, match="cursor"):
@@ -474,6 +475,6 @@ def test_a_cursor_must_agree_with_its_checkpoint(world: Any, change: dict[str, A
         Cursor.from_json("junk")
 
 
-def test_a_cursor_at_the_start_round_trips(world: Any) -> None:
+def test_a_cursor_at_the_start_round_trips(world: World) -> None:
     start = world.start
     assert Cursor.from_json(start.to_json()) == start == Cursor(start.origin, CompactRange())

@@ -71,7 +71,7 @@ def test_a_task_that_is_being_cancelled_never_runs_again() -> None:
 
 
 def test_a_task_waits_for_a_region_before_it_can_be_cancelled_at_once() -> None:
-    waiting = {TaskState.PENDING, TaskState.PARKED, TaskState.CANCELLING}
+    waiting = {TaskState.PENDING, TaskState.HELD, TaskState.CANCELLING}
     assert {s for s, after in TASK_TRANSITIONS.items() if TaskState.CANCELLED in after} == waiting
 
 

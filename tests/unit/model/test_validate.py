@@ -36,7 +36,7 @@ from intertie.model.spec import (
 )
 from intertie.model.states import OnDisconnect
 from intertie.model.validate import validate
-from intertie.model.validate.unserved import UNSERVED
+from intertie.model.validate.unsupported import UNSUPPORTED
 from intertie.model.validate.violations import MAX_REPORTED
 from intertie.values import changed
 
@@ -348,7 +348,7 @@ def test_a_task_that_may_run_twice_needs_a_second_attempt() -> None:
 
 
 def test_every_field_that_is_not_served_has_a_test() -> None:
-    assert set(NOT_SERVED) == set(UNSERVED)
+    assert set(NOT_SERVED) == set(UNSUPPORTED)
 
 
 def test_requirements_are_checked_against_the_vocabulary_of_tags() -> None:
@@ -381,7 +381,7 @@ def test_each_variant_needs_a_command_where_the_run_has_none() -> None:
     assert "run.variants[1]" in faults(running(command=(), variants=variants))
 
 
-def test_before_packing_the_folder_and_files_without_digests_are_fine() -> None:
+def test_before_packing_the_directory_and_files_without_digests_are_fine() -> None:
     validate(running(workdir=".", files=(FileRef(path="a"),)), packed=False)
 
 

@@ -56,6 +56,6 @@ def test_a_refusal_names_its_reason_and_exits_by_the_catalogue(
     assert "exists already" in capsys.readouterr().err
 
 
-def test_no_key_lies_in_the_folder() -> None:
+def test_no_key_lies_in_the_directory() -> None:
     texts = [path for path in CERTS.iterdir() if path.is_file()]
     assert not [path for path in texts if b"PRIVATE KEY-----" in path.read_bytes()]

@@ -117,13 +117,13 @@ def test_a_path_that_is_not_there_has_no_disk_and_says_so(tmp_path: Path) -> Non
 
 
 def test_numa_nodes_come_with_processors_memory_and_distances(lay_out: LayOut) -> None:
-    folder = "sys/devices/system/node"
-    files = {f"{folder}/online": "0-1\n"}
+    directory = "sys/devices/system/node"
+    files = {f"{directory}/online": "0-1\n"}
     for node in range(2):
         files |= {
-            f"{folder}/node{node}/cpulist": f"{4 * node}-{4 * node + 3}\n",
-            f"{folder}/node{node}/meminfo": f"Node {node} MemTotal:  1048576 kB\n",
-            f"{folder}/node{node}/distance": "10 21\n" if node == 0 else "21 10\n",
+            f"{directory}/node{node}/cpulist": f"{4 * node}-{4 * node + 3}\n",
+            f"{directory}/node{node}/meminfo": f"Node {node} MemTotal:  1048576 kB\n",
+            f"{directory}/node{node}/distance": "10 21\n" if node == 0 else "21 10\n",
         }
     assert value_of(probe_numa(lay_out(files))) == (
         NumaNode(0, (0, 1, 2, 3), 1024, (10, 21)),

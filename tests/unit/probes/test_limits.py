@@ -1,4 +1,4 @@
-"""Limits of control groups, on file systems of both versions."""
+"""Limits of cgroups, on file systems of both versions."""
 
 from collections.abc import Callable
 from pathlib import Path

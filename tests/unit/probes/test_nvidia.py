@@ -212,9 +212,12 @@ def test_the_numa_node_is_the_one_of_the_pci_place(
     run_with_nvml: RunWithNvml, nvml_state: Path, lay_out: Callable[[dict[str, str]], Path]
 ) -> None:
     write_state(nvml_state, [gpu_a(), gpu_b()])
-    folder = "sys/bus/pci/devices"
+    directory = "sys/bus/pci/devices"
     root = lay_out(
-        {f"{folder}/0000:17:00.0/numa_node": "1\n", f"{folder}/0000:18:00.0/numa_node": "-1\n"}
+        {
+            f"{directory}/0000:17:00.0/numa_node": "1\n",
+            f"{directory}/0000:18:00.0/numa_node": "-1\n",
+        }
     )
     lines = (
         "from pathlib import Path\n"

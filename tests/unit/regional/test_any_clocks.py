@@ -1,6 +1,7 @@
 """Clocks that are off, and are set while runs live: an honest log verifies, to the millisecond."""
 
 import json
+from collections.abc import Callable
 from itertools import pairwise
 from typing import Any
 
@@ -13,6 +14,7 @@ from intertie.metering.intervals import split_intervals
 from intertie.model.agentlink import StartRun, UsageSample
 from intertie.model.meters import HOUR_MS
 from intertie.model.pool import NodeCapability
+from tests.support.regional import Ask, Region
 
 MINUTE_MS = 60_000
 OFF_MS = st.sampled_from([0, 0, -30_000, 30_000, -270_000, 270_000]) | st.integers(
@@ -24,7 +26,7 @@ OFF_MS = st.sampled_from([0, 0, -30_000, 30_000, -270_000, 270_000]) | st.intege
 class Log:
     """Records as the sequencer writes them: soon, by the region's own clock."""
 
-    def __init__(self, region: Any) -> None:
+    def __init__(self, region: Region) -> None:
         self.region = region
         self.leaves: list[bytes] = []
 
@@ -36,7 +38,7 @@ class Log:
             self.leaves.append(records.seal(body, salt="0" * 32, **at))
 
 
-def _run(region: Any, log: Log, order: StartRun, draw: Any) -> int:
+def _run(region: Region, log: Log, order: StartRun, draw: Any) -> int:
     """One run of an honest node, whose clock and the region's are set now and then."""
     region.clock_off_ms = draw(OFF_MS)
     region.runs_on("n1", order)
@@ -70,7 +72,7 @@ def _run(region: Any, log: Log, order: StartRun, draw: Any) -> int:
 )
 @given(data=st.data())
 def test_an_honest_log_holds_whatever_the_clocks_and_nothing_is_metered_twice(
-    make_region: Any, ask: Any, data: Any
+    make_region: Callable[[], Region], ask: Ask, data: Any
 ) -> None:
     region = make_region()
     region.base_ms = data.draw(st.integers(0, HOUR_MS), label="minutes to the hour")

@@ -1,5 +1,6 @@
 """Whatever happens, in whatever order: what holds after each event of a random history."""
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -15,6 +16,7 @@ from intertie.model.states import OnDisconnect, RunState
 from intertie.model.token import Epoch, Token
 from regional.domain.events import Evict, FederationDown, RemoveNode, ToNode
 from regional.domain.runs.usage import limits
+from tests.support.regional import Ask, Region
 
 GIB = 1 << 30
 BIG = 1 << 50
@@ -29,13 +31,13 @@ class Agent:
     held: dict[tuple[str, Token], StartRun] = field(default_factory=dict)
     intervals: dict[tuple[str, Token], int] = field(default_factory=dict)
     ended: dict[tuple[str, Token], int] = field(default_factory=dict)
-    keeper: int = 1
+    supervisor: int = 1
 
 
 class History:
     """Applies random steps to a region and its scripted nodes, and checks after each."""
 
-    def __init__(self, region: Any, ask: Any, draw: Any) -> None:
+    def __init__(self, region: Region, ask: Ask, draw: Any) -> None:
         self.region, self.ask, self.draw = region, ask, draw
         self.agents = {node: Agent() for node in NODES}
         self.tokens: dict[str, Token] = {}
@@ -107,7 +109,7 @@ class History:
         self.take(
             self.region.attach(
                 node,
-                keeper=f"k{agent.keeper}",
+                supervisor=f"k{agent.supervisor}",
                 runs=live,
                 capability=self.capability(),
             )
@@ -128,9 +130,9 @@ class History:
             self.take(self.region.detach(node))
 
     def crash(self) -> None:
-        """The keeper dies: link and runs with it."""
+        """The supervisor dies: link and runs with it."""
         node = self.draw(st.sampled_from(NODES))
-        self.agents[node] = Agent(keeper=self.agents[node].keeper + 1)
+        self.agents[node] = Agent(supervisor=self.agents[node].supervisor + 1)
         if node in self.region.links:
             self.take(self.region.detach(node))
 
@@ -206,19 +208,23 @@ class History:
     def evict(self) -> None:
         if self.tasks:
             task = self.draw(st.sampled_from(self.tasks))
-            event = Evict(ticket=9, task=task, reason="p", request_id="e", request_digest="d")
+            event = Evict(
+                correlation_id=9, task=task, reason="p", request_id="e", request_digest="d"
+            )
             self.take(self.region.do(event))
 
     def remove(self) -> None:
         """An operator says that a node is dead, which need not be true."""
         node = self.draw(st.sampled_from(NODES))
-        event = RemoveNode(ticket=8, node=node, reason="p", request_id="r", request_digest="d")
+        event = RemoveNode(
+            correlation_id=8, node=node, reason="p", request_id="r", request_digest="d"
+        )
         self.take(self.region.do(event))
 
     def time(self) -> None:
         self.region.pass_ms(self.draw(st.sampled_from([100, 2_000, 8_000])))
         for node in list(self.region.links):
-            self.take(self.region.beat(node))
+            self.take(self.region.heartbeat(node))
         if self.draw(st.booleans()):
             self.take(self.region.renew())
         self.take(self.region.do(Tick()))
@@ -327,7 +333,7 @@ class History:
 )
 @given(data=st.data(), length=st.integers(5, 45))
 def test_what_must_hold_holds_after_every_event_of_any_history(
-    make_region: Any, ask: Any, data: Any, length: Any
+    make_region: Callable[[], Region], ask: Ask, data: Any, length: Any
 ) -> None:
     history = History(make_region(), ask, data.draw)
     history.region.attach_upward()

@@ -13,7 +13,7 @@ from intertie.model.link import (
     RunDigest,
     RunUpdate,
 )
-from intertie.model.spec import Residency
+from intertie.model.spec import Residency, TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.model.token import Epoch
 from intertie.values import changed
@@ -24,10 +24,11 @@ from regional.domain.events import (
     ToFederation,
     ToNode,
 )
+from tests.support.regional import Ask, Region
 
 
 def test_the_run_is_written_before_anything_about_it_is_sent(
-    linked: Any, spec: Any, monkeypatch: Any
+    linked: Region, spec: TaskSpec, monkeypatch: Any
 ) -> None:
     handle = linked.core.handle
     seen: list[object] = []
@@ -44,7 +45,7 @@ def test_the_run_is_written_before_anything_about_it_is_sent(
 
 
 def test_an_accepted_assignment_is_acknowledged_and_started(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     task, out = linked.assign(spec)
     assert ask.kinds(out) == ["AssignAck", "RunUpdate", "StartRun"]
@@ -56,7 +57,7 @@ def test_an_accepted_assignment_is_acknowledged_and_started(
 
 
 def test_the_same_assignment_again_gets_the_same_answer_and_starts_nothing(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     task, _ = linked.assign(spec)
     _, out = linked.assign(spec, task)
@@ -65,21 +66,23 @@ def test_the_same_assignment_again_gets_the_same_answer_and_starts_nothing(
     assert len(linked.live()) == 1
 
 
-def test_an_older_epoch_is_refused_as_stale(linked: Any, ask: Any, spec: Any) -> None:
+def test_an_older_epoch_is_refused_as_stale(linked: Region, ask: Ask, spec: TaskSpec) -> None:
     task, _ = linked.assign(spec, epoch=Epoch(1, 3))
     _, out = linked.assign(spec, task, epoch=Epoch(1, 2))
     (ack,) = ask.sent(out, AssignAck)
     assert (ack.accepted, ack.reason) == (False, "STALE_TOKEN")
 
 
-def test_an_older_generation_is_stale_whatever_its_number(linked: Any, ask: Any, spec: Any) -> None:
+def test_an_older_generation_is_stale_whatever_its_number(
+    linked: Region, ask: Ask, spec: TaskSpec
+) -> None:
     task, _ = linked.assign(spec, epoch=Epoch(2, 1))
     _, out = linked.assign(spec, task, epoch=Epoch(1, 9))
     assert ask.sent(out, AssignAck)[0].reason == "STALE_TOKEN"
 
 
 def test_a_newer_epoch_waits_for_the_death_of_the_run_that_it_replaces(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     linked.attach("n2")
     task, out = linked.assign(spec)
@@ -98,7 +101,7 @@ def test_a_newer_epoch_waits_for_the_death_of_the_run_that_it_replaces(
     assert [ack.accepted for ack in ask.sent(out, AssignAck)] == [True]
 
 
-def test_residency_is_checked_again_by_the_region(linked: Any, ask: Any, spec: Any) -> None:
+def test_residency_is_checked_again_by_the_region(linked: Region, ask: Ask, spec: TaskSpec) -> None:
     bound = changed(spec, residency=Residency(not_within=("DE/DE-HE",)))
     task, out = linked.assign(bound)
     (ack,) = ask.sent(out, AssignAck)
@@ -106,7 +109,7 @@ def test_residency_is_checked_again_by_the_region(linked: Any, ask: Any, spec: A
     assert linked.core.run_of(task) is None
 
 
-def test_a_full_queue_refuses(region: Any, ask: Any, spec: Any) -> None:
+def test_a_full_queue_refuses(region: Region, ask: Ask, spec: TaskSpec) -> None:
     region.attach_upward()
     for _ in range(100):
         region.assign(spec)
@@ -115,7 +118,7 @@ def test_a_full_queue_refuses(region: Any, ask: Any, spec: Any) -> None:
 
 
 def test_an_assignment_without_a_good_grant_is_refused_with_its_reason(
-    linked: Any, ask: Any
+    linked: Region, ask: Ask
 ) -> None:
     assignment = Assignment(
         task="projects/vision/tasks/03-01890000-0000-7000-8000-00000000bbbb",
@@ -138,14 +141,16 @@ def test_an_assignment_without_a_good_grant_is_refused_with_its_reason(
     assert (ack.accepted, ack.reason, ack.message) == (False, "GRANT_INVALID", "not signed")
 
 
-def test_messages_of_an_older_link_are_not_heard(linked: Any, ask: Any, spec: Any) -> None:
+def test_messages_of_an_older_link_are_not_heard(linked: Region, ask: Ask, spec: TaskSpec) -> None:
     linked.link -= 1
     _, out = linked.assign(spec)
     assert out == []
     assert linked.live() == []
 
 
-def test_cancel_of_a_run_that_waits_ends_it_at_once(region: Any, ask: Any, spec: Any) -> None:
+def test_cancel_of_a_run_that_waits_ends_it_at_once(
+    region: Region, ask: Ask, spec: TaskSpec
+) -> None:
     region.attach_upward()
     task, _ = region.assign(spec)
     out = region.said(CancelRun(task=task, epoch=Epoch(1, 1), reason="enough"))
@@ -156,13 +161,13 @@ def test_cancel_of_a_run_that_waits_ends_it_at_once(region: Any, ask: Any, spec:
     assert end["node"] == "none"
 
 
-def test_cancel_of_what_was_never_accepted_says_so(linked: Any, ask: Any) -> None:
+def test_cancel_of_what_was_never_accepted_says_so(linked: Region, ask: Ask) -> None:
     task = "projects/vision/tasks/03-01890000-0000-7000-8000-00000000cccc"
     out = linked.said(CancelRun(task=task, epoch=Epoch(1, 1), reason="enough"))
     assert ask.sent(out, AssignAck)[0].accepted is False
 
 
-def test_the_first_order_to_stop_stands(linked: Any, ask: Any, spec: Any) -> None:
+def test_the_first_order_to_stop_stands(linked: Region, ask: Ask, spec: TaskSpec) -> None:
     task, out = linked.assign(spec)
     (order,) = ask.sent(out, StartRun)
     linked.runs_on("n1", order)
@@ -173,7 +178,7 @@ def test_the_first_order_to_stop_stands(linked: Any, ask: Any, spec: Any) -> Non
 
 
 def test_an_end_is_told_again_on_a_new_link_until_it_is_closed(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     task, out = linked.assign(spec)
     (order,) = ask.sent(out, StartRun)
@@ -190,7 +195,7 @@ def test_an_end_is_told_again_on_a_new_link_until_it_is_closed(
 
 
 def test_an_assignment_that_comes_after_the_end_was_closed_begins_nothing(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     task, out = linked.assign(spec)
     (order,) = ask.sent(out, StartRun)
@@ -204,7 +209,7 @@ def test_an_assignment_that_comes_after_the_end_was_closed_begins_nothing(
 
 
 def test_an_assignment_that_comes_after_its_cancel_begins_nothing(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     """The federation has heard that it was never accepted, and may have given it elsewhere."""
     task = f"{linked.assign(spec)[0][:-1]}f"
@@ -216,7 +221,7 @@ def test_an_assignment_that_comes_after_its_cancel_begins_nothing(
 
 
 def test_a_digest_lists_guests_that_are_not_closed_in_parts(
-    region: Any, ask: Any, spec: Any
+    region: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     region.attach_upward()
     names = {region.assign(spec)[0] for _ in range(5)}
@@ -225,12 +230,12 @@ def test_a_digest_lists_guests_that_are_not_closed_in_parts(
     assert {entry.task for entry in digest.entries} == names
 
 
-def test_an_empty_region_answers_a_digest_too(linked: Any, ask: Any) -> None:
+def test_an_empty_region_answers_a_digest_too(linked: Region, ask: Ask) -> None:
     (digest,) = ask.sent(linked.said(DigestRequest(id=1)), RunDigest)
     assert (digest.entries, digest.last) == ((), True)
 
 
-def test_a_second_link_replaces_the_first(linked: Any, ask: Any) -> None:
+def test_a_second_link_replaces_the_first(linked: Region, ask: Ask) -> None:
     first = linked.link
     linked.attach_upward()
     linked.do(FederationDown(link=first))

@@ -36,7 +36,7 @@ def _update(
         (_update(signal=9, evidence={"timeout": "1"}), U.TIMED_OUT, F.TIME_LIMIT, "task"),
         (_update(signal=9, evidence={"deadline": "1"}), U.LOST, None, "region"),
         (_update(signal=9, evidence={"disk": "1"}), U.FAILED, F.IO, "task"),
-        (_update(evidence={"lost": "keeper"}), U.LOST, None, "region"),
+        (_update(evidence={"lost": "supervisor"}), U.LOST, None, "region"),
         (_update(evidence={"superseded": "1"}), U.SUPERSEDED, None, "federation"),
         (_update(evidence={"errno": "ENOENT"}), U.FAILED, F.USER, "task"),
         (_update(evidence={"errno": "EPERM"}), U.FAILED, F.USER, "task"),

@@ -48,9 +48,9 @@ def test_the_least_that_must_be_said_is_enough() -> None:
 
 
 def test_flags_are_stronger_than_the_environment() -> None:
-    environment = {"INTERTIE_REGIONAL_TIMING__BEAT": "1s", "INTERTIE_REGIONAL_MAX_QUEUE": "7"}
-    config = _load(environment, timing__beat="3s")
-    assert (config.timing.beat, config.max_queue) == (3_000, 7)
+    environment = {"INTERTIE_REGIONAL_TIMING__HEARTBEAT": "1s", "INTERTIE_REGIONAL_MAX_QUEUE": "7"}
+    config = _load(environment, timing__heartbeat="3s")
+    assert (config.timing.heartbeat, config.max_queue) == (3_000, 7)
 
 
 @pytest.mark.parametrize(
@@ -60,7 +60,7 @@ def test_flags_are_stronger_than_the_environment() -> None:
         ({"jurisdiction": "China"}, "jurisdiction"),
         ({"federation__grant_keys": '["zz"]'}, "federation.grant_keys.0"),
         ({"federation__witnesses": '["x+00000000+AAAA"]'}, "federation.witnesses.0"),
-        ({"timing__beat": "5"}, "timing.beat"),
+        ({"timing__heartbeat": "5"}, "timing.heartbeat"),
         ({"listenn": "x"}, "listenn"),
         ({"log__records": "0"}, "log.records"),
     ],
@@ -72,8 +72,8 @@ def test_a_bad_value_is_named_by_its_key(changes: dict[str, str], field: str) ->
 @pytest.mark.parametrize(
     ("changes", "word"),
     [
-        ({"timing__beat": "20s"}, "timing.beat"),
-        ({"timing__agent_lease": "11s", "timing__beat": "1s"}, "timing.agent_lease"),
+        ({"timing__heartbeat": "20s"}, "timing.heartbeat"),
+        ({"timing__agent_lease": "11s", "timing__heartbeat": "1s"}, "timing.agent_lease"),
         ({"federation__grant_keys": "[]"}, "federation.grant_keys"),
         ({"federation__witnesses": "[]"}, "federation.witnesses"),
         ({"etcd__ca": "ca.pem"}, "etcd: is no setting"),

@@ -1,7 +1,5 @@
 """A region and a task's data and deadline: staged by digest, judged by place, never beyond time."""
 
-from typing import Any
-
 from intertie.drive.effects import Tick
 from intertie.model.agentlink import StartRun
 from intertie.model.inputs import FEDERATION
@@ -11,6 +9,7 @@ from intertie.model.states import Outcome
 from intertie.residency import Policy, TransferRule
 from intertie.values import changed
 from regional.domain.events import PolicyHeard
+from tests.support.regional import Ask, Region
 
 SHA = "cd" * 32
 RULE = TransferRule(name="eu", data_classes=("personal",), source=("FR",), to=("DE",))
@@ -23,7 +22,7 @@ def with_data(spec: TaskSpec, *at: str, data_class: str = "") -> TaskSpec:
     return changed(spec, data=(item,))
 
 
-def test_the_node_gets_data_as_files_and_the_program_its_place(linked: Any, ask: Any) -> None:
+def test_the_node_gets_data_as_files_and_the_program_its_place(linked: Region, ask: Ask) -> None:
     run = RunSpec(command=("true",), files=(FileRef(path="a.py", sha256="ab" * 32, size=3),))
     _, out = linked.assign(with_data(TaskSpec(run=run)))
     (order,) = ask.sent(out, StartRun)
@@ -33,7 +32,7 @@ def test_the_node_gets_data_as_files_and_the_program_its_place(linked: Any, ask:
 
 
 def test_the_region_judges_where_classed_data_come_from_by_itself(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     linked.do(PolicyHeard(revision=1, policy=POLICY))
     classed = with_data(spec, data_class="personal")
@@ -45,14 +44,14 @@ def test_the_region_judges_where_classed_data_come_from_by_itself(
     assert answers[1].reason == "RESIDENCY_VIOLATION"
 
 
-def test_a_copy_that_is_here_may_be_used_here(linked: Any, ask: Any, spec: Any) -> None:
+def test_a_copy_that_is_here_may_be_used_here(linked: Region, ask: Ask, spec: TaskSpec) -> None:
     linked.do(PolicyHeard(revision=1, policy=POLICY))
     _, out = linked.assign(with_data(spec, "eu", data_class="personal"))
     assert [ack.accepted for ack in ask.sent(out, AssignAck)] == [True]
 
 
 def test_a_run_gets_no_more_time_than_is_left_of_the_deadline(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     limits = []
     for timeout in (0, 5_000, 90_000):
@@ -63,13 +62,13 @@ def test_a_run_gets_no_more_time_than_is_left_of_the_deadline(
 
 
 def test_a_run_that_waits_for_a_node_beyond_the_deadline_times_out(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     linked.assign(changed(spec, resources=WHOLE))
     task, out = linked.assign(changed(spec, resources=WHOLE), deadline_ms=60_000)
     assert not ask.sent(out, StartRun)
     linked.pass_ms(59_000)
-    linked.beat()
+    linked.heartbeat()
     assert linked.run(task).is_live
     linked.pass_ms(1_001)
     out = linked.do(Tick())
@@ -78,7 +77,7 @@ def test_a_run_that_waits_for_a_node_beyond_the_deadline_times_out(
     assert "deadline" in update.message
 
 
-def test_a_deadline_outlives_a_restart_of_the_region(linked: Any, spec: Any) -> None:
+def test_a_deadline_outlives_a_restart_of_the_region(linked: Region, spec: TaskSpec) -> None:
     linked.assign(changed(spec, resources=WHOLE))
     task, _ = linked.assign(changed(spec, resources=WHOLE), deadline_ms=60_000)
     linked.restart()

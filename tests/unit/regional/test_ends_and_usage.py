@@ -17,10 +17,12 @@ from intertie.model.agentlink import (
     StopRun,
 )
 from intertie.model.link import CancelRun, RunUpdate
+from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.token import Epoch, Token
 from intertie.values import changed
 from regional.domain.events import Adjust, CreateNative, Evict, UsagePending
+from tests.support.regional import Ask, Region
 
 LONG_ENOUGH_MS = 10_000
 """No node is believed more time than has passed."""
@@ -28,7 +30,7 @@ NATIVE = "projects/eu/tasks/03-01890000-0000-7000-8000-00000000ffff"
 
 
 @pytest.fixture
-def running(linked: Any, ask: Any, spec: Any) -> tuple[Any, str, StartRun]:
+def running(linked: Region, ask: Ask, spec: TaskSpec) -> tuple[Any, str, StartRun]:
     """(region, task, order) of a run that runs."""
     task, out = linked.assign(spec)
     (order,) = ask.sent(out, StartRun)
@@ -37,9 +39,9 @@ def running(linked: Any, ask: Any, spec: Any) -> tuple[Any, str, StartRun]:
     return linked, task, order
 
 
-def _native(region: Any, spec: Any, ticket: int = 1) -> Any:
+def _native(region: Region, spec: TaskSpec, correlation_id: int = 1) -> Any:
     event = CreateNative(
-        ticket=ticket,
+        correlation_id=correlation_id,
         task=NATIVE,
         spec=spec,
         principal="op-1",
@@ -49,7 +51,9 @@ def _native(region: Any, spec: Any, ticket: int = 1) -> Any:
     return region.do(event)
 
 
-def test_an_end_is_written_with_its_record_and_then_acknowledged(running: Any, ask: Any) -> None:
+def test_an_end_is_written_with_its_record_and_then_acknowledged(
+    running: tuple[Any, str, StartRun], ask: Ask
+) -> None:
     region, task, order = running
     region.sample("n1", order, 1, final=True)
     out = region.ends("n1", order)
@@ -60,7 +64,9 @@ def test_an_end_is_written_with_its_record_and_then_acknowledged(running: Any, a
     assert end["task"] == task.rpartition("/")[2]
 
 
-def test_an_end_told_twice_is_acknowledged_and_recorded_once(running: Any, ask: Any) -> None:
+def test_an_end_told_twice_is_acknowledged_and_recorded_once(
+    running: tuple[Any, str, StartRun], ask: Ask
+) -> None:
     region, _, order = running
     region.ends("n1", order)
     out = region.ends("n1", order, exit_code=3)
@@ -68,7 +74,9 @@ def test_an_end_told_twice_is_acknowledged_and_recorded_once(running: Any, ask: 
     assert len(region.records("run_end")) == 1
 
 
-def test_samples_are_metered_once_and_in_order(running: Any, ask: Any) -> None:
+def test_samples_are_metered_once_and_in_order(
+    running: tuple[Any, str, StartRun], ask: Ask
+) -> None:
     region, _, order = running
     (ack,) = ask.sent(region.sample("n1", order, 1), AckUsage)
     assert ack.interval == 1
@@ -81,7 +89,7 @@ def test_samples_are_metered_once_and_in_order(running: Any, ask: Any) -> None:
     assert len(region.records("usage")) == 2 * len(before)
 
 
-def test_meters_count_what_was_held_by_the_boot_clock(running: Any) -> None:
+def test_meters_count_what_was_held_by_the_boot_clock(running: tuple[Any, str, StartRun]) -> None:
     region, _, order = running
     region.sample("n1", order, 1, ms=2_000)
     quantities = {r["meter"]: r["quantity"] for r in region.records("usage")}
@@ -93,7 +101,9 @@ def test_meters_count_what_was_held_by_the_boot_clock(running: Any) -> None:
     }
 
 
-def test_usage_without_its_last_sample_is_said_to_be_incomplete(running: Any) -> None:
+def test_usage_without_its_last_sample_is_said_to_be_incomplete(
+    running: tuple[Any, str, StartRun],
+) -> None:
     region, _, order = running
     region.sample("n1", order, 1)
     region.ends("n1", order, boot_ms=5_000)
@@ -103,7 +113,7 @@ def test_usage_without_its_last_sample_is_said_to_be_incomplete(running: Any) ->
 
 
 def test_a_failure_loses_what_is_after_the_last_committed_checkpoint(
-    running: Any, ask: Any
+    running: tuple[Any, str, StartRun], ask: Ask
 ) -> None:
     region, task, order = running
     out = region.checkpoint("n1", order, step=7, at_ms=3_000)
@@ -116,10 +126,12 @@ def test_a_failure_loses_what_is_after_the_last_committed_checkpoint(
     assert (end["useful_ms"], end["lost_ms"], end["checkpoint"]) == (3_000, 7_000, "ab" * 32)
 
 
-def test_an_eviction_loses_time_that_the_owner_reclaimed(running: Any) -> None:
+def test_an_eviction_loses_time_that_the_owner_reclaimed(
+    running: tuple[Any, str, StartRun],
+) -> None:
     region, task, order = running
     region.checkpoint("n1", order, step=1, at_ms=4_000)
-    event = Evict(ticket=5, task=task, reason="power", request_id="e", request_digest="d")
+    event = Evict(correlation_id=5, task=task, reason="power", request_id="e", request_digest="d")
     region.do(event)
     region.ends("n1", order, exit_code=None, signal=15, boot_ms=6_000, evidence={"stopped": "x"})
     run = region.run(task)
@@ -127,7 +139,7 @@ def test_an_eviction_loses_time_that_the_owner_reclaimed(running: Any) -> None:
     assert (run.lost_ms, run.reclaimed_ms) == (2_000, 2_000)
 
 
-def test_a_cancel_by_the_submitter_loses_nothing(running: Any) -> None:
+def test_a_cancel_by_the_submitter_loses_nothing(running: tuple[Any, str, StartRun]) -> None:
     region, task, order = running
     region.said(CancelRun(task=task, epoch=Epoch(1, 1), reason="enough"))
     region.ends("n1", order, exit_code=None, signal=15, boot_ms=6_000, evidence={"stopped": "x"})
@@ -135,14 +147,16 @@ def test_a_cancel_by_the_submitter_loses_nothing(running: Any) -> None:
     assert (run.outcome, run.lost_ms) == (Outcome.CANCELLED, 0)
 
 
-def test_a_run_that_succeeded_before_the_stop_reached_it_has_succeeded(running: Any) -> None:
+def test_a_run_that_succeeded_before_the_stop_reached_it_has_succeeded(
+    running: tuple[Any, str, StartRun],
+) -> None:
     region, task, order = running
     region.said(CancelRun(task=task, epoch=Epoch(1, 1), reason="enough"))
     region.ends("n1", order)
     assert region.run(task).outcome is Outcome.SUCCEEDED
 
 
-def test_time_of_a_placement_that_was_lost_counts_and_is_lost(linked: Any, ask: Any) -> None:
+def test_time_of_a_placement_that_was_lost_counts_and_is_lost(linked: Region, ask: Ask) -> None:
     task, out = linked.assign(ask.moving())
     (order,) = ask.sent(out, StartRun)
     linked.runs_on("n1", order)
@@ -163,7 +177,9 @@ def test_time_of_a_placement_that_was_lost_counts_and_is_lost(linked: Any, ask: 
     assert {r["run"] for r in linked.records("placement")} == {"1-1.1", "1-1.2"}
 
 
-def test_checkpoints_are_committed_by_compare_and_swap(running: Any, ask: Any) -> None:
+def test_checkpoints_are_committed_by_compare_and_swap(
+    running: tuple[Any, str, StartRun], ask: Ask
+) -> None:
     region, task, order = running
     region.checkpoint("n1", order, step=5)
     (older,) = ask.sent(region.checkpoint("n1", order, step=4), CheckpointVerdict)
@@ -181,7 +197,7 @@ def test_checkpoints_are_committed_by_compare_and_swap(running: Any, ask: Any) -
 UNKILLED = {"unkillable": "1", "lost": "1"}
 
 
-def test_a_hardware_fault_sends_a_run_to_another_node_for_good(linked: Any, ask: Any) -> None:
+def test_a_hardware_fault_sends_a_run_to_another_node_for_good(linked: Region, ask: Ask) -> None:
     region = linked
     task, out = region.assign(ask.moving())
     (order,) = ask.sent(out, StartRun)
@@ -194,7 +210,9 @@ def test_a_hardware_fault_sends_a_run_to_another_node_for_good(linked: Any, ask:
     assert (update.state, update.excluded) == (RunState.QUEUED, ("n1",))
 
 
-def test_a_report_of_an_earlier_state_changes_nothing(running: Any, ask: Any) -> None:
+def test_a_report_of_an_earlier_state_changes_nothing(
+    running: tuple[Any, str, StartRun], ask: Ask
+) -> None:
     region, task, order = running
     late = AgentRunUpdate(task=task, token=order.token, state=RunState.STARTING)
     assert region.says("n1", late) == []
@@ -202,7 +220,7 @@ def test_a_report_of_an_earlier_state_changes_nothing(running: Any, ask: Any) ->
 
 
 def test_a_run_that_a_node_failed_tells_upward_which_node_even_if_it_ends(
-    linked: Any, ask: Any
+    linked: Region, ask: Ask
 ) -> None:
     task, out = linked.assign(ask.moving(), retries=0)
     (order,) = ask.sent(out, StartRun)
@@ -214,7 +232,7 @@ def test_a_run_that_a_node_failed_tells_upward_which_node_even_if_it_ends(
 
 
 def test_usage_that_never_came_of_an_earlier_placement_is_not_forgotten(
-    linked: Any, ask: Any
+    linked: Region, ask: Ask
 ) -> None:
     _, out = linked.assign(ask.moving())
     (order,) = ask.sent(out, StartRun)
@@ -233,11 +251,13 @@ def test_usage_that_never_came_of_an_earlier_placement_is_not_forgotten(
 # --- caps -----------------------------------------------------------------------------------------
 
 
-def _billed(region: Any, meter: str) -> list[int]:
+def _billed(region: Region, meter: str) -> list[int]:
     return [r["quantity"] for r in region.records("usage") if r["meter"] == meter]
 
 
-def test_what_earlier_placements_were_billed_counts_against_the_cap(linked: Any, ask: Any) -> None:
+def test_what_earlier_placements_were_billed_counts_against_the_cap(
+    linked: Region, ask: Ask
+) -> None:
     task, out = linked.assign(ask.moving(), budget_ms=30_000)
     (order,) = ask.sent(out, StartRun)
     linked.runs_on("n1", order)
@@ -250,7 +270,7 @@ def test_what_earlier_placements_were_billed_counts_against_the_cap(linked: Any,
     assert linked.run(task).billed["cpu.held_core_ms"] == 30_000
 
 
-def test_the_owners_own_work_has_no_cap(linked: Any, ask: Any, spec: Any) -> None:
+def test_the_owners_own_work_has_no_cap(linked: Region, ask: Ask, spec: TaskSpec) -> None:
     (order,) = ask.sent(_native(linked, spec), StartRun)
     linked.runs_on("n1", order)
     assert ask.sent(linked.sample("n1", order, 1, ms=3_000_000), StopRun) == []
@@ -261,7 +281,7 @@ def test_the_owners_own_work_has_no_cap(linked: Any, ask: Any, spec: Any) -> Non
 
 
 def test_native_work_needs_no_federation_and_is_not_told_to_it(
-    region: Any, ask: Any, spec: Any
+    region: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     region.attach("n1")
     out = _native(region, spec)
@@ -277,9 +297,13 @@ def test_native_work_needs_no_federation_and_is_not_told_to_it(
     assert "grant_sha256" not in end
 
 
-def test_an_evicted_guest_returns_to_the_federation(running: Any, ask: Any) -> None:
+def test_an_evicted_guest_returns_to_the_federation(
+    running: tuple[Any, str, StartRun], ask: Ask
+) -> None:
     region, task, order = running
-    out = region.do(Evict(ticket=5, task=task, reason="p", request_id="e", request_digest="d"))
+    out = region.do(
+        Evict(correlation_id=5, task=task, reason="p", request_id="e", request_digest="d")
+    )
     (stop,) = ask.sent(out, StopRun)
     assert stop.outcome is Outcome.EVICTED
     out = region.ends("n1", order, exit_code=None, signal=15, evidence={"stopped": "x"})
@@ -287,18 +311,18 @@ def test_an_evicted_guest_returns_to_the_federation(running: Any, ask: Any) -> N
     assert ask.sent(out, RunUpdate)[0].outcome is Outcome.EVICTED
 
 
-def test_evicting_what_does_not_run_is_not_found(linked: Any) -> None:
-    event = Evict(ticket=5, task=NATIVE, reason="p", request_id="e", request_digest="d")
+def test_evicting_what_does_not_run_is_not_found(linked: Region) -> None:
+    event = Evict(correlation_id=5, task=NATIVE, reason="p", request_id="e", request_digest="d")
     (fail,) = [e for e in linked.do(event) if isinstance(e, Fail)]
     assert fail.error.reason is Reason.NOT_FOUND
 
 
-def adjust(region: Any, body: Any, quantity: int, closed: Any = None) -> tuple[Any, Any]:
+def adjust(region: Region, body: Any, quantity: int, closed: Any = None) -> tuple[Any, Any]:
     """The answer to a correction of a record: what it made, or the refusal."""
     leaf = records.seal(body, seq=17, recorded_ms=1, salt="0" * 32)
     n = 1 + len(region.records("adjustment"))
     event = Adjust(
-        ticket=3,
+        correlation_id=3,
         original=leaf,
         run=f"projects/{body['project']}/tasks/{body['task']}@{body['run'].partition('.')[0]}",
         closed=closed,
@@ -314,11 +338,13 @@ def adjust(region: Any, body: Any, quantity: int, closed: Any = None) -> tuple[A
     return made[0] if made else None, refused[0] if refused else None
 
 
-def cpu_held(region: Any) -> Any:
+def cpu_held(region: Region) -> Any:
     return next(r for r in region.records("usage") if r["meter"] == "cpu.held_core_ms")
 
 
-def test_an_adjustment_cites_the_leaf_and_updates_what_is_billed(running: Any) -> None:
+def test_an_adjustment_cites_the_leaf_and_updates_what_is_billed(
+    running: tuple[Any, str, StartRun],
+) -> None:
     region, _, order = running
     region.sample("n1", order, 1)
     body = cpu_held(region)
@@ -330,7 +356,9 @@ def test_an_adjustment_cites_the_leaf_and_updates_what_is_billed(running: Any) -
     assert run.billed["cpu.held_core_ms"] == body["quantity"] - 500
 
 
-def test_an_adjustment_beyond_zero_or_the_cap_is_refused_by_field(running: Any) -> None:
+def test_an_adjustment_beyond_zero_or_the_cap_is_refused_by_field(
+    running: tuple[Any, str, StartRun],
+) -> None:
     region, _, order = running
     region.sample("n1", order, 1)
     body = cpu_held(region)
@@ -352,7 +380,7 @@ def test_an_adjustment_beyond_zero_or_the_cap_is_refused_by_field(running: Any) 
     assert adjust(region, body, room)[0]
 
 
-def test_a_run_may_bill_again_what_was_taken_back(running: Any) -> None:
+def test_a_run_may_bill_again_what_was_taken_back(running: tuple[Any, str, StartRun]) -> None:
     region, _, order = running
     region.sample("n1", order, 1)
     body = cpu_held(region)
@@ -362,7 +390,7 @@ def test_a_run_may_bill_again_what_was_taken_back(running: Any) -> None:
     assert after.billed["cpu.held_core_ms"] == body["quantity"]
 
 
-def test_usage_of_a_closed_run_is_corrected_in_its_row(running: Any) -> None:
+def test_usage_of_a_closed_run_is_corrected_in_its_row(running: tuple[Any, str, StartRun]) -> None:
     region, _, order = running
     region.sample("n1", order, 1)
     body = cpu_held(region)
@@ -374,7 +402,9 @@ def test_usage_of_a_closed_run_is_corrected_in_its_row(running: Any) -> None:
     assert region.rows["done", run.key].billed["cpu.held_core_ms"] == body["quantity"] - 7
 
 
-def test_what_only_informs_is_corrected_without_touching_the_bill(running: Any) -> None:
+def test_what_only_informs_is_corrected_without_touching_the_bill(
+    running: tuple[Any, str, StartRun],
+) -> None:
     region, _, order = running
     region.sample("n1", order, 1)
     (before,) = region.core.runs.values()
@@ -383,7 +413,7 @@ def test_what_only_informs_is_corrected_without_touching_the_bill(running: Any) 
     assert list(region.core.runs.values()) == [before]
 
 
-def test_failure_classes_reach_the_federation(running: Any, ask: Any) -> None:
+def test_failure_classes_reach_the_federation(running: tuple[Any, str, StartRun], ask: Ask) -> None:
     region, _, order = running
     out = region.ends("n1", order, exit_code=None, signal=9, evidence={"oom": "1"})
     (update,) = ask.sent(out, RunUpdate)

@@ -1,12 +1,11 @@
 """An assignment that is sent again and no longer verifies: what stands is what is answered."""
 
-from typing import Any
-
 from intertie.model.agentlink import StartRun
 from intertie.model.link import AssignAck, Assignment
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.token import Epoch
 from regional.domain.events import AssignRefused
+from tests.support.regional import Ask, Region
 
 PLAIN = TaskSpec(run=RunSpec(command=("true",)))
 
@@ -34,7 +33,7 @@ def refused(link: int, task: str) -> AssignRefused:
     )
 
 
-def test_a_live_run_is_not_refused_because_its_grant_is_over(linked: Any, ask: Any) -> None:
+def test_a_live_run_is_not_refused_because_its_grant_is_over(linked: Region, ask: Ask) -> None:
     task, out = linked.assign(PLAIN)
     (order,) = ask.sent(out, StartRun)
     linked.runs_on("n1", order)
@@ -42,6 +41,6 @@ def test_a_live_run_is_not_refused_because_its_grant_is_over(linked: Any, ask: A
     assert [ack.accepted for ack in ask.sent(out, AssignAck)] == [True]
 
 
-def test_a_refusal_that_belongs_to_an_old_link_is_not_sent(linked: Any, ask: Any) -> None:
+def test_a_refusal_that_belongs_to_an_old_link_is_not_sent(linked: Region, ask: Ask) -> None:
     task = "projects/vision/tasks/03-01890000-0000-7000-8000-000000000001"
     assert not ask.sent(linked.do(refused(linked.link - 99, task)), AssignAck)

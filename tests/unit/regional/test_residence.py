@@ -1,14 +1,13 @@
 """A region and the federation's residency policy: the newest it knows holds, and it re-checks."""
 
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
 from intertie.model.agentlink import StartRun, StopRun
 from intertie.model.link import AssignAck, Offer, OfferRequest, RunUpdate
 from intertie.model.pool import Shape
-from intertie.model.spec import DataItem, Residency
+from intertie.model.spec import DataItem, Residency, TaskSpec
 from intertie.model.states import Outcome
 from intertie.residency import NO_POLICY, OnDeny, Policy, TransferRule, Zone
 from intertie.residency.reading import decode_policy
@@ -16,13 +15,16 @@ from intertie.store.codec import decoder, encode
 from intertie.values import changed
 from regional.domain.events import CreateNative, PolicyHeard
 from regional.domain.residence import ONLY, POLICY, KnownPolicy
+from tests.support.regional import Ask, Region
 
 EU = Policy(zones=(Zone("EU", ("DE", "FR")),), data_classes=(("personal", ""),))
 WITHOUT_DE = Policy(zones=(Zone("EU", ("FR",)),))
 BOUND = Residency(within=("EU",))
 
 
-def test_a_zone_holds_once_the_region_knows_the_policy(linked: Any, ask: Any, spec: Any) -> None:
+def test_a_zone_holds_once_the_region_knows_the_policy(
+    linked: Region, ask: Ask, spec: TaskSpec
+) -> None:
     bound = changed(spec, residency=BOUND)
     _, out = linked.assign(bound)
     (ack,) = ask.sent(out, AssignAck)
@@ -35,7 +37,7 @@ def test_a_zone_holds_once_the_region_knows_the_policy(linked: Any, ask: Any, sp
 
 
 def test_the_region_refuses_what_its_newer_policy_denies_and_names_the_rule(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     linked.do(PolicyHeard(revision=2, policy=WITHOUT_DE))
     linked.do(PolicyHeard(revision=1, policy=EU))
@@ -45,7 +47,7 @@ def test_the_region_refuses_what_its_newer_policy_denies_and_names_the_rule(
     assert ack.message.startswith("within EU: DE/DE-HE/fra1 is not within EU")
 
 
-def test_a_placement_record_cites_the_policy_and_the_rule(linked: Any, spec: Any) -> None:
+def test_a_placement_record_cites_the_policy_and_the_rule(linked: Region, spec: TaskSpec) -> None:
     linked.do(PolicyHeard(revision=1, policy=EU))
     linked.assign(changed(spec, residency=BOUND))
     (record,) = linked.records("placement")
@@ -54,14 +56,14 @@ def test_a_placement_record_cites_the_policy_and_the_rule(linked: Any, spec: Any
     assert record["jurisdiction"] == "DE/DE-HE/fra1"
 
 
-def test_without_a_policy_a_placement_cites_none(linked: Any, spec: Any) -> None:
+def test_without_a_policy_a_placement_cites_none(linked: Region, spec: TaskSpec) -> None:
     linked.assign(spec)
     (record,) = linked.records("placement")
     assert (record["policy_sha256"], record["verdict"]) == (NO_POLICY, "allowed: any")
 
 
 def test_what_waits_is_sent_back_and_what_runs_goes_on_when_the_policy_forbids_it(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     linked.do(PolicyHeard(revision=1, policy=EU))
     bound = changed(spec, residency=BOUND)
@@ -80,7 +82,7 @@ def test_what_waits_is_sent_back_and_what_runs_goes_on_when_the_policy_forbids_i
 
 @pytest.mark.parametrize(("on_deny", "notice_ms"), [(OnDeny.MOVE, 10_000), (OnDeny.STOP, 0)])
 def test_a_policy_that_says_so_sends_away_what_runs_where_it_may_not_be(
-    linked: Any, ask: Any, spec: Any, on_deny: OnDeny, notice_ms: int
+    linked: Region, ask: Ask, spec: TaskSpec, on_deny: OnDeny, notice_ms: int
 ) -> None:
     linked.do(PolicyHeard(revision=1, policy=EU))
     _, out = linked.assign(changed(spec, residency=BOUND))
@@ -94,14 +96,14 @@ def test_a_policy_that_says_so_sends_away_what_runs_where_it_may_not_be(
     assert "RESIDENCY_VIOLATION by within EU" in stop.reason
     assert linked.run(free).stop is None
     linked.ends("n1", order, exit_code=None, signal=15)
-    assert linked.run(order.task).outcome is Outcome.EVICTED, "the federation routes it anew"
+    assert linked.run(order.task).outcome is Outcome.EVICTED, "the federation routes it again"
 
 
 def test_native_runs_are_the_owners_whatever_the_policy_says(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     native = CreateNative(
-        ticket=1,
+        correlation_id=1,
         task="projects/eu/tasks/00-0197c3a0-0000-7000-8000-00000000ffff",
         spec=changed(spec, residency=BOUND),
         principal="op",
@@ -114,7 +116,7 @@ def test_native_runs_are_the_owners_whatever_the_policy_says(
     assert not ask.sent(out, StopRun)
 
 
-def test_data_comes_only_by_a_transfer_rule(linked: Any, ask: Any, spec: Any) -> None:
+def test_data_comes_only_by_a_transfer_rule(linked: Region, ask: Ask, spec: TaskSpec) -> None:
     rule = TransferRule(name="eu", data_classes=("personal",), source=("EU",), to=("EU",))
     linked.do(PolicyHeard(revision=1, policy=replace(EU, rules=(rule,))))
 
@@ -130,7 +132,7 @@ def test_data_comes_only_by_a_transfer_rule(linked: Any, ask: Any, spec: Any) ->
     assert not answer("elsewhere")[0]
 
 
-def test_an_offer_is_judged_by_zones_too(linked: Any, ask: Any) -> None:
+def test_an_offer_is_judged_by_zones_too(linked: Region, ask: Ask) -> None:
     linked.do(PolicyHeard(revision=1, policy=WITHOUT_DE))
     shape = Shape(cpu=1_000, memory=1 << 30, disk=1 << 30)
     request = OfferRequest(id="o1", shapes=(shape,), count=1, hold_ms=0, within=("EU",))
@@ -138,7 +140,7 @@ def test_an_offer_is_judged_by_zones_too(linked: Any, ask: Any) -> None:
     assert offer.refusal.startswith("residency")
 
 
-def test_the_newest_policy_survives_its_row(linked: Any) -> None:
+def test_the_newest_policy_survives_its_row(linked: Region) -> None:
     linked.do(PolicyHeard(revision=3, policy=EU))
     row = linked.rows[POLICY, ONLY]
     back = decoder(KnownPolicy)(encode(row))

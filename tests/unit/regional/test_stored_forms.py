@@ -1,7 +1,6 @@
 """What a region stores is read back as it was, also by a version that knows more fields."""
 
 import json
-from typing import Any
 
 from intertie.metering.rids import parse_rid
 from intertie.model.agentlink import StartRun
@@ -10,9 +9,10 @@ from intertie.model.states import Outcome
 from intertie.model.token import Epoch
 from intertie.store.codec import decoder, encode
 from regional.domain.runs.run import RegionRun
+from tests.support.regional import Ask, Region
 
 
-def test_a_run_survives_its_row_at_every_stage(linked: Any, ask: Any, spec: Any) -> None:
+def test_a_run_survives_its_row_at_every_stage(linked: Region, ask: Ask, spec: TaskSpec) -> None:
     decode = decoder(RegionRun)
     task, out = linked.assign(spec)
     (order,) = ask.sent(out, StartRun)
@@ -28,7 +28,7 @@ def test_a_run_survives_its_row_at_every_stage(linked: Any, ask: Any, spec: Any)
     assert stages[-1].outcome is Outcome.FAILED
 
 
-def test_fields_of_a_newer_version_are_ignored(linked: Any, spec: Any) -> None:
+def test_fields_of_a_newer_version_are_ignored(linked: Region, spec: TaskSpec) -> None:
     task, _ = linked.assign(spec)
     body = json.loads(encode(linked.run(task)))
     body["of_a_later_version"] = 1
@@ -36,7 +36,7 @@ def test_fields_of_a_newer_version_are_ignored(linked: Any, spec: Any) -> None:
     assert decoder(RegionRun)(json.dumps(body).encode()) == linked.run(task)
 
 
-def test_runs_of_one_task_are_listed_in_the_order_of_their_epochs(linked: Any, ask: Any) -> None:
+def test_runs_of_one_task_are_listed_in_the_order_of_their_epochs(linked: Region, ask: Ask) -> None:
     task, out = linked.assign(TaskSpec(run=ask.moving().run))
     first = linked.core.run_of(task)
     (order,) = ask.sent(out, StartRun)
@@ -46,7 +46,7 @@ def test_runs_of_one_task_are_listed_in_the_order_of_their_epochs(linked: Any, a
     assert first.ord < linked.core.run_of(task).ord
 
 
-def test_pending_usage_is_kept_under_its_rid(linked: Any, ask: Any, spec: Any) -> None:
+def test_pending_usage_is_kept_under_its_rid(linked: Region, ask: Ask, spec: TaskSpec) -> None:
     _, out = linked.assign(spec)
     (order,) = ask.sent(out, StartRun)
     linked.runs_on("n1", order)

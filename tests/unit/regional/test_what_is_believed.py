@@ -10,23 +10,24 @@ from intertie.model.agentlink import StartRun, UsageSample
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import TaskSpec
 from regional.domain.runs.usage import MAX_INSTANT_MS, MAX_SAMPLE_MS, MAX_SKEW_MS
+from tests.support.regional import Ask, Region
 
 PASSED_MS = 10_000
 UNKILLED = {"unkillable": "1", "lost": "1"}
 
 
-def billed(region: Any, meter: str) -> list[int]:
+def billed(region: Region, meter: str) -> list[int]:
     return [r["quantity"] for r in region.records("usage") if r["meter"] == meter]
 
 
-def spans(region: Any, meter: str = "cpu.held_core_ms") -> list[tuple[int, int]]:
+def spans(region: Region, meter: str = "cpu.held_core_ms") -> list[tuple[int, int]]:
     return sorted(
         (r["start_ms"], r["end_ms"]) for r in region.records("usage") if r["meter"] == meter
     )
 
 
 @pytest.fixture
-def running(linked: Any, ask: Any, spec: TaskSpec) -> tuple[Any, str, StartRun]:
+def running(linked: Region, ask: Ask, spec: TaskSpec) -> tuple[Any, str, StartRun]:
     """A run that has run for `PASSED_MS`."""
     task, out = linked.assign(spec)
     (order,) = ask.sent(out, StartRun)
@@ -35,7 +36,7 @@ def running(linked: Any, ask: Any, spec: TaskSpec) -> tuple[Any, str, StartRun]:
     return linked, task, order
 
 
-def _sample(region: Any, order: StartRun, **changes: Any) -> UsageSample:
+def _sample(region: Region, order: StartRun, **changes: Any) -> UsageSample:
     fields: dict[str, Any] = {
         "task": order.task,
         "token": order.token,
@@ -51,7 +52,9 @@ def _sample(region: Any, order: StartRun, **changes: Any) -> UsageSample:
     return UsageSample(**fields)
 
 
-def test_a_node_is_paid_for_no_more_time_than_has_passed_here(running: Any) -> None:
+def test_a_node_is_paid_for_no_more_time_than_has_passed_here(
+    running: tuple[Any, str, StartRun],
+) -> None:
     region, task, order = running
     sample = UsageSample(
         task=task,
@@ -73,7 +76,7 @@ def test_a_node_is_paid_for_no_more_time_than_has_passed_here(running: Any) -> N
 
 
 def test_intervals_of_a_run_follow_each_other_whatever_the_clocks_of_its_nodes(
-    linked: Any, ask: Any
+    linked: Region, ask: Ask
 ) -> None:
     _, out = linked.assign(ask.moving())
     (order,) = ask.sent(out, StartRun)
@@ -101,7 +104,9 @@ def test_intervals_of_a_run_follow_each_other_whatever_the_clocks_of_its_nodes(
     assert all(before[1] <= after[0] for before, after in pairwise(spans))
 
 
-def test_an_end_makes_a_run_no_longer_than_the_time_that_has_passed_here(running: Any) -> None:
+def test_an_end_makes_a_run_no_longer_than_the_time_that_has_passed_here(
+    running: tuple[Any, str, StartRun],
+) -> None:
     region, task, order = running
     region.ends("n1", order, exit_code=1, boot_ms=MAX_INSTANT_MS - 1)
     passed_ms = int(PASSED_MS * (1 + 2 * region.core.timing.drift)) + region.core.timing.delta_ms
@@ -110,7 +115,9 @@ def test_an_end_makes_a_run_no_longer_than_the_time_that_has_passed_here(running
     assert region.run(task).run_ms == passed_ms
 
 
-def test_a_checkpoint_saves_no_more_than_the_time_that_has_passed_here(running: Any) -> None:
+def test_a_checkpoint_saves_no_more_than_the_time_that_has_passed_here(
+    running: tuple[Any, str, StartRun],
+) -> None:
     region, task, order = running
     region.checkpoint("n1", order, step=1, at_ms=1 << 50)
     region.pass_ms(PASSED_MS)
@@ -118,7 +125,7 @@ def test_a_checkpoint_saves_no_more_than_the_time_that_has_passed_here(running: 
     assert region.run(task).lost_ms == PASSED_MS - region.core.timing.delta_ms - 20
 
 
-def test_a_node_used_no_more_than_it_has(running: Any) -> None:
+def test_a_node_used_no_more_than_it_has(running: tuple[Any, str, StartRun]) -> None:
     region, _, order = running
     claim = _sample(region, order, cpu_used_ms=MAX_SAMPLE_MS * 10_000, memory_peak=1 << 62)
     region.says("n1", claim)
@@ -127,7 +134,9 @@ def test_a_node_used_no_more_than_it_has(running: Any) -> None:
 
 
 @pytest.mark.parametrize("off_ms", [-(1 << 40), 1 << 40])
-def test_no_interval_lies_further_off_than_a_verifier_lets_pass(running: Any, off_ms: int) -> None:
+def test_no_interval_lies_further_off_than_a_verifier_lets_pass(
+    running: tuple[Any, str, StartRun], off_ms: int
+) -> None:
     region, _, order = running
     now_ms = region.now.utc_ms
     at_ms = now_ms + off_ms
@@ -140,7 +149,7 @@ def test_no_interval_lies_further_off_than_a_verifier_lets_pass(running: Any, of
 
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_device_is_never_metered_for_two_runs_at_one_time(
-    region: Any, ask: Any, restarts: bool
+    region: Region, ask: Ask, restarts: bool
 ) -> None:
     capability = NodeCapability(
         cpu=4_000, memory=8 << 30, disk=64 << 30, architecture="x86_64", devices=ask.devices(1)

@@ -38,21 +38,21 @@ def reached(size: int) -> Cursor:
 def test_leaves_read_back_as_written_over_any_cuts_into_pulls(
     tmp_path_factory: pytest.TempPathFactory, pulls: list[int], broken: bool
 ) -> None:
-    folder = tmp_path_factory.mktemp("log")
+    directory = tmp_path_factory.mktemp("log")
     size = 0
     for count in pulls:
-        log = LogDirectory(folder, ORIGIN)
+        log = LogDirectory(directory, ORIGIN)
         cursor = log.cursor()
         assert cursor.size == size
         if broken:  # a pull that wrote other leaves and never reached its checkpoint
             log.begin(cursor)
             log.write([b"junk"] * 300)
-            log = LogDirectory(folder, ORIGIN)
+            log = LogDirectory(directory, ORIGIN)
         log.begin(cursor)
         log.write([leaf(n) for n in range(size, size + count)])
         size += count
         log.reach(reached(size))
-    (log,) = logs_in(folder)
+    (log,) = logs_in(directory)
     kept = [found for found, _ in zip(log.leaves(), range(size), strict=False)]
     assert kept == [leaf(n) for n in range(size)]
     assert log.leaf(0) == (leaf(0) if size else None) or not size
@@ -60,12 +60,12 @@ def test_leaves_read_back_as_written_over_any_cuts_into_pulls(
         assert log.leaf(3) is None, "hidden"
 
 
-def test_an_origin_that_leaves_the_folder_is_refused(tmp_path: Path) -> None:
+def test_an_origin_that_leaves_the_directory_is_refused(tmp_path: Path) -> None:
     with pytest.raises(IntertieError):
         LogDirectory(tmp_path, "../../etc/region/r1/metering")
 
 
-def test_a_folder_that_lost_entries_says_to_pull_anew(tmp_path: Path) -> None:
+def test_a_directory_that_lost_entries_says_to_pull_anew(tmp_path: Path) -> None:
     log = LogDirectory(tmp_path, ORIGIN)
     log.begin(log.cursor())
     log.write([leaf(n) for n in range(10)])

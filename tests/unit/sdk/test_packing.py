@@ -29,7 +29,7 @@ def test_the_work_directory_becomes_files_in_the_order_of_their_paths(tmp_path: 
     assert {path.name for path in packed.blobs.values()} == {"a.sh", "b.py"}
 
 
-def test_single_files_are_read_beside_the_task_file_and_win_over_the_folder(
+def test_single_files_are_read_beside_the_task_file_and_win_over_the_directory(
     tmp_path: Path,
 ) -> None:
     (tmp_path / "work").mkdir()
@@ -52,7 +52,7 @@ def test_a_file_that_is_not_there_is_named(tmp_path: Path) -> None:
         pack(make_task(files=(FileRef(path="nowhere"),)), tmp_path)
 
 
-def test_a_path_out_of_the_folder_is_refused(tmp_path: Path) -> None:
+def test_a_path_out_of_the_directory_is_refused(tmp_path: Path) -> None:
     with pytest.raises(IntertieError, match=r"\.\."):
         pack(make_task(files=(FileRef(path="../secret"),)), tmp_path)
 

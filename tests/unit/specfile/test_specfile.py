@@ -41,7 +41,7 @@ def faults(text: str) -> Mapping[str, str]:
 
 
 @pytest.mark.parametrize("path", sorted(ROOT.glob("examples/*/task.yaml")), ids=lambda p: p.parent)
-def test_every_example_is_a_valid_spec_named_as_its_folder(path: Path) -> None:
+def test_every_example_is_a_valid_spec_named_as_its_directory(path: Path) -> None:
     assert load_spec(path).name == path.parent.name
 
 

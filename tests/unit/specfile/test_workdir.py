@@ -1,4 +1,4 @@
-"""What of a folder becomes a work directory, and what is refused."""
+"""What of a directory becomes a work directory, and what is refused."""
 
 import hashlib
 import os
@@ -14,20 +14,20 @@ from intertie.sdk import workdir
 from intertie.sdk.workdir import pack_workdir
 
 
-def make(folder: Path, *names: str) -> None:
+def make(directory: Path, *names: str) -> None:
     for name in names:
-        path = folder / name
+        path = directory / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(name)
 
 
-def packed(folder: Path) -> list[str]:
-    return [ref.path for ref, _ in pack_workdir(folder)]
+def packed(directory: Path) -> list[str]:
+    return [ref.path for ref, _ in pack_workdir(directory)]
 
 
-def refused(folder: Path) -> str:
+def refused(directory: Path) -> str:
     with pytest.raises(CallerError) as caught:
-        pack_workdir(folder)
+        pack_workdir(directory)
     assert caught.value.fields[0].field == "run.workdir"
     return str(caught.value)
 
@@ -113,7 +113,7 @@ def test_links_are_not_followed_and_what_cannot_arrive_is_reported(
     assert "'pipe' is a named pipe" in caplog.text
 
 
-def test_what_is_no_folder_is_refused(tmp_path: Path) -> None:
+def test_what_is_no_directory_is_refused(tmp_path: Path) -> None:
     make(tmp_path, "a")
     assert "is not a directory" in refused(tmp_path / "a")
     assert "is not a directory" in refused(tmp_path / "none")

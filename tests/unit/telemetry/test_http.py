@@ -9,7 +9,7 @@ from intertie.errors import IntertieError, Reason
 from intertie.telemetry.http import TelemetryServer
 from intertie.telemetry.metrics import RPC_REFUSED
 from intertie.telemetry.registry import Metrics
-from intertie.testing.waiting import PATIENCE_S
+from intertie.testing.waiting import WAIT_TIMEOUT_S
 
 
 class Health:
@@ -35,7 +35,7 @@ async def ask(port: int, raw: bytes) -> tuple[int, bytes]:
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(raw)
     writer.write_eof()
-    answer = await asyncio.wait_for(reader.read(), PATIENCE_S)
+    answer = await asyncio.wait_for(reader.read(), WAIT_TIMEOUT_S)
     writer.close()
     await writer.wait_closed()
     head, _, body = answer.partition(b"\r\n\r\n")

@@ -10,8 +10,8 @@ PAGE = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
 HEADINGS = set(re.findall(r"^#+ (.+)$", PAGE, re.MULTILINE))
 SOURCES = "\n".join(
     path.read_text(encoding="utf-8")
-    for folder in ("intertie", "federation", "regional", "edge_agent")
-    for path in (ROOT / folder).rglob("*.py")
+    for directory in ("intertie", "federation", "regional", "edge_agent")
+    for path in (ROOT / directory).rglob("*.py")
 )
 
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 from intertie.testing.cut_proxy import CutProxy
-from intertie.testing.waiting import PATIENCE_S
+from intertie.testing.waiting import WAIT_TIMEOUT_S
 
 
 @pytest.mark.parametrize("turns", range(9))
@@ -15,7 +15,7 @@ async def test_a_cut_ends_a_connection_however_far_it_has_come(turns: int) -> No
     with socket.create_server(("127.0.0.1", 0)) as target:
         proxy = CutProxy(f"127.0.0.1:{target.getsockname()[1]}")
         await proxy.open()
-        with socket.create_connection(("127.0.0.1", proxy._port), PATIENCE_S) as client:
+        with socket.create_connection(("127.0.0.1", proxy._port), WAIT_TIMEOUT_S) as client:
             for _ in range(turns):
                 await asyncio.sleep(0)
             await proxy.cut()

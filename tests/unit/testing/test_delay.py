@@ -13,7 +13,7 @@ import pytest
 from intertie.testing.delay.control import serve_control
 from intertie.testing.delay.paths import Path, Route, Table
 from intertie.testing.delay.proxy import DelayProxy
-from intertie.testing.waiting import PATIENCE_S
+from intertie.testing.waiting import WAIT_TIMEOUT_S
 
 
 async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -33,7 +33,7 @@ class Line:
         loop = asyncio.get_running_loop()
         began = loop.time()
         self.writer.write(b"x")
-        await asyncio.wait_for(self.reader.readexactly(1), PATIENCE_S)
+        await asyncio.wait_for(self.reader.readexactly(1), WAIT_TIMEOUT_S)
         return loop.time() - began
 
 
@@ -74,7 +74,7 @@ class Post:
         self._socket.setblocking(False)
         self._socket.connect(("127.0.0.1", port))
 
-    async def round_trip_s(self, data: bytes, within_s: float = PATIENCE_S) -> float:
+    async def round_trip_s(self, data: bytes, within_s: float = WAIT_TIMEOUT_S) -> float:
         loop = asyncio.get_running_loop()
         began = loop.time()
         await loop.sock_sendall(self._socket, data)
@@ -137,7 +137,7 @@ async def test_datagrams_are_lost_where_a_way_is_cut_and_where_nobody_gave_one(
             await post.round_trip_s(b"lost", 0.05)
     assert mirror[0].senders, "it came as far as there is a way"
     await proxy.change("b", "a", Path())
-    assert await post.round_trip_s(b"found") < PATIENCE_S
+    assert await post.round_trip_s(b"found") < WAIT_TIMEOUT_S
     post.close()
 
 
@@ -159,7 +159,7 @@ async def test_bytes_keep_their_order_whatever_the_jitter(proxy: DelayProxy, lin
     await proxy.change("b", "a", Path(jitter_ms=5))
     sent = bytes(range(256)) * 2_000
     line.writer.write(sent)
-    assert await asyncio.wait_for(line.reader.readexactly(len(sent)), PATIENCE_S) == sent
+    assert await asyncio.wait_for(line.reader.readexactly(len(sent)), WAIT_TIMEOUT_S) == sent
 
 
 async def test_what_a_cut_holds_back_flows_on_when_it_is_mended(
@@ -209,5 +209,5 @@ async def test_a_target_that_is_not_there_ends_the_connection(proxy: DelayProxy)
     await unused.wait_closed()
     (port,) = await proxy.open([Route(0, f"127.0.0.1:{gone}", "a", "b")])
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
-    assert await asyncio.wait_for(reader.read(), PATIENCE_S) == b""
+    assert await asyncio.wait_for(reader.read(), WAIT_TIMEOUT_S) == b""
     writer.close()

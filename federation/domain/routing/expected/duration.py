@@ -10,7 +10,7 @@ is named, so that a plan can print it.
 
 import math
 
-from federation.domain.routing.demand import Demand, bytes_to_move
+from federation.domain.routing.demand import SchedulingClass, bytes_to_move
 from federation.domain.routing.facts import Facts
 from intertie.model.pool import NodeClass, Summary
 from intertie.values import Value
@@ -44,14 +44,14 @@ class Expected(Value, frozen=True):
         return 0.5 * (1.0 + math.erf(score))
 
 
-def in_time(demand: Demand, ahead: Expected) -> bool:
+def in_time(scheduling_class: SchedulingClass, ahead: Expected) -> bool:
     """Whether a run that starts now is expected to succeed before the task's deadline.
 
     Of work whose length is only assumed nobody says so: it is let through, and told as assumed.
     """
-    if not demand.deadline_ms or demand.work.is_guess:
+    if not scheduling_class.deadline_ms or scheduling_class.work.is_guess:
         return True
-    return ahead.total_ms(0.0) <= demand.deadline_ms
+    return ahead.total_ms(0.0) <= scheduling_class.deadline_ms
 
 
 def bandwidth_of(region: str, facts: Facts) -> tuple[float, bool]:
@@ -60,18 +60,24 @@ def bandwidth_of(region: str, facts: Facts) -> tuple[float, bool]:
     return (known, False) if known else (ASSUMED_BANDWIDTH, True)
 
 
-def speed_of(demand: Demand, node: NodeClass | None, facts: Facts) -> tuple[float, bool]:
+def speed_of(
+    scheduling_class: SchedulingClass, node: NodeClass | None, facts: Facts
+) -> tuple[float, bool]:
     """How fast the work runs there, 1 = as the estimate says; whether that is only assumed.
 
     From finished runs of this kind of work on both device models, never from their data sheets: a
     recommender can run faster on the older card (routing.md).
     """
     model = node.model if node is not None else ""
-    if not model or not demand.shapes[0].devices or demand.work.on == model:
+    if not model or not scheduling_class.shapes[0].devices or scheduling_class.work.on == model:
         return 1.0, False
-    there = facts.history.speed(demand.kind, model)
-    here = facts.history.speed(demand.kind, demand.work.on) if demand.work.on else None
-    if there is None or (demand.work.on and here is None):
+    there = facts.history.speed(scheduling_class.kind, model)
+    here = (
+        facts.history.speed(scheduling_class.kind, scheduling_class.work.on)
+        if scheduling_class.work.on
+        else None
+    )
+    if there is None or (scheduling_class.work.on and here is None):
         return 1.0, True
     return there.value / (here.value if here is not None else 1.0), False
 
@@ -87,33 +93,43 @@ def _coarse(ms: int) -> str:
 
 
 def expected(
-    demand: Demand, region: str, node: NodeClass | None, facts: Facts, ends_ms: int = 0
+    scheduling_class: SchedulingClass,
+    region: str,
+    node: NodeClass | None,
+    facts: Facts,
+    ends_ms: int = 0,
 ) -> Expected:
     """What is expected of a run at a region, on a class of its nodes that are lent for so long.
 
     `ends_ms` 0 = the owner lends without an end.
     """
     assumed: list[str] = []
-    moved = bytes_to_move(demand.inputs, region)
+    moved = bytes_to_move(scheduling_class.inputs, region)
     bandwidth, is_assumed = bandwidth_of(region, facts)
     if moved and is_assumed:
         assumed.append("bandwidth 1 Gbit/s")
-    speed, is_assumed = speed_of(demand, node, facts)
+    speed, is_assumed = speed_of(scheduling_class, node, facts)
     if is_assumed:
         assumed.append("speed as anywhere")
-    if demand.work.is_guess:
-        assumed.append(f"duration {_coarse(demand.work.ms)}")
-    run_ms = demand.work.ms / speed
+    if scheduling_class.work.is_guess:
+        assumed.append(f"duration {_coarse(scheduling_class.work.ms)}")
+    run_ms = scheduling_class.work.ms / speed
     assert run_ms > 0, "work takes time"
-    interval_ms = demand.checkpoint_ms or run_ms
-    rate = facts.history.keeps(region, demand.kind, facts.now.utc_ms).rate
-    restart_ms = RESTART_MS + demand.checkpoint_bytes / bandwidth * 1000.0
-    writing = demand.write_ms / demand.checkpoint_ms if demand.checkpoint_ms else 0.0
+    interval_ms = scheduling_class.checkpoint_ms or run_ms
+    rate = facts.history.keeps(region, scheduling_class.kind, facts.now.utc_ms).rate
+    restart_ms = RESTART_MS + scheduling_class.checkpoint_bytes / bandwidth * 1000.0
+    writing = (
+        scheduling_class.write_ms / scheduling_class.checkpoint_ms
+        if scheduling_class.checkpoint_ms
+        else 0.0
+    )
     rework = 1.0 + writing + rate * (interval_ms / 2 + restart_ms) / HOUR_MS
     assert rework >= 1.0, "failures do not save time"
     transfer_ms = moved / bandwidth * 1000.0
     cut_ms = 0.0
     if 0 < ends_ms < transfer_ms + run_ms * rework:
-        lost_ms = demand.checkpoint_ms / 2 if demand.checkpoint_ms else float(ends_ms)
+        lost_ms = (
+            scheduling_class.checkpoint_ms / 2 if scheduling_class.checkpoint_ms else float(ends_ms)
+        )
         cut_ms = min(lost_ms, ends_ms) + restart_ms
     return Expected(transfer_ms, run_ms, rework, tuple(assumed), cut_ms)

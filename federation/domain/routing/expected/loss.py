@@ -9,7 +9,7 @@ but learned: of few hours it promises less than the mean rate would. Numbers or 
 `weights`.
 """
 
-from federation.domain.routing.demand import Demand
+from federation.domain.routing.demand import SchedulingClass
 from federation.domain.routing.known.history import Keeps
 from federation.domain.routing.weights import N
 
@@ -26,10 +26,10 @@ def lost(share: N, failures: N, hours: N, work_ms: float, attempts: int) -> N:
     return chance
 
 
-def lost_at(keeps: Keeps, demand: Demand) -> float:
+def lost_at(keeps: Keeps, scheduling_class: SchedulingClass) -> float:
     """The same of a class at a region that keeps runs so."""
     known = keeps.share, keeps.failures, keeps.hours
-    return float(lost(*known, demand.work.ms, demand.attempts))
+    return float(lost(*known, scheduling_class.work.ms, scheduling_class.attempts))
 
 
 def patience_ms(more: N, work_ms: float) -> N:

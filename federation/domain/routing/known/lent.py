@@ -5,32 +5,36 @@ The region decides by its own policy on every offer and admission; this only spa
 
 from collections.abc import Sequence
 
-from federation.domain.routing.demand import Demand
+from federation.domain.routing.demand import SchedulingClass
 from intertie.model.pool import LendingTerms, Shape
 from intertie.model.units import format_millis
 
 
-def refusal(demand: Demand, terms: LendingTerms) -> str:
+def refusal(scheduling_class: SchedulingClass, terms: LendingTerms) -> str:
     """Why guests like these are refused; empty if they are not."""
     if not terms.open:
         return "lends nothing at this hour"
-    if terms.projects and demand.project and demand.project not in terms.projects:
+    if (
+        terms.projects
+        and scheduling_class.project
+        and scheduling_class.project not in terms.projects
+    ):
         return "lends to other projects"
-    if terms.kinds and demand.kind not in terms.kinds:
+    if terms.kinds and scheduling_class.kind not in terms.kinds:
         return f"lends to {', '.join(terms.kinds)}"
-    want = demand.want
+    want = scheduling_class.want
     classes = {want.data_class, *(source.data_class for source in want.sources)} - {""}
     if terms.data_classes and not classes <= {*terms.data_classes}:
         return f"takes {', '.join(terms.data_classes)} data"
-    if terms.models and not any(_has(shape, terms.models) for shape in demand.shapes):
+    if terms.models and not any(_has(shape, terms.models) for shape in scheduling_class.shapes):
         return f"lends {', '.join(terms.models)}"
     longest_ms = terms.longest_run_ms
-    if longest_ms and not 0 < demand.timeout_ms <= longest_ms:
+    if longest_ms and not 0 < scheduling_class.timeout_ms <= longest_ms:
         return f"lends to tasks with a run.timeout of up to {format_millis(longest_ms)}"
-    if demand.write_ms > terms.notice_ms:
-        notice, takes = format_millis(terms.notice_ms), format_millis(demand.write_ms)
+    if scheduling_class.write_ms > terms.notice_ms:
+        notice, takes = format_millis(terms.notice_ms), format_millis(scheduling_class.write_ms)
         return f"gives notice of {notice}, and writing a checkpoint takes {takes}"
-    if not demand.interruptible and 0 < terms.closes_in_ms < _known_ms(demand):
+    if not scheduling_class.interruptible and 0 < terms.closes_in_ms < _known_ms(scheduling_class):
         left = terms.closes_in_ms // 60_000
         return f"lends for {left} min more, and the work takes longer and is not interruptible"
     return ""
@@ -41,8 +45,8 @@ def _has(shape: Shape, models: Sequence[str]) -> bool:
     return not shape.devices or not shape.device_models or bool({*models} & {*shape.device_models})
 
 
-def _known_ms(demand: Demand) -> int:
-    return demand.work.ms if demand.work.source != "assumed" else 0
+def _known_ms(scheduling_class: SchedulingClass) -> int:
+    return scheduling_class.work.ms if scheduling_class.work.source != "assumed" else 0
 
 
 def left_units(shape: Shape, terms: LendingTerms) -> float:

@@ -6,7 +6,7 @@ changed. Must not outlive the process: what a region refuses for good is an excl
 
 from collections.abc import Mapping
 
-from federation.domain.routing.demand import Demand
+from federation.domain.routing.demand import SchedulingClass
 
 HALF_LIFE_NS = 10_000_000_000
 FORGOTTEN = 0.01
@@ -18,25 +18,25 @@ class Rejections:
     """Per class and region: how strongly it is remembered, and since when."""
 
     def __init__(self) -> None:
-        self._of: dict[Demand, dict[str, tuple[float, int]]] = {}
+        self._of: dict[SchedulingClass, dict[str, tuple[float, int]]] = {}
 
-    def note(self, demand: Demand, region: str, now_ns: int) -> None:
+    def note(self, scheduling_class: SchedulingClass, region: str, now_ns: int) -> None:
         """A region refused a class now; refusals in a row add up."""
         assert region, "a refusal of nobody"
         if len(self._of) >= MAX_CLASSES:
             self._of.clear()
-        regions = self._of.setdefault(demand, {})
+        regions = self._of.setdefault(scheduling_class, {})
         regions[region] = (1.0 + _left(regions.get(region), now_ns), now_ns)
 
-    def forgive(self, demand: Demand, region: str) -> None:
+    def forgive(self, scheduling_class: SchedulingClass, region: str) -> None:
         """A region took a task of the class."""
-        regions = self._of.get(demand)
+        regions = self._of.get(scheduling_class)
         if regions is not None:
             regions.pop(region, None)
 
-    def factors(self, demand: Demand, now_ns: int) -> Mapping[str, float]:
+    def factors(self, scheduling_class: SchedulingClass, now_ns: int) -> Mapping[str, float]:
         """What the weights of regions are multiplied by; a region that is not here: 1."""
-        regions = self._of.get(demand)
+        regions = self._of.get(scheduling_class)
         if not regions:
             return {}
         left = {region: _left(memory, now_ns) for region, memory in regions.items()}
@@ -44,7 +44,7 @@ class Rejections:
             if strength < FORGOTTEN:
                 del regions[region]
         if not regions:
-            del self._of[demand]
+            del self._of[scheduling_class]
         return {r: 1.0 / (1.0 + 9.0 * s) for r, s in left.items() if s >= FORGOTTEN}
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 import numpy as np
 
 from federation.domain.routing import weights
-from federation.domain.routing.demand import Demand, bytes_to_move, unreachable
+from federation.domain.routing.demand import SchedulingClass, bytes_to_move, unreachable
 from federation.domain.routing.expected.duration import expected, in_time
 from federation.domain.routing.expected.quote import quote
 from federation.domain.routing.facts import Facts
@@ -35,8 +35,8 @@ _NO_FLAGS: Flags = np.zeros(0, bool)
 class CandidateSet:
     """All regions for one class: `fails` has a bit for each filter that does not hold."""
 
-    def __init__(self, demand: Demand) -> None:
-        self.demand = demand
+    def __init__(self, scheduling_class: SchedulingClass) -> None:
+        self.scheduling_class = scheduling_class
         self.position = NOWHERE
         self.revisions: tuple[object, ...] = ()
         self.fails: Bits = np.zeros(0, np.uint16)
@@ -72,7 +72,7 @@ class Candidates:
 
     def __init__(self, columns: Columns) -> None:
         self._columns = columns
-        self._sets: OrderedDict[Demand, CandidateSet] = OrderedDict()
+        self._sets: OrderedDict[SchedulingClass, CandidateSet] = OrderedDict()
         self._places: dict[Want, Flags] = {}
         self._placed_by = ("", "")
         self.ratings = Ratings(columns)
@@ -84,20 +84,22 @@ class Candidates:
     def __len__(self) -> int:
         return len(self._sets)
 
-    def of(self, demand: Demand, facts: Facts) -> CandidateSet:
+    def of(self, scheduling_class: SchedulingClass, facts: Facts) -> CandidateSet:
         """The set of a class, true at this moment."""
         columns = self._columns
         columns.advance(facts.now)
         self.asked += 1
-        found = self._sets.get(demand)
+        found = self._sets.get(scheduling_class)
         if found is None:
-            found = self._sets[demand] = CandidateSet(demand)
+            found = self._sets[scheduling_class] = CandidateSet(scheduling_class)
             while len(self._sets) > max(64, KEPT_CELLS // max(1, len(columns))):
                 self._sets.popitem(last=False)
         else:
-            self._sets.move_to_end(demand)
+            self._sets.move_to_end(scheduling_class)
         minute = facts.now.utc_ms // FRESH_MS  # rules expire, and what history says grows old
-        is_far = demand.latency is not None or demand.inputs  # others mind no distance: it changes
+        is_far = (
+            scheduling_class.latency is not None or scheduling_class.inputs
+        )  # others mind no distance: it changes
         known = (facts.latencies.revision if is_far else 0, facts.prices.revision)
         revisions = (*known, facts.policy.sha256, minute)
         start = found.position if found.revisions == revisions else NOWHERE
@@ -134,23 +136,31 @@ class Candidates:
         return found
 
     def _judge(self, into: CandidateSet, part: Slice, facts: Facts) -> None:
-        demand, rows = into.demand, part.rows
-        room = part.room(demand.shapes)
+        scheduling_class, rows = into.scheduling_class, part.rows
+        room = part.room(scheduling_class.shapes)
         assert len(room.free) == len(rows), "room is counted for every row"
         fails = room.fails
         for name, holds in self._slow(into, rows, room.variant, room.slot, facts):
             fails = fails | np.where(holds, HOLDS, BIT[name])
         into.fails[rows], into.free[rows], into.capacity[rows] = fails, room.free, room.capacity
-        into.factor[rows] = np.where(fails == 0, self._factor(demand, part, facts), 0.0)
+        into.factor[rows] = np.where(fails == 0, self._factor(scheduling_class, part, facts), 0.0)
 
-    def _factor(self, demand: Demand, part: Slice, facts: Facts) -> Floats:
+    def _factor(self, scheduling_class: SchedulingClass, part: Slice, facts: Facts) -> Floats:
         """What room is multiplied by; classes with the same bound, data and work share it."""
-        key = (demand.kind, demand.latency, demand.inputs, demand.work.ms)
+        key = (
+            scheduling_class.kind,
+            scheduling_class.latency,
+            scheduling_class.inputs,
+            scheduling_class.work.ms,
+        )
         found = part.factors.get(key)
         if found is None:
             rows = part.rows
-            success = self.ratings.success(demand.kind, facts)[rows]
-            near, pull = self._near(demand, rows, facts), self._pull(demand, rows, facts)
+            success = self.ratings.success(scheduling_class.kind, facts)[rows]
+            near, pull = (
+                self._near(scheduling_class, rows, facts),
+                self._pull(scheduling_class, rows, facts),
+            )
             found = weights.factor(success, self._columns.health[rows], near, pull)
             part.factors[key] = found
         return found
@@ -164,45 +174,53 @@ class Candidates:
         facts: Facts,
     ) -> list[tuple[str, Flags]]:
         """The filters that most demands do not have: each costs only those that have it."""
-        demand, columns = into.demand, self._columns
+        scheduling_class, columns = into.scheduling_class, self._columns
         found: list[tuple[str, Flags]] = []
 
         def by_name(name: str, holds: Callable[[str], bool]) -> None:
             found.append((name, np.array([holds(columns.regions[r]) for r in rows.tolist()], bool)))
 
-        if demand.only or demand.barred:
-            only = frozenset(demand.only)
-            by_name("placement", lambda r: (not only or r in only) and r not in demand.barred)
-        if demand.want.is_restricted:
-            places = self._allowed(demand.want, facts)
+        if scheduling_class.only or scheduling_class.barred:
+            only = frozenset(scheduling_class.only)
+            by_name(
+                "placement", lambda r: (not only or r in only) and r not in scheduling_class.barred
+            )
+        if scheduling_class.want.is_restricted:
+            places = self._allowed(scheduling_class.want, facts)
             found.append(("residency", places[columns.place[rows]]))
         lending = columns.lending
         if lending:
             terms = [lending.get(row) for row in rows.tolist()]
-            lent = [t is None or not refusal(demand, t) for t in terms]
+            lent = [t is None or not refusal(scheduling_class, t) for t in terms]
             found.append(("lending", np.array(lent, bool)))
-        if any(not item.has_uri for item in demand.inputs):
-            by_name("data", lambda r: not unreachable(demand.inputs, r))
-        if demand.latency is not None:
-            by_name("latency", lambda r: _is_near(demand, r, facts))
-        if demand.total is not None or demand.per_hour is not None:
-            affordable = _Affordable(demand, columns, facts)
+        if any(not item.has_uri for item in scheduling_class.inputs):
+            by_name("data", lambda r: not unreachable(scheduling_class.inputs, r))
+        if scheduling_class.latency is not None:
+            by_name("latency", lambda r: _is_near(scheduling_class, r, facts))
+        if scheduling_class.total is not None or scheduling_class.per_hour is not None:
+            affordable = _Affordable(scheduling_class, columns, facts)
             places_ = zip(rows.tolist(), variant.tolist(), slot.tolist(), strict=True)
             found.append(("budget", np.array([affordable.holds(*p) for p in places_], bool)))
-        if demand.deadline_ms and not demand.work.is_guess:
+        if scheduling_class.deadline_ms and not scheduling_class.work.is_guess:
             pairs = zip(rows.tolist(), variant.tolist(), slot.tolist(), strict=True)
-            found.append(("deadline", np.array([self._in_time(demand, *p, facts) for p in pairs])))
+            found.append(
+                ("deadline", np.array([self._in_time(scheduling_class, *p, facts) for p in pairs]))
+            )
         return found
 
-    def _in_time(self, demand: Demand, row: int, variant: int, slot: int, facts: Facts) -> bool:
+    def _in_time(
+        self, scheduling_class: SchedulingClass, row: int, variant: int, slot: int, facts: Facts
+    ) -> bool:
         columns = self._columns
         node = columns.kinds[int(columns.kind[row, slot])] if variant >= 0 else None
         terms = columns.lending.get(row)
         ends_ms = terms.closes_in_ms if terms is not None else 0
-        return in_time(demand, expected(demand, columns.regions[row], node, facts, ends_ms))
+        return in_time(
+            scheduling_class, expected(scheduling_class, columns.regions[row], node, facts, ends_ms)
+        )
 
-    def _near(self, demand: Demand, rows: Rows, facts: Facts) -> Floats:
-        bound = demand.latency
+    def _near(self, scheduling_class: SchedulingClass, rows: Rows, facts: Facts) -> Floats:
+        bound = scheduling_class.latency
         if bound is None:
             return np.ones(len(rows))
         regions = self._columns.regions
@@ -210,16 +228,16 @@ class Candidates:
         p95 = np.array([bound.max_rtt if known is None else known.p95_ms for known in found])
         return weights.nearness(p95, float(bound.max_rtt))
 
-    def _pull(self, demand: Demand, rows: Rows, facts: Facts) -> Floats:
-        if not demand.inputs:
+    def _pull(self, scheduling_class: SchedulingClass, rows: Rows, facts: Facts) -> Floats:
+        if not scheduling_class.inputs:
             return np.ones(len(rows))
-        moved = np.full(len(self._columns), float(bytes_to_move(demand.inputs, "")))
-        for region in {region for item in demand.inputs for region in item.at}:
+        moved = np.full(len(self._columns), float(bytes_to_move(scheduling_class.inputs, "")))
+        for region in {region for item in scheduling_class.inputs for region in item.at}:
             row = self._columns.index.get(region)
             if row is not None:
-                moved[row] = bytes_to_move(demand.inputs, region)
+                moved[row] = bytes_to_move(scheduling_class.inputs, region)
         bandwidth = self.ratings.bandwidths(facts)[rows]
-        return weights.gravity(moved[rows], bandwidth, float(demand.work.ms))
+        return weights.gravity(moved[rows], bandwidth, float(scheduling_class.work.ms))
 
     def _allowed(self, want: Want, facts: Facts) -> Flags:
         """Which of the numbered places a want allows, by the policy of now and on this day."""
@@ -235,8 +253,8 @@ class Candidates:
         return known
 
 
-def _is_near(demand: Demand, region: str, facts: Facts) -> bool:
-    bound = demand.latency
+def _is_near(scheduling_class: SchedulingClass, region: str, facts: Facts) -> bool:
+    bound = scheduling_class.latency
     assert bound is not None, "asked only where there is a bound"
     known = round_trip(bound, region, facts.latencies)
     if known is None or known.p95_ms > bound.max_rtt:
@@ -247,8 +265,8 @@ def _is_near(demand: Demand, region: str, facts: Facts) -> bool:
 class _Affordable:
     """The budget filter; regions with the same prices and the same kind of nodes cost the same."""
 
-    def __init__(self, demand: Demand, columns: Columns, facts: Facts) -> None:
-        self._demand = demand
+    def __init__(self, scheduling_class: SchedulingClass, columns: Columns, facts: Facts) -> None:
+        self._demand = scheduling_class
         self._columns = columns
         self._facts = facts
         self._known: dict[tuple[str, int, int], bool] = {}

@@ -191,7 +191,7 @@ class Columns:
         return number
 
     def _forget_kinds(self) -> None:
-        """Number anew what rows still have: software and tags may change for ever."""
+        """Number again what rows still have: software and tags may change for ever."""
         used = np.union1d([NO_KIND], self.kind)
         self.kinds = [self.kinds[number] for number in used.tolist()]
         self._kind_of = {_key(c): number for number, c in enumerate(self.kinds) if number}

@@ -5,7 +5,7 @@ All candidate sets share them, so that a set of a new class asks for no region b
 
 import numpy as np
 
-from federation.domain.routing.demand import Demand
+from federation.domain.routing.demand import SchedulingClass
 from federation.domain.routing.expected.duration import bandwidth_of
 from federation.domain.routing.expected.loss import NEAR, lost
 from federation.domain.routing.facts import Facts
@@ -32,13 +32,15 @@ class Ratings:
         found: Floats = self._of(kind, facts)[0]
         return found
 
-    def lost(self, demand: Demand, facts: Facts) -> Floats | None:
+    def lost(self, scheduling_class: SchedulingClass, facts: Facts) -> Floats | None:
         """P(lost) of a class at every region; None = it is nearly the same at all."""
-        known = self._of(demand.kind, facts)
-        key = (demand.kind, demand.work.ms, demand.attempts)
+        known = self._of(scheduling_class.kind, facts)
+        key = (scheduling_class.kind, scheduling_class.work.ms, scheduling_class.attempts)
         if key not in self._lost:
             _, share, failures, hours = known
-            found = lost(share, failures, hours, demand.work.ms, demand.attempts)
+            found = lost(
+                share, failures, hours, scheduling_class.work.ms, scheduling_class.attempts
+            )
             is_alike = not len(found) or found.max() - found.min() <= NEAR
             self._lost[key] = None if is_alike else found
         return self._lost[key]

@@ -12,20 +12,20 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class AgentMessage(_message.Message):
-    __slots__ = ("hello", "beat", "run_update", "usage_sample", "checkpoint_offer", "byte_chunk")
+    __slots__ = ("hello", "heartbeat", "run_update", "usage_sample", "checkpoint_offer", "byte_chunk")
     HELLO_FIELD_NUMBER: _ClassVar[int]
-    BEAT_FIELD_NUMBER: _ClassVar[int]
+    HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
     RUN_UPDATE_FIELD_NUMBER: _ClassVar[int]
     USAGE_SAMPLE_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_OFFER_FIELD_NUMBER: _ClassVar[int]
     BYTE_CHUNK_FIELD_NUMBER: _ClassVar[int]
     hello: AgentHello
-    beat: Beat
+    heartbeat: Heartbeat
     run_update: AgentRunUpdate
     usage_sample: UsageSample
     checkpoint_offer: CheckpointOffer
     byte_chunk: AgentByteChunk
-    def __init__(self, hello: _Optional[_Union[AgentHello, _Mapping]] = ..., beat: _Optional[_Union[Beat, _Mapping]] = ..., run_update: _Optional[_Union[AgentRunUpdate, _Mapping]] = ..., usage_sample: _Optional[_Union[UsageSample, _Mapping]] = ..., checkpoint_offer: _Optional[_Union[CheckpointOffer, _Mapping]] = ..., byte_chunk: _Optional[_Union[AgentByteChunk, _Mapping]] = ...) -> None: ...
+    def __init__(self, hello: _Optional[_Union[AgentHello, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., run_update: _Optional[_Union[AgentRunUpdate, _Mapping]] = ..., usage_sample: _Optional[_Union[UsageSample, _Mapping]] = ..., checkpoint_offer: _Optional[_Union[CheckpointOffer, _Mapping]] = ..., byte_chunk: _Optional[_Union[AgentByteChunk, _Mapping]] = ...) -> None: ...
 
 class SchedulerMessage(_message.Message):
     __slots__ = ("welcome", "lease", "start_run", "stop_run", "ack_run", "ack_usage", "checkpoint_verdict", "read")
@@ -60,7 +60,7 @@ class AgentRun(_message.Message):
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., lacks_order: bool = ...) -> None: ...
 
 class AgentHello(_message.Message):
-    __slots__ = ("node", "incarnation", "boot_id", "site", "software", "protocol_min", "protocol_max", "capability", "runs", "keeper_incarnation", "features", "address", "machine")
+    __slots__ = ("node", "incarnation", "boot_id", "site", "software", "protocol_min", "protocol_max", "capability", "runs", "supervisor_incarnation", "features", "address", "machine")
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     BOOT_ID_FIELD_NUMBER: _ClassVar[int]
@@ -70,7 +70,7 @@ class AgentHello(_message.Message):
     PROTOCOL_MAX_FIELD_NUMBER: _ClassVar[int]
     CAPABILITY_FIELD_NUMBER: _ClassVar[int]
     RUNS_FIELD_NUMBER: _ClassVar[int]
-    KEEPER_INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    SUPERVISOR_INCARNATION_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     MACHINE_FIELD_NUMBER: _ClassVar[int]
@@ -83,13 +83,13 @@ class AgentHello(_message.Message):
     protocol_max: int
     capability: _pool_pb2.NodeCapability
     runs: _containers.RepeatedCompositeFieldContainer[AgentRun]
-    keeper_incarnation: str
+    supervisor_incarnation: str
     features: _containers.RepeatedScalarFieldContainer[str]
     address: str
     machine: str
-    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., boot_id: _Optional[str] = ..., site: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[AgentRun, _Mapping]]] = ..., keeper_incarnation: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., machine: _Optional[str] = ...) -> None: ...
+    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., boot_id: _Optional[str] = ..., site: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[AgentRun, _Mapping]]] = ..., supervisor_incarnation: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., machine: _Optional[str] = ...) -> None: ...
 
-class Beat(_message.Message):
+class Heartbeat(_message.Message):
     __slots__ = ("seq", "free_disk_bytes", "pressure")
     SEQ_FIELD_NUMBER: _ClassVar[int]
     FREE_DISK_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -207,12 +207,12 @@ class AgentByteChunk(_message.Message):
     def __init__(self, id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., final: bool = ..., error: _Optional[str] = ..., error_message: _Optional[str] = ...) -> None: ...
 
 class AgentWelcome(_message.Message):
-    __slots__ = ("region", "incarnation", "software", "protocol", "beat_ms", "jurisdiction", "features", "kill_ms", "delta_ms")
+    __slots__ = ("region", "incarnation", "software", "protocol", "heartbeat_ms", "jurisdiction", "features", "kill_ms", "delta_ms")
     REGION_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     SOFTWARE_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
-    BEAT_MS_FIELD_NUMBER: _ClassVar[int]
+    HEARTBEAT_MS_FIELD_NUMBER: _ClassVar[int]
     JURISDICTION_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
     KILL_MS_FIELD_NUMBER: _ClassVar[int]
@@ -221,12 +221,12 @@ class AgentWelcome(_message.Message):
     incarnation: str
     software: str
     protocol: int
-    beat_ms: int
+    heartbeat_ms: int
     jurisdiction: str
     features: _containers.RepeatedScalarFieldContainer[str]
     kill_ms: int
     delta_ms: int
-    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., software: _Optional[str] = ..., protocol: _Optional[int] = ..., beat_ms: _Optional[int] = ..., jurisdiction: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., kill_ms: _Optional[int] = ..., delta_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., software: _Optional[str] = ..., protocol: _Optional[int] = ..., heartbeat_ms: _Optional[int] = ..., jurisdiction: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., kill_ms: _Optional[int] = ..., delta_ms: _Optional[int] = ...) -> None: ...
 
 class AgentLease(_message.Message):
     __slots__ = ("seq", "lease_ms")

@@ -73,8 +73,8 @@ class AuditServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ExchangeHeads(self, request, context):
-        """Tells a region where the federation's audit log stands, and the other way round: each writes the
-        other's down, so that neither can rewrite its own unseen. Callers: regions.
+        """Tells a region where the federation's audit log stands, and the other way round: each writes
+        the other's down, so that neither can rewrite its own unseen. Callers: regions.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

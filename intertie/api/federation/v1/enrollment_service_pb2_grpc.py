@@ -29,8 +29,8 @@ if _version_not_supported:
 class EnrollmentServiceStub(object):
     """Identities of the federation. Callers: admins, people, joining regions.
 
-    RequestJoin and GetJoin are served on a port of their own to peers without a certificate: the token
-    is what they are let in by, and its hash of the root's key is how they know the server.
+    RequestJoin and GetJoin are served on a port of their own to peers without a certificate: the
+    token is what they are let in by, and its hash of the root's key is how they know the server.
     """
 
     def __init__(self, channel):
@@ -79,8 +79,8 @@ class EnrollmentServiceStub(object):
 class EnrollmentServiceServicer(object):
     """Identities of the federation. Callers: admins, people, joining regions.
 
-    RequestJoin and GetJoin are served on a port of their own to peers without a certificate: the token
-    is what they are let in by, and its hash of the root's key is how they know the server.
+    RequestJoin and GetJoin are served on a port of their own to peers without a certificate: the
+    token is what they are let in by, and its hash of the root's key is how they know the server.
     """
 
     def CreateJoinToken(self, request, context):
@@ -181,8 +181,8 @@ def add_EnrollmentServiceServicer_to_server(servicer, server):
 class EnrollmentService(object):
     """Identities of the federation. Callers: admins, people, joining regions.
 
-    RequestJoin and GetJoin are served on a port of their own to peers without a certificate: the token
-    is what they are let in by, and its hash of the root's key is how they know the server.
+    RequestJoin and GetJoin are served on a port of their own to peers without a certificate: the
+    token is what they are let in by, and its hash of the root's key is how they know the server.
     """
 
     @staticmethod

@@ -28,7 +28,7 @@ class Failure(_message.Message):
     run: int
     def __init__(self, node: _Optional[str] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., signature: _Optional[str] = ..., message: _Optional[str] = ..., region: _Optional[str] = ..., run: _Optional[int] = ...) -> None: ...
 
-class Parked(_message.Message):
+class Held(_message.Message):
     __slots__ = ("reason", "remedy", "since_time", "failures")
     REASON_FIELD_NUMBER: _ClassVar[int]
     REMEDY_FIELD_NUMBER: _ClassVar[int]

@@ -175,7 +175,8 @@ class RegionServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CreateDrain(self, request, context):
-        """Sends a region no new tasks and moves away what runs there. The drain goes on without its caller.
+        """Sends a region no new tasks and moves away what runs there. The drain goes on without its
+        caller.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -12,7 +12,7 @@ class TaskState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     TASK_STATE_RUNNING: _ClassVar[TaskState]
     TASK_STATE_UNKNOWN: _ClassVar[TaskState]
     TASK_STATE_CANCELLING: _ClassVar[TaskState]
-    TASK_STATE_PARKED: _ClassVar[TaskState]
+    TASK_STATE_HELD: _ClassVar[TaskState]
     TASK_STATE_SUCCEEDED: _ClassVar[TaskState]
     TASK_STATE_FAILED: _ClassVar[TaskState]
     TASK_STATE_CANCELLED: _ClassVar[TaskState]
@@ -56,7 +56,7 @@ class Reachability(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     REACHABILITY_UNSPECIFIED: _ClassVar[Reachability]
     REACHABILITY_REACHABLE: _ClassVar[Reachability]
-    REACHABILITY_OUT_OF_TOUCH: _ClassVar[Reachability]
+    REACHABILITY_UNREACHABLE: _ClassVar[Reachability]
     REACHABILITY_UNKNOWN: _ClassVar[Reachability]
 
 class FailureClass(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
@@ -103,7 +103,7 @@ TASK_STATE_ASSIGNED: TaskState
 TASK_STATE_RUNNING: TaskState
 TASK_STATE_UNKNOWN: TaskState
 TASK_STATE_CANCELLING: TaskState
-TASK_STATE_PARKED: TaskState
+TASK_STATE_HELD: TaskState
 TASK_STATE_SUCCEEDED: TaskState
 TASK_STATE_FAILED: TaskState
 TASK_STATE_CANCELLED: TaskState
@@ -135,7 +135,7 @@ REGION_STATE_LEFT: RegionState
 REGION_STATE_REMOVED: RegionState
 REACHABILITY_UNSPECIFIED: Reachability
 REACHABILITY_REACHABLE: Reachability
-REACHABILITY_OUT_OF_TOUCH: Reachability
+REACHABILITY_UNREACHABLE: Reachability
 REACHABILITY_UNKNOWN: Reachability
 FAILURE_CLASS_UNSPECIFIED: FailureClass
 FAILURE_CLASS_OOM_DEVICE: FailureClass

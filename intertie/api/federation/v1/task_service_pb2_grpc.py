@@ -176,14 +176,14 @@ class TaskServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def RetryTask(self, request, context):
-        """Restarts a FAILED or PARKED task from its checkpoint, or lifts the exclusions of a PENDING one.
+        """Restarts a FAILED or HELD task from its checkpoint, or lifts the exclusions of a PENDING one.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def FenceRun(self, request, context):
-        """Vouches that no process of a task's newest run lives, so that it may be placed anew. Refused
+        """Vouches that no process of a task's newest run lives, so that it may be placed again. Refused
         while anything says that it may live. Callers: administrators.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -254,7 +254,8 @@ class TaskServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ReadTaskCheckpoint(self, request, context):
-        """Streams a manifest or file of a task's checkpoint, to a user or to the region that runs the task.
+        """Streams a manifest or file of a task's checkpoint, to a user or to the region that runs the
+        task.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

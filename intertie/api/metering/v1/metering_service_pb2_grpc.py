@@ -148,7 +148,8 @@ class MeteringServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def GetPriceLists(self, request, context):
-        """Returns price lists under the federation's signature: those that hold now, or one by its version.
+        """Returns price lists under the federation's signature: those that hold now, or one by its
+        version.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -169,7 +169,7 @@ class PoolServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def FenceRun(self, request, context):
-        """Vouches that no process of a run lives, so that it may be placed anew. Refused while anything
+        """Vouches that no process of a run lives, so that it may be placed again. Refused while anything
         says that it may live.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)

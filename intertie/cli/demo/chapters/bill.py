@@ -1,7 +1,7 @@
 """Chapter: pull the logs, verify them offline, flip a bit, print the bill and what each one earned.
 
 Runs the same commands that a billing engineer would, as processes, so that what it shows is what
-they get. The verification needs no network: only the pulled folder and the trust file.
+they get. The verification needs no network: only the pulled directory and the trust file.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from intertie.cli.dev.layout import PROJECT
 from intertie.errors import Reason, error
 from intertie.model.money import Money
 
-PATIENCE_S = 120.0
+WAIT_TIMEOUT_S = 120.0
 _LOG = "log  "
 _HOLDS = "verdict      ok"
 """What `intertie metering verify` prints at the beginning of a log, and of one that holds."""
@@ -29,12 +29,12 @@ _HOLDS = "verdict      ok"
 async def prove_the_bill(cluster: Cluster, tasks: Sequence[str], tell: Telling) -> None:
     """Pull, verify, break a copy, print the statement, and add up by region."""
     commands = _Commands(cluster, tell)
-    folder = cluster.layout.root / "pulled"
+    directory = cluster.layout.root / "pulled"
     regions = list(cluster.description.present)
     tell.heading(f"Metering: pull {len(regions)} logs and verify them offline")
-    await _pull_all(commands, folder, [name.rpartition("/")[2] for name in tasks])
-    await _verify(commands, folder, regions, tell)
-    await _break_a_copy(commands, folder, tell)
+    await _pull_all(commands, directory, [name.rpartition("/")[2] for name in tasks])
+    await _verify(commands, directory, regions, tell)
+    await _break_a_copy(commands, directory, tell)
     tell.heading("The bill, and what each region earned")
     code, text = await commands.run("bill", "statement", "--payer", PROJECT)
     tell.output(text)
@@ -43,13 +43,13 @@ async def prove_the_bill(cluster: Cluster, tasks: Sequence[str], tell: Telling) 
 
 
 async def _verify(
-    commands: "_Commands", folder: Path, regions: Sequence[str], tell: Telling
+    commands: "_Commands", directory: Path, regions: Sequence[str], tell: Telling
 ) -> None:
-    code, text = await commands.verify(folder)
+    code, text = await commands.verify(directory)
     tell.output(text)
     tell.check(code == 0, "every record is under a cosigned checkpoint and says what it may say")
     tell.check("checked: " in text, "no region billed more than the federation granted")
-    code, text = await commands.verify(folder, "-o", "json")
+    code, text = await commands.verify(directory, "-o", "json")
     logs = json.loads(text)["logs"]
     held = [log["origin"] for log in logs if log["ok"]]
     every = all(any(f"/{region}/" in origin for origin in held) for region in regions)
@@ -78,30 +78,30 @@ def _amount(amount: dict[str, int | str]) -> Decimal:
     return money.to_decimal()
 
 
-async def _pull_all(commands: "_Commands", folder: Path, tasks: Sequence[str]) -> None:
+async def _pull_all(commands: "_Commands", directory: Path, tasks: Sequence[str]) -> None:
     """Pull until the end of every task is in the log: sequencing follows a moment after."""
 
     async def missing() -> list[str]:
-        code, text = await commands.run("metering", "pull", str(folder), quiet=True)
+        code, text = await commands.run("metering", "pull", str(directory), quiet=True)
         if code:
             raise error(Reason.INTERNAL, f"metering pull failed: {text}")
-        ended = _ended_tasks(folder)
+        ended = _ended_tasks(directory)
         return [task for task in tasks if task not in ended]
 
     asking = AsyncRetrying(
-        stop=stop_after_delay(PATIENCE_S), wait=wait_fixed(0.5), retry=retry_if_result(bool)
+        stop=stop_after_delay(WAIT_TIMEOUT_S), wait=wait_fixed(0.5), retry=retry_if_result(bool)
     )
     try:
         await asking(missing)
     except RetryError:
         raise error(Reason.DEADLINE_EXCEEDED, "The log lacks the end of some tasks.") from None
-    commands.tell.command(f"intertie metering pull {folder}")
+    commands.tell.command(f"intertie metering pull {directory}")
 
 
-async def _break_a_copy(commands: "_Commands", folder: Path, tell: Telling) -> None:
-    copy = folder.with_name("pulled-broken")
+async def _break_a_copy(commands: "_Commands", directory: Path, tell: Telling) -> None:
+    copy = directory.with_name("pulled-broken")
     shutil.rmtree(copy, ignore_errors=True)
-    shutil.copytree(folder, copy)
+    shutil.copytree(directory, copy)
     victim = max(_bundles(copy), key=lambda path: path.stat().st_size)
     broken = bytearray(victim.read_bytes())
     at = len(broken) // 2
@@ -120,18 +120,18 @@ def _of_broken_logs(text: str) -> str:
     return "\n".join(log for log in logs if _HOLDS not in log)
 
 
-def _trust(folder: Path) -> Path:
-    return folder / "trust.policy"
+def _trust(directory: Path) -> Path:
+    return directory / "trust.policy"
 
 
-def _bundles(folder: Path) -> list[Path]:
-    return [path for path in folder.rglob("*") if path.is_file() and "entries" in path.parts]
+def _bundles(directory: Path) -> list[Path]:
+    return [path for path in directory.rglob("*") if path.is_file() and "entries" in path.parts]
 
 
-def _ended_tasks(folder: Path) -> set[str]:
+def _ended_tasks(directory: Path) -> set[str]:
     """Tasks with a run_end record among the pulled entries."""
     ended: set[str] = set()
-    for path in _bundles(folder):
+    for path in _bundles(directory):
         for part in path.read_bytes().split(b'{"')[1:]:
             if b'"kind":"run_end"' in part:
                 ended.add(_field(part, b'"task":"'))
@@ -153,9 +153,9 @@ class _Commands:
             "PATH": str(Path(sys.executable).parent),
         }
 
-    async def verify(self, folder: Path, *options: str) -> tuple[int, str]:
-        """Verify a pulled folder against the trust file in it."""
-        given = ("metering", "verify", "--policy", str(_trust(folder)), str(folder))
+    async def verify(self, directory: Path, *options: str) -> tuple[int, str]:
+        """Verify a pulled directory against the trust file in it."""
+        given = ("metering", "verify", "--policy", str(_trust(directory)), str(directory))
         return await self.run(*given, *options, quiet=bool(options))
 
     async def run(self, *arguments: str, quiet: bool = False) -> tuple[int, str]:

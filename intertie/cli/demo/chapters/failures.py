@@ -31,7 +31,7 @@ class Lost:
 async def lose_the_node(scene: Scene) -> None:
     """Kill the node of the training; it goes on at another node of the region."""
     tell = scene.tell
-    tell.heading("A node is lost: agent, keeper and tasks at once")
+    tell.heading("A node is lost: agent, supervisor and tasks at once")
     name = scene.names[TRAINING][0]
     before = await _checkpointed(scene, name, FIRST_SNAPSHOT)
     tell.check(before.region == EDGE, f"{TRAINING} runs on {before.node}, {_saved(before)}")
@@ -73,7 +73,7 @@ async def lose_the_servers(scene: Scene) -> None:
 async def lose_the_region(scene: Scene) -> Lost:
     """Kill all processes of the region in which the training runs."""
     tell = scene.tell
-    tell.heading("A region is lost: scheduler, agents, keepers and tasks at once")
+    tell.heading("A region is lost: scheduler, agents, supervisors and tasks at once")
     name = scene.names[TRAINING][0]
     moved = await scene.client.get_task(name)
     least = moved.run.resumed_step if moved.run is not None else 0

@@ -16,7 +16,7 @@ async def submit(scene: Scene) -> None:
     scene.tell.heading("Submit real tasks")
     await scene.submit(TRAINING)
     for example in scene.examples:
-        task = await scene.client.create_task(example.spec, base=example.folder)
+        task = await scene.client.create_task(example.spec, base=example.directory)
         scene.names[example.name] = [str(task.name)]
         if example.spec.array:
             found = [t async for t in scene.client.list_tasks(f'group = "{task.group}"')]
@@ -66,8 +66,8 @@ async def _show_outputs(scene: Scene) -> None:
         name = scene.names[example][0]
         outputs = {output.path: output async for output in scene.client.list_outputs(name)}
         scene.tell.check(path in outputs, f"{example} left outputs: {', '.join(outputs)}")
-        folder = scene.cluster.layout.root / "outputs" / example
-        written = await scene.client.download_output(name, outputs[path], folder, force=True)
+        directory = scene.cluster.layout.root / "outputs" / example
+        written = await scene.client.download_output(name, outputs[path], directory, force=True)
         text = written.read_text(encoding="utf-8", errors="replace").strip()
         scene.tell.fact(f"{example}/{path}: {' '.join(text.split())[:300]}")
 

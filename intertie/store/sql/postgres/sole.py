@@ -42,7 +42,7 @@ class SoleUse:
         self._had = False
 
     async def ensure(self) -> None:
-        """Hold the lock; take it anew if the server closed our session.
+        """Hold the lock; take it again if the server closed our session.
 
         Raises:
             IntertieError: STATE_DIR_IN_USE, if another process was there first.

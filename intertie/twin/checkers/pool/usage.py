@@ -45,7 +45,7 @@ class Usage(Checker):
         return {Joined: self._joined, Committed: self._commit, PutBack: self._put_back}
 
     def _put_back(self, entry: PutBack) -> None:
-        """Records that had not reached the mirror are on no bill: count the others anew."""
+        """Records that had not reached the mirror are on no bill: count the others again."""
         lost = {key for kind, key, _ in entry.rows if kind == "pending"}
         kept = {rid: body for rid, body in self._rids.items() if rid not in lost}
         self._rids, self._until, self._held, self._ended = {}, {}, {}, {}

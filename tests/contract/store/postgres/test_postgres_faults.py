@@ -24,7 +24,7 @@ from intertie.store.sql.postgres.server import PostgresServer as Database
 from intertie.store.sql.postgres.store import PostgresStore
 from intertie.testing.cut_proxy import CutProxy
 from intertie.testing.postgres.server import PostgresServer, running_postgres
-from intertie.testing.waiting import PATIENCE_S, consistently, eventually
+from intertie.testing.waiting import WAIT_TIMEOUT_S, consistently, eventually
 
 SLOW_COMMIT = """
 CREATE FUNCTION linger() RETURNS trigger LANGUAGE plpgsql AS $$
@@ -164,7 +164,7 @@ async def test_an_owner_frozen_in_a_transaction_does_not_hold_its_shard_for_ever
     await frozen.execute("SET idle_in_transaction_session_timeout = '300ms'")
     await frozen.execute("BEGIN")
     await frozen.fetch(database.statements.hold_all, [0])
-    assert (await asyncio.wait_for(store.acquire(0), PATIENCE_S)).epoch == 2
+    assert (await asyncio.wait_for(store.acquire(0), WAIT_TIMEOUT_S)).epoch == 2
     frozen.terminate()
 
 

@@ -6,11 +6,13 @@ from typing import Any
 
 import pytest
 
+from tests.support.cli_harness import Place
+
 CAP_IS_PASSED = 3_600_000
 
 
 @pytest.fixture(scope="module")
-def used(place: Any) -> Any:
+def used(place: Place) -> Any:
     """A federation in which one task has used 900 core milliseconds."""
     run = place.run_of(place.submit("capped"))
     for interval in (1, 2, 3):
@@ -20,14 +22,16 @@ def used(place: Any) -> Any:
     return place
 
 
-def pull(place: Any, folder: Path, identity: str = "billing/acme") -> dict[str, Any]:
-    found: dict[str, Any] = place.json("metering", "pull", str(folder), identity=identity)
+def pull(place: Place, directory: Path, identity: str = "billing/acme") -> dict[str, Any]:
+    found: dict[str, Any] = place.json("metering", "pull", str(directory), identity=identity)
     return found
 
 
-def verify(place: Any, folder: Path, *more: str) -> tuple[int, dict[str, Any]]:
-    policy = str(folder / "trust.policy")
-    result = place.cli("metering", "verify", "--policy", policy, str(folder), "-o", "json", *more)
+def verify(place: Place, directory: Path, *more: str) -> tuple[int, dict[str, Any]]:
+    policy = str(directory / "trust.policy")
+    result = place.cli(
+        "metering", "verify", "--policy", policy, str(directory), "-o", "json", *more
+    )
     return result.exit_code, json.loads(result.stdout)
 
 

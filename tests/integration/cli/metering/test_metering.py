@@ -9,10 +9,11 @@ import pytest
 
 from intertie.metering import records
 from intertie.metering.log.trust import parse_trust
+from tests.support.cli_harness import Place
 
 
 @pytest.fixture(scope="module")
-def used(place: Any) -> Any:
+def used(place: Place) -> Any:
     """A federation in which one task has used 900 core milliseconds, in three records."""
     run = place.run_of(place.submit("used"))
     place.log.append(records.heartbeat("eu", 1))
@@ -22,18 +23,18 @@ def used(place: Any) -> Any:
     return place
 
 
-def pulled(place: Any, folder: Path, identity: str = "billing/acme") -> str:
-    text: str = place.ok("metering", "pull", str(folder), identity=identity)
+def pulled(place: Place, directory: Path, identity: str = "billing/acme") -> str:
+    text: str = place.ok("metering", "pull", str(directory), identity=identity)
     return text
 
 
-def verify(place: Any, folder: Path, *more: str) -> Any:
-    policy = str(folder / "trust.policy")
-    return place.cli("metering", "verify", "--policy", policy, str(folder), *more)
+def verify(place: Place, directory: Path, *more: str) -> Any:
+    policy = str(directory / "trust.policy")
+    return place.cli("metering", "verify", "--policy", policy, str(directory), *more)
 
 
-def reasons(place: Any, folder: Path, *more: str) -> list[str]:
-    result = verify(place, folder, "-o", "json", *more)
+def reasons(place: Place, directory: Path, *more: str) -> list[str]:
+    result = verify(place, directory, "-o", "json", *more)
     assert result.exit_code == 1, result.output
     found = json.loads(result.stdout)
     assert found["ok"] is False
@@ -198,7 +199,7 @@ def test_a_statement_of_somebody_else_is_denied(used: Any) -> None:
     assert used.cli("bill", "statement", "--from", "yesterday").exit_code == 2
 
 
-def test_verifying_an_empty_folder_says_to_pull_first(used: Any, tmp_path: Path) -> None:
+def test_verifying_an_empty_directory_says_to_pull_first(used: Any, tmp_path: Path) -> None:
     (tmp_path / "trust.policy").write_text("quorum none\n")
     result = verify(used, tmp_path)
     assert result.exit_code == 3

@@ -72,20 +72,20 @@ class Log:
         fields = {"seq": len(self.leaves), "recorded_ms": NOON + HOUR_MS, "salt": "0" * 32}
         self.leaves.append(canonical.encode(dict(body) | fields | changes))
 
-    def write(self, folder: Path) -> Path:
-        """The pulled folder; returns the trust file."""
+    def write(self, path: Path) -> Path:
+        """The pulled path; returns the trust file."""
         tree = CompactRange().absorb(self.leaves)
         head = sign(Checkpoint(ORIGIN, tree.size, tree.root()), self.log)
         signed = cosign(head, self.witness, NOON // 1000)
-        directory = LogDirectory(folder, ORIGIN)
+        directory = LogDirectory(path, ORIGIN)
         directory.begin(Cursor.start(ORIGIN))
         directory.write(self.leaves)
         directory.reach(Cursor(ORIGIN, tree, signed))
-        policy = folder / "trust.policy"
+        policy = path / "trust.policy"
         trust = Trust((self.log.key,), {"w": self.witness.key}, {}, "w")
         policy.write_text(print_trust(trust))
-        (folder / "grant.keys").write_text(f"grant-key {GRANTS.key.public.hex()}\n")
-        (folder / "grants").mkdir()
+        (path / "grant.keys").write_text(f"grant-key {GRANTS.key.public.hex()}\n")
+        (path / "grants").mkdir()
         (found,) = sign_grants([self.grant.encode()], GRANTS)
         observed = Observation(grant=self.grant, until_ms=2 * NOON, ended=True, billable_ms=1_000)
         state = {
@@ -95,12 +95,12 @@ class Log:
             "proof": [b64encode(part).decode() for part in found.proof],
             "envelope": b64encode(found.envelope).decode(),
         }
-        (folder / "grants" / "1.json").write_text(json.dumps(state))
+        (path / "grants" / "1.json").write_text(json.dumps(state))
         return policy
 
 
-def verify(folder: Path, policy: Path, *more: str) -> Any:
-    arguments = ["metering", "verify", "--policy", str(policy), str(folder), *more]
+def verify(path: Path, policy: Path, *more: str) -> Any:
+    arguments = ["metering", "verify", "--policy", str(policy), str(path), *more]
     return CliRunner().invoke(app, arguments)
 
 

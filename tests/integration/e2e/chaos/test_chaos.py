@@ -62,7 +62,7 @@ CPU, MEMORY = 200, 64 << 20
 NODE = NodeCapability(cpu=2_000, memory=2 << 30, disk=4 << 30, architecture="")
 CHANGES: Mapping[str, Any] = {
     "federation": {
-        "timing": {"beat": "1s", "lease": "20s", "unknown_after": "3s"},
+        "timing": {"heartbeat": "1s", "lease": "20s", "unknown_after": "3s"},
         "etcd": {"ttl_seconds": 3},
     },
     "region": {
@@ -129,7 +129,7 @@ def draw(rng: random.Random, town: Any) -> Fault:
     services = [*town.replicas, *town.regions, *town.agents]
     at_once = {
         "kill": services,
-        "keeper": town.agents,
+        "supervisor": town.agents,
         "node": town.agents,
         "postgres": ["postgres"],
         "leader": ["etcd"],
@@ -177,8 +177,8 @@ class Chaos:
                 await self._restart(name, cluster.crash)
             case "node":
                 await self._restart(name, cluster.kill)
-            case "keeper":
-                cluster.crash_keeper(name)
+            case "supervisor":
+                cluster.crash_supervisor(name)
             case "postgres":
                 await asyncio.to_thread(town.restart_postgres)
             case "leader":

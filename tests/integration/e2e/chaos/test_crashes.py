@@ -24,15 +24,16 @@ from intertie.sdk.connection import Patience
 from intertie.testing.chaos.promises import check_promises
 from intertie.testing.lives import WITNESS
 from intertie.testing.waiting import let_pass
+from tests.support.cluster import Person, RealCluster
 
 pytestmark = [pytest.mark.alone, pytest.mark.timeout(240)]
 
 SEED = int(os.environ.get("INTERTIE_TEST_SEED", "20261130"))
-KINDS = ("federation", "region", "link", "keeper", "node", "etcd")
+KINDS = ("federation", "region", "link", "supervisor", "node", "etcd")
 ROUNDS = 1
 PATIENT = Patience(retry_s=60.0)
 SHORT = WITNESS + "sleep 0.2; say live $$ $me; echo done"
-COMMITS = {"federation": 4, "region": 4, "link": 2, "keeper": 1}
+COMMITS = {"federation": 4, "region": 4, "link": 2, "supervisor": 1}
 """How many each process makes at least while a short task lives, also where many go in one."""
 EVERY_COMMIT = os.environ.get("INTERTIE_TEST_COMMITS") == "all"
 WORK = WITNESS + "for _ in $(seq $1); do sleep 0.1; say live $$ $me; done; echo done"
@@ -75,14 +76,14 @@ class Killer:
             for kind in self.rng.sample(KINDS, len(KINDS)):
                 await let_pass(self.rng.uniform(0.2, 1.2), "the kill may come at any instant")
                 name = kind
-                if kind in ("link", "keeper", "node"):
+                if kind in ("link", "supervisor", "node"):
                     name = self.rng.choice(list(self.cluster.description.agents))
                 self.told.append(f"{kind} {name}")
                 await asyncio.to_thread(self._kill, kind, name)
 
     def _kill(self, kind: str, name: str) -> None:
-        if kind == "keeper":
-            self.cluster.crash_keeper(name)
+        if kind == "supervisor":
+            self.cluster.crash_supervisor(name)
             return
         if kind == "node":
             self.cluster.kill(name)
@@ -92,7 +93,7 @@ class Killer:
 
 
 @pytest.fixture
-async def biller(cluster: Any) -> AsyncIterator[Client]:
+async def biller(cluster: RealCluster) -> AsyncIterator[Client]:
     config = cluster.layout.context_file
     async with Client.from_context("dev-billing", config=config, patience=PATIENT) as client:
         yield client
@@ -105,14 +106,14 @@ class Sniper:
     person: Any
     cluster: Any
     lives: Path
-    folder: Path
+    directory: Path
     acked: list[Task] = field(default_factory=list)
     struck: list[str] = field(default_factory=list)
 
     async def shoot(self, kind: str, nth: int, when: str) -> bool:
         """Whether the process came to its nth commit before the task ended."""
         agents = list(self.cluster.description.agents)
-        names = agents if kind in ("link", "keeper") else [kind]
+        names = agents if kind in ("link", "supervisor") else [kind]
         files = {name: self._file(kind, name) for name in names}
         for file in files.values():
             file.write_text(f"{nth} {when}", encoding="ascii")
@@ -131,11 +132,11 @@ class Sniper:
         return bool(hit)
 
     def _file(self, kind: str, name: str) -> Path:
-        return self.folder / (f"{name}.keeper" if kind == "keeper" else name)
+        return self.directory / (f"{name}.supervisor" if kind == "supervisor" else name)
 
     async def _mend(self, kind: str, names: Sequence[str]) -> None:
-        """Start the first that ends again: a keeper is started by its link."""
-        while kind != "keeper":
+        """Start the first that ends again: a supervisor is started by its link."""
+        while kind != "supervisor":
             await let_pass(0.02, "a process may end at any commit")
             alive = self.cluster.processes.alive()
             for name in names:
@@ -151,23 +152,23 @@ class Promises:
     person: Any
     lives: Path
     biller: Client
-    folder: Path
+    directory: Path
 
     async def check(self, acked: Sequence[Task]) -> None:
         """See `check_promises`."""
         ended = await self.person.all_ended(acked, within_s=40)
-        told = await check_promises(ended, self.lives, self.biller, self.folder, TRUST_DOMAIN)
+        told = await check_promises(ended, self.lives, self.biller, self.directory, TRUST_DOMAIN)
         print(told)
 
 
 @pytest.fixture
-def promises(person: Any, lives: Path, biller: Client, tmp_path: Path) -> Promises:
+def promises(person: Person, lives: Path, biller: Client, tmp_path: Path) -> Promises:
     person.client.connection.patience = PATIENT
     return Promises(person, lives, biller, tmp_path)
 
 
 async def test_nothing_acked_is_lost_and_nothing_runs_twice_whatever_is_killed(
-    person: Any, cluster: Any, lives: Path, promises: Promises
+    person: Person, cluster: RealCluster, lives: Path, promises: Promises
 ) -> None:
     rng = random.Random(SEED)
     stream = Stream(person, lives, random.Random(rng.random()))
@@ -181,7 +182,7 @@ async def test_nothing_acked_is_lost_and_nothing_runs_twice_whatever_is_killed(
 
 
 async def test_nothing_acked_is_lost_and_nothing_runs_twice_at_whichever_commit_a_process_ends(
-    person: Any, cluster: Any, lives: Path, commit_points: Path, promises: Promises
+    person: Person, cluster: RealCluster, lives: Path, commit_points: Path, promises: Promises
 ) -> None:
     sniper = Sniper(person, cluster, lives, commit_points)
     rng = random.Random(SEED)

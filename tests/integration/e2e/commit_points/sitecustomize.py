@@ -1,6 +1,7 @@
-"""Loaded by Python itself in services whose PYTHONPATH names this folder: see `striking`.
+"""Loaded by Python itself in services whose PYTHONPATH names this directory: see `striking`.
 
-Wraps the commit of the process's own store, and has an agent start its keeper through `keeper.py`.
+Wraps the commit of the process's own store, and has an agent start its supervisor through
+`supervisor.py`.
 """
 
 import os
@@ -11,7 +12,7 @@ from typing import Any
 
 from striking import Striker  # type: ignore[import-not-found] # beside this file, at run time only
 
-FOLDER = os.environ.get("INTERTIE_COMMIT_POINTS", "")
+DIRECTORY = os.environ.get("INTERTIE_COMMIT_POINTS", "")
 
 
 def wrap(store: Any, striker: Striker) -> None:
@@ -28,13 +29,13 @@ def wrap(store: Any, striker: Striker) -> None:
 
 def install(module: str) -> None:
     """For the service that `python -m module` is about to run."""
-    striker = Striker(Path(FOLDER, Path.cwd().name))
+    striker = Striker(Path(DIRECTORY, Path.cwd().name))
     if module in {"federation", "regional"}:
         from intertie.store.sql.store import SqliteStore
 
         wrap(SqliteStore, striker)
     elif module == "edge_agent":
-        from edge_agent.keeper import launch
+        from edge_agent.supervisor import launch
         from intertie.store.journal import JournalStore
 
         wrap(JournalStore, striker)
@@ -43,12 +44,12 @@ def install(module: str) -> None:
         def watched(*arguments: Any, **options: Any) -> list[str]:
             argv = command(*arguments, **options)
             program = argv.index(next(word for word in argv if word.endswith("__main__.py")))
-            wrapper = str(Path(__file__).with_name("keeper.py"))
-            point = str(Path(FOLDER, f"{Path.cwd().name}.keeper"))
+            wrapper = str(Path(__file__).with_name("supervisor.py"))
+            point = str(Path(DIRECTORY, f"{Path.cwd().name}.supervisor"))
             return [*argv[:program], wrapper, argv[program], point, *argv[program + 1 :]]
 
         launch.command = watched
 
 
-if FOLDER and "-m" in sys.orig_argv:
+if DIRECTORY and "-m" in sys.orig_argv:
     install(sys.orig_argv[sys.orig_argv.index("-m") + 1])

@@ -1,9 +1,9 @@
 """Ends this very process at one of its next commits: what is written in a file says at which.
 
-    folder/NAME    `3 before` or `3 after`: killed before, or after, its third commit from now
+    directory/NAME    `3 before` or `3 after`: killed before, or after, its third commit from now
 
 NAME is the process's, which is that of the directory it runs in. The file is gone once it has
-struck. Standard library only: the keeper loads this too.
+struck. Standard library only: the supervisor loads this too.
 """
 
 import os

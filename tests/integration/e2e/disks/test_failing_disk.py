@@ -13,6 +13,7 @@ from intertie.sdk.connection import Patience
 from intertie.testing.disks.failing import FailingDisk
 from intertie.testing.native import NoCompilerError
 from intertie.testing.waiting import let_pass
+from tests.support.cluster import RealCluster
 
 HANG_S = int(os.environ.get("INTERTIE_TEST_HANG_S", "12"))
 """How long one sync takes: longer than any lease here."""
@@ -40,7 +41,7 @@ def place(new_cluster: Callable[[], Any], disk: FailingDisk) -> Any:
 @pytest.mark.parametrize("fault", ["refuses", "hangs"])
 @pytest.mark.parametrize("service", ["federation", "region"])
 async def test_a_disk_that_fails_loses_no_task_and_stops_none(
-    place: Any, person_of: Any, disk: FailingDisk, service: str, fault: str
+    place: Any, person_of: Callable[[RealCluster], Any], disk: FailingDisk, service: str, fault: str
 ) -> None:
     store: Path = place.layout.process(service) / "store.sqlite"
     async with person_of(place) as person:

@@ -10,6 +10,7 @@ from intertie.model.states import Reachability, TaskState
 from intertie.sdk.connection import Patience
 from intertie.testing.disks.small import SmallDisk
 from intertie.testing.waiting import let_pass
+from tests.support.cluster import Person, RealCluster
 
 SIZE = 24 << 20
 STORES = ("federation", "region")
@@ -37,13 +38,13 @@ def disks(new_cluster: Callable[[], Any]) -> Iterator[dict[str, Any]]:
             disk.unmount()
 
 
-async def submit_all(person: Any, count: int) -> list[Any]:
+async def submit_all(person: Person, count: int) -> list[Any]:
     """Many, since SQLite's log may still have room that it took before."""
     return [await person.submit("true") for _ in range(count)]
 
 
 async def test_a_full_disk_of_the_federation_stops_acks_and_nothing_else(
-    disks: Any, person_of: Any
+    disks: dict[str, Any], person_of: Callable[[RealCluster], Any]
 ) -> None:
     async with person_of(disks["cluster"]) as person:
         task = await person.submit("sleep 1000")
@@ -70,7 +71,7 @@ async def test_a_full_disk_of_the_federation_stops_acks_and_nothing_else(
 
 
 async def test_a_full_disk_of_the_region_starts_nothing_and_keeps_everything(
-    disks: Any, person_of: Any
+    disks: dict[str, Any], person_of: Callable[[RealCluster], Any]
 ) -> None:
     async with person_of(disks["cluster"]) as person:
         task = await person.submit("sleep 1000")

@@ -5,6 +5,7 @@ import json
 import os
 import shutil
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,7 @@ import pytest
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.testing.waiting import eventually
+from tests.support.cluster import Person, RealCluster
 
 pytestmark = pytest.mark.alone
 
@@ -22,7 +24,7 @@ SCRIPT = "echo $2 >> $1/begun; until [ -e $1/$2.end ]; do sleep 0.1; done; echo 
 class Operator:
     """Types commands, and has tasks that end when they are told to."""
 
-    def __init__(self, cluster: Any, person: Any) -> None:
+    def __init__(self, cluster: RealCluster, person: Person) -> None:
         self.cluster, self.person = cluster, person
         self.root: Path = cluster.layout.root
         self.tasks: dict[str, Task] = {}
@@ -97,7 +99,7 @@ async def _federation_is_restored(operator: Operator) -> None:
 
 
 async def test_tasks_run_once_and_are_priced_though_region_and_federation_were_restored(
-    new_cluster: Any, person_of: Any
+    new_cluster: Callable[[], RealCluster], person_of: Callable[[RealCluster], Any]
 ) -> None:
     cluster = new_cluster()
     try:

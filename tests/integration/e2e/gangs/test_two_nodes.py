@@ -1,9 +1,8 @@
 """A task on two nodes of real agents: its ranks find each other, and one's end ends the other."""
 
-from typing import Any
-
 from intertie.model.spec import Gang
 from intertie.model.states import FailureClass, Outcome, TaskState
+from tests.support.cluster import Person
 
 ALL_REDUCE = """
 import os, socket, struct
@@ -34,7 +33,7 @@ exec sleep 600
 """
 
 
-async def test_two_ranks_add_their_numbers_over_the_network(person: Any) -> None:
+async def test_two_ranks_add_their_numbers_over_the_network(person: Person) -> None:
     spec = person.spec("", command=("python3", "-c", ALL_REDUCE), large=True, gang=Gang(nodes=2))
     task = await person.create(spec)
     ended = await person.ended(task, within_s=60)
@@ -44,7 +43,7 @@ async def test_two_ranks_add_their_numbers_over_the_network(person: Any) -> None
         assert await person.printed(task, rank=rank) == f"rank {rank} sum 21.0\n".encode()
 
 
-async def test_the_end_of_one_rank_ends_the_other_and_is_the_cause(person: Any) -> None:
+async def test_the_end_of_one_rank_ends_the_other_and_is_the_cause(person: Person) -> None:
     task = await person.submit(ONE_DIES, gang=Gang(nodes=2), attempts=1)
     ended = await person.ended(task, within_s=60)
     assert (ended.state, ended.failure_class) == (TaskState.FAILED, FailureClass.USER)

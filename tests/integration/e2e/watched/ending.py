@@ -1,4 +1,4 @@
-"""Ends a town of the chaos when whoever started it is gone: `ending.py FOLDER`.
+"""Ends a town of the chaos when whoever started it is gone: `ending.py DIRECTORY`.
 
 A test run that is killed cannot tidy up. Its end of our standard input closes all the same.
 """
@@ -10,29 +10,29 @@ import subprocess
 import sys
 from pathlib import Path
 
-from intertie.cli.dev.cluster import Cluster, keeper_pids
+from intertie.cli.dev.cluster import Cluster, supervisor_pids
 
 
 def end_processes(root: Path) -> None:
-    """Kill each process that was started there and still runs, keepers and so their tasks too."""
+    """Kill each process that was started there and still runs, supervisors and so their tasks too."""
     cluster = Cluster(root)
     if not cluster.layout.description_file.exists():
         return
     for process in cluster.processes.alive().values():
         os.kill(process.pid, signal.SIGKILL)
     for agent in cluster.description.agents:
-        for pid in keeper_pids(cluster.layout.process(agent)):
+        for pid in supervisor_pids(cluster.layout.process(agent)):
             os.kill(pid, signal.SIGKILL)
 
 
-def end(folder: Path) -> None:
+def end(directory: Path) -> None:
     """Leave nothing of it: neither processes, nor mounts, nor files."""
-    end_processes(folder / "dev")
+    end_processes(directory / "dev")
     for line in Path("/proc/mounts").read_text(encoding="utf-8").splitlines():
         where = line.split()[1]
-        if where.startswith(f"{folder}/"):
+        if where.startswith(f"{directory}/"):
             subprocess.run(["umount", "--lazy", where], check=False)
-    shutil.rmtree(folder, ignore_errors=True)
+    shutil.rmtree(directory, ignore_errors=True)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,8 @@
-"""Loaded by Python itself in services whose PYTHONPATH names this folder.
+"""Loaded by Python itself in services whose PYTHONPATH names this directory.
 
 Has each commit of the service written down (`intertie.twin.recorded`), and its wall clock shifted
-by the milliseconds in `NAME.clock`, if there is such a file; NAME is that of the process's folder.
+by the milliseconds in `NAME.clock`, if there is such a file; NAME is that of the process's
+directory.
 """
 
 import contextlib
@@ -9,7 +10,7 @@ import os
 import sys
 from pathlib import Path
 
-FOLDER = os.environ.get("INTERTIE_HISTORY", "")
+DIRECTORY = os.environ.get("INTERTIE_HISTORY", "")
 LOOK_NS = 100_000_000
 
 
@@ -36,15 +37,15 @@ def install(module: str, name: str) -> None:
     """For the service that `python -m module` is about to run."""
     if module not in {"federation", "regional", "edge_agent"}:
         return
-    shift_clock(Path(FOLDER, f"{name}.clock"))
+    shift_clock(Path(DIRECTORY, f"{name}.clock"))
     if module == "edge_agent":
         return
     from intertie.store.chained import ChainedStore
     from intertie.twin.recorded.commits import Pen, record
 
     store = "federation" if module == "federation" else name  # which all replicas share
-    record(ChainedStore, Pen(Path(FOLDER, f"{store}@{name}-{os.getpid()}")))
+    record(ChainedStore, Pen(Path(DIRECTORY, f"{store}@{name}-{os.getpid()}")))
 
 
-if FOLDER and "-m" in sys.orig_argv:
+if DIRECTORY and "-m" in sys.orig_argv:
     install(sys.orig_argv[sys.orig_argv.index("-m") + 1], Path.cwd().name)

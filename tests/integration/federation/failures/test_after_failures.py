@@ -1,4 +1,4 @@
-"""Parked tasks, vouched deaths, the guard and a restored store, over a real link and server."""
+"""Held tasks, vouched deaths, the guard and a restored store, over a real link and server."""
 
 import asyncio
 import getpass
@@ -8,6 +8,7 @@ from typing import Any
 
 from federation.adapters.restoring.__main__ import begin_generation
 from federation.adapters.restoring.__main__ import main as restore
+from federation.app import Application
 from intertie.api.federation.v1 import region_service_pb2 as region_pb
 from intertie.api.federation.v1 import states_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
@@ -24,6 +25,7 @@ from intertie.store.open import open_store
 from intertie.testing.fake_region import FakeRegion
 from intertie.testing.waiting import eventually
 from intertie.values import changed
+from tests.support.federation_harness import Place
 
 Create = Callable[..., pb.CreateTaskRequest]
 Refusal = Callable[[Any], Awaitable[IntertieError]]
@@ -40,18 +42,18 @@ async def _reaches(tasks: Any, name: str, state: str) -> Any:
     return await eventually(there, what=f"{name} in {state}")
 
 
-async def test_a_parked_task_tells_why_and_runs_again_when_a_person_says_so(
-    tasks: Any, eu: FakeRegion, create: Create, request_id: Any, refusal: Refusal
+async def test_a_held_task_tells_why_and_runs_again_when_a_person_says_so(
+    tasks: Any, eu: FakeRegion, create: Create, request_id: Callable[[int], str], refusal: Refusal
 ) -> None:
     made = await tasks.CreateTask(create(tolerance=Tolerance(max_attempts=1)))
     await eu.run_of(made.name)
     retry = pb.RetryTaskRequest(name=made.name, reason="more disk", request_id=request_id(7))
     assert (await refusal(tasks.RetryTask(retry))).reason is Reason.WRONG_STATE
     await eu.end(made.name, Outcome.FAILED, failure=FailureClass.IO)
-    parked = await _reaches(tasks, made.name, "PARKED")
-    assert parked.parked.reason == "its only attempt is used up"
-    assert "resources.disk" in parked.parked.remedy
-    assert [failure.region for failure in parked.parked.failures] == ["eu"]
+    held = await _reaches(tasks, made.name, "HELD")
+    assert held.held.reason == "its only attempt is used up"
+    assert "resources.disk" in held.held.remedy
+    assert [failure.region for failure in held.held.failures] == ["eu"]
     again = await tasks.RetryTask(retry)
     assert again.attempts == 0
     assert (await tasks.RetryTask(retry)).name == made.name, "the same request once"
@@ -70,12 +72,12 @@ def replace_id(request: pb.RetryTaskRequest, id_: str) -> pb.RetryTaskRequest:
 
 
 async def test_only_an_administrator_vouches_for_a_run_and_only_of_a_silent_region(
-    place: Any,
-    replica: Any,
+    place: Place,
+    replica: Application,
     tasks: Any,
     eu: FakeRegion,
     create: Create,
-    request_id: Any,
+    request_id: Callable[[int], str],
     refusal: Refusal,
 ) -> None:
     made = await tasks.CreateTask(create())
@@ -98,7 +100,7 @@ async def test_only_an_administrator_vouches_for_a_run_and_only_of_a_silent_regi
 
 
 async def test_the_guard_is_shown_and_has_nothing_to_let_go(
-    place: Any, replica: Any, request_id: Any, refusal: Refusal
+    place: Place, replica: Application, request_id: Callable[[int], str], refusal: Refusal
 ) -> None:
     regions = RegionServiceStub(place.channel(replica.address, ADMIN))
     status = await regions.GetGuard(region_pb.GetGuardRequest())
@@ -108,7 +110,7 @@ async def test_the_guard_is_shown_and_has_nothing_to_let_go(
 
 
 async def test_a_region_is_told_marks_and_a_false_one_halts_nothing(
-    place: Any, replica: Any, eu: FakeRegion, tasks: Any, create: Create
+    place: Place, replica: Application, eu: FakeRegion, tasks: Any, create: Create
 ) -> None:
     granted = await eventually(lambda: eu.heard_of(LeaseGrant))
     (mark,) = {grant.high_water for grant in granted[:1] if isinstance(grant, LeaseGrant)}
@@ -144,7 +146,9 @@ def test_a_restore_is_in_the_audit_log_with_who_and_why(tmp_path: Path) -> None:
     assert (act.subject, act.reason, act.outcome) == ("generations/2", "the disk died", "OK")
 
 
-async def test_a_planned_stop_first_makes_the_leases_longer(replica: Any, eu: FakeRegion) -> None:
+async def test_a_planned_stop_first_makes_the_leases_longer(
+    replica: Application, eu: FakeRegion
+) -> None:
     await eventually(lambda: eu.heard_of(LeaseGrant))
     await replica.stop()
 

@@ -1,6 +1,7 @@
 """Somebody changes the federation's copy of a metering log, in the database of a live replica."""
 
 import sqlite3
+from collections.abc import Callable
 from contextlib import closing
 from typing import Any
 
@@ -17,6 +18,7 @@ from intertie.metering.log.checkpoint import Checkpoint, sign
 from intertie.metering.log.merkle import CompactRange
 from intertie.metering.log.note import Signer
 from intertie.metering.log.witness import build_request
+from tests.support.federation_harness import Place
 
 ORIGIN = "intertie.example/region/eu/metering"
 SIZE = 700
@@ -24,7 +26,7 @@ CHANGED = 411
 
 
 @pytest.fixture
-async def billing(place: Any, replica: Application) -> Any:
+async def billing(place: Place, replica: Application) -> Any:
     """What billing calls, over a log that was mirrored and cosigned."""
     signer = Signer.from_seed(ORIGIN, b"\7" * 32)
     await place.region(replica.address, log_vkey=signer.key.vkey).attach()
@@ -40,7 +42,7 @@ async def billing(place: Any, replica: Application) -> Any:
     return MeteringServiceStub(place.channel(replica.address, "billing/bob"))
 
 
-def write(place: Any, change: str, *values: object) -> None:
+def write(place: Place, change: str, *values: object) -> None:
     """Change the row of one entry beside the replica."""
     with closing(sqlite3.connect(place.state / "store.sqlite")) as store, store:
         where = "kind = 'entry' AND key LIKE ?"
@@ -48,7 +50,7 @@ def write(place: Any, change: str, *values: object) -> None:
         assert done.rowcount == 1
 
 
-def read(place: Any) -> bytes:
+def read(place: Place) -> bytes:
     with closing(sqlite3.connect(place.state / "store.sqlite")) as store:
         found = store.execute(
             "SELECT body FROM rows WHERE kind = 'entry' AND key LIKE ?", (f"%{CHANGED:016d}",)
@@ -57,7 +59,7 @@ def read(place: Any) -> bytes:
 
 
 async def test_no_statement_rests_on_an_entry_that_was_changed_in_the_database(
-    place: Any, replica: Application, billing: Any, refusal: Any
+    place: Place, replica: Application, billing: Any, refusal: Callable[[Any], Any]
 ) -> None:
     asked = pb.GetStatementRequest(payer="demo")
     await billing.GetStatement(asked)
@@ -74,7 +76,7 @@ async def test_no_statement_rests_on_an_entry_that_was_changed_in_the_database(
 
 
 async def test_no_statement_is_made_without_an_entry_that_was_deleted(
-    place: Any, billing: Any, refusal: Any
+    place: Place, billing: Any, refusal: Callable[[Any], Any]
 ) -> None:
     write(place, "DELETE FROM rows")
     refused = await refusal(billing.GetStatement(pb.GetStatementRequest(payer="demo")))
@@ -82,7 +84,7 @@ async def test_no_statement_is_made_without_an_entry_that_was_deleted(
 
 
 async def test_a_changed_record_gets_no_receipt_and_the_status_says_what_to_do(
-    place: Any, replica: Application, billing: Any, refusal: Any
+    place: Place, replica: Application, billing: Any, refusal: Callable[[Any], Any]
 ) -> None:
     write(place, "UPDATE rows SET body = ?", b"forged")
     await billing.GetReceipt(pb.GetReceiptRequest(origin=ORIGIN, seq=CHANGED - 1))

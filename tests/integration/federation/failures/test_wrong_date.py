@@ -1,6 +1,6 @@
 """A replica starts with a date far ahead, finds nobody who agrees, and does nothing that lasts."""
 
-from typing import Any
+from collections.abc import Callable
 
 from federation.app import Application
 from federation.domain.core import LIVE
@@ -9,12 +9,13 @@ from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.clock import SystemClock
 from intertie.model.spec import Tolerance
 from intertie.testing.waiting import consistently
+from tests.support.federation_harness import Place
 
 DAY_MS = 86_400_000
 
 
 async def test_a_start_with_a_wrong_date_fails_no_task_and_forgets_no_request(
-    place: Any, replica: Application, create: Any
+    place: Place, replica: Application, create: Callable[..., pb.CreateTaskRequest]
 ) -> None:
     request = create(1, tolerance=Tolerance(deadline=DAY_MS))
     made = await place.tasks(replica.address).CreateTask(request)

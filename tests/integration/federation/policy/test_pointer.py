@@ -1,6 +1,6 @@
 """The pointer to the policy in a real etcd: set, lost with it, and found again."""
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +15,7 @@ from intertie.residency import Policy, Zone
 from intertie.store.etcd.client import EtcdClient
 from intertie.store.etcd.port import Remove
 from intertie.testing.etcd import EtcdServers, etcd_binary, running_etcd
+from tests.support.federation_harness import Place
 
 EU = Policy(zones=(Zone("EU", ("DE", "FR")),))
 ONLY_FR = Policy(zones=(Zone("EU", ("FR",)),))
@@ -36,7 +37,7 @@ async def ledger(etcd: EtcdServers) -> AsyncIterator[EtcdClient]:
 
 
 @pytest.fixture
-def start(place: Any, etcd: EtcdServers) -> Any:
+def start(place: Place, etcd: EtcdServers) -> Any:
     """Start a replica over etcd; the stub of its policy service."""
     place.overrides["etcd.endpoints"] = f'["{etcd.endpoints[0]}"]'
     place.overrides["etcd.ttl_seconds"] = "2"
@@ -55,7 +56,7 @@ def setting(policy: Policy, request_id: str, etag: str = "") -> pb.SetPolicyRequ
 
 
 async def test_a_pointer_that_was_lost_is_written_again_and_no_older_policy_comes_back(
-    start: Any, ledger: EtcdClient, request_id: Any
+    start: Any, ledger: EtcdClient, request_id: Callable[[int], str]
 ) -> None:
     replica, policies = await start()
     first = await policies.SetPolicy(setting(EU, request_id(1)))
@@ -73,7 +74,11 @@ async def test_a_pointer_that_was_lost_is_written_again_and_no_older_policy_come
 
 
 async def test_while_etcd_is_away_the_last_known_policy_holds_and_none_is_set(
-    start: Any, etcd: EtcdServers, request_id: Any, refusal: Any, monkeypatch: Any
+    start: Any,
+    etcd: EtcdServers,
+    request_id: Callable[[int], str],
+    refusal: Callable[[Any], Any],
+    monkeypatch: Any,
 ) -> None:
     monkeypatch.setattr(book, "POINTER_WITHIN_S", 0.5)
     replica, policies = await start()

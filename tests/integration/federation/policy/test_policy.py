@@ -1,6 +1,7 @@
 """The residency policy over a real replica: set, followed, cited, and enforced on reads."""
 
 import hashlib
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -18,8 +19,11 @@ from intertie.model.link import Assign, PolicyUpdate
 from intertie.model.spec import DataItem, Residency
 from intertie.residency import NO_POLICY, Policy, Zone
 from intertie.sdk.policy.file import load_policy
+from intertie.testing.fake_region import FakeRegion
+from intertie.testing.pki import FederationPki
 from intertie.testing.waiting import eventually
 from intertie.values import changed
+from tests.support.federation_harness import Place
 
 EXAMPLE = Path(__file__).resolve().parents[4] / "examples" / "policy.yaml"
 EU = Policy(zones=(Zone("EU", ("DE", "FR")),), data_classes=(("personal", "of people"),))
@@ -27,12 +31,12 @@ ONLY_FR = Policy(zones=(Zone("EU", ("FR",)),))
 
 
 @pytest.fixture
-def policies(place: Any, replica: Application) -> Any:
+def policies(place: Place, replica: Application) -> Any:
     return PolicyServiceStub(place.channel(replica.address, "admin/root"))
 
 
 @pytest.fixture
-def change(policies: Any, request_id: Any) -> Any:
+def change(policies: Any, request_id: Callable[[int], str]) -> Any:
     async def set_policy(policy: Policy, n: int, etag: str = "") -> pb.Policy:
         request = pb.SetPolicyRequest(
             body=policy.canonical, etag=etag, reason="a test", request_id=request_id(n)
@@ -64,7 +68,9 @@ async def test_versions_are_kept_by_digest_and_listed_newest_first(
     assert ([version.revision for version in rest.policies], rest.next_page_token) == ([1], "")
 
 
-async def test_of_two_edits_at_once_the_second_is_refused(change: Any, refusal: Any) -> None:
+async def test_of_two_edits_at_once_the_second_is_refused(
+    change: Any, refusal: Callable[[Any], Any]
+) -> None:
     first = await change(EU, 1)
     await change(ONLY_FR, 2, first.etag)
     late = await refusal(change(EU, 3, first.etag))
@@ -77,7 +83,10 @@ async def test_a_repeated_request_makes_no_second_version(change: Any) -> None:
 
 
 async def test_only_administrators_set_it(
-    place: Any, replica: Application, request_id: Any, refusal: Any
+    place: Place,
+    replica: Application,
+    request_id: Callable[[int], str],
+    refusal: Callable[[Any], Any],
 ) -> None:
     stub = PolicyServiceStub(place.channel(replica.address))
     request = pb.SetPolicyRequest(body=EU.canonical, reason="x", request_id=request_id(1))
@@ -86,14 +95,14 @@ async def test_only_administrators_set_it(
 
 
 async def test_bytes_that_are_no_policy_are_refused(
-    policies: Any, request_id: Any, refusal: Any
+    policies: Any, request_id: Callable[[int], str], refusal: Callable[[Any], Any]
 ) -> None:
     request = pb.SetPolicyRequest(body=b"{}", reason="x", request_id=request_id(1))
     assert (await refusal(policies.SetPolicy(request))).reason is Reason.INVALID_FIELD
 
 
 async def test_the_policy_outlives_the_replica(
-    place: Any, replica: Application, change: Any
+    place: Place, replica: Application, change: Any
 ) -> None:
     await change(EU, 1)
     await replica.stop()
@@ -104,7 +113,7 @@ async def test_the_policy_outlives_the_replica(
 
 
 async def test_an_unknown_zone_is_refused_at_submit_with_the_nearest(
-    tasks: Any, create: Any, change: Any, refusal: Any
+    tasks: Any, create: Any, change: Any, refusal: Callable[[Any], Any]
 ) -> None:
     await change(load_policy(EXAMPLE), 1)
     fault = await refusal(tasks.CreateTask(create(residency=Residency(within=("EEAA",)))))
@@ -118,7 +127,7 @@ async def test_an_unknown_zone_is_refused_at_submit_with_the_nearest(
 
 
 async def test_bounds_that_are_at_odds_by_the_zones_of_the_policy_are_refused(
-    tasks: Any, create: Any, change: Any, refusal: Any
+    tasks: Any, create: Any, change: Any, refusal: Callable[[Any], Any]
 ) -> None:
     await change(load_policy(EXAMPLE), 1)
     at_odds = create(residency=Residency(within=("DE",), not_within=("EEA",)))
@@ -128,7 +137,7 @@ async def test_bounds_that_are_at_odds_by_the_zones_of_the_policy_are_refused(
 
 
 async def test_a_region_hears_the_policy_and_a_grant_cites_it(
-    place: Any, replica: Application, tasks: Any, create: Any, change: Any
+    place: Place, replica: Application, tasks: Any, create: Any, change: Any
 ) -> None:
     await change(EU, 1)
     region = place.region(replica.address, features=("policy",))
@@ -143,7 +152,7 @@ async def test_a_region_hears_the_policy_and_a_grant_cites_it(
 
 
 async def test_a_rehearsal_says_what_would_change_and_changes_nothing(
-    policies: Any, tasks: Any, eu: Any, create: Any, change: Any
+    policies: Any, tasks: Any, eu: FakeRegion, create: Any, change: Any
 ) -> None:
     await change(EU, 1)
     made = await tasks.CreateTask(create(residency=Residency(within=("EU",))))
@@ -156,7 +165,7 @@ async def test_a_rehearsal_says_what_would_change_and_changes_nothing(
 
 
 async def test_logs_of_a_restricted_task_are_for_declared_readers_within(
-    place: Any, pki: Any, create: Any, refusal: Any
+    place: Place, pki: FederationPki, create: Any, refusal: Callable[[Any], Any]
 ) -> None:
     place.overrides |= {"jurisdiction": "FR", "readers.demo": "US"}
     replica = await place.start()
@@ -180,14 +189,20 @@ async def test_logs_of_a_restricted_task_are_for_declared_readers_within(
 
 
 @pytest.fixture
-def in_china(place: Any) -> None:
+def in_china(place: Place) -> None:
     place.overrides["jurisdiction"] = "CN/CN-GZ"
 
 
 @pytest.mark.usefixtures("in_china")
 @pytest.mark.parametrize("whose", ["item", "task"])
 async def test_who_is_said_to_have_a_copy_gets_classed_data_only_where_a_rule_lets_them_go(
-    place: Any, replica: Application, change: Any, tasks: Any, eu: Any, create: Any, whose: str
+    place: Place,
+    replica: Application,
+    change: Any,
+    tasks: Any,
+    eu: FakeRegion,
+    create: Any,
+    whose: str,
 ) -> None:
     """A task may claim a copy at a region: that brings the task there, and no bytes."""
     await change(EU, 1)

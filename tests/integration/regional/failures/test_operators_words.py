@@ -10,16 +10,18 @@ from intertie.api.federation.v1 import states_pb2
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.api.regional.v1.pool_service_pb2_grpc import PoolServiceStub
 from intertie.errors import IntertieError, Reason
+from intertie.model.spec import TaskSpec
 from intertie.testing.waiting import eventually
 from intertie.transport.failure import error_from_rpc
 from intertie.wire.tasks import spec_to_pb
+from tests.support.regional_harness import Place
 
 
 def _id(n: int) -> str:
     return str(uuid.UUID(int=n))
 
 
-def _pool_of(place: Any) -> Any:
+def _pool_of(place: Place) -> Any:
     channels = place.identity_channels("eu:operator/o1")
     return PoolServiceStub(channels.get(place.address, place.server_name))
 
@@ -30,7 +32,7 @@ async def _refused(call: Any) -> IntertieError:
     return error_from_rpc(failure.value)
 
 
-async def test_a_node_is_set_aside_and_released(place: Any, spec: Any) -> None:
+async def test_a_node_is_set_aside_and_released(place: Place, spec: TaskSpec) -> None:
     await place.start()
     node = await place.agent()
     await place.attached()
@@ -51,7 +53,9 @@ async def test_a_node_is_set_aside_and_released(place: Any, spec: Any) -> None:
     assert (await _refused(pool.QuarantineNode(missing))).reason is Reason.NOT_FOUND
 
 
-async def test_a_run_of_a_silent_node_is_fenced_by_an_operators_word(place: Any, spec: Any) -> None:
+async def test_a_run_of_a_silent_node_is_fenced_by_an_operators_word(
+    place: Place, spec: TaskSpec
+) -> None:
     await place.start()
     node = await place.agent()
     await place.attached()
@@ -80,7 +84,7 @@ async def test_a_run_of_a_silent_node_is_fenced_by_an_operators_word(place: Any,
     assert (await pool.FenceRun(word)).attestation == fenced.attestation, "the same request once"
 
 
-async def test_the_guard_is_shown_and_has_nothing_to_let_go(place: Any) -> None:
+async def test_the_guard_is_shown_and_has_nothing_to_let_go(place: Place) -> None:
     await place.start()
     pool = _pool_of(place)
     assert not (await pool.GetGuard(pb.GetGuardRequest())).frozen

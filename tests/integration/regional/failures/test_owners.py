@@ -1,12 +1,11 @@
 """A region and two owners of the federation's shards, one after the other, over a real link."""
 
-from typing import Any
-
 from intertie.telemetry.metrics import ALARMS
 from intertie.testing.waiting import consistently, eventually
+from tests.support.regional_harness import Place
 
 
-async def test_a_replica_that_was_followed_by_another_is_not_listened_to(place: Any) -> None:
+async def test_a_replica_that_was_followed_by_another_is_not_listened_to(place: Place) -> None:
     federation = place.federation
     federation.shard_epoch = 7
     application = await place.start()

@@ -1,7 +1,6 @@
 """A scheduler on PostgreSQL, where another one can take its store while it lives."""
 
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
 
@@ -9,6 +8,7 @@ from intertie.model.agentlink import AgentLease
 from intertie.testing.cut_proxy import CutProxy
 from intertie.testing.postgres.server import PostgresServer, postgres_programs, running_postgres
 from intertie.testing.waiting import consistently, eventually
+from tests.support.regional_harness import Place
 
 
 @pytest.fixture
@@ -20,7 +20,7 @@ def postgres() -> Iterator[PostgresServer]:
 
 
 async def test_a_scheduler_that_is_cut_off_from_its_database_renews_no_lease(
-    postgres: PostgresServer, place: Any
+    postgres: PostgresServer, place: Place
 ) -> None:
     way = CutProxy(f"127.0.0.1:{postgres.port}")
     await way.open()
@@ -34,7 +34,7 @@ async def test_a_scheduler_that_is_cut_off_from_its_database_renews_no_lease(
 
     await eventually(lambda: renewed() > 2, what="leases before the cut")
     await way.cut()
-    asked_before = agent._beats
+    asked_before = agent._heartbeats
     await consistently(lambda: renewed() <= asked_before, 1.0)
     await way.open()
     await eventually(lambda: renewed() > asked_before, what="leases when the database is back")

@@ -10,11 +10,13 @@ from intertie.api.metering.v1.metering_service_pb2 import AddLogCheckpointRespon
 from intertie.metering.log.merkle import CompactRange
 from intertie.metering.log.witness import SIZE_TYPE, TEXT_TYPE
 from intertie.metering.records import parse_record
+from intertie.model.spec import TaskSpec
 from intertie.telemetry.metrics import ALARMS
 from intertie.testing.waiting import consistently, eventually
+from tests.support.regional_harness import Place
 
 
-async def _finish_one(place: Any, spec: Any, agent: Any) -> str:
+async def _finish_one(place: Place, spec: TaskSpec, agent: Any) -> str:
     """One task from its assignment to its end at the federation."""
     await place.attached()
     task: str = place.federation.assign("eu", spec).task
@@ -27,21 +29,21 @@ async def _finish_one(place: Any, spec: Any, agent: Any) -> str:
     return task
 
 
-def _has_end(place: Any, task: str) -> bool:
+def _has_end(place: Place, task: str) -> bool:
     """Whether the end of a task is under a cosigned checkpoint."""
     entries = place.witness.mirror.get(place.origin, [])[: place.witness.size(place.origin)]
     id_ = task.rpartition("/")[2]
     return any(r["kind"] == "run_end" and r["task"] == id_ for r in map(json.loads, entries))
 
 
-async def _ready(place: Any) -> tuple[Any, Any]:
+async def _ready(place: Place) -> tuple[Any, Any]:
     application = await place.start()
     agent = await place.agent()
     await place.attached()
     return application, agent
 
 
-async def test_a_witness_at_another_size_gets_a_new_proof(place: Any, spec: Any) -> None:
+async def test_a_witness_at_another_size_gets_a_new_proof(place: Place, spec: TaskSpec) -> None:
     application, agent = await _ready(place)
     first = await _finish_one(place, spec, agent)
     await eventually(lambda: _has_end(place, first), what="the first leaf")
@@ -61,7 +63,7 @@ async def test_a_witness_at_another_size_gets_a_new_proof(place: Any, spec: Any)
     ],
 )
 async def test_a_fork_stops_all_signing_and_raises_an_alarm(
-    place: Any, spec: Any, answer: Any
+    place: Place, spec: TaskSpec, answer: Any
 ) -> None:
     application, agent = await _ready(place)
     place.witness.faults.append(answer)
@@ -75,7 +77,9 @@ async def test_a_fork_stops_all_signing_and_raises_an_alarm(
     assert not _has_end(place, again)
 
 
-async def test_usage_stays_pending_until_the_witness_was_asked(place: Any, spec: Any) -> None:
+async def test_usage_stays_pending_until_the_witness_was_asked(
+    place: Place, spec: TaskSpec
+) -> None:
     place.witness.is_away = True
     application, agent = await _ready(place)
     task = await _finish_one(place, spec, agent)
@@ -88,7 +92,7 @@ async def test_usage_stays_pending_until_the_witness_was_asked(place: Any, spec:
     assert [row async for row in application._store.scan(0, "pending")] == []
 
 
-async def test_the_log_grows_while_the_federation_is_away(place: Any, spec: Any) -> None:
+async def test_the_log_grows_while_the_federation_is_away(place: Place, spec: TaskSpec) -> None:
     application, agent = await _ready(place)
     first = await _finish_one(place, spec, agent)
     await eventually(lambda: _has_end(place, first), what="the first leaf")
@@ -104,7 +108,7 @@ async def test_the_log_grows_while_the_federation_is_away(place: Any, spec: Any)
     await eventually(lambda: _has_end(place, second), what="the second leaf")
 
 
-async def test_a_log_key_that_nobody_believes_yet_is_no_fork(place: Any, spec: Any) -> None:
+async def test_a_log_key_that_nobody_believes_yet_is_no_fork(place: Place, spec: TaskSpec) -> None:
     application, agent = await _ready(place)
     place.witness.logs.clear()
     task = await _finish_one(place, spec, agent)
@@ -114,7 +118,9 @@ async def test_a_log_key_that_nobody_believes_yet_is_no_fork(place: Any, spec: A
     await eventually(lambda: _has_end(place, task), what="the leaf")
 
 
-async def test_a_region_restored_from_a_backup_fetches_its_log_back(place: Any, spec: Any) -> None:
+async def test_a_region_restored_from_a_backup_fetches_its_log_back(
+    place: Place, spec: TaskSpec
+) -> None:
     application, agent = await _ready(place)
     first = await _finish_one(place, spec, agent)
     await eventually(lambda: _has_end(place, first), what="the first leaf")
@@ -142,7 +148,7 @@ async def test_a_region_restored_from_a_backup_fetches_its_log_back(place: Any, 
     assert len(rids) == len(set(rids))
 
 
-async def test_a_mirror_that_does_not_hold_our_log_is_a_fork(place: Any, spec: Any) -> None:
+async def test_a_mirror_that_does_not_hold_our_log_is_a_fork(place: Place, spec: TaskSpec) -> None:
     application, agent = await _ready(place)
     backup = place.path / "backup"
     await application.stop()
@@ -160,7 +166,7 @@ async def test_a_mirror_that_does_not_hold_our_log_is_a_fork(place: Any, spec: A
 
 
 async def test_a_witness_restored_from_a_backup_is_shown_its_own_signature(
-    place: Any, spec: Any
+    place: Place, spec: TaskSpec
 ) -> None:
     application, agent = await _ready(place)
     first = await _finish_one(place, spec, agent)
@@ -173,7 +179,7 @@ async def test_a_witness_restored_from_a_backup_is_shown_its_own_signature(
     await eventually(lambda: place.witness.size(place.origin) == size, what="the witness remembers")
 
 
-async def test_an_idle_log_says_that_it_lives(place: Any) -> None:
+async def test_an_idle_log_says_that_it_lives(place: Place) -> None:
     place.overrides["log.heartbeat"] = "1s"
     application, _ = await _ready(place)
 
@@ -185,7 +191,7 @@ async def test_an_idle_log_says_that_it_lives(place: Any) -> None:
     assert application.publisher.cosigned_size >= 1
 
 
-async def test_a_damaged_leaf_on_disk_is_found_before_signing(place: Any, spec: Any) -> None:
+async def test_a_damaged_leaf_on_disk_is_found_before_signing(place: Place, spec: TaskSpec) -> None:
     application, agent = await _ready(place)
     place.witness.is_away = True
     log = application.publisher._log

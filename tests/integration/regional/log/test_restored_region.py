@@ -12,18 +12,19 @@ from intertie.model.spec import Resources, RunSpec, TaskSpec
 from intertie.store.backup.restore import restore
 from intertie.store.backup.save import save
 from intertie.testing.waiting import consistently, eventually
+from tests.support.regional_harness import Place
 
 WHOLE_NODE = TaskSpec(run=RunSpec(command=("true",)), resources=Resources(cpu=4_000))
 
 
-def _ends(place: Any) -> Sequence[str]:
+def _ends(place: Place) -> Sequence[str]:
     """The tasks whose run_end is cosigned: no other comes back from the mirror."""
     cosigned = place.witness.size(place.origin)
     records = map(parse_record, place.witness.mirror.get(place.origin, [])[:cosigned])
     return [str(record["task"]) for record in records if record["kind"] == "run_end"]
 
 
-async def _run_to_its_end(agent: Any, place: Any, task: str) -> None:
+async def _run_to_its_end(agent: Any, place: Place, task: str) -> None:
     await eventually(lambda: any(t == task for t, _ in agent.runs), what="the start")
     agent.end(task)
     id_ = task.rpartition("/")[2]
@@ -31,7 +32,7 @@ async def _run_to_its_end(agent: Any, place: Any, task: str) -> None:
 
 
 async def test_a_region_restored_before_the_federation_is_back_runs_and_ends_nothing_twice(
-    place: Any,
+    place: Place,
 ) -> None:
     application = await place.start()
     agent = await place.agent()

@@ -119,7 +119,7 @@ async def test_a_commit_of_unknown_outcome_loses_and_doubles_nothing(
 
 
 async def test_another_owner_of_the_shards_is_followed(log: Log) -> None:
-    """The core was loaded anew: epochs have grown, and the sequencer goes on under the new ones."""
+    """The core was loaded again: epochs have grown, and the sequencer goes on under the new ones."""
     await log.pend(*(_usage(n) for n in range(3)))
     newer = {shard: await log.store.acquire(shard) for shard in (SHARD, LOG_SHARD)}
     tried = log.store.commits

@@ -1,5 +1,6 @@
 """Whatever is decided about regions, in whatever order: no work where none may go, no false end."""
 
+from collections.abc import Callable
 from typing import Any
 
 from hypothesis import HealthCheck, given, settings
@@ -8,7 +9,9 @@ from hypothesis import strategies as st
 from federation.domain.drains import CancelDrain, CreateDrain, DrainState
 from federation.domain.events import SendAssignment
 from federation.domain.states import AdmitRegion, ChangeRegion, HangUp
+from intertie.model.spec import TaskSpec
 from intertie.model.states import OnDisconnect, Outcome, RegionState, RunState, TaskState
+from tests.support.federation import Room
 
 REGIONS = ("eu", "us")
 WORK = ("submit", "stay", "move", "attach", "run", "end", "evicted", "wait")
@@ -26,7 +29,7 @@ STEPS = st.lists(
 class History:
     """Runs steps on a core and checks what must hold after each."""
 
-    def __init__(self, room: Any, spec: Any) -> None:
+    def __init__(self, room: Room, spec: Callable[..., TaskSpec]) -> None:
         self.room, self.spec, self.count, self.seen = room, spec, 0, 0
 
     def do(self, step: str, region: str) -> None:
@@ -102,7 +105,7 @@ class History:
 
     def drain(self, region: str, *, leave: bool = False) -> None:
         event = CreateDrain(
-            ticket=1,
+            correlation_id=1,
             region=region,
             id=f"d{self.count}",
             reason="why",
@@ -119,12 +122,14 @@ class History:
         for drain in list(self.room.core.states.drains.by_key.values()):
             if drain.region == region:
                 event = CancelDrain(
-                    ticket=1, region=region, id=drain.id, reason="why", actor="root"
+                    correlation_id=1, region=region, id=drain.id, reason="why", actor="root"
                 )
                 self.room.give(event)
 
     def admit(self, region: str) -> None:
-        event = AdmitRegion(ticket=1, region=region, jurisdiction="DE/DE-HE/fra1", actor="root")
+        event = AdmitRegion(
+            correlation_id=1, region=region, jurisdiction="DE/DE-HE/fra1", actor="root"
+        )
         self.room.give(event)
 
     def wait(self, _: str) -> None:
@@ -139,7 +144,7 @@ class History:
 
     def change(self, region: str, to: RegionState) -> None:
         effects = self.room.give(
-            ChangeRegion(ticket=1, region=region, to=to, reason="why", actor="root")
+            ChangeRegion(correlation_id=1, region=region, to=to, reason="why", actor="root")
         )
         if any(isinstance(effect, HangUp) for effect in effects):
             assert not self.linked(region)
@@ -167,7 +172,7 @@ class History:
                 assert not live, f"a region left with {live}"
         stored = {key for kind, key in self.room.rows if kind == "drain"}
         assert stored == set(core.states.drains.by_key)
-        assert all(task.state is not TaskState.PARKED for task in core.tasks.values())
+        assert all(task.state is not TaskState.HELD for task in core.tasks.values())
 
 
 # The fixtures hand out makers; nothing of one history is left for the next.
@@ -178,7 +183,7 @@ class History:
 )
 @given(steps=STEPS)
 def test_no_order_of_decisions_gives_work_to_a_closed_region_or_ends_a_drain_early(
-    make_room: Any, spec: Any, steps: list[tuple[str, str]]
+    make_room: Callable[..., Room], spec: Callable[..., TaskSpec], steps: list[tuple[str, str]]
 ) -> None:
     history = History(make_room(), spec)
     for region in REGIONS:

@@ -1,17 +1,20 @@
 """Deadlines at the federation: what waits too long ends; what is sent takes what is left along."""
 
-from typing import Any
+from collections.abc import Callable
 
 from intertie.model.spec import Estimate, TaskSpec, Tolerance
 from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.values import changed
+from tests.support.federation import Room
 
 
 def due(spec: TaskSpec, seconds: int) -> TaskSpec:
     return changed(spec, tolerance=Tolerance(deadline=seconds * 1000))
 
 
-def test_a_task_that_waits_beyond_its_deadline_fails_by_time_limit(room: Any, spec: Any) -> None:
+def test_a_task_that_waits_beyond_its_deadline_fails_by_time_limit(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.submit(due(spec(), 60))
     other = room.submit(spec())
     room.wait(59)
@@ -25,7 +28,9 @@ def test_a_task_that_waits_beyond_its_deadline_fails_by_time_limit(room: Any, sp
     room.check()
 
 
-def test_an_assignment_tells_what_is_left_of_the_deadline(room: Any, spec: Any) -> None:
+def test_an_assignment_tells_what_is_left_of_the_deadline(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.submit(due(spec(), 60))
     room.wait(10)
     room.attach()
@@ -37,7 +42,9 @@ def test_an_assignment_tells_what_is_left_of_the_deadline(room: Any, spec: Any) 
     assert sent.deadline_ms == 0
 
 
-def test_a_task_that_comes_back_after_its_deadline_is_not_sent_again(room: Any, spec: Any) -> None:
+def test_a_task_that_comes_back_after_its_deadline_is_not_sent_again(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.running(due(spec(), 30))
     room.wait(40)
     assert room.state(task) is TaskState.RUNNING, "its region ends what runs"
@@ -46,7 +53,7 @@ def test_a_task_that_comes_back_after_its_deadline_is_not_sent_again(room: Any, 
     assert room.task(task).failure_class is FailureClass.TIME_LIMIT
 
 
-def test_a_deadline_outlives_a_restart(room: Any, spec: Any) -> None:
+def test_a_deadline_outlives_a_restart(room: Room, spec: Callable[..., TaskSpec]) -> None:
     task = room.submit(due(spec(), 60))
     room.wait(30)
     room.restart()
@@ -54,7 +61,9 @@ def test_a_deadline_outlives_a_restart(room: Any, spec: Any) -> None:
     assert room.state(task) is TaskState.FAILED
 
 
-def test_no_deadline_passes_by_a_clock_that_nobody_has_confirmed(room: Any, spec: Any) -> None:
+def test_no_deadline_passes_by_a_clock_that_nobody_has_confirmed(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.submit(due(spec(), 60))
     room.clock.step_utc(9 * 86_400)
     room.restart()
@@ -70,7 +79,7 @@ def test_no_deadline_passes_by_a_clock_that_nobody_has_confirmed(room: Any, spec
 
 
 def test_a_region_that_cannot_be_done_in_time_is_left_out_and_the_remedy_says_so(
-    room: Any, spec: Any
+    room: Room, spec: Callable[..., TaskSpec]
 ) -> None:
     room.attach()
     asked = changed(due(spec(), 1_800), estimate=Estimate(duration=3_600_000))
@@ -80,7 +89,9 @@ def test_a_region_that_cannot_be_done_in_time_is_left_out_and_the_remedy_says_so
     assert "deadline: needs success within 30m" in wait.detail
 
 
-def test_work_of_unknown_length_is_not_held_against_its_deadline(room: Any, spec: Any) -> None:
+def test_work_of_unknown_length_is_not_held_against_its_deadline(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     room.attach()
     room.submit(due(spec(), 30))
     assert len(room.place()) == 1

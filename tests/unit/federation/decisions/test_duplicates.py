@@ -1,5 +1,6 @@
 """`duplicate`: a second run beside one that may have died, and the first result counts."""
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -10,7 +11,7 @@ from federation.domain.routing.known.prices import Prices
 from intertie.billing.prices import PriceList
 from intertie.model.link import CancelRun, DigestEntry, RunClosed
 from intertie.model.money import Money
-from intertie.model.spec import Budget, Resources
+from intertie.model.spec import Budget, Resources, TaskSpec
 from intertie.model.states import (
     FailureClass,
     OnDisconnect,
@@ -22,17 +23,18 @@ from intertie.model.states import (
 from intertie.model.task import CheckpointRef, Task, Wait
 from intertie.model.token import Epoch, Token
 from intertie.values import changed
+from tests.support.federation import Room
 
 PRICES = PriceList("p1", "EUR", 2, {"cpu.held_core_ms": Money("EUR", 1)})
 ONE_CORE = Resources(cpu=1_000, memory=1 << 27, disk=1 << 20)
 DUPLICATE = OnDisconnect.DUPLICATE
 SUSPECTED_S = 4.1
 FIRST, SECOND = Token(Epoch(1, 1), 1), Token(Epoch(1, 2), 1)
-SILENT = Wait(reason=WaitReason.STALE, detail="n1 is out of touch")
+SILENT = Wait(reason=WaitReason.STALE, detail="n1 is unreachable")
 
 
 @pytest.fixture
-def silent(room: Any, spec: Any) -> Task:
+def silent(room: Room, spec: Callable[..., TaskSpec]) -> Task:
     """A task whose region, eu, has just become UNKNOWN; us is well."""
     task: Task = room.running(spec(on_disconnect=DUPLICATE))
     room.attach("us")
@@ -43,7 +45,7 @@ def silent(room: Any, spec: Any) -> Task:
 
 
 @pytest.fixture
-def doubled(room: Any, silent: Task) -> Task:
+def doubled(room: Room, silent: Task) -> Task:
     """The same when its second run goes on at us."""
     room.summarise("us")
     assert room.place("us")
@@ -55,13 +57,13 @@ def saved(step: int, token: Token) -> CheckpointRef:
     return CheckpointRef(step=step, manifest="a" * 64, size=1, token=token, committed_ms=1)
 
 
-def runs_of(room: Any, task: Task) -> dict[str, tuple[str, str]]:
+def runs_of(room: Room, task: Task) -> dict[str, tuple[str, str]]:
     """State and outcome of each run by its region."""
     return {r.region: (r.state.value, str(r.outcome or "")) for r in room.task(task).runs}
 
 
 def test_a_second_run_starts_when_the_region_of_the_first_is_unknown(
-    room: Any, silent: Task
+    room: Room, silent: Task
 ) -> None:
     assert room.task(silent).region == "eu"
     room.summarise("us")
@@ -71,7 +73,7 @@ def test_a_second_run_starts_when_the_region_of_the_first_is_unknown(
 
 
 def test_a_cut_that_heals_before_the_second_run_is_assigned_starts_nothing(
-    room: Any, silent: Task
+    room: Room, silent: Task
 ) -> None:
     room.attach("eu")
     room.update(silent, RunState.RUNNING, "eu", token=FIRST)
@@ -83,7 +85,7 @@ def test_a_cut_that_heals_before_the_second_run_is_assigned_starts_nothing(
 
 @pytest.mark.parametrize(("wins", "loses"), [("eu", "us"), ("us", "eu")])
 def test_the_first_result_counts_and_the_other_run_is_superseded(
-    room: Any, pick: Any, doubled: Task, wins: str, loses: str
+    room: Room, pick: Any, doubled: Task, wins: str, loses: str
 ) -> None:
     tokens = {"eu": FIRST, "us": SECOND}
     room.attach("eu")
@@ -95,7 +97,7 @@ def test_the_first_result_counts_and_the_other_run_is_superseded(
     assert (to, stop.superseded, stop.epoch) == (loses, True, tokens[loses].epoch)
 
 
-def test_a_second_result_changes_nothing(room: Any, pick: Any, doubled: Task) -> None:
+def test_a_second_result_changes_nothing(room: Room, pick: Any, doubled: Task) -> None:
     room.end(doubled, region="us", token=SECOND, exit_code=0)
     room.attach("eu")
     before = room.task(doubled)
@@ -105,7 +107,7 @@ def test_a_second_result_changes_nothing(room: Any, pick: Any, doubled: Task) ->
 
 
 def test_a_run_that_ends_without_a_result_leaves_the_task_to_the_other(
-    room: Any, doubled: Task
+    room: Room, doubled: Task
 ) -> None:
     room.attach("eu")
     room.end(doubled, Outcome.FAILED, FailureClass.HARDWARE, region="eu", token=FIRST)
@@ -116,7 +118,7 @@ def test_a_run_that_ends_without_a_result_leaves_the_task_to_the_other(
 
 
 def test_the_second_run_is_replaced_but_there_is_never_a_third_beside_two(
-    room: Any, pick: Any, doubled: Task
+    room: Room, pick: Any, doubled: Task
 ) -> None:
     room.attach("jp")
     assert not room.place("jp")
@@ -134,7 +136,7 @@ def test_the_second_run_is_replaced_but_there_is_never_a_third_beside_two(
     }
 
 
-def test_attempts_are_counted_over_both(room: Any, spec: Any) -> None:
+def test_attempts_are_counted_over_both(room: Room, spec: Callable[..., TaskSpec]) -> None:
     task = room.running(spec(on_disconnect=DUPLICATE, max_attempts=2))
     room.attach("us")
     room.lose("eu")
@@ -148,7 +150,7 @@ def test_attempts_are_counted_over_both(room: Any, spec: Any) -> None:
     assert room.state(task) is TaskState.UNKNOWN, "it waits for its first run"
 
 
-def test_a_cancel_ends_both_and_waits_for_both(room: Any, pick: Any, doubled: Task) -> None:
+def test_a_cancel_ends_both_and_waits_for_both(room: Room, pick: Any, doubled: Task) -> None:
     room.attach("eu")
     stops = pick.sends(room.cancel(doubled), CancelRun)
     assert {(to, stop.epoch) for to, stop in stops} == {("eu", FIRST.epoch), ("us", SECOND.epoch)}
@@ -159,7 +161,7 @@ def test_a_cancel_ends_both_and_waits_for_both(room: Any, pick: Any, doubled: Ta
 
 
 def test_a_digest_stops_neither_and_finds_what_was_lost_on_the_way(
-    room: Any, pick: Any, doubled: Task
+    room: Room, pick: Any, doubled: Task
 ) -> None:
     effects = room.attach("eu")
     entry = DigestEntry(task=str(doubled.name), token=FIRST, state=RunState.STOPPING, revision=9)
@@ -170,7 +172,7 @@ def test_a_digest_stops_neither_and_finds_what_was_lost_on_the_way(
 
 
 def test_the_checkpoint_of_the_first_run_never_replaces_one_of_the_second(
-    room: Any, doubled: Task
+    room: Room, doubled: Task
 ) -> None:
     room.update(doubled, RunState.RUNNING, "us", token=SECOND, checkpoint=saved(3, SECOND))
     room.attach("eu")
@@ -179,7 +181,9 @@ def test_the_checkpoint_of_the_first_run_never_replaces_one_of_the_second(
 
 
 @pytest.mark.parametrize("is_back", [False, True], ids=["silent", "back"])
-def test_a_node_out_of_touch_is_reason_enough(room: Any, spec: Any, is_back: bool) -> None:
+def test_a_node_unreachable_is_reason_enough(
+    room: Room, spec: Callable[..., TaskSpec], is_back: bool
+) -> None:
     task = room.running(spec(on_disconnect=DUPLICATE))
     room.attach("us")
     room.update(task, RunState.RUNNING, "eu", wait=SILENT)
@@ -189,7 +193,9 @@ def test_a_node_out_of_touch_is_reason_enough(room: Any, spec: Any, is_back: boo
     assert bool(room.place("us")) is not is_back
 
 
-def test_a_gang_that_waits_for_its_nodes_is_not_taken_for_lost(room: Any, spec: Any) -> None:
+def test_a_gang_that_waits_for_its_nodes_is_not_taken_for_lost(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.running(spec(on_disconnect=DUPLICATE))
     room.attach("us")
     waits = Wait(reason=WaitReason.GANG_WAIT, detail="2 nodes are needed at once")
@@ -198,7 +204,9 @@ def test_a_gang_that_waits_for_its_nodes_is_not_taken_for_lost(room: Any, spec: 
     assert not room.place("us")
 
 
-def test_after_a_refusal_another_region_is_sought_for_the_second_run(room: Any, spec: Any) -> None:
+def test_after_a_refusal_another_region_is_sought_for_the_second_run(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.running(spec(on_disconnect=DUPLICATE))
     room.attach("us")
     room.update(task, RunState.RUNNING, "eu", wait=SILENT)
@@ -212,7 +220,9 @@ def test_after_a_refusal_another_region_is_sought_for_the_second_run(room: Any, 
     assert room.place("jp")
 
 
-def test_the_deadline_of_both_runs_takes_no_result_from_the_first(room: Any, spec: Any) -> None:
+def test_the_deadline_of_both_runs_takes_no_result_from_the_first(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     limited = spec(on_disconnect=DUPLICATE)
     limited = changed(limited, tolerance=changed(limited.tolerance, deadline=60_000))
     task = room.running(limited)
@@ -230,7 +240,7 @@ def test_the_deadline_of_both_runs_takes_no_result_from_the_first(room: Any, spe
 
 
 def test_a_second_run_at_a_silent_region_is_doubted_when_the_first_is_lost(
-    room: Any, doubled: Task
+    room: Room, doubled: Task
 ) -> None:
     room.lose("us")
     room.wait(SUSPECTED_S)
@@ -240,7 +250,9 @@ def test_a_second_run_at_a_silent_region_is_doubted_when_the_first_is_lost(
     assert (room.state(doubled), room.task(doubled).region) == (TaskState.UNKNOWN, "us")
 
 
-def test_the_second_run_gets_what_the_first_leaves_of_the_budget(room: Any, spec: Any) -> None:
+def test_the_second_run_gets_what_the_first_leaves_of_the_budget(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     """An hour costs 1 EUR anywhere: 2 EUR an hour pay for two runs, 1.5 EUR for one."""
     room.core.router.prices = Prices(common=PRICES)
     bounds = {"enough": Money("EUR", 2), "short": Money("EUR", 1, 500_000_000)}
@@ -259,7 +271,7 @@ def test_the_second_run_gets_what_the_first_leaves_of_the_budget(room: Any, spec
     }
 
 
-def test_it_goes_on_after_a_restart(room: Any, doubled: Task) -> None:
+def test_it_goes_on_after_a_restart(room: Room, doubled: Task) -> None:
     room.restart()
     room.attach("eu")
     room.end(doubled, region="eu", token=FIRST)
@@ -267,7 +279,7 @@ def test_it_goes_on_after_a_restart(room: Any, doubled: Task) -> None:
     assert runs_of(room, doubled)["us"] == ("ENDED", "SUPERSEDED")
 
 
-def test_people_are_told_what_happens_next(room: Any, silent: Task) -> None:
+def test_people_are_told_what_happens_next(room: Room, silent: Task) -> None:
     seeking = wait_of(room.core, room.task(silent), room.clock.now())
     assert seeking is not None
     assert "a second run starts elsewhere" in seeking.next
@@ -278,7 +290,9 @@ def test_people_are_told_what_happens_next(room: Any, silent: Task) -> None:
     assert "runs 1 at eu and 2 at us may both live" in both.detail
 
 
-def test_three_silent_regions_of_five_start_no_second_runs(room: Any, spec: Any) -> None:
+def test_three_silent_regions_of_five_start_no_second_runs(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.running(spec(on_disconnect=DUPLICATE))
     for region in ("us", "jp", "au", "br"):
         room.attach(region)

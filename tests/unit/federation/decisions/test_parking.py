@@ -1,5 +1,6 @@
 """Tasks that are not tried again by themselves, and what a person does about them."""
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -9,16 +10,18 @@ from federation.domain.recovery.retries import RetryTask
 from intertie.drive.effects import Fail, Reply, Reserve
 from intertie.errors import Reason
 from intertie.model.failure import Failure
+from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.task import Task
+from tests.support.federation import Room
 
 FAILED, IO = Outcome.FAILED, FailureClass.IO
 
 
-def _retry(room: Any, task: Task, **changes: Any) -> Any:
+def _retry(room: Room, task: Task, **changes: Any) -> Any:
     return room.give(
         RetryTask(
-            ticket=99,
+            correlation_id=99,
             id=task.id,
             project=task.project,
             reason="repaired",
@@ -30,10 +33,10 @@ def _retry(room: Any, task: Task, **changes: Any) -> Any:
     )
 
 
-def _fence(room: Any, task: Task) -> Any:
+def _fence(room: Room, task: Task) -> Any:
     return room.give(
         FenceRun(
-            ticket=98,
+            correlation_id=98,
             id=task.id,
             project=task.project,
             reason="the hall burned down",
@@ -44,34 +47,36 @@ def _fence(room: Any, task: Task) -> Any:
     )
 
 
-def _fails(room: Any, task: Task, node: str, signature: str = "IO exit 1 aa") -> None:
+def _fails(room: Room, task: Task, node: str, signature: str = "IO exit 1 aa") -> None:
     failure = Failure(node=node, outcome=FAILED, failure_class=IO, signature=signature)
     room.update(task, RunState.RUNNING, node=node)
     room.end(task, FAILED, IO, node=node, failures=(failure,), message="the disk went away")
 
 
-def _parked(room: Any, spec: Any) -> Task:
+def _held(room: Room, spec: Callable[..., TaskSpec]) -> Task:
     task = room.running(spec(max_attempts=1))
     _fails(room, task, "n1")
     return room.task(task)  # type: ignore[no-any-return]  # a task
 
 
-def test_used_up_attempts_park_a_task_with_an_explanation(room: Any, spec: Any) -> None:
-    task = _parked(room, spec)
-    assert task.state is TaskState.PARKED
-    assert task.parked is not None
-    assert task.parked.reason == "its only attempt is used up"
-    assert "resources.disk" in task.parked.remedy
-    (failure,) = task.parked.failures
+def test_used_up_attempts_park_a_task_with_an_explanation(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
+    task = _held(room, spec)
+    assert task.state is TaskState.HELD
+    assert task.held is not None
+    assert task.held.reason == "its only attempt is used up"
+    assert "resources.disk" in task.held.remedy
+    (failure,) = task.held.failures
     assert (failure.region, failure.node, failure.run) == ("eu", "n1", 1)
     assert failure.signature == "IO exit 1 aa"
     assert "eu/n1" in task.message
-    assert room.events(task)[-1].after is TaskState.PARKED
+    assert room.events(task)[-1].after is TaskState.HELD
     room.check()
 
 
 def test_one_signature_on_disjoint_nodes_parks_before_the_attempts_are_used_up(
-    room: Any, spec: Any
+    room: Room, spec: Callable[..., TaskSpec]
 ) -> None:
     task = room.running(spec(max_attempts=9))
     _fails(room, task, "n1")
@@ -79,12 +84,14 @@ def test_one_signature_on_disjoint_nodes_parks_before_the_attempts_are_used_up(
     room.place_again()
     _fails(room, task, "n2")
     after = room.task(task)
-    assert after.state is TaskState.PARKED
-    assert "it is the task" in after.parked.reason
-    assert "eu/n1, eu/n2" in after.parked.reason
+    assert after.state is TaskState.HELD
+    assert "it is the task" in after.held.reason
+    assert "eu/n1, eu/n2" in after.held.reason
 
 
-def test_one_signature_on_one_node_uses_its_attempts(room: Any, spec: Any) -> None:
+def test_one_signature_on_one_node_uses_its_attempts(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.running(spec(max_attempts=3))
     for _ in range(2):
         _fails(room, task, "n1")
@@ -92,28 +99,34 @@ def test_one_signature_on_one_node_uses_its_attempts(room: Any, spec: Any) -> No
         room.place_again()
 
 
-def test_an_older_region_that_names_no_failures_is_still_explained(room: Any, spec: Any) -> None:
+def test_an_older_region_that_names_no_failures_is_still_explained(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.running(spec(max_attempts=1))
     room.end(task, FAILED, IO, node="n7", message="gone")
-    (failure,) = room.task(task).parked.failures
+    (failure,) = room.task(task).held.failures
     assert (failure.node, failure.failure_class, failure.signature) == ("n7", IO, "")
 
 
-def test_a_parked_task_stays_parked_over_time_and_restarts(room: Any, spec: Any) -> None:
-    task = _parked(room, spec)
+def test_a_held_task_stays_held_over_time_and_restarts(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
+    task = _held(room, spec)
     room.restart()
     room.attach()
     room.wait(86_400)
-    assert room.state(task) is TaskState.PARKED
+    assert room.state(task) is TaskState.HELD
     assert not room.place()
     room.check()
 
 
-def test_a_retry_gives_a_parked_task_all_its_attempts_again(room: Any, spec: Any) -> None:
-    task = _parked(room, spec)
+def test_a_retry_gives_a_held_task_all_its_attempts_again(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
+    task = _held(room, spec)
     effects = _retry(room, task)
     after = room.task(task)
-    assert (after.state, after.attempts, after.parked, after.message) == (
+    assert (after.state, after.attempts, after.held, after.message) == (
         TaskState.PENDING,
         0,
         None,
@@ -127,7 +140,9 @@ def test_a_retry_gives_a_parked_task_all_its_attempts_again(room: Any, spec: Any
     assert room.task(task).epoch.n == 2
 
 
-def test_after_a_retry_earlier_failures_blame_nobody(room: Any, spec: Any) -> None:
+def test_after_a_retry_earlier_failures_blame_nobody(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.running(spec(max_attempts=3))
     _fails(room, task, "n1")
     room.place_again()
@@ -139,7 +154,7 @@ def test_after_a_retry_earlier_failures_blame_nobody(room: Any, spec: Any) -> No
     assert room.state(task) is TaskState.PENDING
 
 
-def test_a_retry_forgets_no_exclusion(room: Any, spec: Any) -> None:
+def test_a_retry_forgets_no_exclusion(room: Room, spec: Callable[..., TaskSpec]) -> None:
     task = room.running(spec(max_attempts=1))
     room.end(task, FAILED, FailureClass.HARDWARE, node="n1", excluded=("n1",))
     _retry(room, task)
@@ -147,7 +162,7 @@ def test_a_retry_forgets_no_exclusion(room: Any, spec: Any) -> None:
     assert run.excluded == ("n1",), "the next assignment names it (I10)"
 
 
-def test_a_retry_of_a_task_that_waits_lifts_its_exclusions(room: Any, pick: Any) -> None:
+def test_a_retry_of_a_task_that_waits_lifts_its_exclusions(room: Room, pick: Any) -> None:
     task = room.running()
     room.end(task, Outcome.REJECTED, excluded=("n1",))
     assert room.task(task).excluded == ("eu",)
@@ -156,26 +171,30 @@ def test_a_retry_of_a_task_that_waits_lifts_its_exclusions(room: Any, pick: Any)
 
 
 @pytest.mark.parametrize("how", ["waits", "runs"])
-def test_what_is_not_parked_is_not_retried(room: Any, pick: Any, how: str) -> None:
+def test_what_is_not_held_is_not_retried(room: Room, pick: Any, how: str) -> None:
     task = room.submit() if how == "waits" else room.running()
     assert pick.one(_retry(room, task), Fail).error.reason is Reason.WRONG_STATE
 
 
-def test_a_retry_of_what_changed_meanwhile_is_refused(room: Any, spec: Any, pick: Any) -> None:
-    task = _parked(room, spec)
+def test_a_retry_of_what_changed_meanwhile_is_refused(
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
+) -> None:
+    task = _held(room, spec)
     refused = pick.one(_retry(room, task, etag="1"), Fail).error
     assert refused.reason is Reason.ETAG_MISMATCH
-    assert room.state(task) is TaskState.PARKED
+    assert room.state(task) is TaskState.HELD
 
 
-def test_a_parked_task_is_cancelled_at_once(room: Any, spec: Any) -> None:
-    task = _parked(room, spec)
+def test_a_held_task_is_cancelled_at_once(room: Room, spec: Callable[..., TaskSpec]) -> None:
+    task = _held(room, spec)
     room.cancel(task)
     assert room.state(task) is TaskState.CANCELLED
     room.check()
 
 
-def test_a_fenced_run_is_lost_and_its_task_placed_anew(room: Any, spec: Any, pick: Any) -> None:
+def test_a_fenced_run_is_lost_and_its_task_placed_anew(
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
+) -> None:
     task = room.running(spec(on_disconnect=OnDisconnect.STAY))
     room.attach("us")
     room.lose("eu")
@@ -194,7 +213,7 @@ def test_a_fenced_run_is_lost_and_its_task_placed_anew(room: Any, spec: Any, pic
     assert after.runs[0].attestation == word, "kept with the run"
 
 
-def test_a_cancelled_task_of_a_lost_region_ends_by_a_fence(room: Any) -> None:
+def test_a_cancelled_task_of_a_lost_region_ends_by_a_fence(room: Room) -> None:
     task = room.running()
     room.lose("eu")
     room.wait(10)
@@ -205,7 +224,7 @@ def test_a_cancelled_task_of_a_lost_region_ends_by_a_fence(room: Any) -> None:
 
 @pytest.mark.parametrize("silent_s", [None, 1])
 def test_a_fence_is_refused_while_the_run_may_live(
-    room: Any, pick: Any, silent_s: float | None
+    room: Room, pick: Any, silent_s: float | None
 ) -> None:
     task = room.running()
     if silent_s is not None:
@@ -216,5 +235,5 @@ def test_a_fence_is_refused_while_the_run_may_live(
     assert room.state(task) is TaskState.RUNNING
 
 
-def test_a_task_that_holds_no_run_has_none_to_fence(room: Any, pick: Any) -> None:
+def test_a_task_that_holds_no_run_has_none_to_fence(room: Room, pick: Any) -> None:
     assert pick.one(_fence(room, room.submit()), Fail).error.reason is Reason.WRONG_STATE

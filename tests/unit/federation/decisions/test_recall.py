@@ -26,13 +26,14 @@ from intertie.model.spec import RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, Outcome, RegionState, RunState, TaskState
 from intertie.model.token import Token
 from intertie.values import changed
+from tests.support.federation import Room
 
 
 def _spec(**tolerance: Any) -> TaskSpec:
     return TaskSpec(run=RunSpec(command=("true",)), tolerance=Tolerance(**tolerance))
 
 
-def _restore(room: Any, copy: dict[Any, Any]) -> None:
+def _restore(room: Room, copy: dict[Any, Any]) -> None:
     began = next_generation(None, room.clock.now().utc_ms, "olga", "disk died")
     room.rows = {**copy, (GENERATION, ONLY): began}
     room.features = (RESTORES,)
@@ -48,7 +49,7 @@ def _run(sent: SendAssignment, outcome: Outcome | None = None, **more: Any) -> R
     return RecalledRun(update=update, grant=sent.grant)
 
 
-def _assigned_since(room: Any, spec: TaskSpec | None = None) -> SendAssignment:
+def _assigned_since(room: Room, spec: TaskSpec | None = None) -> SendAssignment:
     """A task waits in the copy, and went to `eu` afterwards; `us` has told that it has nothing."""
     room.hello("us")
     room.attach()
@@ -72,7 +73,7 @@ def _assigned_since(room: Any, spec: TaskSpec | None = None) -> SendAssignment:
     ],
 )
 def test_a_task_that_waits_in_the_copy_becomes_what_its_region_tells(
-    room: Any, pick: Any, outcome: Outcome | None, state: TaskState
+    room: Room, pick: Any, outcome: Outcome | None, state: TaskState
 ) -> None:
     sent = _assigned_since(room)
     run = _run(sent, outcome, cause="submitter")
@@ -86,7 +87,7 @@ def test_a_task_that_waits_in_the_copy_becomes_what_its_region_tells(
 
 @pytest.mark.parametrize("is_removed", [False, True])
 def test_a_task_of_the_copy_waits_until_each_region_has_told_or_is_gone(
-    room: Any, is_removed: bool
+    room: Room, is_removed: bool
 ) -> None:
     task = _assigned_since(room).task
     room.restart()
@@ -104,7 +105,7 @@ def test_a_task_of_the_copy_waits_until_each_region_has_told_or_is_gone(
     assert [str(sent.task.epoch) for sent in room.place("us")] == ["2-1"]
 
 
-def test_a_task_that_may_move_waits_as_long_as_a_lease_of_a_planned_stop(room: Any) -> None:
+def test_a_task_that_may_move_waits_as_long_as_a_lease_of_a_planned_stop(room: Room) -> None:
     _assigned_since(room, _spec(on_disconnect=OnDisconnect.MOVE))
     room.wait(2 * room.timing.lease_ms / 1000 - 1)
     room.summarise("us")
@@ -114,7 +115,7 @@ def test_a_task_that_may_move_waits_as_long_as_a_lease_of_a_planned_stop(room: A
 
 
 def test_a_task_of_the_copy_waits_though_the_clock_was_set_back_before_the_restore(
-    room: Any,
+    room: Room,
 ) -> None:
     _assigned_since(room)
     room.rows[GENERATION, ONLY] = next_generation(None, 1, "olga", "disk died")
@@ -123,7 +124,7 @@ def test_a_task_of_the_copy_waits_though_the_clock_was_set_back_before_the_resto
     assert not room.place_again("us")
 
 
-def test_a_deadline_does_not_fail_a_task_that_has_ended_in_time(room: Any) -> None:
+def test_a_deadline_does_not_fail_a_task_that_has_ended_in_time(room: Room) -> None:
     sent = _assigned_since(room, _spec(deadline=7_200_000))
     room.wait(7_300)
     room.attach()
@@ -132,7 +133,7 @@ def test_a_deadline_does_not_fail_a_task_that_has_ended_in_time(room: Any) -> No
 
 
 def test_an_assignment_that_was_refused_since_is_not_repeated_beside_the_next(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     room.hello("us")
     room.attach()
@@ -150,7 +151,9 @@ def test_an_assignment_that_was_refused_since_is_not_repeated_beside_the_next(
     assert (room.state(task), room.task(task).regions) == (TaskState.RUNNING, ("us",))
 
 
-def test_pages_are_asked_for_until_they_come_and_once_in_a_generation(room: Any, pick: Any) -> None:
+def test_pages_are_asked_for_until_they_come_and_once_in_a_generation(
+    room: Room, pick: Any
+) -> None:
     _assigned_since(room)
     assert not pick.sends(room.attach(), DigestRequest)
     room.hear(Recalled(next="2"))
@@ -161,7 +164,7 @@ def test_pages_are_asked_for_until_they_come_and_once_in_a_generation(room: Any,
     assert not pick.sends(room.attach(), Recall)
 
 
-def test_only_our_own_grant_for_this_run_at_this_region_is_believed(room: Any) -> None:
+def test_only_our_own_grant_for_this_run_at_this_region_is_believed(room: Room) -> None:
     sent = _assigned_since(room)
     ours, other = (StatementSigner.from_seed(bytes([n]) * 32) for n in (1, 2))
     (signed,) = sign_grants([sent.grant], ours)
@@ -177,7 +180,7 @@ def test_only_our_own_grant_for_this_run_at_this_region_is_believed(room: Any) -
 
 
 def test_a_run_that_a_restored_region_never_takes_back_can_be_vouched_for(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     task = room.running()
     for _ in range(ROUNDS + 1):
@@ -188,13 +191,13 @@ def test_a_run_that_a_restored_region_never_takes_back_can_be_vouched_for(
     assert pick.sends(room.said, Reminded)
     room.digest(room.wait(61))
     words = {"reason": "off", "actor": "olga", "request_id": "f", "request_digest": "d"}
-    room.give(FenceRun(ticket=1, id=task.id, project=task.project, **words))
+    room.give(FenceRun(correlation_id=1, id=task.id, project=task.project, **words))
     assert room.state(task) is TaskState.PENDING
 
 
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_region_that_the_copy_does_not_know_is_waited_for_once_it_has_attached(
-    room: Any, restarts: bool
+    room: Room, restarts: bool
 ) -> None:
     room.hello("us")
     task = room.submit()
@@ -216,14 +219,14 @@ def test_a_region_that_the_copy_does_not_know_is_waited_for_once_it_has_attached
     room.check()
 
 
-def test_a_region_that_comes_and_goes_leaves_no_timers_behind(room: Any) -> None:
+def test_a_region_that_comes_and_goes_leaves_no_timers_behind(room: Room) -> None:
     _assigned_since(room)
     room.hello("eu")
     room.lose()
     assert room.core.queue.deadline is None
 
 
-def test_a_generation_that_is_begun_a_second_time_only_reads(room: Any) -> None:
+def test_a_generation_that_is_begun_a_second_time_only_reads(room: Room) -> None:
     """One copy is restored twice, and no etcd tells of the first time."""
     _restore(room, {})
     mark = room.core.recovery.generations.mark()

@@ -11,21 +11,22 @@ from intertie.drive.effects import Fail, Reply
 from intertie.errors import Reason
 from intertie.model.link import OfferRequest
 from intertie.model.states import RegionState, RunState, TaskState
+from tests.support.federation import Room
 
 
-def admit(room: Any, region: str = "eu", jurisdiction: str = "DE/DE-HE/fra1") -> list[object]:
-    event = AdmitRegion(ticket=1, region=region, jurisdiction=jurisdiction, actor="root")
+def admit(room: Room, region: str = "eu", jurisdiction: str = "DE/DE-HE/fra1") -> list[object]:
+    event = AdmitRegion(correlation_id=1, region=region, jurisdiction=jurisdiction, actor="root")
     effects: list[object] = room.give(event)
     return effects
 
 
-def change(room: Any, to: RegionState, region: str = "eu") -> list[object]:
-    event = ChangeRegion(ticket=1, region=region, to=to, reason="maintenance", actor="root")
+def change(room: Room, to: RegionState, region: str = "eu") -> list[object]:
+    event = ChangeRegion(correlation_id=1, region=region, to=to, reason="maintenance", actor="root")
     effects: list[object] = room.give(event)
     return effects
 
 
-def test_a_region_that_was_admitted_attaches_where_it_was_admitted(room: Any, pick: Any) -> None:
+def test_a_region_that_was_admitted_attaches_where_it_was_admitted(room: Room, pick: Any) -> None:
     record = pick.one(admit(room), Reply).value
     assert (record.state, record.jurisdiction) == (RegionState.ACTIVE, "DE/DE-HE/fra1")
     assert pick.one(room.hello("eu", "FR/FR-IDF/par1"), Fail).error.reason is (
@@ -34,7 +35,7 @@ def test_a_region_that_was_admitted_attaches_where_it_was_admitted(room: Any, pi
     assert pick.some(room.hello("eu"), Reply)
 
 
-def test_a_cordoned_region_keeps_its_runs_and_gets_no_new_ones(room: Any, pick: Any) -> None:
+def test_a_cordoned_region_keeps_its_runs_and_gets_no_new_ones(room: Room, pick: Any) -> None:
     task = room.running()
     record = pick.one(change(room, RegionState.CORDONED), Reply).value
     assert (record.state_reason, record.state_actor) == ("maintenance", "root")
@@ -49,10 +50,10 @@ def test_a_cordoned_region_keeps_its_runs_and_gets_no_new_ones(room: Any, pick: 
     assert room.place_again()
 
 
-def cordon_for(room: Any, for_ms: int) -> None:
+def cordon_for(room: Room, for_ms: int) -> None:
     room.give(
         ChangeRegion(
-            ticket=1,
+            correlation_id=1,
             region="eu",
             to=RegionState.CORDONED,
             reason="upgrade",
@@ -62,7 +63,7 @@ def cordon_for(room: Any, for_ms: int) -> None:
     )
 
 
-def test_a_cordon_for_a_time_ends_by_itself_also_over_a_restart(room: Any) -> None:
+def test_a_cordon_for_a_time_ends_by_itself_also_over_a_restart(room: Room) -> None:
     room.attach()
     cordon_for(room, 60_000)
     room.wait(40)
@@ -78,7 +79,7 @@ def test_a_cordon_for_a_time_ends_by_itself_also_over_a_restart(room: Any) -> No
     assert room.core.deadline is None or room.core.states.deadline is None
 
 
-def test_a_cordon_without_an_end_overrules_one_with(room: Any) -> None:
+def test_a_cordon_without_an_end_overrules_one_with(room: Room) -> None:
     room.attach()
     cordon_for(room, 60_000)
     change(room, RegionState.CORDONED)
@@ -87,11 +88,17 @@ def test_a_cordon_without_an_end_overrules_one_with(room: Any) -> None:
 
 
 def test_a_region_that_there_is_not_is_not_found_and_the_nearest_is_named(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     room.attach("suzhou-edge")
     drain = CreateDrain(
-        ticket=1, region="suzhou-egde", id="d", reason="x", actor="root", wait_ms=0, leave=False
+        correlation_id=1,
+        region="suzhou-egde",
+        id="d",
+        reason="x",
+        actor="root",
+        wait_ms=0,
+        leave=False,
     )
     for effects in (change(room, RegionState.CORDONED, "suzhou-egde"), room.give(drain)):
         error = pick.one(effects, Fail).error
@@ -101,7 +108,7 @@ def test_a_region_that_there_is_not_is_not_found_and_the_nearest_is_named(
 
 @pytest.mark.parametrize("to", [RegionState.CORDONED, RegionState.REMOVED])
 def test_an_offer_that_comes_after_the_decision_is_not_taken(
-    room: Any, pick: Any, to: RegionState
+    room: Room, pick: Any, to: RegionState
 ) -> None:
     room.attach()
     task = room.submit()
@@ -113,7 +120,7 @@ def test_an_offer_that_comes_after_the_decision_is_not_taken(
     assert room.state(task) is TaskState.PENDING
 
 
-def test_a_cordon_outlives_the_process_and_a_new_link(room: Any) -> None:
+def test_a_cordon_outlives_the_process_and_a_new_link(room: Room) -> None:
     room.attach()
     change(room, RegionState.CORDONED)
     room.restart()
@@ -122,7 +129,7 @@ def test_a_cordon_outlives_the_process_and_a_new_link(room: Any) -> None:
     assert not room.place()
 
 
-def test_a_removed_region_loses_its_link_and_stays_removed(room: Any, pick: Any) -> None:
+def test_a_removed_region_loses_its_link_and_stays_removed(room: Room, pick: Any) -> None:
     room.attach()
     effects = change(room, RegionState.REMOVED)
     assert pick.one(effects, HangUp).region == "eu"
@@ -132,7 +139,7 @@ def test_a_removed_region_loses_its_link_and_stays_removed(room: Any, pick: Any)
     assert pick.one(room.hello("eu"), Fail).error.reason is Reason.PERMISSION_DENIED
 
 
-def test_a_heartbeat_in_flight_does_not_revive_a_removed_region(room: Any, pick: Any) -> None:
+def test_a_heartbeat_in_flight_does_not_revive_a_removed_region(room: Room, pick: Any) -> None:
     room.attach()
     change(room, RegionState.REMOVED)
     room.submit()
@@ -144,7 +151,7 @@ def test_a_heartbeat_in_flight_does_not_revive_a_removed_region(room: Any, pick:
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_a_run_that_a_removed_region_left_behind_waits_for_somebody_who_vouches(
-    room: Any, is_cancelled: bool
+    room: Room, is_cancelled: bool
 ) -> None:
     task = room.running()
     change(room, RegionState.REMOVED)
@@ -157,7 +164,7 @@ def test_a_run_that_a_removed_region_left_behind_waits_for_somebody_who_vouches(
     assert "task fence" in wait.next
 
 
-def test_what_cannot_follow_is_refused_and_says_what_can(room: Any, pick: Any) -> None:
+def test_what_cannot_follow_is_refused_and_says_what_can(room: Room, pick: Any) -> None:
     assert pick.one(change(room, RegionState.CORDONED), Fail).error.reason is Reason.NOT_FOUND
     admit(room)
     problem = pick.one(change(room, RegionState.LEFT), Fail).error
@@ -166,7 +173,7 @@ def test_what_cannot_follow_is_refused_and_says_what_can(room: Any, pick: Any) -
 
 
 @pytest.mark.parametrize("to", [RegionState.CORDONED, RegionState.ACTIVE])
-def test_the_same_decision_twice_is_no_harm(room: Any, pick: Any, to: RegionState) -> None:
+def test_the_same_decision_twice_is_no_harm(room: Room, pick: Any, to: RegionState) -> None:
     admit(room)
     change(room, to)
     assert pick.one(change(room, to), Reply).value.state is to

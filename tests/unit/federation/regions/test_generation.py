@@ -19,16 +19,17 @@ from intertie.errors import Reason
 from intertie.model.link import FederationHello, HighWater, LeaseGrant, RegionHello
 from intertie.model.states import Outcome, TaskState
 from intertie.values import changed
+from tests.support.federation import Room
 
 
-def _mark(room: Any, pick: Any, region: str = "eu") -> HighWater:
+def _mark(room: Room, pick: Any, region: str = "eu") -> HighWater:
     """What a region is told with its next lease."""
     ((_, grant),) = pick.sends(room.renew(region), LeaseGrant)
     assert grant.high_water is not None
     return grant.high_water  # type: ignore[no-any-return]  # of a message
 
 
-def _attach(room: Any, mark: HighWater | None, region: str = "eu") -> list[object]:
+def _attach(room: Room, mark: HighWater | None, region: str = "eu") -> list[object]:
     """A region attaches and shows a mark."""
     room.hello(region)  # numbers the link
     link = room._links[region] = room._links[region] + 100
@@ -42,11 +43,11 @@ def _attach(room: Any, mark: HighWater | None, region: str = "eu") -> list[objec
         high_water=mark,
     )
     welcome = FederationHello(replica="r1", software="0.1.0", protocol=1, generation=1)
-    return list(room.give(LinkUp(ticket=link, link=link, hello=hello, welcome=welcome)))
+    return list(room.give(LinkUp(correlation_id=link, link=link, hello=hello, welcome=welcome)))
 
 
 @pytest.fixture
-def restored(room: Any, pick: Any) -> tuple[Any, HighWater]:
+def restored(room: Room, pick: Any) -> tuple[Any, HighWater]:
     """A federation whose store was set back to before a mark that a region was given."""
     room.running()
     old = dict(room.rows)
@@ -57,7 +58,7 @@ def restored(room: Any, pick: Any) -> tuple[Any, HighWater]:
     return room, mark
 
 
-def test_a_mark_is_durable_in_the_commit_of_the_lease_that_tells_it(room: Any, pick: Any) -> None:
+def test_a_mark_is_durable_in_the_commit_of_the_lease_that_tells_it(room: Room, pick: Any) -> None:
     room.attach()
     effects = room.renew()
     kinds = [e.kind for e in pick.some(effects, Write)]
@@ -67,7 +68,7 @@ def test_a_mark_is_durable_in_the_commit_of_the_lease_that_tells_it(room: Any, p
     assert GENERATION not in [e.kind for e in pick.some(room.renew(), Write)], "not each time"
 
 
-def test_a_store_that_is_what_it_was_takes_its_regions_back(room: Any, pick: Any) -> None:
+def test_a_store_that_is_what_it_was_takes_its_regions_back(room: Room, pick: Any) -> None:
     room.attach()
     mark = _mark(room, pick)
     room.restart()
@@ -117,7 +118,7 @@ def test_the_next_generation_takes_regions_back_and_gives_epochs_beyond_all_befo
     assert str(after.epoch) == "2-2"
 
 
-def test_a_mark_that_was_never_given_halts_nothing(room: Any, pick: Any) -> None:
+def test_a_mark_that_was_never_given_halts_nothing(room: Room, pick: Any) -> None:
     room.attach()
     mark = _mark(room, pick)
     effects = _attach(room, changed(mark, mark_ms=mark.mark_ms + 10**9))
@@ -135,7 +136,7 @@ def test_a_mark_that_etcd_kept_is_as_good_as_that_of_a_region(
 
 
 def test_what_a_client_asks_for_makes_a_mark_though_no_region_is_attached(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     kept = pick.one(room.create(), KeepMark).mark
     assert room.rows[GENERATION, ONLY].mark_ms == kept.mark_ms
@@ -143,7 +144,7 @@ def test_what_a_client_asks_for_makes_a_mark_though_no_region_is_attached(
     assert not room.give(EtcdSeen(mark=kept)), "it is our own"
 
 
-def test_a_forged_mark_in_etcd_halts_nothing(room: Any, pick: Any) -> None:
+def test_a_forged_mark_in_etcd_halts_nothing(room: Room, pick: Any) -> None:
     forged = HighWater(generation=9, mark_ms=0, proof="x")
     assert pick.one(room.give(EtcdSeen(mark=forged)), FederationAlarm).kind == "mark_forged"
     assert pick.some(room.create(), Reply)
@@ -161,7 +162,9 @@ def test_a_new_generation_is_beyond_one_that_the_copy_never_knew() -> None:
     assert next_generation(None, 9, "olga", "an old copy again", kept).number == 5
 
 
-def test_only_the_owner_of_a_shared_store_says_that_it_is_behind(restored: Any, pick: Any) -> None:
+def test_only_the_owner_of_a_shared_store_says_that_it_is_behind(
+    restored: tuple[Any, HighWater], pick: Any
+) -> None:
     room, mark = restored
     room.core.is_shared = True
     assert pick.some(_attach(room, mark), Hold), "who was followed is fenced before its alarm"

@@ -1,5 +1,6 @@
 """Many regions that fall silent at once move nothing: the fault may be ours."""
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -9,28 +10,29 @@ from federation.domain.recovery.guard import AcknowledgeGuard
 from intertie.drive.effects import Fail, Reply
 from intertie.errors import Reason
 from intertie.model.guard import GuardChanged, GuardStatus
-from intertie.model.spec import Placement
+from intertie.model.spec import Placement, TaskSpec
 from intertie.model.states import OnDisconnect, TaskState
 from intertie.model.task import Task
+from tests.support.federation import Room
 
 REGIONS = ("r1", "r2", "r3", "r4", "r5")
 LEASE_OVER_S = 21.1
 
 
-def _acknowledge(room: Any) -> Any:
-    return room.give(AcknowledgeGuard(ticket=7, reason="all burnt down", actor="olga"))
+def _acknowledge(room: Room) -> Any:
+    return room.give(AcknowledgeGuard(correlation_id=7, reason="all burnt down", actor="olga"))
 
 
 def _changes(effects: list[object]) -> list[bool]:
     return [effect.frozen for effect in effects if isinstance(effect, GuardChanged)]
 
 
-def _status(room: Any) -> GuardStatus:
+def _status(room: Room) -> GuardStatus:
     return room.core.recovery.guard.status()  # type: ignore[no-any-return]  # of the core
 
 
 @pytest.fixture
-def only(spec: Any) -> Any:
+def only(spec: Callable[..., TaskSpec]) -> Any:
     """A `move` task that runs at one region."""
 
     def make(region: str) -> Any:
@@ -40,29 +42,29 @@ def only(spec: Any) -> Any:
 
 
 @pytest.fixture
-def placed(room: Any, only: Any) -> list[Task]:
+def placed(room: Room, only: Any) -> list[Task]:
     """A `move` task at each of five regions."""
     return [room.running(only(region), region) for region in REGIONS]
 
 
-def _states(room: Any, tasks: list[Task]) -> list[TaskState]:
+def _states(room: Room, tasks: list[Task]) -> list[TaskState]:
     return [room.state(task) for task in tasks]
 
 
-def _lose(room: Any, count: int) -> None:
+def _lose(room: Room, count: int) -> None:
     for region in REGIONS:
         room.renew(region)
     for region in REGIONS[:count]:
         room.lose(region)
 
 
-def test_two_of_five_silent_regions_move_after_their_lease(room: Any, placed: list[Task]) -> None:
+def test_two_of_five_silent_regions_move_after_their_lease(room: Room, placed: list[Task]) -> None:
     _lose(room, 2)
     assert not _changes(room.wait(LEASE_OVER_S))
     assert _states(room, placed[:2]) == [TaskState.PENDING] * 2
 
 
-def test_three_of_five_silent_regions_move_nothing(room: Any, placed: list[Task]) -> None:
+def test_three_of_five_silent_regions_move_nothing(room: Room, placed: list[Task]) -> None:
     _lose(room, 3)
     assert _changes(room.wait(LEASE_OVER_S)) == [True]
     room.wait(15)
@@ -73,7 +75,7 @@ def test_three_of_five_silent_regions_move_nothing(room: Any, placed: list[Task]
     room.check()
 
 
-def test_half_back_lets_the_rest_move(room: Any, placed: list[Task]) -> None:
+def test_half_back_lets_the_rest_move(room: Room, placed: list[Task]) -> None:
     _lose(room, 4)
     room.wait(LEASE_OVER_S + 5)
     for region in REGIONS[:2]:
@@ -83,7 +85,7 @@ def test_half_back_lets_the_rest_move(room: Any, placed: list[Task]) -> None:
     assert _states(room, placed[:2]) == [TaskState.UNKNOWN] * 2, "their digests say more"
 
 
-def test_an_administrator_lets_all_move(room: Any, placed: list[Task], pick: Any) -> None:
+def test_an_administrator_lets_all_move(room: Room, placed: list[Task], pick: Any) -> None:
     _lose(room, 5)
     room.wait(LEASE_OVER_S + 5)
     answer = _acknowledge(room)
@@ -93,11 +95,11 @@ def test_an_administrator_lets_all_move(room: Any, placed: list[Task], pick: Any
     assert _states(room, placed) == [TaskState.PENDING] * 5
 
 
-def test_nothing_to_acknowledge_is_said(room: Any, pick: Any) -> None:
+def test_nothing_to_acknowledge_is_said(room: Room, pick: Any) -> None:
     assert pick.one(_acknowledge(room), Fail).error.reason is Reason.WRONG_STATE
 
 
-def test_after_two_leases_they_move_one_hundredth_a_second(room: Any, placed: list[Task]) -> None:
+def test_after_two_leases_they_move_one_hundredth_a_second(room: Room, placed: list[Task]) -> None:
     _lose(room, 5)
     room.wait(4 + 40 + 10)
     assert _states(room, placed).count(TaskState.PENDING) == 0
@@ -109,7 +111,7 @@ def test_after_two_leases_they_move_one_hundredth_a_second(room: Any, placed: li
 
 
 def test_a_pause_of_our_own_moves_nothing_before_what_queued_is_heard(
-    room: Any, placed: list[Task]
+    room: Room, placed: list[Task]
 ) -> None:
     _lose(room, 1)
     room.wait(5)
@@ -131,7 +133,7 @@ def test_a_pause_of_our_own_moves_nothing_before_what_queued_is_heard(
     ids=["no-etcd", "no-session", "one-cut-off", "two-of-five-cut-off"],
 )
 def test_what_etcd_says_of_us_counts_as_a_fault_of_our_own(
-    room: Any, placed: list[Task], seen: EtcdSeen, lost: int, is_frozen: bool
+    room: Room, placed: list[Task], seen: EtcdSeen, lost: int, is_frozen: bool
 ) -> None:
     room.give(seen)
     _lose(room, lost)

@@ -1,5 +1,6 @@
 """The longest lease ever granted is durable: a restart with a shorter one waits for the old one."""
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -8,29 +9,31 @@ from federation.domain.core import REGION
 from federation.domain.events import Send
 from intertie.drive.effects import Hold, Write
 from intertie.model.link import DigestEntry, LeaseGrant
+from intertie.model.spec import TaskSpec
 from intertie.model.states import OnDisconnect, RunState, TaskState
 from intertie.model.token import Token
 from intertie.values import changed
+from tests.support.federation import Room
 
 MOVE = OnDisconnect.MOVE
 LONG_MS, SHORT_MS = 20_000, 6_000
 
 
 @pytest.fixture
-def moving(room: Any, spec: Any) -> Any:
+def moving(room: Room, spec: Callable[..., TaskSpec]) -> Any:
     """A task that moves when its region is silent, under a lease of 20 s."""
     task = room.running(spec(on_disconnect=MOVE, move_after=1_000))
     room.renew()
     return task
 
 
-def restart_with(room: Any, lease_ms: int) -> None:
+def restart_with(room: Room, lease_ms: int) -> None:
     room.lose()
     room.timing = changed(room.timing, lease_ms=lease_ms)
     room.restart()
 
 
-def test_a_longer_lease_is_durable_before_it_is_granted(room: Any) -> None:
+def test_a_longer_lease_is_durable_before_it_is_granted(room: Room) -> None:
     room.attach()
     effects = room.renew()
     writes = [i for i, e in enumerate(effects) if isinstance(e, Write) and e.kind == REGION]
@@ -44,13 +47,13 @@ def test_a_longer_lease_is_durable_before_it_is_granted(room: Any) -> None:
     assert room.rows[REGION, "eu"].lease_ms == LONG_MS
 
 
-def test_a_renewal_by_the_same_lease_writes_nothing(room: Any, pick: Any) -> None:
+def test_a_renewal_by_the_same_lease_writes_nothing(room: Room, pick: Any) -> None:
     room.attach()
     room.renew()
     assert not pick.some(room.renew(seq=2), Write)
 
 
-def test_a_lease_is_granted_only_while_the_shards_are_ours(room: Any) -> None:
+def test_a_lease_is_granted_only_while_the_shards_are_ours(room: Room) -> None:
     room.attach()
     room.core.is_shared = True
     room.renew()
@@ -58,7 +61,7 @@ def test_a_lease_is_granted_only_while_the_shards_are_ours(room: Any) -> None:
     assert kinds.index(Hold) < kinds.index(Send), "it leaves with a commit that a successor fences"
 
 
-def test_a_restart_with_a_shorter_lease_waits_for_the_longer_one(room: Any, moving: Any) -> None:
+def test_a_restart_with_a_shorter_lease_waits_for_the_longer_one(room: Room, moving: Any) -> None:
     restart_with(room, SHORT_MS)
     room.wait(LONG_MS / 1000 + 1)
     assert room.state(moving) is TaskState.UNKNOWN
@@ -67,7 +70,7 @@ def test_a_restart_with_a_shorter_lease_waits_for_the_longer_one(room: Any, movi
 
 
 def test_a_short_renewal_does_not_end_a_longer_lease_of_an_earlier_life(
-    room: Any, moving: Any
+    room: Room, moving: Any
 ) -> None:
     restart_with(room, SHORT_MS)
     room.attach()
@@ -79,7 +82,7 @@ def test_a_short_renewal_does_not_end_a_longer_lease_of_an_earlier_life(
     assert room.state(moving) is TaskState.PENDING
 
 
-def test_a_second_restart_still_waits_for_the_longer_lease(room: Any, moving: Any) -> None:
+def test_a_second_restart_still_waits_for_the_longer_lease(room: Room, moving: Any) -> None:
     restart_with(room, SHORT_MS)
     room.attach()
     room.renew()
@@ -88,7 +91,7 @@ def test_a_second_restart_still_waits_for_the_longer_lease(room: Any, moving: An
     assert room.state(moving) is TaskState.UNKNOWN
 
 
-def test_the_longest_lease_shrinks_when_every_longer_one_is_over(room: Any, moving: Any) -> None:
+def test_the_longest_lease_shrinks_when_every_longer_one_is_over(room: Room, moving: Any) -> None:
     restart_with(room, SHORT_MS)
     room.attach()
     room.wait(LONG_MS / 1000 + 1.1)
@@ -102,7 +105,7 @@ def test_the_longest_lease_shrinks_when_every_longer_one_is_over(room: Any, movi
 
 
 def test_a_run_that_its_region_forgot_is_kept_until_the_longer_lease_is_over(
-    room: Any, moving: Any
+    room: Room, moving: Any
 ) -> None:
     restart_with(room, SHORT_MS)
     room.digest(room.attach())
@@ -116,7 +119,7 @@ def test_a_run_that_its_region_forgot_is_kept_until_the_longer_lease_is_over(
 
 
 def test_a_step_of_the_wall_clock_gives_up_no_run_that_its_region_forgot(
-    room: Any, moving: Any
+    room: Room, moving: Any
 ) -> None:
     room.lose()
     room.digest(room.attach())
@@ -127,7 +130,7 @@ def test_a_step_of_the_wall_clock_gives_up_no_run_that_its_region_forgot(
 
 
 def test_a_run_that_is_known_again_is_waited_for_anew_when_it_is_forgotten_once_more(
-    room: Any, moving: Any
+    room: Room, moving: Any
 ) -> None:
     room.lose()
     room.digest(room.attach())

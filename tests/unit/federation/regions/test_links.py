@@ -9,6 +9,7 @@ from federation.domain.events import Send, SendAssignment
 from federation.server.region.links import Link, Links
 from intertie.errors import IntertieError, Reason
 from intertie.model.link import DigestRequest, FederationHello, LeaseGrant, RegionHello
+from tests.support.federation import Room
 
 WELCOME = FederationHello(replica="r1", software="0.1.0", protocol=1, generation=1)
 GRANT = LeaseGrant(seq=1, lease_ms=1_000)
@@ -76,7 +77,7 @@ def numbers(effects: list[object]) -> Iterator[int]:
     return (e.link for e in effects if isinstance(e, Send | SendAssignment))
 
 
-def test_each_message_names_the_link_that_stood_when_it_was_decided(room: Any, pick: Any) -> None:
+def test_each_message_names_the_link_that_stood_when_it_was_decided(room: Room, pick: Any) -> None:
     first = room.attach()
     old = room._links["eu"]
     assert set(numbers(first)) == {old}
@@ -91,7 +92,7 @@ def test_each_message_names_the_link_that_stood_when_it_was_decided(room: Any, p
     assert isinstance(asked.message, DigestRequest)
 
 
-def test_a_message_to_a_region_that_is_away_names_no_link(room: Any, pick: Any) -> None:
+def test_a_message_to_a_region_that_is_away_names_no_link(room: Room, pick: Any) -> None:
     task = room.running()
     room.lose()
     assert list(numbers(room.cancel(task))) == [0]

@@ -1,19 +1,22 @@
 """Before a planned stop the leases of the regions are made longer, durably."""
 
+from collections.abc import Callable
 from typing import Any
 
 from federation.domain.recovery.stopping import PlannedStop
 from intertie.drive.effects import Reply
 from intertie.model.link import LeaseGrant
+from intertie.model.spec import TaskSpec
 from intertie.model.states import OnDisconnect, TaskState
+from tests.support.federation import Room
 
 
-def _stop(room: Any) -> list[object]:
-    return list(room.give(PlannedStop(ticket=5)))
+def _stop(room: Room) -> list[object]:
+    return list(room.give(PlannedStop(correlation_id=5)))
 
 
 def test_each_attached_region_gets_a_longer_lease_for_its_newest_renewal(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     room.attach("eu")
     room.attach("us")
@@ -31,7 +34,7 @@ def test_each_attached_region_gets_a_longer_lease_for_its_newest_renewal(
     assert kinds.index("Write") < kinds.index("Send"), "durable before it leaves"
 
 
-def test_a_replica_makes_leases_longer_only_while_the_shards_are_its_own(room: Any) -> None:
+def test_a_replica_makes_leases_longer_only_while_the_shards_are_its_own(room: Room) -> None:
     room.attach()
     room.core.is_shared = True
     room.renew()
@@ -41,7 +44,9 @@ def test_a_replica_makes_leases_longer_only_while_the_shards_are_its_own(room: A
     assert kinds.index("Hold") < kinds.index("Send"), "yet it leaves only with a commit"
 
 
-def test_whoever_starts_next_waits_for_the_longer_lease(room: Any, spec: Any) -> None:
+def test_whoever_starts_next_waits_for_the_longer_lease(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.running(spec(on_disconnect=OnDisconnect.MOVE))
     room.renew()
     _stop(room)
@@ -52,7 +57,7 @@ def test_whoever_starts_next_waits_for_the_longer_lease(room: Any, spec: Any) ->
     assert room.state(task) is TaskState.PENDING
 
 
-def test_the_lease_is_as_long_as_ever_once_the_longer_one_is_over(room: Any, pick: Any) -> None:
+def test_the_lease_is_as_long_as_ever_once_the_longer_one_is_over(room: Room, pick: Any) -> None:
     room.attach()
     room.renew()
     _stop(room)

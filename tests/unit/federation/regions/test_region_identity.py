@@ -5,6 +5,7 @@ from typing import Any
 from federation.domain.core import REGION
 from intertie.drive.effects import Fail, Reply, Write
 from intertie.errors import IntertieError, Reason
+from tests.support.federation import Room
 
 
 def refusal_of(effects: list[object], pick: Any) -> IntertieError:
@@ -14,7 +15,7 @@ def refusal_of(effects: list[object], pick: Any) -> IntertieError:
 
 
 def test_a_region_that_says_it_is_elsewhere_is_refused_with_both_places(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     room.attach(jurisdiction="DE/DE-HE/fra1")
     room.lose()
@@ -26,20 +27,20 @@ def test_a_region_that_says_it_is_elsewhere_is_refused_with_both_places(
     assert room.rows[REGION, "eu"].jurisdiction == "DE/DE-HE/fra1"
 
 
-def test_where_a_region_is_outlives_a_restart(room: Any, pick: Any) -> None:
+def test_where_a_region_is_outlives_a_restart(room: Room, pick: Any) -> None:
     room.attach(jurisdiction="DE/DE-HE/fra1")
     room.restart()
     assert refusal_of(room.hello("eu", jurisdiction="DE/DE-HE/fra2"), pick)
     assert pick.some(room.attach(jurisdiction="DE/DE-HE/fra1"), Reply)
 
 
-def test_a_region_that_is_refused_keeps_its_earlier_link(room: Any, pick: Any) -> None:
+def test_a_region_that_is_refused_keeps_its_earlier_link(room: Room, pick: Any) -> None:
     room.attach()
     refusal_of(room.hello("eu", jurisdiction="US"), pick)
     assert room.core.fleet.members["eu"].hello.jurisdiction == "DE/DE-HE/fra1"
 
 
-def test_a_project_with_the_name_of_a_region_may_not_submit(room: Any, pick: Any) -> None:
+def test_a_project_with_the_name_of_a_region_may_not_submit(room: Room, pick: Any) -> None:
     room.attach("eu")
     room.restart()
     refused = refusal_of(room.create(project="eu"), pick)
@@ -48,7 +49,7 @@ def test_a_project_with_the_name_of_a_region_may_not_submit(room: Any, pick: Any
     assert pick.some(room.create(project="demo"), Reply)
 
 
-def test_a_region_with_the_name_of_a_project_may_not_attach(room: Any, pick: Any) -> None:
+def test_a_region_with_the_name_of_a_project_may_not_attach(room: Room, pick: Any) -> None:
     task = room.submit(project="eu")
     room.cancel(task, project="eu")
     room.restart()
@@ -58,7 +59,7 @@ def test_a_region_with_the_name_of_a_project_may_not_attach(room: Any, pick: Any
     assert pick.some(room.attach("us"), Reply)
 
 
-def test_a_project_is_written_down_once(room: Any, pick: Any) -> None:
+def test_a_project_is_written_down_once(room: Room, pick: Any) -> None:
     writes = pick.some(room.create(), Write)
     assert [w.kind for w in writes].count("project") == 1
     room.restart()

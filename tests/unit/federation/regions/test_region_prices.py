@@ -19,7 +19,7 @@ from intertie.store.memory import MemoryStore
 SIGNER = StatementSigner.from_seed(b"\5" * 32)
 
 
-def listed(folder: Path, name: str, version: str, units: int = 1, currency: str = "EUR") -> Path:
+def listed(directory: Path, name: str, version: str, units: int = 1, currency: str = "EUR") -> Path:
     fields: dict[str, Any] = {
         "type": "intertie.prices/v1",
         "version": version,
@@ -29,7 +29,7 @@ def listed(folder: Path, name: str, version: str, units: int = 1, currency: str 
         "units": [units],
         "nanos": [0],
     }
-    path = folder / name
+    path = directory / name
     path.write_text(json.dumps(fields))
     return path
 
@@ -44,9 +44,9 @@ def test_a_region_has_its_own_list_or_that_of_the_federation(tmp_path: Path) -> 
 @pytest.mark.parametrize(
     ("write", "why"),
     [
-        (lambda folder: folder / "none", "No such file"),
-        (lambda folder: listed(folder, "b", "eu-1", currency="CNY"), "is in CNY"),
-        (lambda folder: listed(folder, "b", "eu-1", units=-1), "not a price list"),
+        (lambda directory: directory / "none", "No such file"),
+        (lambda directory: listed(directory, "b", "eu-1", currency="CNY"), "is in CNY"),
+        (lambda directory: listed(directory, "b", "eu-1", units=-1), "not a price list"),
     ],
     ids=["missing", "other currency", "negative"],
 )

@@ -1,26 +1,29 @@
 """What silence means: who is moved, when, and what a restarted grantor must wait for."""
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from intertie.drive.effects import Write
 from intertie.model.link import CancelRun, DigestEntry, LeaseGrant
+from intertie.model.spec import TaskSpec
 from intertie.model.states import OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.token import Token
+from tests.support.federation import Room
 
 LEASE_OVER_S = 21.1
 """20 s, the drift of two clocks, and delta."""
 MOVE = OnDisconnect.MOVE
 
 
-def test_a_renewal_is_answered_with_its_own_number(room: Any, pick: Any) -> None:
+def test_a_renewal_is_answered_with_its_own_number(room: Room, pick: Any) -> None:
     room.attach()
     ((to, grant),) = pick.sends(room.renew(seq=9), LeaseGrant)
     assert (to, grant.seq, grant.lease_ms) == ("eu", 9, 20_000)
 
 
-def test_a_silent_region_is_shown_as_unknown_and_nothing_is_restarted(room: Any) -> None:
+def test_a_silent_region_is_shown_as_unknown_and_nothing_is_restarted(room: Room) -> None:
     task = room.running()
     room.lose()
     room.wait(3.9)
@@ -30,7 +33,9 @@ def test_a_silent_region_is_shown_as_unknown_and_nothing_is_restarted(room: Any)
     assert len(room.task(task).runs) == 1
 
 
-def test_a_task_that_stays_is_never_moved_by_silence(room: Any, spec: Any) -> None:
+def test_a_task_that_stays_is_never_moved_by_silence(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.running(spec(on_disconnect=OnDisconnect.STAY))
     room.attach("us")
     room.lose("eu")
@@ -40,7 +45,7 @@ def test_a_task_that_stays_is_never_moved_by_silence(room: Any, spec: Any) -> No
 
 
 def test_a_task_that_moves_waits_for_the_lease_when_its_window_is_shorter(
-    room: Any, spec: Any
+    room: Room, spec: Callable[..., TaskSpec]
 ) -> None:
     task = room.running(spec(on_disconnect=MOVE, move_after=5_000))
     room.renew()
@@ -53,7 +58,7 @@ def test_a_task_that_moves_waits_for_the_lease_when_its_window_is_shorter(
 
 
 def test_a_task_that_moves_waits_for_its_window_when_the_lease_is_shorter(
-    room: Any, spec: Any
+    room: Room, spec: Callable[..., TaskSpec]
 ) -> None:
     task = room.running(spec(on_disconnect=MOVE, move_after=100_000))
     room.renew()
@@ -64,7 +69,9 @@ def test_a_task_that_moves_waits_for_its_window_when_the_lease_is_shorter(
     assert room.state(task) is TaskState.PENDING
 
 
-def test_the_window_counts_from_when_the_region_was_last_heard(room: Any, spec: Any) -> None:
+def test_the_window_counts_from_when_the_region_was_last_heard(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.running(spec(on_disconnect=MOVE, move_after=25_000))
     room.renew()
     room.wait(3)
@@ -76,7 +83,7 @@ def test_the_window_counts_from_when_the_region_was_last_heard(room: Any, spec: 
 
 
 def test_a_restarted_grantor_waits_the_longest_lease_before_it_moves_anything(
-    room: Any, spec: Any
+    room: Room, spec: Callable[..., TaskSpec]
 ) -> None:
     task = room.running(spec(on_disconnect=MOVE, move_after=5_000))
     room.lose()
@@ -88,7 +95,9 @@ def test_a_restarted_grantor_waits_the_longest_lease_before_it_moves_anything(
     assert room.state(task) is TaskState.PENDING
 
 
-def test_a_region_that_comes_back_in_time_keeps_its_run(room: Any, spec: Any) -> None:
+def test_a_region_that_comes_back_in_time_keeps_its_run(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.running(spec(on_disconnect=MOVE, move_after=5_000))
     room.lose()
     room.wait(10)
@@ -104,7 +113,7 @@ def test_a_region_that_comes_back_in_time_keeps_its_run(room: Any, spec: Any) ->
 
 
 def test_a_run_that_was_replaced_is_superseded_when_its_region_is_back(
-    room: Any, spec: Any, pick: Any
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
 ) -> None:
     task = room.running(spec(on_disconnect=MOVE, move_after=5_000))
     old = Token(task.epoch, 1)
@@ -121,7 +130,9 @@ def test_a_run_that_was_replaced_is_superseded_when_its_region_is_back(
     assert room.task(task).region == "us"
 
 
-def test_a_break_that_heals_before_the_replacement_starts_nothing(room: Any, spec: Any) -> None:
+def test_a_break_that_heals_before_the_replacement_starts_nothing(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.running(spec(on_disconnect=MOVE, move_after=5_000))
     room.lose()
     room.wait(20)
@@ -131,7 +142,9 @@ def test_a_break_that_heals_before_the_replacement_starts_nothing(room: Any, spe
     assert room.task(task).epoch.n == 1
 
 
-def test_a_stream_that_ends_after_its_successor_began_changes_nothing(room: Any, pick: Any) -> None:
+def test_a_stream_that_ends_after_its_successor_began_changes_nothing(
+    room: Room, pick: Any
+) -> None:
     task = room.running()
     old = room._links["eu"]
     room.attach()
@@ -142,7 +155,7 @@ def test_a_stream_that_ends_after_its_successor_began_changes_nothing(room: Any,
     assert room.state(task) is TaskState.RUNNING
 
 
-def test_words_that_come_by_an_earlier_stream_are_not_heard(room: Any, pick: Any) -> None:
+def test_words_that_come_by_an_earlier_stream_are_not_heard(room: Room, pick: Any) -> None:
     task = room.running()
     old = room._links["eu"]
     room.attach()
@@ -152,7 +165,7 @@ def test_words_that_come_by_an_earlier_stream_are_not_heard(room: Any, pick: Any
 
 @pytest.mark.parametrize("state", ["ASSIGNED", "RUNNING", "CANCELLING"])
 def test_each_state_that_holds_a_run_is_given_up_only_after_the_lease(
-    room: Any, spec: Any, state: str
+    room: Room, spec: Callable[..., TaskSpec], state: str
 ) -> None:
     room.attach()
     task = room.submit(spec(on_disconnect=MOVE, move_after=1_000))

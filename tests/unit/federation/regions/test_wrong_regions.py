@@ -1,6 +1,7 @@
 """What a region may not bring about: more than it was asked, or the end of the core."""
 
 import math
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -10,11 +11,12 @@ from federation.server.region.checks import check_message
 from intertie.errors import PeerError
 from intertie.model.link import Offer, OfferRelease, OfferRequest, RegionHello, RunClosed, RunUpdate
 from intertie.model.pool import LendingTerms, NodeClass, Summary
-from intertie.model.spec import Residency
+from intertie.model.spec import Residency, TaskSpec
 from intertie.model.states import OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Epoch, Token
 from intertie.values import changed
+from tests.support.federation import Room
 
 PLACE = "DE/DE-HE/fra1"
 HELLO = RegionHello(
@@ -39,7 +41,9 @@ def offer(id_: str, region: str, variant: int = 0) -> Offer:
     )
 
 
-def test_a_region_that_was_not_asked_gets_nothing(room: Any, spec: Any, pick: Any) -> None:
+def test_a_region_that_was_not_asked_gets_nothing(
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
+) -> None:
     room.attach("eu")
     room.attach("cn", jurisdiction="CN/CN-JS/park")
     room.submit(spec(residency=Residency(within=("DE",))))
@@ -51,7 +55,7 @@ def test_a_region_that_was_not_asked_gets_nothing(room: Any, spec: Any, pick: An
     assert [to for to, _ in pick.sends(out, OfferRelease)] == ["cn"]
 
 
-def test_an_offer_for_a_variant_that_does_not_exist_is_no_offer(room: Any, pick: Any) -> None:
+def test_an_offer_for_a_variant_that_does_not_exist_is_no_offer(room: Room, pick: Any) -> None:
     room.attach("eu")
     task = room.submit()
     room.wait(0.001)
@@ -61,7 +65,9 @@ def test_an_offer_for_a_variant_that_does_not_exist_is_no_offer(room: Any, pick:
     assert room.state(task) is TaskState.PENDING
 
 
-def test_a_refused_repetition_of_an_assignment_frees_no_live_run(room: Any, spec: Any) -> None:
+def test_a_refused_repetition_of_an_assignment_frees_no_live_run(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.running(spec())
     room.reject(task, "GRANT_INVALID")
     assert room.state(task) is TaskState.RUNNING
@@ -110,7 +116,7 @@ def test_an_offer_of_less_than_nothing_breaks_the_protocol(field: str) -> None:
         check_message(changed(offer("o1", "eu"), **less), HELLO)
 
 
-def test_a_summary_that_comes_late_or_from_a_dead_life_changes_nothing(room: Any) -> None:
+def test_a_summary_that_comes_late_or_from_a_dead_life_changes_nothing(room: Room) -> None:
     room.attach("eu")
     room.hear(summary(revision=50, queued=5))
     room.hear(summary(revision=49, queued=4))
@@ -144,7 +150,7 @@ def test_a_checkpoint_of_a_later_token_breaks_the_protocol() -> None:
         check_message(update, HELLO)
 
 
-def test_a_word_that_comes_after_a_newer_one_changes_nothing(room: Any) -> None:
+def test_a_word_that_comes_after_a_newer_one_changes_nothing(room: Room) -> None:
     task = room.running()
 
     def tell(state: RunState, revision: int) -> None:
@@ -161,7 +167,7 @@ def test_a_word_that_comes_after_a_newer_one_changes_nothing(room: Any) -> None:
 
 
 def test_nodes_that_a_given_up_run_shunned_are_shunned_when_its_region_says_so_late(
-    room: Any, spec: Any
+    room: Room, spec: Callable[..., TaskSpec]
 ) -> None:
     moves = spec(on_disconnect=OnDisconnect.MOVE, move_after=1_000)
     task = room.running(moves)

@@ -1,5 +1,6 @@
 """Data and where they may come from: copies draw a task, and a class needs a rule to be moved."""
 
+from collections.abc import Callable
 from typing import Any
 
 from federation.domain.events import PolicyChanged
@@ -7,6 +8,7 @@ from intertie.model.inputs import FEDERATION
 from intertie.model.spec import DataItem, Residency, TaskSpec
 from intertie.residency import Policy, TransferRule
 from intertie.values import changed
+from tests.support.federation import Room
 
 SHA = "ab" * 32
 RULE = TransferRule(name="eu", data_classes=("personal",), source=("DE",), to=("FR",))
@@ -18,7 +20,7 @@ def with_data(spec: TaskSpec, *at: str, data_class: str = "", size: int = 10 << 
     return changed(spec, data=(item,))
 
 
-def verdicts(room: Any, spec: TaskSpec) -> dict[str, Any]:
+def verdicts(room: Room, spec: TaskSpec) -> dict[str, Any]:
     router = room.core.router
     return {v.region: v for v in router.verdicts(router.classes.of(spec), room.clock.now())}
 
@@ -28,7 +30,7 @@ def factor(verdict: Any, name: str) -> Any:
 
 
 def test_a_copy_at_a_region_draws_the_task_and_what_is_assumed_is_said(
-    room: Any, spec: Any
+    room: Room, spec: Callable[..., TaskSpec]
 ) -> None:
     room.attach("eu")
     room.attach("fr", jurisdiction="FR")
@@ -41,7 +43,7 @@ def test_a_copy_at_a_region_draws_the_task_and_what_is_assumed_is_said(
 
 
 def test_classed_data_go_from_the_federation_by_a_rule_or_stay_where_a_copy_is(
-    make_room: Any, spec: Any
+    make_room: Callable[..., Room], spec: Callable[..., TaskSpec]
 ) -> None:
     room = make_room()
     room.core.router.places[FEDERATION] = "DE"
@@ -56,7 +58,7 @@ def test_classed_data_go_from_the_federation_by_a_rule_or_stay_where_a_copy_is(
 
 
 def test_classed_data_do_not_leave_a_federation_that_declared_no_place(
-    room: Any, spec: Any
+    room: Room, spec: Callable[..., TaskSpec]
 ) -> None:
     room.attach("fr", jurisdiction="FR")
     room.give(PolicyChanged(policy=POLICY))
@@ -67,7 +69,7 @@ def test_classed_data_do_not_leave_a_federation_that_declared_no_place(
 
 
 def test_an_assignment_says_where_its_data_are_for_the_region_to_judge(
-    room: Any, spec: Any
+    room: Room, spec: Callable[..., TaskSpec]
 ) -> None:
     room.core.router.places[FEDERATION] = "DE"
     room.attach("fr", jurisdiction="FR")
@@ -76,7 +78,9 @@ def test_an_assignment_says_where_its_data_are_for_the_region_to_judge(
     assert sent.places == {FEDERATION: "DE", "fr": "FR"}
 
 
-def test_a_region_that_joins_with_a_copy_is_judged_by_its_place(room: Any, spec: Any) -> None:
+def test_a_region_that_joins_with_a_copy_is_judged_by_its_place(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     room.give(PolicyChanged(policy=POLICY))
     task = room.submit(with_data(spec(), "us", data_class="personal"))
     room.wait(1)

@@ -1,5 +1,6 @@
 """Checkpoints and hours in what is expected: writing, reading, owners who end before the work."""
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from intertie.model.pool import LendingTerms
 from intertie.model.spec import CheckpointSpec, Estimate, TaskSpec, Tolerance
 from intertie.values import changed
+from tests.support.federation import Room
 
 HOUR = 3_600_000
 
@@ -21,7 +23,7 @@ def long(spec: TaskSpec, *, interruptible: bool = False, **saving: Any) -> TaskS
     )
 
 
-def verdict(room: Any, spec: TaskSpec) -> Any:
+def verdict(room: Room, spec: TaskSpec) -> Any:
     router = room.core.router
     (found,) = router.verdicts(router.classes.of(spec), room.clock.now())
     assert found.feasible == (router.set_of(router.classes.of(spec), room.clock.now()).fails == 0)
@@ -33,7 +35,9 @@ def lent(**terms: Any) -> LendingTerms:
     return LendingTerms(**(amount | terms))
 
 
-def test_writing_checkpoints_and_reading_them_again_take_time(room: Any, spec: Any) -> None:
+def test_writing_checkpoints_and_reading_them_again_take_time(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     room.attach()
     plain = verdict(room, long(spec(), interval=HOUR)).success_ms
     writing = verdict(room, long(spec(), interval=HOUR, write_time=HOUR // 10)).success_ms
@@ -43,7 +47,7 @@ def test_writing_checkpoints_and_reading_them_again_take_time(room: Any, spec: A
 
 
 def test_an_owner_that_closes_before_the_work_is_done_is_left_to_what_may_be_interrupted(
-    room: Any, spec: Any
+    room: Room, spec: Callable[..., TaskSpec]
 ) -> None:
     room.attach(lending=lent(closes_in_ms=2 * HOUR))
     failed = [c for c in verdict(room, long(spec())).checks if not c.holds]
@@ -55,7 +59,7 @@ def test_an_owner_that_closes_before_the_work_is_done_is_left_to_what_may_be_int
 
 
 def test_a_certain_interruption_costs_the_work_since_the_last_checkpoint(
-    room: Any, spec: Any
+    room: Room, spec: Callable[..., TaskSpec]
 ) -> None:
     room.attach(lending=lent(closes_in_ms=2 * HOUR))
     bare = verdict(room, long(spec(), interruptible=True)).success_ms
@@ -68,7 +72,7 @@ def test_a_certain_interruption_costs_the_work_since_the_last_checkpoint(
 
 
 def test_notice_that_is_too_short_for_a_checkpoint_fails_the_lending_filter(
-    room: Any, spec: Any
+    room: Room, spec: Callable[..., TaskSpec]
 ) -> None:
     room.attach(lending=lent(notice_ms=10_000))
     found = verdict(room, long(spec(), interval=HOUR, write_time=60_000))

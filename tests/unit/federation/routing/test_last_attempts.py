@@ -1,5 +1,6 @@
 """Where a task goes that may be lost there: by its last attempts, and by how long it has run."""
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -12,15 +13,16 @@ from federation.domain.routing.demand import ASSUMED_WORK_MS
 from federation.domain.routing.known.history import ANYWHERE, Record
 from intertie.drive.effects import Reply
 from intertie.model.link import OfferRequest
-from intertie.model.spec import Estimate, Kind, Placement
+from intertie.model.spec import Estimate, Kind, Placement, TaskSpec
 from intertie.model.states import FailureClass, Outcome, TaskState
+from tests.support.federation import Room
 
 HOUR_MS = 3_600_000
 GOOD, POOR = (200, 0, 4_000.0), (60, 20, 900.0)
 """Runs that ended well, runs that did not, and the hours that they took."""
 
 
-def remember(room: Any, pasts: dict[str, tuple[int, int, float]]) -> None:
+def remember(room: Room, pasts: dict[str, tuple[int, int, float]]) -> None:
     """What has ended at each region, and therefore at all."""
     sums = tuple(sum(past[part] for past in pasts.values()) for part in range(3))
     for region, (good, bad, hours) in (pasts | {ANYWHERE: sums}).items():
@@ -30,13 +32,13 @@ def remember(room: Any, pasts: dict[str, tuple[int, int, float]]) -> None:
         room.core.router.history.load(record)
 
 
-def asked(room: Any, pick: Any, seconds: float = 0.001) -> set[str]:
+def asked(room: Room, pick: Any, seconds: float = 0.001) -> set[str]:
     """Which regions are asked for an offer within a time."""
     return {region for region, _ in pick.sends(room.wait(seconds), OfferRequest)}
 
 
 @pytest.fixture
-def two(make_room: Any) -> Any:
+def two(make_room: Callable[..., Room]) -> Any:
     """A good region and a poor one; both are heard of without end, and neither has offers."""
     room = make_room(timing=Timing(summary_max_age_ms=100 * HOUR_MS))
     for region in ("good", "poor"):
@@ -60,7 +62,13 @@ def two(make_room: Any) -> Any:
     waited_h=st.sampled_from([0, 1, 24]),
 )
 def test_it_agrees_with_a_dumb_router(
-    dumb: Any, make_room: Any, spec: Any, pasts: Any, hours: int, attempts: int, waited_h: int
+    dumb: Any,
+    make_room: Callable[..., Room],
+    spec: Callable[..., TaskSpec],
+    pasts: Any,
+    hours: int,
+    attempts: int,
+    waited_h: int,
 ) -> None:
     room = make_room()
     names = ("eu", "us", "cn", "edge")
@@ -85,7 +93,7 @@ def test_it_agrees_with_a_dumb_router(
 
 
 def test_a_last_attempt_waits_for_a_better_region_as_long_as_that_is_worth(
-    two: Any, spec: Any, pick: Any
+    two: Any, spec: Callable[..., TaskSpec], pick: Any
 ) -> None:
     task = two.submit(spec(max_attempts=1, estimate=Estimate(duration=10 * HOUR_MS)))
     assert asked(two, pick, 2 * 3_600) == {"good"}
@@ -93,22 +101,26 @@ def test_a_last_attempt_waits_for_a_better_region_as_long_as_that_is_worth(
     assert asked(two, pick, 2 * 3_600) == {"good", "poor"}, "0.3 more of 10 h"
 
 
-def test_a_first_attempt_of_short_work_goes_anywhere(two: Any, spec: Any, pick: Any) -> None:
+def test_a_first_attempt_of_short_work_goes_anywhere(
+    two: Any, spec: Callable[..., TaskSpec], pick: Any
+) -> None:
     two.submit(spec(max_attempts=3))
     assert asked(two, pick) == {"good", "poor"}
 
 
 def test_a_wall_clock_that_is_set_back_keeps_no_task_from_a_good_region(
-    two: Any, spec: Any, pick: Any
+    two: Any, spec: Callable[..., TaskSpec], pick: Any
 ) -> None:
     two.submit(spec(max_attempts=1, estimate=Estimate(duration=10 * HOUR_MS)))
     two.clock.step_utc(-1_800)
     assert asked(two, pick) == {"good"}
 
 
-def test_a_plan_of_a_single_attempt_would_rather_wait(two: Any, spec: Any, pick: Any) -> None:
+def test_a_plan_of_a_single_attempt_would_rather_wait(
+    two: Any, spec: Callable[..., TaskSpec], pick: Any
+) -> None:
     def chosen(attempts: int) -> str:
-        effects = two.give(AskPlan(ticket=99, spec=spec(max_attempts=attempts)))
+        effects = two.give(AskPlan(correlation_id=99, spec=spec(max_attempts=attempts)))
         for region, request in pick.sends(effects, OfferRequest):
             has_room = region == "poor"
             units = {} if has_room else {"units": 0, "units_now": 0, "refusal": "full"}
@@ -119,15 +131,19 @@ def test_a_plan_of_a_single_attempt_would_rather_wait(two: Any, spec: Any, pick:
     assert (chosen(3), chosen(1)) == ("poor", "")
 
 
-def test_a_plan_compares_a_preferred_region_with_no_other(two: Any, spec: Any, pick: Any) -> None:
+def test_a_plan_compares_a_preferred_region_with_no_other(
+    two: Any, spec: Callable[..., TaskSpec], pick: Any
+) -> None:
     asked_for = spec(max_attempts=1, placement=Placement(prefer=("poor",)))
-    effects = two.give(AskPlan(ticket=99, spec=asked_for))
+    effects = two.give(AskPlan(correlation_id=99, spec=asked_for))
     for region, request in pick.sends(effects, OfferRequest):
         effects = two.offer(request, region)
     assert pick.one(effects, Reply).value.chosen == "poor", "as the router asks it first"
 
 
-def test_work_is_taken_for_as_long_as_a_run_of_it_has_lasted(room: Any, spec: Any) -> None:
+def test_work_is_taken_for_as_long_as_a_run_of_it_has_lasted(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     task = room.running(spec())
     demand = room.core.router.classes.of_task(room.task(task))
     assert (demand.work.ms, demand.attempts) == (ASSUMED_WORK_MS, 2)

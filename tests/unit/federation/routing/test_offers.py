@@ -1,16 +1,18 @@
 """Rounds of offers: who is asked, what is handed out, what is let go, what is remembered."""
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from federation.domain.events import SendAssignment
 from intertie.model.link import OfferRelease, OfferRequest
-from intertie.model.spec import Residency, Resources
+from intertie.model.spec import Residency, Resources, TaskSpec
 from intertie.model.states import Outcome, TaskState, WaitReason
+from tests.support.federation import Room
 
 
-def test_tasks_that_ask_for_the_same_share_one_round(room: Any, pick: Any) -> None:
+def test_tasks_that_ask_for_the_same_share_one_round(room: Room, pick: Any) -> None:
     room.attach()
     for _ in range(5):
         room.submit()
@@ -19,7 +21,7 @@ def test_tasks_that_ask_for_the_same_share_one_round(room: Any, pick: Any) -> No
     assert len(pick.some(room.offer(asked), SendAssignment)) == 5
 
 
-def test_tasks_are_handed_out_in_the_order_of_their_arrival(room: Any, pick: Any) -> None:
+def test_tasks_are_handed_out_in_the_order_of_their_arrival(room: Room, pick: Any) -> None:
     room.attach()
     tasks = [room.submit() for _ in range(3)]
     ((_, asked),) = pick.sends(room.wait(0.001), OfferRequest)
@@ -29,7 +31,7 @@ def test_tasks_are_handed_out_in_the_order_of_their_arrival(room: Any, pick: Any
 
 
 def test_two_regions_are_asked_and_the_one_with_more_room_is_taken_first(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     room.attach("eu")
     room.attach("us")
@@ -44,7 +46,7 @@ def test_two_regions_are_asked_and_the_one_with_more_room_is_taken_first(
     assert all(room.state(task) is TaskState.ASSIGNED for task in tasks)
 
 
-def test_old_summaries_fill_no_region_beyond_what_it_offers(room: Any, pick: Any) -> None:
+def test_old_summaries_fill_no_region_beyond_what_it_offers(room: Room, pick: Any) -> None:
     """Both summaries stay as they were: without offers all tasks would go to the larger region."""
     room.attach("eu")
     room.attach("us")
@@ -56,7 +58,7 @@ def test_old_summaries_fill_no_region_beyond_what_it_offers(room: Any, pick: Any
     assert (regions.count("eu"), regions.count("us")) == (10, 5)
 
 
-def test_what_is_not_taken_of_an_offer_is_let_go(room: Any, pick: Any) -> None:
+def test_what_is_not_taken_of_an_offer_is_let_go(room: Room, pick: Any) -> None:
     room.attach()
     room.submit()
     ((_, asked),) = pick.sends(room.wait(0.001), OfferRequest)
@@ -64,7 +66,7 @@ def test_what_is_not_taken_of_an_offer_is_let_go(room: Any, pick: Any) -> None:
     assert pick.sends(effects, OfferRelease) == [("eu", OfferRelease(id=asked.id))]
 
 
-def test_an_offer_that_comes_too_late_is_let_go(room: Any, pick: Any) -> None:
+def test_an_offer_that_comes_too_late_is_let_go(room: Room, pick: Any) -> None:
     room.attach()
     task = room.submit()
     ((_, asked),) = pick.sends(room.wait(0.001), OfferRequest)
@@ -74,7 +76,7 @@ def test_an_offer_that_comes_too_late_is_let_go(room: Any, pick: Any) -> None:
     assert room.state(task) is TaskState.PENDING
 
 
-def test_where_nobody_answers_in_time_the_first_offer_is_taken(room: Any, pick: Any) -> None:
+def test_where_nobody_answers_in_time_the_first_offer_is_taken(room: Room, pick: Any) -> None:
     """Or slow regions would be asked ever more, in rounds that end before they have answered."""
     for region in ("eu", "us"):
         room.attach(region)
@@ -86,7 +88,7 @@ def test_where_nobody_answers_in_time_the_first_offer_is_taken(room: Any, pick: 
     assert pick.sends(room.offer(asked[0][1], "eu"), OfferRelease), "the other one is let go"
 
 
-def test_an_offer_of_an_earlier_life_of_a_region_is_not_taken(room: Any, pick: Any) -> None:
+def test_an_offer_of_an_earlier_life_of_a_region_is_not_taken(room: Room, pick: Any) -> None:
     room.attach()
     task = room.submit()
     ((_, asked),) = pick.sends(room.wait(0.001), OfferRequest)
@@ -94,7 +96,7 @@ def test_an_offer_of_an_earlier_life_of_a_region_is_not_taken(room: Any, pick: A
     assert room.state(task) is TaskState.PENDING
 
 
-def test_a_region_whose_link_breaks_is_not_waited_for(room: Any, pick: Any) -> None:
+def test_a_region_whose_link_breaks_is_not_waited_for(room: Room, pick: Any) -> None:
     room.attach("eu")
     room.attach("us")
     task = room.submit()
@@ -105,7 +107,7 @@ def test_a_region_whose_link_breaks_is_not_waited_for(room: Any, pick: Any) -> N
     assert room.task(task).region == "us"
 
 
-def test_a_region_without_room_is_asked_again_later_and_less_often(room: Any, pick: Any) -> None:
+def test_a_region_without_room_is_asked_again_later_and_less_often(room: Room, pick: Any) -> None:
     room.attach()
     task = room.submit()
     for _ in range(200):
@@ -116,7 +118,7 @@ def test_a_region_without_room_is_asked_again_later_and_less_often(room: Any, pi
 
 
 def test_a_region_that_refuses_for_good_is_never_asked_again_for_that_task(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     room.attach()
     task = room.submit()
@@ -130,7 +132,7 @@ def test_a_region_that_refuses_for_good_is_never_asked_again_for_that_task(
 
 
 @pytest.mark.parametrize("reason", ["QUOTA_EXCEEDED", "NOT_LENT"])
-def test_a_refusal_for_now_counts_as_no_attempt_and_is_tried_again(room: Any, reason: str) -> None:
+def test_a_refusal_for_now_counts_as_no_attempt_and_is_tried_again(room: Room, reason: str) -> None:
     room.attach()
     task = room.submit()
     room.place()
@@ -141,7 +143,7 @@ def test_a_refusal_for_now_counts_as_no_attempt_and_is_tried_again(room: Any, re
     assert room.place_again()
 
 
-def test_a_region_that_always_refuses_is_not_asked_in_a_tight_circle(room: Any, pick: Any) -> None:
+def test_a_region_that_always_refuses_is_not_asked_in_a_tight_circle(room: Room, pick: Any) -> None:
     room.attach()
     task = room.submit()
     for _ in range(600):
@@ -152,7 +154,9 @@ def test_a_region_that_always_refuses_is_not_asked_in_a_tight_circle(room: Any, 
     assert len(pick.some(room.said, SendAssignment)) < 15
 
 
-def test_a_region_outside_of_the_residency_is_never_asked(room: Any, spec: Any, pick: Any) -> None:
+def test_a_region_outside_of_the_residency_is_never_asked(
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
+) -> None:
     room.attach("us", jurisdiction="US/US-VA/iad1")
     task = room.submit(spec(residency=Residency(within=("DE",))))
     assert not pick.sends(room.wait(30), OfferRequest)
@@ -162,7 +166,7 @@ def test_a_region_outside_of_the_residency_is_never_asked(room: Any, spec: Any, 
 
 
 def test_a_task_that_no_region_could_run_waits_and_says_what_is_missing(
-    room: Any, spec: Any
+    room: Room, spec: Callable[..., TaskSpec]
 ) -> None:
     room.attach()
     task = room.submit(spec(resources=Resources(cpu=64_000)))
@@ -172,14 +176,14 @@ def test_a_task_that_no_region_could_run_waits_and_says_what_is_missing(
     assert "needs 64 cpu" in wait.detail
 
 
-def test_no_region_at_all_is_a_reason_of_its_own(room: Any) -> None:
+def test_no_region_at_all_is_a_reason_of_its_own(room: Room) -> None:
     task = room.submit()
     room.wait(1)
     wait = room.core.queue.wait_of(task.id)
     assert (wait.reason, wait.detail) == (WaitReason.NO_MATCHING_REGION, "no region is connected")
 
 
-def test_a_task_that_waits_is_placed_as_soon_as_a_region_joins(room: Any) -> None:
+def test_a_task_that_waits_is_placed_as_soon_as_a_region_joins(room: Room) -> None:
     task = room.submit()
     room.wait(300)
     room.attach()

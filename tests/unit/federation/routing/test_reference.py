@@ -1,6 +1,7 @@
 """The router in columns, the router of single verdicts, and a dumb one agree on every region."""
 
 import random
+from collections.abc import Callable
 from typing import Any
 
 from hypothesis import HealthCheck, given, settings
@@ -217,7 +218,13 @@ def build(dumb: Any, drawn: Any, where: Any, known: Any, list_: PriceList) -> tu
     list_=prices,
 )
 def test_columns_and_verdicts_agree_with_a_dumb_router(
-    dumb: Any, spec: Any, drawn: Any, where: Any, known: Any, excluded: Any, list_: Any
+    dumb: Any,
+    spec: Callable[..., TaskSpec],
+    drawn: Any,
+    where: Any,
+    known: Any,
+    excluded: Any,
+    list_: Any,
 ) -> None:
     world, router = build(dumb, drawn, where, known, list_)
     demand = router.classes.of(spec, excluded)
@@ -274,8 +281,8 @@ def test_a_set_that_follows_changes_is_the_set_made_anew(
             again.latencies = router.latencies
             for region in fleet.members:
                 fleet.touch(region)
-            anew = again.set_of(demand, NOW)
-            by_region = dict(zip(again.regions, anew.weight.tolist(), strict=True))
+            rebuilt = again.set_of(demand, NOW)
+            by_region = dict(zip(again.regions, rebuilt.weight.tolist(), strict=True))
             now_ = dict(zip(router.regions, followed.weight.tolist(), strict=True))
             assert now_ == by_region
 

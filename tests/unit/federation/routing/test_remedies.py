@@ -1,5 +1,6 @@
 """What a plan advises when nothing can take a task: what would help, and never past the law."""
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -22,9 +23,11 @@ from intertie.model.spec import (
     Placement,
     Residency,
     Resources,
+    TaskSpec,
 )
 from intertie.model.states import RegionState, WaitReason
 from intertie.residency import Policy, Zone
+from tests.support.federation import Room
 
 DOWN = WhatIf(regions_down=frozenset({"eu"}))
 
@@ -63,16 +66,23 @@ DOWN = WhatIf(regions_down=frozenset({"eu"}))
     ],
 )
 def test_a_remedy_is_what_a_colleague_would_say(
-    room: Any, spec: Any, pick: Any, asked: dict[str, Any], what_if: WhatIf, remedy: str
+    room: Room,
+    spec: Callable[..., TaskSpec],
+    pick: Any,
+    asked: dict[str, Any],
+    what_if: WhatIf,
+    remedy: str,
 ) -> None:
     room.attach("eu")
-    effects = room.give(AskPlan(ticket=9, spec=spec(**asked), what_if=what_if))
+    effects = room.give(AskPlan(correlation_id=9, spec=spec(**asked), what_if=what_if))
     assert pick.one(effects, Reply).value.remedy == remedy
 
 
-def test_what_an_owner_lends_no_more_of_is_not_called_full(room: Any, spec: Any, pick: Any) -> None:
+def test_what_an_owner_lends_no_more_of_is_not_called_full(
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
+) -> None:
     room.attach("eu", lending=LendingTerms(left_cpu=0, left_memory=1 << 40, notice_ms=60_000))
-    effects = room.give(AskPlan(ticket=9, spec=spec()))
+    effects = room.give(AskPlan(correlation_id=9, spec=spec()))
     for region, request in pick.sends(effects, OfferRequest):
         effects = room.offer(request, region, units=0, units_now=0)
     assert pick.one(effects, Reply).value.remedy == (
@@ -80,7 +90,9 @@ def test_what_an_owner_lends_no_more_of_is_not_called_full(room: Any, spec: Any,
     )
 
 
-def test_where_guests_have_all_that_is_lent_it_starts_when_one_ends(room: Any, spec: Any) -> None:
+def test_where_guests_have_all_that_is_lent_it_starts_when_one_ends(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     room.attach("eu")
     room.submit(spec())
     assert room.place("eu")
@@ -99,10 +111,18 @@ def test_where_guests_have_all_that_is_lent_it_starts_when_one_ends(room: Any, s
     ],
 )
 def test_a_region_that_is_only_full_can_run_it_later(
-    room: Any, spec: Any, pick: Any, refusal: str, variant: int, feasible: bool, remedy: str
+    room: Room,
+    spec: Callable[..., TaskSpec],
+    pick: Any,
+    refusal: str,
+    variant: int,
+    feasible: bool,
+    remedy: str,
 ) -> None:
     room.attach("eu")
-    ((region, request),) = pick.sends(room.give(AskPlan(ticket=9, spec=spec())), OfferRequest)
+    ((region, request),) = pick.sends(
+        room.give(AskPlan(correlation_id=9, spec=spec())), OfferRequest
+    )
     effects = room.offer(request, region, units=0, units_now=0, variant=variant, refusal=refusal)
     plan = pick.one(effects, Reply).value
     assert (plan.chosen, plan.verdicts[0].feasible) == ("", feasible)
@@ -111,42 +131,48 @@ def test_a_region_that_is_only_full_can_run_it_later(
 
 @pytest.mark.parametrize("units", [0, 1])
 def test_a_region_that_offers_a_variant_that_there_is_not_refuses(
-    room: Any, spec: Any, pick: Any, units: int
+    room: Room, spec: Callable[..., TaskSpec], pick: Any, units: int
 ) -> None:
     room.attach("eu")
-    ((region, request),) = pick.sends(room.give(AskPlan(ticket=9, spec=spec())), OfferRequest)
+    ((region, request),) = pick.sends(
+        room.give(AskPlan(correlation_id=9, spec=spec())), OfferRequest
+    )
     effects = room.offer(request, region, units=units, units_now=units, variant=99)
     plan = pick.one(effects, Reply).value
     assert plan.remedy == "eu is nearest. It refuses: no variant of the task."
 
 
 def test_who_cordoned_a_region_may_end_it_and_the_reason_is_told(
-    room: Any, spec: Any, pick: Any
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
 ) -> None:
     room.attach("eu")
     room.give(
-        ChangeRegion(ticket=1, region="eu", to=RegionState.CORDONED, reason="fan", actor="her")
+        ChangeRegion(
+            correlation_id=1, region="eu", to=RegionState.CORDONED, reason="fan", actor="her"
+        )
     )
-    plan = pick.one(room.give(AskPlan(ticket=9, spec=spec())), Reply).value
+    plan = pick.one(room.give(AskPlan(correlation_id=9, spec=spec())), Reply).value
     assert plan.verdicts[0].checks[0].have == "one that is cordoned (fan)"
     assert plan.remedy == (
         "eu is nearest. Its operator or an administrator decides when it takes tasks again."
     )
 
 
-def test_a_budget_in_another_currency_is_not_to_be_raised(room: Any, spec: Any, pick: Any) -> None:
+def test_a_budget_in_another_currency_is_not_to_be_raised(
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
+) -> None:
     room.core.router.prices = Prices(
         PriceList("p1", "EUR", 2, {"cpu.held_core_ms": Money("EUR", 3)})
     )
     room.attach("eu")
     dear = spec(budget=Budget(total=Money("CNY", 500)), estimate=Estimate(duration=1_000))
-    remedy = pick.one(room.give(AskPlan(ticket=9, spec=dear)), Reply).value.remedy
+    remedy = pick.one(room.give(AskPlan(correlation_id=9, spec=dear)), Reply).value.remedy
     assert "EUR" in remedy
     assert remedy.endswith("give the budget in that currency.")
 
 
 def test_a_zone_that_a_new_policy_empties_leaves_its_tasks_waiting_until_it_has_a_place_again(
-    room: Any, spec: Any
+    room: Room, spec: Callable[..., TaskSpec]
 ) -> None:
     def zone(*paths: str) -> PolicyChanged:
         return PolicyChanged(policy=Policy(zones=(Zone("west", paths),)))

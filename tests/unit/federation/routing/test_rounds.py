@@ -1,5 +1,6 @@
 """What routing promises of rounds: preference, price, memory, credit, and decisions made again."""
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -17,7 +18,7 @@ from intertie.drive.effects import Fail, Reply, Write
 from intertie.model.lending import WhatIfReclaim
 from intertie.model.link import OfferRequest
 from intertie.model.money import Money
-from intertie.model.pool import LendingTerms
+from intertie.model.pool import LendingTerms, NodeClass
 from intertie.model.spec import (
     Accelerators,
     Budget,
@@ -29,6 +30,7 @@ from intertie.model.spec import (
     Residency,
     Resources,
     RunSpec,
+    TaskSpec,
     Variant,
     When,
 )
@@ -36,11 +38,12 @@ from intertie.model.states import FailureClass, Outcome, RunState, TaskState, Wa
 from intertie.model.task import Plan, Run
 from intertie.model.token import Epoch, Token
 from intertie.values import changed
+from tests.support.federation import Room
 
 EDGE_FIRST = Placement(prefer=("edge",), spill_after=20_000)
 
 
-def asked_of(room: Any, pick: Any, seconds: float) -> list[tuple[str, OfferRequest]]:
+def asked_of(room: Room, pick: Any, seconds: float) -> list[tuple[str, OfferRequest]]:
     found: list[tuple[str, OfferRequest]] = pick.sends(room.wait(seconds), OfferRequest)
     return found
 
@@ -49,8 +52,8 @@ def prices(version: str, euros: int) -> PriceList:
     return PriceList(version, "EUR", 2, {"cpu.held_core_ms": Money("EUR", euros)})
 
 
-def plan(room: Any, pick: Any, spec: Any, **more: Any) -> Plan:
-    effects = room.give(AskPlan(ticket=99, spec=spec, **more))
+def plan(room: Room, pick: Any, spec: Callable[..., TaskSpec], **more: Any) -> Plan:
+    effects = room.give(AskPlan(correlation_id=99, spec=spec, **more))
     for region, request in pick.sends(effects, OfferRequest):
         effects = room.offer(request, region)
     found = pick.one(effects, Reply).value
@@ -63,7 +66,7 @@ def taken_back(**amount: int) -> WhatIf:
 
 
 def test_news_of_regions_do_not_let_a_class_ask_again_each_time(
-    room: Any, spec: Any, pick: Any
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
 ) -> None:
     """A large federation has news every moment; what waits costs by its backoff, not by news."""
     room.attach()
@@ -85,7 +88,7 @@ def test_news_of_regions_do_not_let_a_class_ask_again_each_time(
 
 
 def test_an_edge_that_has_room_is_taken_before_a_larger_centre(
-    room: Any, spec: Any, pick: Any
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
 ) -> None:
     room.attach("edge")
     room.attach("core", classes=())
@@ -98,7 +101,7 @@ def test_an_edge_that_has_room_is_taken_before_a_larger_centre(
 
 
 def test_a_task_spills_to_the_centre_when_the_edge_gives_nothing_for_long_enough(
-    room: Any, spec: Any, pick: Any
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
 ) -> None:
     room.attach("edge")
     room.attach("core")
@@ -121,7 +124,7 @@ def test_a_task_spills_to_the_centre_when_the_edge_gives_nothing_for_long_enough
     assert room.task(task).region == "core"
 
 
-def test_price_breaks_a_tie_and_never_outweighs_time(room: Any, pick: Any) -> None:
+def test_price_breaks_a_tie_and_never_outweighs_time(room: Room, pick: Any) -> None:
     room.attach("dear")
     room.attach("cheap")
     room.core.router.prices = Prices(prices("p1", 1), {"dear": prices("p2", 5)})
@@ -138,7 +141,7 @@ def test_price_breaks_a_tie_and_never_outweighs_time(room: Any, pick: Any) -> No
 
 
 def test_a_task_waits_here_rather_than_in_a_long_queue_and_takes_what_comes_free_first(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     room.attach("eu")
     room.attach("us")
@@ -152,7 +155,7 @@ def test_a_task_waits_here_rather_than_in_a_long_queue_and_takes_what_comes_free
 
 
 def test_a_task_that_only_one_region_can_take_waits_there_however_long(
-    room: Any, pick: Any
+    room: Room, pick: Any
 ) -> None:
     room.attach("eu")
     task = room.submit()
@@ -161,7 +164,9 @@ def test_a_task_that_only_one_region_can_take_waits_there_however_long(
     assert room.task(task).region == "eu"
 
 
-def test_a_task_that_wants_it_cheap_goes_where_it_is_cheap(room: Any, spec: Any, pick: Any) -> None:
+def test_a_task_that_wants_it_cheap_goes_where_it_is_cheap(
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
+) -> None:
     room.attach("dear", classes=())
     room.attach("dear")
     room.attach("west", jurisdiction="CN/CN-GZ/guian")
@@ -175,7 +180,9 @@ def test_a_task_that_wants_it_cheap_goes_where_it_is_cheap(room: Any, spec: Any,
     assert b'"price_version":"p2"' in sent[-1].grant.replace(b" ", b"")
 
 
-def test_a_budget_is_a_filter_with_the_quote_in_it(room: Any, spec: Any, pick: Any) -> None:
+def test_a_budget_is_a_filter_with_the_quote_in_it(
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
+) -> None:
     room.attach()
     room.core.router.prices = Prices(prices("p1", 3))
     asked = spec(budget=Budget(total=Money("EUR", 5)), estimate=Estimate(duration=2 * 3_600_000))
@@ -187,7 +194,7 @@ def test_a_budget_is_a_filter_with_the_quote_in_it(room: Any, spec: Any, pick: A
 
 
 def test_a_budget_where_nothing_has_a_price_fails_and_says_so(
-    room: Any, spec: Any, pick: Any
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
 ) -> None:
     room.attach()
     (verdict,) = plan(room, pick, spec(budget=Budget(total=Money("EUR", 5)))).verdicts
@@ -196,7 +203,7 @@ def test_a_budget_where_nothing_has_a_price_fails_and_says_so(
 
 
 def test_an_unmeasured_pair_fails_a_bound_and_a_near_one_holds(
-    room: Any, spec: Any, pick: Any
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
 ) -> None:
     room.attach()
     room.attach("us", jurisdiction="US")
@@ -209,7 +216,9 @@ def test_an_unmeasured_pair_fails_a_bound_and_a_near_one_holds(
     assert verdict.rtt_p95_ms == 20.0
 
 
-def test_a_region_that_lends_to_others_is_not_asked(room: Any, spec: Any, pick: Any) -> None:
+def test_a_region_that_lends_to_others_is_not_asked(
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
+) -> None:
     room.attach(lending=LendingTerms(projects=("theirs",), left_cpu=8_000, left_memory=1 << 36))
     room.submit(spec())
     assert not asked_of(room, pick, 1)
@@ -218,7 +227,7 @@ def test_a_region_that_lends_to_others_is_not_asked(room: Any, spec: Any, pick: 
 
 
 def test_who_bounds_runs_is_asked_only_for_tasks_that_bound_themselves(
-    room: Any, spec: Any, pick: Any
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
 ) -> None:
     """The same rule as the region's: it refuses the others for good."""
     lent = LendingTerms(longest_run_ms=3_600_000, left_cpu=8_000, left_memory=1 << 36)
@@ -232,7 +241,7 @@ def test_who_bounds_runs_is_asked_only_for_tasks_that_bound_themselves(
 
 @pytest.mark.parametrize("estimate", [None, Estimate(duration=600_000)])
 def test_work_is_expected_to_take_no_longer_than_it_may_run(
-    room: Any, spec: Any, pick: Any, estimate: Estimate | None
+    room: Room, spec: Callable[..., TaskSpec], pick: Any, estimate: Estimate | None
 ) -> None:
     room.core.router.prices = Prices(prices("p1", 1))
     room.attach()
@@ -246,7 +255,7 @@ def test_work_is_expected_to_take_no_longer_than_it_may_run(
 
 
 def test_models_that_are_not_lent_leave_the_other_variants(
-    room: Any, spec: Any, pick: Any, node_class: Any
+    room: Room, spec: Callable[..., TaskSpec], pick: Any, node_class: Callable[..., NodeClass]
 ) -> None:
     lent = LendingTerms(models=("910B",), left_cpu=8_000, left_memory=1 << 36, left_devices=8)
     kind = {"vendor": "huawei", "model": "910B", "max_devices": 8, "device_memory": 64 << 30}
@@ -260,7 +269,7 @@ def test_models_that_are_not_lent_leave_the_other_variants(
     assert "lending" in {check.name for check in verdict.checks if not check.holds}
 
 
-def test_a_refusal_is_remembered_for_a_while_and_forgotten(room: Any, pick: Any) -> None:
+def test_a_refusal_is_remembered_for_a_while_and_forgotten(room: Room, pick: Any) -> None:
     room.attach()
     room.submit()
     ((region, request),) = asked_of(room, pick, 0.001)
@@ -273,7 +282,7 @@ def test_a_refusal_is_remembered_for_a_while_and_forgotten(room: Any, pick: Any)
 
 
 def test_a_region_that_owes_too_many_offers_is_asked_no_more(
-    room: Any, spec: Any, pick: Any
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
 ) -> None:
     room.attach()
     for number in range(CREDITS + 5):
@@ -281,7 +290,7 @@ def test_a_region_that_owes_too_many_offers_is_asked_no_more(
     assert len(asked_of(room, pick, 0.001)) == CREDITS
 
 
-def test_a_decision_is_kept_and_comes_out_the_same_again(room: Any, pick: Any) -> None:
+def test_a_decision_is_kept_and_comes_out_the_same_again(room: Room, pick: Any) -> None:
     for region in ("eu", "us", "cn"):
         room.attach(region)
     task = room.submit()
@@ -303,7 +312,7 @@ def test_a_decision_is_kept_and_comes_out_the_same_again(room: Any, pick: Any) -
 
 @pytest.mark.parametrize("change", ["seed", "weights", "lots"])
 def test_a_decision_that_was_tampered_with_comes_out_different(
-    room: Any, pick: Any, change: str
+    room: Room, pick: Any, change: str
 ) -> None:
     for region in ("eu", "us", "cn"):
         room.attach(region)
@@ -327,7 +336,7 @@ def test_a_decision_that_was_tampered_with_comes_out_different(
     assert any(differences(one) for one in tampered)
 
 
-def test_regions_that_fail_are_trusted_less_and_users_mistakes_do_not_count(room: Any) -> None:
+def test_regions_that_fail_are_trusted_less_and_users_mistakes_do_not_count(room: Room) -> None:
     def seen(history: History, outcome: Outcome, failure: FailureClass | None) -> float:
         run = Run(
             n=1,
@@ -365,7 +374,7 @@ def test_half_of_what_was_seen_is_forgotten_in_seven_days() -> None:
     ("failure", "is_remembered"), [(FailureClass.HARDWARE, True), (FailureClass.USER, False)]
 )
 def test_a_region_where_a_run_has_just_failed_is_asked_less(
-    room: Any, spec: Any, failure: FailureClass, is_remembered: bool
+    room: Room, spec: Callable[..., TaskSpec], failure: FailureClass, is_remembered: bool
 ) -> None:
     task = room.running(spec(name="resnet"))
     router = room.core.router
@@ -376,7 +385,7 @@ def test_a_region_where_a_run_has_just_failed_is_asked_less(
     assert (factors.get("eu", 1.0) < 0.2) is is_remembered
 
 
-def test_what_runs_taught_outlives_a_restart(room: Any, spec: Any) -> None:
+def test_what_runs_taught_outlives_a_restart(room: Room, spec: Callable[..., TaskSpec]) -> None:
     task = room.running(spec(name="resnet"))
     now_ms = room.clock.now().utc_ms
     room.end(task, started_ms=now_ms - 60_000, ended_ms=now_ms)
@@ -391,7 +400,7 @@ def test_what_runs_taught_outlives_a_restart(room: Any, spec: Any) -> None:
 
 
 def test_a_plan_supposes_that_devices_are_taken_back(
-    room: Any, spec: Any, pick: Any, node_class: Any
+    room: Room, spec: Callable[..., TaskSpec], pick: Any, node_class: Callable[..., NodeClass]
 ) -> None:
     gpus = node_class(model="A100", max_devices=8, free_blocks={4: 1}, device_memory=80 << 30)
     room.attach(classes=(gpus,))
@@ -403,14 +412,18 @@ def test_a_plan_supposes_that_devices_are_taken_back(
     down = plan(room, pick, wanted, what_if=WhatIf(regions_down=frozenset({"eu"})))
     assert not down.verdicts[0].feasible
     unknown = room.give(
-        AskPlan(ticket=1, spec=wanted, what_if=WhatIf(regions_down=frozenset({"mars"})))
+        AskPlan(correlation_id=1, spec=wanted, what_if=WhatIf(regions_down=frozenset({"mars"})))
     )
     assert "mars" in str(pick.one(unknown, Fail).error)
 
 
 @pytest.mark.parametrize("lending", [None, LendingTerms(left_cpu=6_000, left_memory=64 << 30)])
 def test_a_plan_supposes_that_a_region_has_fewer_cores_to_lend(
-    room: Any, spec: Any, pick: Any, node_class: Any, lending: LendingTerms | None
+    room: Room,
+    spec: Callable[..., TaskSpec],
+    pick: Any,
+    node_class: Callable[..., NodeClass],
+    lending: LendingTerms | None,
 ) -> None:
     plain = node_class(max_cpu=8_000, free_cpu=6_000)
     gpus = node_class(model="A100", max_devices=8, free_blocks={8: 1}, max_cpu=8_000, free_cpu=0)
@@ -423,15 +436,15 @@ def test_a_plan_supposes_that_a_region_has_fewer_cores_to_lend(
 
 
 def test_to_suppose_that_devices_are_taken_back_where_there_are_none_is_refused(
-    room: Any, spec: Any, pick: Any
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
 ) -> None:
     room.attach()
-    effects = room.give(AskPlan(ticket=1, spec=spec(), what_if=taken_back(devices=1)))
+    effects = room.give(AskPlan(correlation_id=1, spec=spec(), what_if=taken_back(devices=1)))
     assert "eu has no devices: this changes nothing" in str(pick.one(effects, Fail).error)
 
 
 def test_an_estimate_that_is_near_enough_says_what_would_admit_it(
-    room: Any, spec: Any, pick: Any
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
 ) -> None:
     room.attach()
     room.attach("us", jurisdiction="US")
@@ -446,7 +459,9 @@ def test_an_estimate_that_is_near_enough_says_what_would_admit_it(
         assert (check.have, check.holds) == (has, allowed)
 
 
-def test_what_is_assumed_is_named_in_a_plan(room: Any, spec: Any, pick: Any) -> None:
+def test_what_is_assumed_is_named_in_a_plan(
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
+) -> None:
     room.attach()
     (verdict,) = plan(room, pick, spec()).verdicts
     assert "duration 10 min" in verdict.assumed

@@ -1,6 +1,7 @@
 """Filter, weigh, draw: every region keeps its verdict, and draws follow the weights."""
 
 from collections import Counter
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -10,13 +11,23 @@ from federation.domain.events import AskPlan
 from federation.domain.routing.draw import draw
 from intertie.drive.effects import Reply
 from intertie.model.link import OfferRequest
-from intertie.model.spec import Accelerators, Placement, Residency, Resources, Variant, When
+from intertie.model.pool import NodeClass
+from intertie.model.spec import (
+    Accelerators,
+    Placement,
+    Residency,
+    Resources,
+    TaskSpec,
+    Variant,
+    When,
+)
 from intertie.model.states import OnDisconnect, TaskState, WaitReason
 from intertie.model.task import Plan, Verdict
+from tests.support.federation import Room
 
 
-def plan(room: Any, pick: Any, spec: Any) -> Plan:
-    effects = room.give(AskPlan(ticket=99, spec=spec))
+def plan(room: Room, pick: Any, spec: Callable[..., TaskSpec]) -> Plan:
+    effects = room.give(AskPlan(correlation_id=99, spec=spec))
     for region, request in pick.sends(effects, OfferRequest):
         assert request.hold_ms == 0, "a plan holds nothing"
         effects = room.offer(request, region)
@@ -46,7 +57,7 @@ def failed(verdict: Verdict) -> set[str]:
     ids=lambda value: value if isinstance(value, str) else next(iter(value)),
 )
 def test_each_filter_refuses_by_its_own_name(
-    room: Any, spec: Any, pick: Any, change: dict[str, Any], check: str
+    room: Room, spec: Callable[..., TaskSpec], pick: Any, change: dict[str, Any], check: str
 ) -> None:
     room.attach()
     (verdict,) = plan(room, pick, spec(**change)).verdicts
@@ -55,7 +66,7 @@ def test_each_filter_refuses_by_its_own_name(
 
 
 def test_a_region_whose_devices_are_taken_weighs_little_however_many_processors_are_free(
-    room: Any, spec: Any, pick: Any, node_class: Any
+    room: Room, spec: Callable[..., TaskSpec], pick: Any, node_class: Callable[..., NodeClass]
 ) -> None:
     """EPS * capacity counts devices too: by processors, 10 full nodes would weigh as 64 units."""
     has = {"nodes": 10, "max_cpu": 128_000, "max_devices": 8, "free_cpu": 1_280_000}
@@ -69,7 +80,9 @@ def test_a_region_whose_devices_are_taken_weighs_little_however_many_processors_
     assert told["full"]["weight"] == pytest.approx(told["free"]["weight"] / 2)
 
 
-def test_a_plan_names_the_region_and_when_it_would_start(room: Any, spec: Any, pick: Any) -> None:
+def test_a_plan_names_the_region_and_when_it_would_start(
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
+) -> None:
     room.attach("eu")
     room.attach("us", jurisdiction="US/US-VA/iad1")
     found = plan(room, pick, spec(residency=Residency(within=("DE",))))
@@ -79,7 +92,7 @@ def test_a_plan_names_the_region_and_when_it_would_start(room: Any, spec: Any, p
 
 
 def test_a_plan_that_fails_says_which_change_would_make_it_run(
-    room: Any, spec: Any, pick: Any
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
 ) -> None:
     room.attach()
     found = plan(room, pick, spec(resources=Resources(cpu=9_000)))
@@ -88,26 +101,30 @@ def test_a_plan_that_fails_says_which_change_would_make_it_run(
 
 
 def test_a_plan_does_not_wait_for_a_region_that_does_not_answer(
-    room: Any, spec: Any, pick: Any
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
 ) -> None:
     room.attach()
-    room.give(AskPlan(ticket=99, spec=spec()))
+    room.give(AskPlan(correlation_id=99, spec=spec()))
     found = pick.one(room.wait(1.1), Reply).value
     assert found.verdicts[0].assumed
 
 
-def test_a_plan_in_an_empty_federation_says_so(room: Any, spec: Any, pick: Any) -> None:
+def test_a_plan_in_an_empty_federation_says_so(
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
+) -> None:
     assert plan(room, pick, spec()).remedy.startswith("No region is connected")
 
 
-def test_a_stale_summary_makes_a_region_unreachable(room: Any, spec: Any, pick: Any) -> None:
+def test_a_stale_summary_makes_a_region_unreachable(
+    room: Room, spec: Callable[..., TaskSpec], pick: Any
+) -> None:
     room.attach()
     room.clock.advance(11)
     assert failed(plan(room, pick, spec()).verdicts[0]) == {"reachable"}
 
 
 def test_the_first_variant_that_some_node_fits_is_chosen(
-    room: Any, spec: Any, pick: Any, node_class: Any
+    room: Room, spec: Callable[..., TaskSpec], pick: Any, node_class: Callable[..., NodeClass]
 ) -> None:
     cpu_only = node_class()
     room.attach(classes=(cpu_only,))
@@ -135,7 +152,9 @@ def test_a_region_without_weight_is_never_drawn() -> None:
     assert {tuple(draw([0.0, 1.0], seed, 2)) for seed in range(50)} == {(1,)}
 
 
-def test_explain_tells_why_a_task_waits_and_what_each_region_says(room: Any, spec: Any) -> None:
+def test_explain_tells_why_a_task_waits_and_what_each_region_says(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     room.attach()
     task = room.submit(spec(resources=Resources(cpu=9_000)))
     room.wait(1)
@@ -147,7 +166,9 @@ def test_explain_tells_why_a_task_waits_and_what_each_region_says(room: Any, spe
     assert told.remedy
 
 
-def test_a_task_of_unknown_state_says_what_happens_next_and_when(room: Any, spec: Any) -> None:
+def test_a_task_of_unknown_state_says_what_happens_next_and_when(
+    room: Room, spec: Callable[..., TaskSpec]
+) -> None:
     stays, moves = room.running(), room.running(spec(on_disconnect=OnDisconnect.MOVE))
     room.renew()
     room.lose()
@@ -161,7 +182,7 @@ def test_a_task_of_unknown_state_says_what_happens_next_and_when(room: Any, spec
     assert now.utc_ms < move.next_ms < now.utc_ms + 21_100
 
 
-def test_a_task_that_its_region_has_queued_says_so(room: Any) -> None:
+def test_a_task_that_its_region_has_queued_says_so(room: Room) -> None:
     room.attach()
     task = room.submit()
     room.place()
@@ -170,6 +191,6 @@ def test_a_task_that_its_region_has_queued_says_so(room: Any) -> None:
     assert wait.reason is WaitReason.QUEUED_IN_REGION
 
 
-def test_a_running_task_waits_for_nothing(room: Any) -> None:
+def test_a_running_task_waits_for_nothing(room: Room) -> None:
     task = room.running()
     assert answers.wait_of(room.core, task, room.clock.now()) is None

@@ -1,5 +1,6 @@
 """The federation's own check of egress: every replica on the way counts."""
 
+from collections.abc import Callable
 from contextvars import copy_context
 from typing import Any
 
@@ -8,12 +9,13 @@ import pytest
 from federation.server.policy.egress import Egress
 from intertie.errors import IntertieError, Reason
 from intertie.model.inputs import digest_of
-from intertie.model.spec import DataItem, Residency
+from intertie.model.spec import DataItem, Residency, TaskSpec
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import parse
 from intertie.residency import NONE, Policy, TransferRule
 from intertie.testing.clock import FakeClock
 from intertie.transport.call import set_passed_by
+from tests.support.federation import Room
 
 TD = "intertie.example"
 ANN = Identity.of(
@@ -54,7 +56,7 @@ def refused(check: Egress, task: Any, passing: str | None) -> str:
     [(None, ""), ("DE/DE-BY", ""), ("US", "within DE"), ("", "undeclared relay")],
 )
 def test_a_replica_that_passes_the_call_on_relays_too(
-    room: Any, spec: Any, passing: str | None, rule: str
+    room: Room, spec: Callable[..., TaskSpec], passing: str | None, rule: str
 ) -> None:
     assert refused(egress(), room.submit(spec(residency=WITHIN)), passing) == rule
     assert refused(egress(), room.submit(spec()), passing) == "", "nothing is asked for"
@@ -62,13 +64,13 @@ def test_a_replica_that_passes_the_call_on_relays_too(
 
 @pytest.mark.parametrize(("link", "rule"), [("DE", ""), ("CN", "within DE")])
 def test_a_replica_that_passes_the_region_s_link_on_relays_too(
-    room: Any, spec: Any, link: str, rule: str
+    room: Room, spec: Callable[..., TaskSpec], link: str, rule: str
 ) -> None:
     assert refused(egress(link), room.submit(spec(residency=WITHIN)), None) == rule
 
 
 def test_a_blob_of_classed_data_goes_by_no_replica_that_may_not_have_it(
-    room: Any, spec: Any
+    room: Room, spec: Callable[..., TaskSpec]
 ) -> None:
     rule = TransferRule(name="x", data_classes=("personal",), source=("DE",), to=("DE",))
     law = Policy(data_classes=(("personal", "of people"),), rules=(rule,))

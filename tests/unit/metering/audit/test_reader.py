@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from intertie.metering import records
 from intertie.metering.audit.reader import MAX_SHAPES, RecordReader
 from intertie.metering.faults import MeteringError
+from tests.support.metering import World
 
 TEXTS = st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=8)
 
@@ -52,7 +53,7 @@ def test_both_readers_say_the_same_of_any_value(
     assert outcome(reader.read, leaf) == outcome(records.parse_record, leaf)
 
 
-def test_shapes_are_remembered_up_to_a_limit(world: Any) -> None:
+def test_shapes_are_remembered_up_to_a_limit(world: World) -> None:
     reader = RecordReader()
     names = ["model", "isolation", "class", "evidence_sha256"]
     for mask in range(16):
@@ -61,5 +62,5 @@ def test_shapes_are_remembered_up_to_a_limit(world: Any) -> None:
         for _ in range(2):
             assert reader.read(leaf) == records.parse_record(leaf)
     assert len(reader._forms) == MAX_SHAPES
-    beat = records.seal(records.heartbeat("r1", 1), seq=0, recorded_ms=1, salt="0" * 32)
-    assert reader.read(beat) == records.parse_record(beat)
+    heartbeat = records.seal(records.heartbeat("r1", 1), seq=0, recorded_ms=1, salt="0" * 32)
+    assert reader.read(heartbeat) == records.parse_record(heartbeat)

@@ -1,30 +1,31 @@
 """Receipts: checked offline, and refused in every bent form."""
 
-from typing import Any
+from collections.abc import Callable
 
 import pytest
 
 from intertie.metering.faults import Fault, MeteringError
 from intertie.metering.log import merkle
 from intertie.metering.log.receipt import Receipt, check_receipt
+from tests.support.metering import World
 
 
 @pytest.fixture
-def receipt(world: Any) -> Receipt:
+def receipt(world: World) -> Receipt:
     world.append(*(world.usage(n) for n in range(1, 6)))
     node = merkle.nodes_of([merkle.leaf_hash(leaf) for leaf in world.leaves])
     proof = merkle.inclusion_proof(node, 2, 5)
     return Receipt(2, tuple(proof), world.signed(), world.leaves[2])
 
 
-def test_a_receipt_proves_its_record(world: Any, receipt: Receipt) -> None:
+def test_a_receipt_proves_its_record(world: World, receipt: Receipt) -> None:
     checked = check_receipt(receipt.encode(), world.trust)
     assert (checked.record, checked.index) == (world.leaves[2], 2)
     assert checked.opened.checkpoint.size == 5
     assert check_receipt(receipt.encode(), world.trust, world.leaves[2]) == checked
 
 
-def test_a_receipt_without_its_record_needs_it(world: Any, receipt: Receipt) -> None:
+def test_a_receipt_without_its_record_needs_it(world: World, receipt: Receipt) -> None:
     bare = Receipt(receipt.index, receipt.proof, receipt.signed).encode()
     assert check_receipt(bare, world.trust, world.leaves[2]).index == 2
     with pytest.raises(MeteringError, match="holds no record"):
@@ -33,7 +34,7 @@ def test_a_receipt_without_its_record_needs_it(world: Any, receipt: Receipt) -> 
         check_receipt(bare, world.trust, world.leaves[1])
 
 
-def test_another_record_is_refused(world: Any, receipt: Receipt) -> None:
+def test_another_record_is_refused(world: World, receipt: Receipt) -> None:
     with pytest.raises(MeteringError, match="about another record"):
         check_receipt(receipt.encode(), world.trust, world.leaves[1])
 
@@ -54,7 +55,7 @@ def test_another_record_is_refused(world: Any, receipt: Receipt) -> None:
         (b"\n\n", b"\n"),
     ],
 )
-def test_bent_receipts_are_refused(world: Any, receipt: Receipt, old: bytes, new: bytes) -> None:
+def test_bent_receipts_are_refused(world: World, receipt: Receipt, old: bytes, new: bytes) -> None:
     bent = receipt.encode().replace(old, new)
     assert bent != receipt.encode()
     with pytest.raises(MeteringError) as caught:
@@ -62,7 +63,9 @@ def test_bent_receipts_are_refused(world: Any, receipt: Receipt, old: bytes, new
     assert caught.value.fault is Fault.BAD_PROOF
 
 
-def test_a_proof_for_another_log_is_refused(world: Any, receipt: Receipt, make_world: Any) -> None:
+def test_a_proof_for_another_log_is_refused(
+    world: World, receipt: Receipt, make_world: Callable[[], World]
+) -> None:
     other = make_world()
     other.append(*(other.usage(n, quantity=7) for n in range(1, 6)))
     swapped = Receipt(receipt.index, receipt.proof, other.signed(), receipt.record)

@@ -1,4 +1,4 @@
-"""An operator vouches for the death of a run: it is placed anew, its old place stays taken."""
+"""An operator vouches for the death of a run: it is placed again, its old place stays taken."""
 
 from typing import Any
 
@@ -8,18 +8,20 @@ from intertie.drive.effects import Fail, Reply
 from intertie.errors import Reason
 from intertie.model.agentlink import StartRun, StopRun
 from intertie.model.link import RunUpdate
+from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.store.codec import decoder, encode
 from regional.domain.events import CreateNative, Evict, FenceRun
 from regional.domain.runs.run import RegionRun
+from tests.support.regional import Ask, Region
 
 LONG_MS = 80_000
 NATIVE = "projects/eu/tasks/03-01890000-0000-7000-8000-00000000ffff"
 
 
-def _fence(region: Any, task: str) -> list[object]:
+def _fence(region: Region, task: str) -> list[object]:
     event = FenceRun(
-        ticket=5,
+        correlation_id=5,
         task=task,
         reason="I pulled the plug",
         actor="olga",
@@ -30,7 +32,7 @@ def _fence(region: Any, task: str) -> list[object]:
 
 
 @pytest.fixture
-def silent(linked: Any, ask: Any, spec: Any) -> tuple[Any, str, StartRun]:
+def silent(linked: Region, ask: Ask, spec: TaskSpec) -> tuple[Any, str, StartRun]:
     """A region with a `stay` run on a node that has been silent for long."""
     task, out = linked.assign(spec)
     (order,) = ask.sent(out, StartRun)
@@ -41,7 +43,9 @@ def silent(linked: Any, ask: Any, spec: Any) -> tuple[Any, str, StartRun]:
     return linked, task, order
 
 
-def test_a_fenced_run_starts_elsewhere_and_tells_who_vouched(silent: Any, ask: Any) -> None:
+def test_a_fenced_run_starts_elsewhere_and_tells_who_vouched(
+    silent: tuple[Any, str, StartRun], ask: Ask
+) -> None:
     region, task, order = silent
     region.attach("n2")
     out = _fence(region, task)
@@ -55,7 +59,7 @@ def test_a_fenced_run_starts_elsewhere_and_tells_who_vouched(silent: Any, ask: A
     assert decode(encode(region.run(task))) == region.run(task)
 
 
-def test_where_nothing_else_is_the_run_ends_lost(silent: Any) -> None:
+def test_where_nothing_else_is_the_run_ends_lost(silent: tuple[Any, str, StartRun]) -> None:
     region, task, _ = silent
     assert any(isinstance(e, Reply) for e in _fence(region, task))
     run = region.run(task)
@@ -63,7 +67,9 @@ def test_where_nothing_else_is_the_run_ends_lost(silent: Any) -> None:
     assert [f.outcome for f in run.failures] == [Outcome.LOST]
 
 
-def test_the_old_place_stays_taken_until_its_node_reports_the_death(silent: Any, ask: Any) -> None:
+def test_the_old_place_stays_taken_until_its_node_reports_the_death(
+    silent: tuple[Any, str, StartRun], ask: Ask
+) -> None:
     region, task, order = silent
     _fence(region, task)
     assert region.core.held_by("n1").unfenced
@@ -77,7 +83,7 @@ def test_the_old_place_stays_taken_until_its_node_reports_the_death(silent: Any,
 
 @pytest.mark.parametrize("how", ["attached", "just heard", "waiting", "ended", "unknown"])
 def test_nobody_vouches_for_what_may_live_or_is_not_there(
-    linked: Any, ask: Any, spec: Any, how: str
+    linked: Region, ask: Ask, spec: TaskSpec, how: str
 ) -> None:
     task, out = linked.assign(spec)
     (order,) = ask.sent(out, StartRun)
@@ -98,14 +104,14 @@ def test_nobody_vouches_for_what_may_live_or_is_not_there(
 
 
 def test_native_work_that_was_evicted_is_over_when_somebody_vouches(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     asked = {"task": NATIVE, "request_digest": "d"}
-    native = CreateNative(ticket=1, spec=spec, principal="op-1", request_id="n", **asked)
+    native = CreateNative(correlation_id=1, spec=spec, principal="op-1", request_id="n", **asked)
     (order,) = ask.sent(linked.do(native), StartRun)
     linked.runs_on("n1", order)
     linked.detach("n1")
-    linked.do(Evict(ticket=2, reason="room", request_id="e", **asked))
+    linked.do(Evict(correlation_id=2, reason="room", request_id="e", **asked))
     linked.pass_ms(LONG_MS)
     assert any(isinstance(effect, Reply) for effect in _fence(linked, NATIVE))
     assert not linked.run(NATIVE).is_live

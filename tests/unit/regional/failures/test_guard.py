@@ -9,6 +9,7 @@ from intertie.model.agentlink import StartRun
 from intertie.model.guard import GuardChanged
 from intertie.model.states import Outcome
 from regional.domain.events import AcknowledgeGuard
+from tests.support.regional import Ask, Region
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 
@@ -18,7 +19,7 @@ def _changes(out: list[object]) -> list[bool]:
 
 
 @pytest.fixture
-def busy(region: Any, ask: Any) -> tuple[Any, list[str]]:
+def busy(region: Region, ask: Ask) -> tuple[Any, list[str]]:
     """Five nodes, each with a `move` run, and two that wait."""
     region.attach_upward()
     tasks = []
@@ -27,12 +28,12 @@ def busy(region: Any, ask: Any) -> tuple[Any, list[str]]:
         others = tuple(n for n in NODES if n != node)
         task, out = region.assign(ask.moving(), excluded=others)
         region.runs_on(node, ask.sent(out, StartRun)[0])
-        region.beat(node)
+        region.heartbeat(node)
         tasks.append(task)
     return region, tasks
 
 
-def _silence(region: Any, count: int) -> list[object]:
+def _silence(region: Region, count: int) -> list[object]:
     """So many nodes are silent until their leases are over, and a little longer."""
     for node in NODES[:count]:
         region.detach(node)
@@ -41,12 +42,12 @@ def _silence(region: Any, count: int) -> list[object]:
         region.pass_ms(1_000)
         region.renew()
         for node in NODES[count:]:
-            region.beat(node)
+            region.heartbeat(node)
         out += region.do(Tick())
     return out
 
 
-def _given_up(region: Any, tasks: list[str]) -> int:
+def _given_up(region: Region, tasks: list[str]) -> int:
     """How many runs were given up with their node."""
     return sum(region.run(task).outcome is Outcome.LOST for task in tasks)
 
@@ -69,7 +70,7 @@ def test_an_operator_lets_them_go(busy: tuple[Any, list[str]]) -> None:
     region, tasks = busy
     _silence(region, 3)
     word = AcknowledgeGuard(
-        ticket=1, reason="the rack is off", actor="olga", request_id="r", request_digest="d"
+        correlation_id=1, reason="the rack is off", actor="olga", request_id="r", request_digest="d"
     )
     assert _changes(region.do(word)) == [False]
     region.do(Tick())

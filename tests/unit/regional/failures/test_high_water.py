@@ -1,18 +1,17 @@
 """A region keeps the newest mark of the federation, over its own restarts."""
 
-from typing import Any
-
 from intertie.model.link import HighWater, LeaseGrant
 from intertie.store.codec import decoder, encode
 from regional.domain.upward import HIGH_WATER
+from tests.support.regional import Region
 
 
-def _told(region: Any, generation: int, mark_ms: int) -> None:
+def _told(region: Region, generation: int, mark_ms: int) -> None:
     mark = HighWater(generation=generation, mark_ms=mark_ms, proof="p")
     region.said(LeaseGrant(seq=9, lease_ms=1_000, high_water=mark))
 
 
-def test_the_newest_mark_is_kept_and_a_newer_generation_counts_more(linked: Any) -> None:
+def test_the_newest_mark_is_kept_and_a_newer_generation_counts_more(linked: Region) -> None:
     _told(linked, 1, 500)
     _told(linked, 1, 400)
     assert linked.core.upward.high_water.mark_ms == 500

@@ -1,20 +1,19 @@
 """The words of an owner of the federation that another one followed count for nothing."""
 
-from typing import Any
-
 from intertie.model.link import CancelRun, LeaseGrant
 from intertie.model.token import Epoch
 from intertie.store.codec import decoder, encode
 from regional.domain.events import Alarm, FederationSaid, FederationUp, HangUp, RenewalSent
 from regional.domain.failures.owner import OWNER, Owner
+from tests.support.regional import Ask, Region
 
 
-def _dialled(region: Any, link: int, shard_epoch: int, generation: int = 1) -> list[object]:
+def _dialled(region: Region, link: int, shard_epoch: int, generation: int = 1) -> list[object]:
     up = FederationUp(link=link, replica=f"r{link}", generation=generation, shard_epoch=shard_epoch)
     return region.do(up)  # type: ignore[no-any-return]  # of a test's region
 
 
-def test_an_owner_that_was_followed_by_another_is_hung_up_on_with_an_alarm(region: Any) -> None:
+def test_an_owner_that_was_followed_by_another_is_hung_up_on_with_an_alarm(region: Region) -> None:
     _dialled(region, 901, shard_epoch=7)
     alarm, hang_up = _dialled(region, 902, shard_epoch=6)
     assert isinstance(alarm, Alarm)
@@ -23,7 +22,7 @@ def test_an_owner_that_was_followed_by_another_is_hung_up_on_with_an_alarm(regio
     assert hang_up.link == 902
 
 
-def test_its_leases_assignments_and_cancels_change_nothing(region: Any, ask: Any) -> None:
+def test_its_leases_assignments_and_cancels_change_nothing(region: Region, ask: Ask) -> None:
     _dialled(region, 901, shard_epoch=7)
     region.link = 901
     region.assign(ask.moving())
@@ -40,7 +39,7 @@ def test_its_leases_assignments_and_cancels_change_nothing(region: Any, ask: Any
     assert region.core.upward.lease_left_ms() == 0
 
 
-def test_the_newest_owner_is_remembered_over_a_restart(region: Any) -> None:
+def test_the_newest_owner_is_remembered_over_a_restart(region: Region) -> None:
     _dialled(region, 901, shard_epoch=7)
     kept = region.rows[OWNER, "only"]
     assert decoder(Owner)(encode(kept)) == kept
@@ -48,14 +47,14 @@ def test_the_newest_owner_is_remembered_over_a_restart(region: Any) -> None:
     assert any(isinstance(e, HangUp) for e in _dialled(region, 902, shard_epoch=6))
 
 
-def test_a_new_generation_is_beyond_every_epoch_of_the_one_before(region: Any) -> None:
+def test_a_new_generation_is_beyond_every_epoch_of_the_one_before(region: Region) -> None:
     _dialled(region, 901, shard_epoch=7)
     _dialled(region, 902, shard_epoch=1, generation=2)
     assert region.core.upward.link == 902
     assert any(isinstance(e, HangUp) for e in _dialled(region, 903, shard_epoch=8))
 
 
-def test_a_replica_that_says_no_epoch_is_taken_as_it_is(region: Any) -> None:
+def test_a_replica_that_says_no_epoch_is_taken_as_it_is(region: Region) -> None:
     """As those of an earlier version."""
     _dialled(region, 901, shard_epoch=7)
     _dialled(region, 902, shard_epoch=0)

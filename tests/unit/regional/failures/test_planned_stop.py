@@ -1,12 +1,11 @@
 """A lease that is answered again with more lasts longer, from when its renewal was sent."""
 
-from typing import Any
-
 from intertie.model.link import LeaseGrant
 from regional.domain.events import RenewalSent
+from tests.support.regional import Region
 
 
-def test_the_newest_answered_renewal_may_be_answered_with_more(region: Any) -> None:
+def test_the_newest_answered_renewal_may_be_answered_with_more(region: Region) -> None:
     region.attach_upward(lease_ms=0)
     region.do(RenewalSent(seq=4, sent_ns=region.now_ns))
     region.pass_ms(1_000)
@@ -17,7 +16,7 @@ def test_the_newest_answered_renewal_may_be_answered_with_more(region: Any) -> N
     assert region.core.upward.lease_left_ms() == 18_000, "a late one takes nothing back"
 
 
-def test_an_older_renewal_is_answered_no_more(region: Any) -> None:
+def test_an_older_renewal_is_answered_no_more(region: Region) -> None:
     region.attach_upward(lease_ms=0)
     for seq in (4, 5):
         region.do(RenewalSent(seq=seq, sent_ns=region.now_ns))

@@ -10,11 +10,12 @@ from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.values import changed
 from regional.domain.events import Alarm, QuarantineNode, ReleaseNode
 from regional.domain.failures.quarantine import QUARANTINED
+from tests.support.regional import Ask, Region
 
 BROKEN = {"staging": "the driver is gone"}
 
 
-def _fails(region: Any, ask: Any, spec: TaskSpec, name: str, node: str = "n1") -> list[object]:
+def _fails(region: Region, ask: Ask, spec: TaskSpec, name: str, node: str = "n1") -> list[object]:
     """A task fails on a node, and is closed."""
     task, out = region.assign(changed(spec, name=name), excluded=_others(region, node))
     (order,) = ask.sent(out, StartRun)
@@ -24,13 +25,18 @@ def _fails(region: Any, ask: Any, spec: TaskSpec, name: str, node: str = "n1") -
     return list(out)
 
 
-def _others(region: Any, node: str) -> tuple[str, ...]:
+def _others(region: Region, node: str) -> tuple[str, ...]:
     return tuple(sorted(region.core.nodes.keys() - {node}))
 
 
-def _order(region: Any, kind: Any, node: str = "n1") -> list[object]:
+def _order(region: Region, kind: Any, node: str = "n1") -> list[object]:
     event = kind(
-        ticket=1, node=node, reason="looked at", actor="olga", request_id="r", request_digest="d"
+        correlation_id=1,
+        node=node,
+        reason="looked at",
+        actor="olga",
+        request_id="r",
+        request_digest="d",
     )
     return list(region.do(event))
 
@@ -39,7 +45,7 @@ def _alarms(out: list[object]) -> list[str]:
     return [effect.kind for effect in out if isinstance(effect, Alarm)]
 
 
-def _blamed(region: Any, ask: Any, spec: TaskSpec) -> list[object]:
+def _blamed(region: Region, ask: Ask, spec: TaskSpec) -> list[object]:
     out: list[object] = []
     for name in "abc":
         out += _fails(region, ask, spec, name)
@@ -47,7 +53,7 @@ def _blamed(region: Any, ask: Any, spec: TaskSpec) -> list[object]:
 
 
 def test_different_tasks_that_fail_on_one_node_set_it_aside(
-    linked: Any, ask: Any, spec: TaskSpec
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     assert _alarms(_blamed(linked, ask, spec)) == ["node_quarantined"]
     row = linked.rows[QUARANTINED, "n1"]
@@ -57,14 +63,14 @@ def test_different_tasks_that_fail_on_one_node_set_it_aside(
     assert not ask.sent(out, StartRun), "a node that is set aside gets no work (I12)"
 
 
-def test_one_task_that_fails_again_blames_no_node(linked: Any, ask: Any, spec: TaskSpec) -> None:
+def test_one_task_that_fails_again_blames_no_node(linked: Region, ask: Ask, spec: TaskSpec) -> None:
     out: list[object] = []
     for _ in range(6):
         out += _fails(linked, ask, spec, "a")
     assert not _alarms(out)
 
 
-def test_what_programs_do_wrong_blames_no_node(linked: Any, ask: Any, spec: TaskSpec) -> None:
+def test_what_programs_do_wrong_blames_no_node(linked: Region, ask: Ask, spec: TaskSpec) -> None:
     for name in "abcd":
         _, out = linked.assign(changed(spec, name=name))
         (order,) = ask.sent(out, StartRun)
@@ -72,7 +78,7 @@ def test_what_programs_do_wrong_blames_no_node(linked: Any, ask: Any, spec: Task
         assert not _alarms(linked.ends("n1", order, exit_code=1))
 
 
-def test_a_success_clears_a_node(linked: Any, ask: Any, spec: TaskSpec) -> None:
+def test_a_success_clears_a_node(linked: Region, ask: Ask, spec: TaskSpec) -> None:
     _fails(linked, ask, spec, "a")
     _fails(linked, ask, spec, "b")
     _, out = linked.assign(spec)
@@ -83,7 +89,7 @@ def test_a_success_clears_a_node(linked: Any, ask: Any, spec: TaskSpec) -> None:
 
 
 def test_tasks_that_fail_alike_on_two_nodes_blame_neither(
-    linked: Any, ask: Any, spec: TaskSpec
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     linked.attach("n2")
     out: list[object] = []
@@ -95,7 +101,7 @@ def test_tasks_that_fail_alike_on_two_nodes_blame_neither(
 
 
 def test_only_a_part_of_the_pool_is_set_aside_by_itself(
-    linked: Any, ask: Any, spec: TaskSpec
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     linked.attach("n2")
     _blamed(linked, ask, spec)
@@ -107,7 +113,7 @@ def test_only_a_part_of_the_pool_is_set_aside_by_itself(
 
 
 def test_a_node_stays_aside_over_its_return_and_a_restart_of_the_region(
-    linked: Any, ask: Any, spec: TaskSpec
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     _blamed(linked, ask, spec)
     linked.restart()
@@ -117,7 +123,7 @@ def test_a_node_stays_aside_over_its_return_and_a_restart_of_the_region(
 
 
 def test_an_operator_releases_a_node_and_what_waits_starts(
-    linked: Any, ask: Any, spec: TaskSpec
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     _blamed(linked, ask, spec)
     linked.assign(spec)
@@ -125,11 +131,11 @@ def test_an_operator_releases_a_node_and_what_waits_starts(
     assert len(ask.sent(out, StartRun)) == 1
     assert (QUARANTINED, "n1") not in linked.rows
     assert any(fact.get("released") == "looked at" for fact in linked.facts)
-    assert not _alarms(_fails(linked, ask, spec, "d")), "it begins anew"
+    assert not _alarms(_fails(linked, ask, spec, "d")), "it begins again"
 
 
 def test_an_operator_sets_a_node_aside_and_what_runs_there_goes_on(
-    linked: Any, ask: Any, spec: TaskSpec
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     task, out = linked.assign(spec)
     (order,) = ask.sent(out, StartRun)
@@ -142,12 +148,12 @@ def test_an_operator_sets_a_node_aside_and_what_runs_there_goes_on(
     assert linked.run(task).outcome is Outcome.SUCCEEDED
 
 
-def test_nobody_sets_aside_what_is_not_there(linked: Any) -> None:
+def test_nobody_sets_aside_what_is_not_there(linked: Region) -> None:
     assert any(isinstance(e, Fail) for e in _order(linked, QuarantineNode, "n9"))
 
 
 def test_a_failure_travels_with_its_signature_and_without_its_words(
-    linked: Any, ask: Any, spec: TaskSpec
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     out = _fails(linked, ask, spec, "a")
     (update,) = ask.sent(out, RunUpdate)

@@ -7,6 +7,7 @@ import pytest
 
 from intertie.model.agentlink import AckRun, AckUsage, StartRun, StopRun
 from intertie.model.link import CancelRun, RunUpdate
+from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.values import changed
 from regional.domain.core import RUN
@@ -20,6 +21,7 @@ from regional.domain.events import (
 )
 from regional.domain.failures.restored import ONLY, RESTORED, OlderCopy
 from regional.domain.runs.relearned import Relearning
+from tests.support.regional import Ask, Region
 
 MARK = (RESTORED, ONLY)
 NATIVE = "projects/eu/tasks/03-01890000-0000-7000-8000-0000000000ff"
@@ -28,7 +30,7 @@ NATIVE = "projects/eu/tasks/03-01890000-0000-7000-8000-0000000000ff"
 class Copies:
     """Makes a copy of a region's store, and restores it."""
 
-    def __init__(self, region: Any) -> None:
+    def __init__(self, region: Region) -> None:
         self.region = region
         self.rows = dict(region.rows)
 
@@ -46,12 +48,12 @@ class Copies:
         found = Relearning(self.region.core.runs.values())
         for record in since:
             found.take(record)
-        out: list[object] = self.region.do(LogRead(ticket=1, since=found.since()))
+        out: list[object] = self.region.do(LogRead(correlation_id=1, since=found.since()))
         return out
 
 
 @pytest.fixture
-def waiting(linked: Any, ask: Any) -> Any:
+def waiting(linked: Region, ask: Ask) -> Any:
     """A region whose only node is full, a run that waits there, and a copy of that."""
     linked.assign(ask.moving())
     linked.detach("n1")
@@ -60,13 +62,13 @@ def waiting(linked: Any, ask: Any) -> Any:
 
 
 def test_nothing_begins_before_the_log_was_read_and_the_federation_has_judged(
-    waiting: Any, ask: Any
+    waiting: Any, ask: Ask
 ) -> None:
     region, task, copies = waiting
     copies.restore()
     assert not ask.sent(region.attach("n2"), StartRun)
     region.pass_ms(600_000)
-    assert not ask.sent(region.beat("n2"), StartRun)
+    assert not ask.sent(region.heartbeat("n2"), StartRun)
     assert region.run(task).state is RunState.QUEUED, "nor is it sent back for want of a node"
     assert not ask.sent(region.attach_upward(), StartRun), "the log was not read"
     copies.read([])
@@ -76,7 +78,7 @@ def test_nothing_begins_before_the_log_was_read_and_the_federation_has_judged(
     assert ask.sent(region.attach("n2"), StartRun)
 
 
-def test_a_run_that_has_ended_since_is_closed_without_a_second_end(waiting: Any, ask: Any) -> None:
+def test_a_run_that_has_ended_since_is_closed_without_a_second_end(waiting: Any, ask: Ask) -> None:
     region, task, copies = waiting
     orders = {order.task: order for order in ask.sent(region.attach("n2"), StartRun)}
     region.runs_on("n2", orders[task])
@@ -92,7 +94,7 @@ def test_a_run_that_has_ended_since_is_closed_without_a_second_end(waiting: Any,
 
 
 def test_a_run_that_lives_goes_on_and_is_billed_on_from_what_the_log_has(
-    waiting: Any, ask: Any
+    waiting: Any, ask: Ask
 ) -> None:
     region, task, copies = waiting
     (order,) = [o for o in ask.sent(region.attach("n2"), StartRun) if o.task == task]
@@ -116,7 +118,7 @@ def test_a_run_that_lives_goes_on_and_is_billed_on_from_what_the_log_has(
 
 
 def test_what_the_federation_gave_to_another_is_stopped_and_never_begins(
-    waiting: Any, ask: Any
+    waiting: Any, ask: Ask
 ) -> None:
     region, task, copies = waiting
     copies.restore()
@@ -130,21 +132,21 @@ def test_what_the_federation_gave_to_another_is_stopped_and_never_begins(
 
 
 def test_a_node_that_lacks_a_run_of_the_copy_is_asked_only_after_the_federation(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     task, out = linked.assign(spec)
     (order,) = ask.sent(out, StartRun)
     linked.runs_on("n1", order)
     copies = Copies(linked)
     copies.restore()
-    assert not ask.sent(linked.attach("n1", keeper="k2"), StartRun)
+    assert not ask.sent(linked.attach("n1", supervisor="k2"), StartRun)
     assert linked.run(task).state is RunState.RUNNING, "it is not given up"
     copies.read([])
     linked.attach_upward()
-    assert ask.sent(linked.attach("n1", keeper="k2"), StartRun), "it was lost, and goes on"
+    assert ask.sent(linked.attach("n1", supervisor="k2"), StartRun), "it was lost, and goes on"
 
 
-def test_an_end_that_the_copy_does_not_know_is_not_forgotten(waiting: Any, ask: Any) -> None:
+def test_an_end_that_the_copy_does_not_know_is_not_forgotten(waiting: Any, ask: Ask) -> None:
     """The node keeps it until the region knows again whose it is."""
     region, task, copies = waiting
     (order,) = [o for o in ask.sent(region.attach("n2"), StartRun) if o.task == task]
@@ -159,7 +161,9 @@ def test_an_end_that_the_copy_does_not_know_is_not_forgotten(waiting: Any, ask: 
     assert region.run(task).outcome is Outcome.SUCCEEDED
 
 
-def test_a_node_may_tell_more_while_the_log_is_read(linked: Any, ask: Any, spec: Any) -> None:
+def test_a_node_may_tell_more_while_the_log_is_read(
+    linked: Region, ask: Ask, spec: TaskSpec
+) -> None:
     task, out = linked.assign(spec)
     (order,) = ask.sent(out, StartRun)
     linked.runs_on("n1", order)
@@ -171,30 +175,32 @@ def test_a_node_may_tell_more_while_the_log_is_read(linked: Any, ask: Any, spec:
     linked.attach("n1", runs=[order])
     linked.sample("n1", order, 1)
     linked.sample("n1", order, 2)
-    linked.do(LogRead(ticket=1, since=found.since()))
+    linked.do(LogRead(correlation_id=1, since=found.since()))
     assert linked.run(task).intervals == 2
 
 
-def test_native_work_goes_on_meanwhile(linked: Any, ask: Any, spec: Any) -> None:
+def test_native_work_goes_on_meanwhile(linked: Region, ask: Ask, spec: TaskSpec) -> None:
     Copies(linked).restore()
     asked = {"principal": "op-1", "request_id": "n", "request_digest": "d"}
-    linked.do(CreateNative(ticket=1, task=NATIVE, spec=spec, **asked))
+    linked.do(CreateNative(correlation_id=1, task=NATIVE, spec=spec, **asked))
     assert ask.sent(linked.attach("n2"), StartRun)
 
 
-def test_a_copy_that_nobody_marked_is_found_by_its_log(waiting: Any, ask: Any) -> None:
+def test_a_copy_that_nobody_marked_is_found_by_its_log(waiting: Any, ask: Ask) -> None:
     region, _, copies = waiting
     copies.restore()
     del region.rows[MARK]
     region.restart()
-    region.do(LogBehind(ticket=1, size=7))
-    region.do(LogBehind(ticket=2, size=9))
+    region.do(LogBehind(correlation_id=1, size=7))
+    region.do(LogBehind(correlation_id=2, size=9))
     assert region.rows[MARK] == OlderCopy(size=7), "what was fetched in between is read as well"
     region.attach_upward()
     assert not ask.sent(region.attach("n2"), StartRun)
 
 
-def test_a_region_without_a_federation_has_nobody_to_wait_for(linked: Any, spec: Any) -> None:
+def test_a_region_without_a_federation_has_nobody_to_wait_for(
+    linked: Region, spec: TaskSpec
+) -> None:
     Copies(linked).restore()
     linked.do(NobodyToAsk())
     assert MARK not in linked.rows
@@ -206,7 +212,7 @@ def test_a_region_without_a_federation_has_nobody_to_wait_for(linked: Any, spec:
 
 
 def test_samples_that_were_lost_with_the_store_do_not_hold_up_later_ones(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     task, out = linked.assign(spec)
     (order,) = ask.sent(out, StartRun)
@@ -223,7 +229,7 @@ def test_samples_that_were_lost_with_the_store_do_not_hold_up_later_ones(
 
 
 def test_a_sample_of_a_run_that_the_copy_lacks_stays_on_its_node(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     copies = Copies(linked)
     (order,) = ask.sent(linked.assign(spec)[1], StartRun)
@@ -233,7 +239,7 @@ def test_a_sample_of_a_run_that_the_copy_lacks_stays_on_its_node(
 
 
 def test_a_run_that_was_placed_since_belongs_to_the_machine_that_lists_it(
-    waiting: Any, ask: Any
+    waiting: Any, ask: Ask
 ) -> None:
     region, task, copies = waiting
     (order,) = [o for o in ask.sent(region.attach("n2"), StartRun) if o.task == task]
@@ -246,7 +252,7 @@ def test_a_run_that_was_placed_since_belongs_to_the_machine_that_lists_it(
 
 
 def test_a_node_gives_no_device_while_a_forgotten_placement_may_have_any(
-    linked: Any, ask: Any
+    linked: Region, ask: Ask
 ) -> None:
     capability = changed(linked.core.nodes["n1"].hello.capability, devices=ask.devices(2))
     linked.assign(ask.on_devices(1))
@@ -260,7 +266,7 @@ def test_a_node_gives_no_device_while_a_forgotten_placement_may_have_any(
 
 
 def test_a_forgotten_placement_counts_though_its_node_tells_of_it_after_its_hello(
-    region: Any, ask: Any, spec: Any
+    region: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     region.attach_upward()
     task, _ = region.assign(spec)
@@ -279,7 +285,7 @@ def test_a_forgotten_placement_counts_though_its_node_tells_of_it_after_its_hell
     ("evidence", "told"), [({}, [Outcome.CANCELLED]), ({"unkillable": "1", "lost": "1"}, [])]
 )
 def test_a_forgotten_placement_is_cancelled_only_when_its_node_has_killed_it(
-    linked: Any, ask: Any, spec: Any, evidence: dict[str, str], told: list[Outcome]
+    linked: Region, ask: Ask, spec: TaskSpec, evidence: dict[str, str], told: list[Outcome]
 ) -> None:
     linked.detach()
     task, _ = linked.assign(spec)

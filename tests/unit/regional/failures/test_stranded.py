@@ -1,28 +1,27 @@
 """Runs that wait where no node can take them go back to the federation."""
 
-from typing import Any
-
 from intertie.drive.effects import Tick
 from intertie.model.link import RunUpdate
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.states import Outcome, RunState
+from tests.support.regional import Ask, Region
 
 LEASE_OVER_MS = 40_000
 PLAIN = TaskSpec(run=RunSpec(command=("true",)))
 
 
-def _after(region: Any, ms: int) -> list[object]:
+def _after(region: Region, ms: int) -> list[object]:
     region.pass_ms(ms)
     out: list[object] = region.do(Tick())
     return out
 
 
-def _ends(ask: Any, out: list[object]) -> list[Outcome | None]:
+def _ends(ask: Ask, out: list[object]) -> list[Outcome | None]:
     return [u.outcome for u in ask.sent(out, RunUpdate) if u.state is RunState.ENDED]
 
 
 def test_a_run_that_shuns_every_node_that_could_run_it_is_rejected_at_once(
-    region: Any, ask: Any
+    region: Region, ask: Ask
 ) -> None:
     region.attach_upward()
     region.pass_ms(LEASE_OVER_MS)
@@ -33,7 +32,7 @@ def test_a_run_that_shuns_every_node_that_could_run_it_is_rejected_at_once(
 
 
 def test_after_its_start_a_region_waits_for_nodes_that_may_still_find_it(
-    region: Any, ask: Any
+    region: Region, ask: Ask
 ) -> None:
     region.attach_upward()
     region.attach("n1")
@@ -43,7 +42,9 @@ def test_after_its_start_a_region_waits_for_nodes_that_may_still_find_it(
     assert region.run(task).node == "n2"
 
 
-def test_a_run_without_any_node_is_sent_back_when_a_lease_has_passed(region: Any, ask: Any) -> None:
+def test_a_run_without_any_node_is_sent_back_when_a_lease_has_passed(
+    region: Region, ask: Ask
+) -> None:
     region.attach_upward()
     task, _ = region.assign(PLAIN)
     assert _ends(ask, _after(region, 3_000)) == []

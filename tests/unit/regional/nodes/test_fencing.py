@@ -7,24 +7,26 @@ import pytest
 from intertie.drive.effects import Tick
 from intertie.model.agentlink import AckRun, AgentLease, AgentRunUpdate, StartRun, StopRun
 from intertie.model.link import CancelRun
+from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.values import changed
+from tests.support.regional import Ask, Region
 
 GAVE_UP = {"unkillable": "1", "lost": "1"}
 LEASE_OVER_MS = 8_000
 
 
-def _kept(region: Any) -> list[str]:
+def _kept(region: Region) -> list[str]:
     return [key for kind, key in region.rows if kind == "unfenced"]
 
 
-def _free(region: Any, node: str = "n1") -> int:
+def _free(region: Region, node: str = "n1") -> int:
     free: int = region.core.nodes[node].free_cpu
     return free
 
 
 @pytest.fixture
-def silent(linked: Any, ask: Any) -> tuple[Any, StartRun]:
+def silent(linked: Region, ask: Ask) -> tuple[Any, StartRun]:
     """A `move` run whose node was silent until its lease was over; it runs elsewhere now."""
     _, out = linked.assign(ask.moving())
     (order,) = ask.sent(out, StartRun)
@@ -38,7 +40,7 @@ def silent(linked: Any, ask: Any) -> tuple[Any, StartRun]:
 
 
 def test_a_move_run_that_its_node_gave_up_killing_goes_on_elsewhere_and_keeps_what_it_held(
-    linked: Any, ask: Any
+    linked: Region, ask: Ask
 ) -> None:
     task, out = linked.assign(ask.moving())
     (order,) = ask.sent(out, StartRun)
@@ -53,19 +55,19 @@ def test_a_move_run_that_its_node_gave_up_killing_goes_on_elsewhere_and_keeps_wh
 
 
 def test_no_lease_lets_live_again_what_was_given_up_when_the_last_one_ended(
-    silent: tuple[Any, StartRun], ask: Any
+    silent: tuple[Any, StartRun], ask: Ask
 ) -> None:
     region, order = silent
     region.attach("n1", runs=[order])
-    out = region.beat("n1")
+    out = region.heartbeat("n1")
     assert not ask.sent(out, AgentLease, "n1"), "the order to stop may have been lost"
     assert [stop.token for stop in ask.sent(out, StopRun, "n1")] == [order.token]
     region.ends("n1", order, signal=15, exit_code=None, evidence={"stopped": "1"})
-    assert len(ask.sent(region.beat("n1"), AgentLease, "n1")) == 1
+    assert len(ask.sent(region.heartbeat("n1"), AgentLease, "n1")) == 1
 
 
 def test_what_its_node_cannot_kill_holds_up_no_lease_of_the_others(
-    silent: tuple[Any, StartRun], ask: Any
+    silent: tuple[Any, StartRun], ask: Ask
 ) -> None:
     region, order = silent
     region.attach("n1", runs=[order])
@@ -76,12 +78,12 @@ def test_what_its_node_cannot_kill_holds_up_no_lease_of_the_others(
         evidence={"unkillable": "1"},
     )
     region.says("n1", stuck)
-    assert len(ask.sent(region.beat("n1"), AgentLease, "n1")) == 1
+    assert len(ask.sent(region.heartbeat("n1"), AgentLease, "n1")) == 1
     assert _kept(region), "what it holds stays taken"
 
 
 def test_a_run_that_was_slow_to_die_and_is_dead_holds_nothing(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     (order,) = ask.sent(linked.assign(spec)[1], StartRun)
     linked.runs_on("n1", order)
@@ -98,7 +100,7 @@ def test_a_run_that_was_slow_to_die_and_is_dead_holds_nothing(
     assert _free(linked) == 4_000
 
 
-def test_no_restart_of_the_region_forgets_an_unfenced_claim(linked: Any, ask: Any) -> None:
+def test_no_restart_of_the_region_forgets_an_unfenced_claim(linked: Region, ask: Ask) -> None:
     (order,) = ask.sent(linked.assign(ask.moving())[1], StartRun)
     linked.runs_on("n1", order)
     linked.ends("n1", order, exit_code=None, signal=9, evidence=GAVE_UP)
@@ -111,7 +113,7 @@ def test_no_restart_of_the_region_forgets_an_unfenced_claim(linked: Any, ask: An
 
 
 def test_a_stay_run_that_its_node_gave_up_killing_starts_nowhere_else_until_it_is_dead(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     task, out = linked.assign(spec)
     (order,) = ask.sent(out, StartRun)
@@ -131,14 +133,14 @@ def test_a_stay_run_that_its_node_gave_up_killing_starts_nowhere_else_until_it_i
 
 @pytest.mark.parametrize("boot", ["b1", "b2"])
 def test_only_another_boot_proves_that_a_stay_run_which_could_not_be_killed_is_dead(
-    linked: Any, ask: Any, spec: Any, boot: str
+    linked: Region, ask: Ask, spec: TaskSpec, boot: str
 ) -> None:
     task, out = linked.assign(spec)
     (order,) = ask.sent(out, StartRun)
     linked.runs_on("n1", order)
     linked.attach("n2")
     linked.ends("n1", order, exit_code=None, signal=9, evidence=GAVE_UP)
-    out = linked.attach("n1", keeper="k2", boot=boot)
+    out = linked.attach("n1", supervisor="k2", boot=boot)
     assert [start.token > order.token for start in ask.sent(out, StartRun)] == [True] * (
         boot == "b2"
     )
@@ -146,7 +148,7 @@ def test_only_another_boot_proves_that_a_stay_run_which_could_not_be_killed_is_d
 
 
 def test_a_cancelled_run_that_could_not_be_killed_ends_for_nobody_starts_it_again(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     task, out = linked.assign(spec)
     (order,) = ask.sent(out, StartRun)
@@ -157,20 +159,20 @@ def test_a_cancelled_run_that_could_not_be_killed_ends_for_nobody_starts_it_agai
     assert len(_kept(linked)) == 1
 
 
-def test_another_keeper_is_no_proof_after_a_failed_kill_but_another_boot_is(
-    linked: Any, ask: Any
+def test_another_supervisor_is_no_proof_after_a_failed_kill_but_another_boot_is(
+    linked: Region, ask: Ask
 ) -> None:
     (order,) = ask.sent(linked.assign(ask.moving())[1], StartRun)
     linked.runs_on("n1", order)
     linked.ends("n1", order, exit_code=None, signal=9, evidence=GAVE_UP)
-    linked.attach("n1", keeper="k2")
+    linked.attach("n1", supervisor="k2")
     assert len(_kept(linked)) == 1
-    linked.attach("n1", keeper="k3", boot="b2")
+    linked.attach("n1", supervisor="k3", boot="b2")
     assert _kept(linked) == []
     assert _free(linked) == 4_000
 
 
-def test_a_death_that_is_reported_late_ends_the_claim(linked: Any, ask: Any) -> None:
+def test_a_death_that_is_reported_late_ends_the_claim(linked: Region, ask: Ask) -> None:
     (order,) = ask.sent(linked.assign(ask.moving())[1], StartRun)
     linked.runs_on("n1", order)
     linked.ends("n1", order, exit_code=None, signal=9, evidence=GAVE_UP)
@@ -179,7 +181,7 @@ def test_a_death_that_is_reported_late_ends_the_claim(linked: Any, ask: Any) -> 
 
 
 def test_a_silent_node_keeps_its_claim_until_it_says_that_the_run_is_dead(
-    silent: tuple[Any, StartRun], ask: Any
+    silent: tuple[Any, StartRun], ask: Ask
 ) -> None:
     region, order = silent
     assert len(_kept(region)) == 1
@@ -191,7 +193,7 @@ def test_a_silent_node_keeps_its_claim_until_it_says_that_the_run_is_dead(
     assert _kept(region) == []
 
 
-def test_a_node_that_does_not_list_the_run_is_asked(silent: tuple[Any, StartRun], ask: Any) -> None:
+def test_a_node_that_does_not_list_the_run_is_asked(silent: tuple[Any, StartRun], ask: Ask) -> None:
     region, order = silent
     (stop,) = ask.sent(region.attach("n1"), StopRun, "n1")
     assert (stop.task, stop.token) == (order.task, order.token)
@@ -200,27 +202,27 @@ def test_a_node_that_does_not_list_the_run_is_asked(silent: tuple[Any, StartRun]
     assert _free(region) == 4_000
 
 
-def test_a_node_whose_keeper_began_anew_without_the_run_is_fenced(
+def test_a_node_whose_supervisor_began_anew_without_the_run_is_fenced(
     silent: tuple[Any, StartRun],
 ) -> None:
     region, _ = silent
-    region.attach("n1", keeper="k2")
+    region.attach("n1", supervisor="k2")
     assert _free(region) == 4_000
     assert _kept(region) == []
 
 
 def test_a_silent_node_that_turns_out_to_have_given_up_stays_unfenced(
-    silent: tuple[Any, StartRun], ask: Any
+    silent: tuple[Any, StartRun], ask: Ask
 ) -> None:
     region, order = silent
-    region.attach("n1", keeper="k2", runs=[order])
+    region.attach("n1", supervisor="k2", runs=[order])
     region.ends("n1", order, exit_code=None, signal=9, evidence=GAVE_UP)
-    region.attach("n1", keeper="k3")
+    region.attach("n1", supervisor="k3")
     assert len(_kept(region)) == 1
     assert _free(region) < 4_000
 
 
-def test_devices_of_an_unfenced_claim_are_given_to_nobody(linked: Any, ask: Any) -> None:
+def test_devices_of_an_unfenced_claim_are_given_to_nobody(linked: Region, ask: Ask) -> None:
     capability = changed(linked.core.nodes["n1"].hello.capability, devices=ask.devices(1))
     linked.attach("n1", capability=capability)
     spec = ask.on_devices(1)

@@ -7,24 +7,26 @@ import pytest
 from intertie.drive.effects import Tick
 from intertie.model.agentlink import AckRun, AgentLease, AgentRunUpdate, StartRun, StopRun
 from intertie.model.link import CancelRun, LeaseGrant, RunUpdate
+from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, Reachability, RunState
 from intertie.values import changed
 from regional.domain.events import RenewalSent, TurnAway
 from regional.domain.nodes.leases import LEASED, Leased
+from tests.support.regional import Ask, Region
 
 LEASE_MS = 6_000
 OVER_MS = int(LEASE_MS * 1.002) + 1_000
 
 
-def _running(region: Any, ask: Any, spec: Any, **more: Any) -> tuple[str, StartRun]:
+def _running(region: Region, ask: Ask, spec: TaskSpec, **more: Any) -> tuple[str, StartRun]:
     task, out = region.assign(spec, **more)
     (order,) = ask.sent(out, StartRun)
     region.runs_on("n1", order)
-    region.beat("n1")
+    region.heartbeat("n1")
     return task, order
 
 
-def test_a_move_run_starts_elsewhere_only_when_its_lease_is_over(linked: Any, ask: Any) -> None:
+def test_a_move_run_starts_elsewhere_only_when_its_lease_is_over(linked: Region, ask: Ask) -> None:
     task, order = _running(linked, ask, ask.moving())
     linked.attach("n2")
     linked.detach("n1")
@@ -38,18 +40,18 @@ def test_a_move_run_starts_elsewhere_only_when_its_lease_is_over(linked: Any, as
     assert (run.placements, run.excluded, run.local_retries) == (2, (), 1)
 
 
-def test_the_lease_counts_from_the_last_beat_that_was_heard(linked: Any, ask: Any) -> None:
+def test_the_lease_counts_from_the_last_heartbeat_that_was_heard(linked: Region, ask: Ask) -> None:
     _running(linked, ask, ask.moving())
     linked.attach("n2")
     linked.pass_ms(4_000)
-    linked.beat("n1")
+    linked.heartbeat("n1")
     linked.detach("n1")
     linked.pass_ms(OVER_MS - 1)
     linked.renew()
     assert ask.sent(linked.do(Tick()), StartRun) == []
 
 
-def test_the_core_asks_to_be_woken_when_a_lease_is_over(linked: Any, ask: Any) -> None:
+def test_the_core_asks_to_be_woken_when_a_lease_is_over(linked: Region, ask: Ask) -> None:
     _running(linked, ask, ask.moving())
     granted_ns = linked.now_ns
     linked.detach("n1")
@@ -60,7 +62,9 @@ def test_the_core_asks_to_be_woken_when_a_lease_is_over(linked: Any, ask: Any) -
     assert linked.core.deadline == granted_ns + OVER_MS * 1_000_000
 
 
-def test_a_stay_run_is_not_started_elsewhere_by_silence(linked: Any, ask: Any, spec: Any) -> None:
+def test_a_stay_run_is_not_started_elsewhere_by_silence(
+    linked: Region, ask: Ask, spec: TaskSpec
+) -> None:
     task, _ = _running(linked, ask, spec)
     linked.attach("n2")
     linked.detach("n1")
@@ -71,7 +75,7 @@ def test_a_stay_run_is_not_started_elsewhere_by_silence(linked: Any, ask: Any, s
 
 
 def test_a_move_run_for_which_no_node_is_left_returns_to_the_federation(
-    linked: Any, ask: Any
+    linked: Region, ask: Ask
 ) -> None:
     task, _ = _running(linked, ask, ask.moving())
     linked.detach("n1")
@@ -82,7 +86,7 @@ def test_a_move_run_for_which_no_node_is_left_returns_to_the_federation(
     assert linked.run(task).state is RunState.ENDED
 
 
-def test_a_run_without_tries_left_returns_to_the_federation(linked: Any, ask: Any) -> None:
+def test_a_run_without_tries_left_returns_to_the_federation(linked: Region, ask: Ask) -> None:
     task, _ = _running(linked, ask, ask.moving(), retries=0)
     linked.attach("n2")
     linked.detach("n1")
@@ -92,7 +96,9 @@ def test_a_run_without_tries_left_returns_to_the_federation(linked: Any, ask: An
     assert linked.run(task).outcome is Outcome.LOST
 
 
-def test_what_the_node_says_after_its_run_was_given_away_is_stopped(linked: Any, ask: Any) -> None:
+def test_what_the_node_says_after_its_run_was_given_away_is_stopped(
+    linked: Region, ask: Ask
+) -> None:
     _, order = _running(linked, ask, ask.moving())
     linked.attach("n2")
     linked.detach("n1")
@@ -107,7 +113,9 @@ def test_what_the_node_says_after_its_run_was_given_away_is_stopped(linked: Any,
     assert ask.sent(out, RunUpdate) == []
 
 
-def test_a_node_that_comes_back_with_its_run_keeps_it(linked: Any, ask: Any, spec: Any) -> None:
+def test_a_node_that_comes_back_with_its_run_keeps_it(
+    linked: Region, ask: Ask, spec: TaskSpec
+) -> None:
     task, order = _running(linked, ask, spec)
     linked.detach("n1")
     out = linked.attach("n1", runs=[order])
@@ -116,8 +124,8 @@ def test_a_node_that_comes_back_with_its_run_keeps_it(linked: Any, ask: Any, spe
 
 
 @pytest.mark.parametrize("state", [RunState.RUNNING, RunState.ENDED])
-def test_an_agent_that_lost_its_journal_gets_the_order_of_what_its_keeper_has_again(
-    linked: Any, ask: Any, spec: Any, state: RunState
+def test_an_agent_that_lost_its_journal_gets_the_order_of_what_its_supervisor_has_again(
+    linked: Region, ask: Ask, spec: TaskSpec, state: RunState
 ) -> None:
     _, order = _running(linked, ask, spec)
     linked.detach("n1")
@@ -126,36 +134,40 @@ def test_an_agent_that_lost_its_journal_gets_the_order_of_what_its_keeper_has_ag
     assert ask.sent(out, StopRun) == []
 
 
-def test_another_life_of_the_keeper_is_proof_of_death(linked: Any, ask: Any, spec: Any) -> None:
+def test_another_life_of_the_supervisor_is_proof_of_death(
+    linked: Region, ask: Ask, spec: TaskSpec
+) -> None:
     task, order = _running(linked, ask, spec)
     linked.detach("n1")
-    (again,) = ask.sent(linked.attach("n1", keeper="k2"), StartRun)
+    (again,) = ask.sent(linked.attach("n1", supervisor="k2"), StartRun)
     assert again.token == order.token.next()
     assert linked.run(task).excluded == ()
 
 
 @pytest.mark.parametrize("told", ["still runs", "not yet told of"])
-def test_a_keeper_with_another_journal_proves_nothing_and_gets_no_work(
-    linked: Any, ask: Any, spec: Any, told: str
+def test_a_supervisor_with_another_journal_proves_nothing_and_gets_no_work(
+    linked: Region, ask: Ask, spec: TaskSpec, told: str
 ) -> None:
-    linked.attach("n1", keeper="journal-1/1")
+    linked.attach("n1", supervisor="journal-1/1")
     (order,) = ask.sent(linked.assign(spec)[1], StartRun)
     if told == "still runs":
         linked.runs_on("n1", order)
     linked.detach("n1")
-    out = linked.attach("n1", keeper="journal-2/1")
+    out = linked.attach("n1", supervisor="journal-2/1")
     assert out == [TurnAway(node="n1", link=linked.links["n1"], run=order.task)]
     assert linked.run(order.task).token == order.token
     assert linked.run(order.task).is_live
-    again = linked.attach("n1", keeper="journal-1/1", runs=[order])
-    assert ask.kinds(again) == ["AgentWelcome"], "the keeper that has the run is heard"
+    again = linked.attach("n1", supervisor="journal-1/1", runs=[order])
+    assert ask.kinds(again) == ["AgentWelcome"], "the supervisor that has the run is heard"
 
 
-@pytest.mark.parametrize("proof", [{"keeper": "journal-1/2"}, {"keeper": "j/1", "boot": "b2"}])
-def test_a_keeper_with_the_journal_of_the_last_one_or_another_boot_proves_death(
-    linked: Any, ask: Any, spec: Any, proof: dict[str, str]
+@pytest.mark.parametrize(
+    "proof", [{"supervisor": "journal-1/2"}, {"supervisor": "j/1", "boot": "b2"}]
+)
+def test_a_supervisor_with_the_journal_of_the_last_one_or_another_boot_proves_death(
+    linked: Region, ask: Ask, spec: TaskSpec, proof: dict[str, str]
 ) -> None:
-    linked.attach("n1", keeper="journal-1/1")
+    linked.attach("n1", supervisor="journal-1/1")
     (order,) = ask.sent(linked.assign(spec)[1], StartRun)
     linked.runs_on("n1", order)
     linked.detach("n1")
@@ -163,7 +175,7 @@ def test_a_keeper_with_the_journal_of_the_last_one_or_another_boot_proves_death(
     assert again.token == order.token.next()
 
 
-def test_another_boot_is_proof_of_death(linked: Any, ask: Any, spec: Any) -> None:
+def test_another_boot_is_proof_of_death(linked: Region, ask: Ask, spec: TaskSpec) -> None:
     _running(linked, ask, spec)
     linked.detach("n1")
     assert len(ask.sent(linked.attach("n1", boot="b2"), StartRun)) == 1
@@ -172,20 +184,20 @@ def test_another_boot_is_proof_of_death(linked: Any, ask: Any, spec: Any) -> Non
 @pytest.mark.parametrize("boot", ["b1", "b2"], ids=["container", "host"])
 @pytest.mark.parametrize("disk", ["empty", "copied"])
 def test_another_machine_with_the_identity_of_a_node_proves_nothing(
-    linked: Any, ask: Any, spec: Any, disk: str, boot: str
+    linked: Region, ask: Ask, spec: TaskSpec, disk: str, boot: str
 ) -> None:
     task, order = _running(linked, ask, spec)
     linked.restart()
     listed = [order] if disk == "copied" else []
     out = linked.attach(
-        "n1", boot=boot, keeper="k2", machine="m2", runs=listed, state=RunState.ENDED
+        "n1", boot=boot, supervisor="k2", machine="m2", runs=listed, state=RunState.ENDED
     )
     assert out == [TurnAway(node="n1", link=linked.links["n1"], run=task)]
     assert linked.run(task).state is RunState.RUNNING
 
 
-def test_a_machine_that_got_another_name_is_known_by_its_keeper_and_by_that_name_from_then_on(
-    linked: Any, ask: Any, spec: Any
+def test_a_machine_that_got_another_name_is_known_by_its_supervisor_and_by_that_name_from_then_on(
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     _, order = _running(linked, ask, spec)
     linked.detach("n1")
@@ -194,13 +206,13 @@ def test_a_machine_that_got_another_name_is_known_by_its_keeper_and_by_that_name
     assert ask.sent(linked.attach("n1", machine="m2", boot="b2"), StartRun)
 
 
-def test_a_node_without_runs_may_come_back_as_another_machine(linked: Any, ask: Any) -> None:
+def test_a_node_without_runs_may_come_back_as_another_machine(linked: Region, ask: Ask) -> None:
     linked.detach("n1")
     assert ask.kinds(linked.attach("n1", boot="b2", machine="m2")) == ["AgentWelcome"]
 
 
-def test_the_same_keeper_without_the_run_is_asked_and_proves_nothing(
-    linked: Any, ask: Any, spec: Any
+def test_the_same_supervisor_without_the_run_is_asked_and_proves_nothing(
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     task, order = _running(linked, ask, spec)
     linked.detach("n1")
@@ -217,7 +229,7 @@ def test_the_same_keeper_without_the_run_is_asked_and_proves_nothing(
 
 
 def test_a_start_that_never_arrived_is_sent_again_under_the_same_token(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     _, out = linked.assign(spec)
     (order,) = ask.sent(out, StartRun)
@@ -225,7 +237,7 @@ def test_a_start_that_never_arrived_is_sent_again_under_the_same_token(
     assert ask.sent(linked.attach("n1"), StartRun) == [order]
 
 
-def test_a_restarted_region_adopts_what_runs(linked: Any, ask: Any, spec: Any) -> None:
+def test_a_restarted_region_adopts_what_runs(linked: Region, ask: Ask, spec: TaskSpec) -> None:
     task, order = _running(linked, ask, spec)
     linked.restart()
     linked.attach_upward()
@@ -237,7 +249,7 @@ def test_a_restarted_region_adopts_what_runs(linked: Any, ask: Any, spec: Any) -
 
 
 def test_a_restarted_region_waits_a_whole_lease_before_it_moves_anything(
-    linked: Any, ask: Any
+    linked: Region, ask: Ask
 ) -> None:
     task, _ = _running(linked, ask, ask.moving())
     linked.pass_ms(60_000)
@@ -253,7 +265,7 @@ def test_a_restarted_region_waits_a_whole_lease_before_it_moves_anything(
 
 
 def test_a_region_that_grants_shorter_leases_now_waits_for_the_longer_ones(
-    linked: Any, ask: Any
+    linked: Region, ask: Ask
 ) -> None:
     _running(linked, ask, ask.moving())
     linked.restart(timing=changed(linked.core.timing, agent_lease_ms=3_000))
@@ -266,7 +278,7 @@ def test_a_region_that_grants_shorter_leases_now_waits_for_the_longer_ones(
     assert len(ask.sent(linked.do(Tick()), StartRun, "n2")) == 1
 
 
-def test_longer_leases_are_forgotten_when_they_are_over(linked: Any) -> None:
+def test_longer_leases_are_forgotten_when_they_are_over(linked: Region) -> None:
     shorter = changed(linked.core.timing, agent_lease_ms=3_000)
     linked.restart(timing=shorter)
     linked.attach("n1")
@@ -277,17 +289,17 @@ def test_longer_leases_are_forgotten_when_they_are_over(linked: Any) -> None:
 
 
 def test_a_restarted_region_knows_the_life_under_which_it_placed(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     _, order = _running(linked, ask, spec)
     linked.restart()
     linked.attach_upward()
-    (again,) = ask.sent(linked.attach("n1", keeper="k2"), StartRun)
+    (again,) = ask.sent(linked.attach("n1", supervisor="k2"), StartRun)
     assert again.token == order.token.next()
 
 
 def test_a_run_that_the_region_does_not_know_is_stopped_on_the_node(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     _, order = _running(linked, ask, spec)
     linked.rows.clear()
@@ -299,18 +311,18 @@ def test_a_run_that_the_region_does_not_know_is_stopped_on_the_node(
 
 
 def test_a_lease_of_a_node_is_no_longer_than_what_the_federation_left(
-    region: Any, ask: Any
+    region: Region, ask: Ask
 ) -> None:
     region.attach_upward(lease_ms=5_000)
     region.attach("n1")
-    (lease,) = ask.sent(region.beat("n1"), AgentLease)
+    (lease,) = ask.sent(region.heartbeat("n1"), AgentLease)
     assert lease.lease_ms == 4_000
     region.pass_ms(4_500)
-    (lease,) = ask.sent(region.beat("n1"), AgentLease)
+    (lease,) = ask.sent(region.heartbeat("n1"), AgentLease)
     assert lease.lease_ms == 0
 
 
-def test_a_lease_counts_from_when_its_renewal_was_sent(region: Any) -> None:
+def test_a_lease_counts_from_when_its_renewal_was_sent(region: Region) -> None:
     region.attach_upward(lease_ms=0)
     sent_ns = region.now_ns
     region.pass_ms(3_000)
@@ -321,14 +333,14 @@ def test_a_lease_counts_from_when_its_renewal_was_sent(region: Any) -> None:
     assert region.core.upward.lease_left_ms() == 10_000 - 4_000 - 1_000
 
 
-def test_a_grant_for_a_renewal_that_was_never_sent_is_nothing(region: Any) -> None:
+def test_a_grant_for_a_renewal_that_was_never_sent_is_nothing(region: Region) -> None:
     region.attach_upward(lease_ms=0)
     region.said(LeaseGrant(seq=42, lease_ms=10_000))
     assert region.core.upward.lease_left_ms() == 0
 
 
 def test_messages_of_an_older_stream_of_a_node_are_not_heard(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     task, order = _running(linked, ask, spec)
     old = linked.links["n1"]
@@ -338,12 +350,12 @@ def test_messages_of_an_older_stream_of_a_node_are_not_heard(
     assert linked.run(task).state is RunState.RUNNING
 
 
-def _killed_at_the_deadline(region: Any, order: StartRun) -> None:
+def _killed_at_the_deadline(region: Region, order: StartRun) -> None:
     region.ends("n1", order, exit_code=None, signal=9, evidence={"deadline": "1"})
 
 
 def test_a_lease_that_ended_while_the_federation_answered_is_the_regions_doing(
-    linked: Any, ask: Any
+    linked: Region, ask: Ask
 ) -> None:
     task, order = _running(linked, ask, ask.moving(), retries=0)
     linked.pass_ms(LEASE_MS)
@@ -353,7 +365,7 @@ def test_a_lease_that_ended_while_the_federation_answered_is_the_regions_doing(
 
 
 def test_a_lease_that_ended_while_the_federation_was_away_is_its_doing_even_if_told_later(
-    linked: Any, ask: Any
+    linked: Region, ask: Ask
 ) -> None:
     tasks = [_running(linked, ask, ask.moving(), retries=0) for _ in range(2)]
     linked.pass_ms(18_000)
@@ -374,7 +386,7 @@ def test_a_lease_that_ended_while_the_federation_was_away_is_its_doing_even_if_t
 
 
 def test_a_run_that_its_node_may_not_run_for_residency_goes_back_as_rejected(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     task, out = linked.assign(spec)
     (order,) = ask.sent(out, StartRun)
@@ -386,7 +398,7 @@ def test_a_run_that_its_node_may_not_run_for_residency_goes_back_as_rejected(
 
 @pytest.mark.parametrize("told", [RunState.STAGING, RunState.STARTING])
 def test_an_order_that_a_restart_lost_is_sent_again_when_there_is_a_lease(
-    linked: Any, ask: Any, spec: Any, told: RunState
+    linked: Region, ask: Ask, spec: TaskSpec, told: RunState
 ) -> None:
     (order,) = ask.sent(linked.assign(spec)[1], StartRun)
     linked.says("n1", AgentRunUpdate(task=order.task, token=order.token, state=told))
@@ -396,7 +408,7 @@ def test_an_order_that_a_restart_lost_is_sent_again_when_there_is_a_lease(
 
 
 def test_a_hello_without_a_run_that_is_being_stopped_does_not_prove_that_it_never_begins(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     (order,) = ask.sent(linked.assign(spec)[1], StartRun)
     linked.detach("n1")
@@ -407,27 +419,27 @@ def test_a_hello_without_a_run_that_is_being_stopped_does_not_prove_that_it_neve
 
 @pytest.mark.parametrize("deferred", [False, True])
 def test_the_boot_before_an_order_was_sent_again_proves_no_death(
-    linked: Any, ask: Any, spec: Any, deferred: bool
+    linked: Region, ask: Ask, spec: TaskSpec, deferred: bool
 ) -> None:
     (order,) = ask.sent(linked.assign(spec)[1], StartRun)
     linked.restart()
-    steps = [linked.attach_upward, lambda: linked.attach(keeper="j1/2", boot="b2")]
+    steps = [linked.attach_upward, lambda: linked.attach(supervisor="j1/2", boot="b2")]
     first, second = reversed(steps) if deferred else steps
     first()
     assert ask.sent(second(), StartRun) == [order]
     linked.runs_on("n1", order)
     linked.restart()
     linked.attach_upward()
-    assert not ask.sent(linked.attach(keeper="j2/1", boot="b2"), StartRun)
+    assert not ask.sent(linked.attach(supervisor="j2/1", boot="b2"), StartRun)
     assert linked.run(order.task).token == order.token
 
 
-def test_a_keeper_that_has_listed_a_run_as_living_is_no_proof_of_its_death(
-    linked: Any, ask: Any, spec: Any
+def test_a_supervisor_that_has_listed_a_run_as_living_is_no_proof_of_its_death(
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     (order,) = ask.sent(linked.assign(spec)[1], StartRun)
     linked.detach()
-    linked.attach(keeper="k2", runs=[order])
+    linked.attach(supervisor="k2", runs=[order])
     linked.runs_on("n1", order)
     linked.detach()
-    assert not ask.sent(linked.attach(keeper="k2"), StartRun)
+    assert not ask.sent(linked.attach(supervisor="k2"), StartRun)

@@ -7,28 +7,30 @@ import pytest
 from intertie.drive.effects import Tick
 from intertie.model.agentlink import StartRun
 from intertie.model.link import RunUpdate
+from intertie.model.spec import TaskSpec
 from intertie.model.states import WaitReason
 from regional.domain.nodes.outlook import outlook
+from tests.support.regional import Ask, Region
 
 
 @pytest.fixture
-def silent(linked: Any, ask: Any) -> tuple[Any, str, StartRun]:
+def silent(linked: Region, ask: Ask) -> tuple[Any, str, StartRun]:
     """A `move` run on a node that became UNKNOWN."""
     task, out = linked.assign(ask.moving())
     (order,) = ask.sent(out, StartRun)
     linked.runs_on("n1", order)
-    linked.beat("n1")
+    linked.heartbeat("n1")
     linked.detach("n1")
     return linked, task, order
 
 
-def _tick(region: Any, ms: int) -> list[object]:
+def _tick(region: Region, ms: int) -> list[object]:
     region.pass_ms(ms)
     return list(region.do(Tick()))
 
 
 def test_a_move_run_of_a_silent_node_tells_when_its_lease_ends(
-    silent: tuple[Any, str, StartRun], ask: Any
+    silent: tuple[Any, str, StartRun], ask: Ask
 ) -> None:
     region, task, _ = silent
     assert region.run(task).wait is None, "a short break is no news"
@@ -43,7 +45,9 @@ def test_a_move_run_of_a_silent_node_tells_when_its_lease_ends(
     assert due_ms == wait.next_ms
 
 
-def test_a_run_that_stays_tells_that_only_a_word_moves_it(linked: Any, ask: Any, spec: Any) -> None:
+def test_a_run_that_stays_tells_that_only_a_word_moves_it(
+    linked: Region, ask: Ask, spec: TaskSpec
+) -> None:
     task, out = linked.assign(spec)
     linked.runs_on("n1", ask.sent(out, StartRun)[0])
     linked.detach("n1")
@@ -55,7 +59,7 @@ def test_a_run_that_stays_tells_that_only_a_word_moves_it(linked: Any, ask: Any,
 
 
 def test_a_node_that_is_back_clears_what_was_told(
-    silent: tuple[Any, str, StartRun], ask: Any
+    silent: tuple[Any, str, StartRun], ask: Ask
 ) -> None:
     region, task, order = silent
     _tick(region, 3_000)
@@ -66,7 +70,7 @@ def test_a_node_that_is_back_clears_what_was_told(
 
 
 def test_a_run_that_went_elsewhere_waits_for_nothing(
-    silent: tuple[Any, str, StartRun], ask: Any
+    silent: tuple[Any, str, StartRun], ask: Ask
 ) -> None:
     region, task, _ = silent
     region.attach("n2")

@@ -2,6 +2,7 @@
 node gives more than it has, and all of them run in the end.
 """
 
+from collections.abc import Callable
 from typing import Any
 
 from hypothesis import HealthCheck, given, settings
@@ -10,6 +11,7 @@ from hypothesis import strategies as st
 from intertie.model.agentlink import StartRun
 from intertie.model.link import RunClosed
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
+from tests.support.regional import Ask, Region
 
 GIB = 1 << 30
 NODES = ("n1", "n2", "n3", "n4")
@@ -29,7 +31,7 @@ specs = st.builds(
 class Pool:
     """A region and the orders that its nodes have."""
 
-    def __init__(self, region: Any, ask: Any) -> None:
+    def __init__(self, region: Region, ask: Ask) -> None:
         self.region, self.ask = region, ask
         self.running: list[tuple[str, StartRun]] = []
         region.attach_upward()
@@ -69,7 +71,7 @@ class Pool:
     steps=st.lists(st.one_of(specs, st.integers(0, 99)), min_size=3, max_size=25),
 )
 def test_gangs_are_placed_as_a_whole_and_none_waits_for_ever(
-    make_region: Any, ask: Any, steps: list[Any]
+    make_region: Callable[[], Region], ask: Ask, steps: list[Any]
 ) -> None:
     pool = Pool(make_region(), ask)
     for step in steps:

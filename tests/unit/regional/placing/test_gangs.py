@@ -11,6 +11,7 @@ from intertie.model.link import CancelRun, RunUpdate
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, WaitReason
 from intertie.model.token import Epoch
+from tests.support.regional import Ask, Region
 
 GIB = 1 << 30
 SECOND = 1_000
@@ -29,7 +30,7 @@ def gang(nodes: int, *, cpu: int = 3_000, move: bool = False, **changes: Any) ->
 
 
 @pytest.fixture
-def pool(region: Any) -> Any:
+def pool(region: Region) -> Any:
     """A region with a lease and three nodes of 4 cores."""
     region.attach_upward()
     for node in ("n1", "n2", "n3"):
@@ -37,20 +38,20 @@ def pool(region: Any) -> Any:
     return region
 
 
-def started(ask: Any, out: Sequence[object]) -> dict[str, StartRun]:
+def started(ask: Ask, out: Sequence[object]) -> dict[str, StartRun]:
     """The orders to start, by node."""
     return {
         node: order for node in ("n1", "n2", "n3") for order in ask.sent(out, StartRun, node=node)
     }
 
 
-def told(ask: Any, out: Sequence[object]) -> RunUpdate:
+def told(ask: Ask, out: Sequence[object]) -> RunUpdate:
     """The newest that the federation hears of a run."""
     update: RunUpdate = ask.sent(out, RunUpdate)[-1]
     return update
 
 
-def test_ranks_start_together_under_one_token_and_know_where_to_meet(pool: Any, ask: Any) -> None:
+def test_ranks_start_together_under_one_token_and_know_where_to_meet(pool: Any, ask: Ask) -> None:
     _, out = pool.assign(gang(2))
     orders = started(ask, out)
     assert len(orders) == 2
@@ -63,7 +64,7 @@ def test_ranks_start_together_under_one_token_and_know_where_to_meet(pool: Any, 
     assert second.env["INTERTIE_NODES"] == "2"
 
 
-def test_the_run_runs_when_all_ranks_run_and_succeeds_when_all_succeed(pool: Any, ask: Any) -> None:
+def test_the_run_runs_when_all_ranks_run_and_succeeds_when_all_succeed(pool: Any, ask: Ask) -> None:
     task, out = pool.assign(gang(2))
     (one, first), (other, second) = started(ask, out).items()
     assert told(ask, pool.runs_on(one, first)).state is not RunState.RUNNING
@@ -75,7 +76,7 @@ def test_the_run_runs_when_all_ranks_run_and_succeeds_when_all_succeed(pool: Any
     assert sorted(record["rank"] for record in pool.records("run_end")) == [0, 1]
 
 
-def test_a_gang_that_does_not_fit_holds_nothing_and_says_why_it_waits(pool: Any, ask: Any) -> None:
+def test_a_gang_that_does_not_fit_holds_nothing_and_says_why_it_waits(pool: Any, ask: Ask) -> None:
     pool.assign(gang(2))
     task, out = pool.assign(gang(2))
     assert not ask.sent(out, StartRun)
@@ -97,7 +98,7 @@ def test_when_the_last_gang_that_waited_is_cancelled_no_timer_is_left(pool: Any)
 
 
 def test_a_gang_that_may_not_start_without_a_lease_keeps_no_node_from_others(
-    region: Any, ask: Any
+    region: Region, ask: Ask
 ) -> None:
     region.attach_upward(lease_ms=2_000)  # too short to live on
     region.attach("n1")
@@ -108,7 +109,7 @@ def test_a_gang_that_may_not_start_without_a_lease_keeps_no_node_from_others(
 
 
 def test_two_gangs_of_more_than_half_of_the_nodes_run_one_after_the_other(
-    pool: Any, ask: Any
+    pool: Any, ask: Ask
 ) -> None:
     _, out = pool.assign(gang(2))
     second, _ = pool.assign(gang(2))
@@ -118,7 +119,7 @@ def test_two_gangs_of_more_than_half_of_the_nodes_run_one_after_the_other(
     assert {run.node for run in pool.live() if run.task == second} != {""}
 
 
-def test_when_one_rank_fails_the_others_are_stopped_and_it_is_to_blame(pool: Any, ask: Any) -> None:
+def test_when_one_rank_fails_the_others_are_stopped_and_it_is_to_blame(pool: Any, ask: Ask) -> None:
     _, out = pool.assign(gang(3))
     orders = started(ask, out)
     for node, order in orders.items():
@@ -137,7 +138,7 @@ def test_when_one_rank_fails_the_others_are_stopped_and_it_is_to_blame(pool: Any
     assert [failure.node for failure in end.failures] == [failing]
 
 
-def test_a_lost_node_frees_the_others_before_the_gang_starts_anew(pool: Any, ask: Any) -> None:
+def test_a_lost_node_frees_the_others_before_the_gang_starts_anew(pool: Any, ask: Ask) -> None:
     task, out = pool.assign(gang(2, move=True))
     orders = started(ask, out)
     for node, order in orders.items():
@@ -147,7 +148,7 @@ def test_a_lost_node_frees_the_others_before_the_gang_starts_anew(pool: Any, ask
     for _ in range(4):
         pool.pass_ms(2_000)
         for node in set(pool.links):
-            pool.beat(node)
+            pool.heartbeat(node)
         out = pool.renew()
     assert pool.core.run_of(task).state in (RunState.QUEUED, RunState.STOPPING)
     out = pool.ends(left, order, exit_code=None, signal=15, evidence={"stopped": "1"})
@@ -157,7 +158,7 @@ def test_a_lost_node_frees_the_others_before_the_gang_starts_anew(pool: Any, ask
     assert len({new.token for new in again.values()}) == 1
 
 
-def test_a_rank_that_gives_up_on_a_silent_one_is_not_to_blame(pool: Any, ask: Any) -> None:
+def test_a_rank_that_gives_up_on_a_silent_one_is_not_to_blame(pool: Any, ask: Ask) -> None:
     task, out = pool.assign(gang(2, move=True))
     orders = started(ask, out)
     for node, order in orders.items():
@@ -170,7 +171,7 @@ def test_a_rank_that_gives_up_on_a_silent_one_is_not_to_blame(pool: Any, ask: An
     assert not any(left in rank.excluded for rank in pool.core.ranks(run))
 
 
-def test_a_gang_that_waits_can_be_cancelled(pool: Any, ask: Any) -> None:
+def test_a_gang_that_waits_can_be_cancelled(pool: Any, ask: Ask) -> None:
     pool.assign(gang(2))
     task, _ = pool.assign(gang(2))
     out = pool.said(CancelRun(task=task, epoch=Epoch(1, 1), reason="enough"))
@@ -178,7 +179,7 @@ def test_a_gang_that_waits_can_be_cancelled(pool: Any, ask: Any) -> None:
     assert (end.task, end.state, end.outcome) == (task, RunState.ENDED, Outcome.CANCELLED)
 
 
-def test_each_rank_is_metered_by_itself(pool: Any, ask: Any) -> None:
+def test_each_rank_is_metered_by_itself(pool: Any, ask: Ask) -> None:
     _, out = pool.assign(gang(2))
     for node, order in started(ask, out).items():
         pool.runs_on(node, order)
@@ -187,7 +188,7 @@ def test_each_rank_is_metered_by_itself(pool: Any, ask: Any) -> None:
     assert sorted((r["rank"], r["quantity"]) for r in held) == [(0, 3_000), (1, 3_000)]
 
 
-def test_small_runs_do_not_starve_a_gang(pool: Any, ask: Any) -> None:
+def test_small_runs_do_not_starve_a_gang(pool: Any, ask: Ask) -> None:
     """What comes free is kept for the gang, though a small run that came later would fit."""
     small = TaskSpec(run=RunSpec(command=("x",)), resources=Resources(cpu=3_000, memory=GIB))
     running = [
@@ -203,7 +204,7 @@ def test_small_runs_do_not_starve_a_gang(pool: Any, ask: Any) -> None:
     assert pool.run(waiting).node
 
 
-def test_a_gang_has_its_turn_for_a_time_only(pool: Any, ask: Any) -> None:
+def test_a_gang_has_its_turn_for_a_time_only(pool: Any, ask: Ask) -> None:
     small = TaskSpec(run=RunSpec(command=("x",)), resources=Resources(cpu=3_000, memory=GIB))
     running = [
         (node, order)
@@ -216,5 +217,5 @@ def test_a_gang_has_its_turn_for_a_time_only(pool: Any, ask: Any) -> None:
     assert not pool.run(later).node
     pool.renew(2 * pool.core.timing.gang_hold_ms)
     pool.pass_ms(pool.core.timing.gang_hold_ms + 1)
-    pool.beat(running[1][0])
+    pool.heartbeat(running[1][0])
     assert pool.run(later).node

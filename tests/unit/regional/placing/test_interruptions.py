@@ -11,14 +11,15 @@ from intertie.model.pool import Summary
 from intertie.model.spec import CheckpointSpec, TaskSpec, Tolerance
 from intertie.values import changed
 from regional.domain.events import CreateReclaim, Evict, SetLending
+from tests.support.regional import Ask, Region
 
 NUMBERS = count(1)
 SAVING = CheckpointSpec(interval=300_000, write_time=90_000, size=1 << 30)
 
 
-def lend(region: Any, **policy: Any) -> list[object]:
+def lend(region: Region, **policy: Any) -> list[object]:
     event = SetLending(
-        ticket=1,
+        correlation_id=1,
         policy=Lending(**policy),
         revision=-1,
         request_id=f"l{next(NUMBERS)}",
@@ -27,9 +28,9 @@ def lend(region: Any, **policy: Any) -> list[object]:
     return list(region.do(event))
 
 
-def reclaim(region: Any, cpu: int) -> list[object]:
+def reclaim(region: Region, cpu: int) -> list[object]:
     event = CreateReclaim(
-        ticket=1,
+        correlation_id=1,
         name="reclaims/1",
         quantity=Quantity(cpu=cpu),
         deadline_ms=30_000,
@@ -41,18 +42,18 @@ def reclaim(region: Any, cpu: int) -> list[object]:
     return list(region.do(event))
 
 
-def started(region: Any, ask: Any, spec: TaskSpec) -> StartRun:
+def started(region: Region, ask: Ask, spec: TaskSpec) -> StartRun:
     _, out = region.assign(spec)
     (order,) = ask.sent(out, StartRun)
     return order  # type: ignore[no-any-return] # ask is untyped
 
 
 def test_guests_that_may_be_interrupted_go_before_those_that_lose_less(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     linked.pass_ms(120_000)
     linked.attach_upward(lease_ms=10_000_000)
-    linked.beat()
+    linked.heartbeat()
     linked.do(Tick())
     may = changed(spec, tolerance=Tolerance(interruptible=True))
     orders = [started(linked, ask, may)]
@@ -65,7 +66,7 @@ def test_guests_that_may_be_interrupted_go_before_those_that_lose_less(
 
 
 def test_an_owner_that_gives_less_notice_than_a_checkpoint_takes_gets_no_such_guest(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     lend(linked, notice=30_000)
     _, out = linked.assign(changed(spec, checkpoint=SAVING))
@@ -77,19 +78,21 @@ def test_an_owner_that_gives_less_notice_than_a_checkpoint_takes_gets_no_such_gu
     assert [ack.accepted for ack in ask.sent(out, AssignAck)] == [True]
 
 
-def test_the_summary_tells_how_much_notice_the_owner_gives(linked: Any, ask: Any) -> None:
+def test_the_summary_tells_how_much_notice_the_owner_gives(linked: Region, ask: Ask) -> None:
     out = lend(linked, share=500, notice=45_000)
     linked.pass_ms(60_000)
-    linked.beat()
+    linked.heartbeat()
     out += linked.do(Tick())
     assert [s.lending.notice_ms for s in ask.sent(out, Summary)][-1] == 45_000
 
 
 def test_what_is_evicted_gets_the_time_that_its_checkpoint_takes(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     order = started(linked, ask, changed(spec, checkpoint=SAVING))
-    evict = Evict(ticket=1, task=order.task, reason="upkeep", request_id="e1", request_digest="d")
+    evict = Evict(
+        correlation_id=1, task=order.task, reason="upkeep", request_id="e1", request_digest="d"
+    )
     (stop,) = ask.sent(linked.do(evict), StopRun)
     assert stop.notice_ms == 90_000
     other = started(linked, ask, changed(spec, checkpoint=SAVING))

@@ -19,6 +19,7 @@ from intertie.values import changed
 from regional.domain.events import CreateNative, CreateReclaim, ReturnReclaim, SetLending
 from regional.domain.lending import rules
 from regional.domain.lending.rules import Guest
+from tests.support.regional import Ask, Region
 
 GIB = 1 << 30
 NODE = NodeCapability(cpu=8_000, memory=32 * GIB, disk=64 * GIB, architecture="x86_64")
@@ -34,7 +35,7 @@ def task(devices: int = 1, **changes: Any) -> TaskSpec:
 
 
 @pytest.fixture
-def pool(region: Any, ask: Any) -> Any:
+def pool(region: Region, ask: Ask) -> Any:
     """A region with one node of four devices that has been up for a while."""
     region.attach_upward(lease_ms=10_000_000)
     region.attach("n1", capability=changed(NODE, devices=ask.devices(4)))
@@ -46,7 +47,7 @@ def pool(region: Any, ask: Any) -> Any:
 def lend(pool: Any, *, revision: int = -1, **policy: Any) -> list[object]:
     number = next(IDS)
     event = SetLending(
-        ticket=number,
+        correlation_id=number,
         policy=Lending(**policy),
         revision=revision,
         request_id=f"r{number}",
@@ -58,7 +59,7 @@ def lend(pool: Any, *, revision: int = -1, **policy: Any) -> list[object]:
 def reclaim(pool: Any, devices: int, *, deadline_ms: int = 30_000, for_ms: int = 0) -> Any:
     number = next(IDS)
     event = CreateReclaim(
-        ticket=number,
+        correlation_id=number,
         name=f"reclaims/{number}",
         quantity=Quantity(devices=devices),
         deadline_ms=deadline_ms,
@@ -78,7 +79,7 @@ def answer(out: list[object]) -> Any:
     return reply.value
 
 
-def guests(pool: Any, ask: Any, count: int, **changes: Any) -> list[StartRun]:
+def guests(pool: Any, ask: Ask, count: int, **changes: Any) -> list[StartRun]:
     started = []
     for _ in range(count):
         _, out = pool.assign(task(**changes))
@@ -86,11 +87,11 @@ def guests(pool: Any, ask: Any, count: int, **changes: Any) -> list[StartRun]:
     return started
 
 
-def test_no_more_than_the_share_is_lent_and_native_runs_take_the_rest(pool: Any, ask: Any) -> None:
+def test_no_more_than_the_share_is_lent_and_native_runs_take_the_rest(pool: Any, ask: Ask) -> None:
     lend(pool, share=500)
     assert len(guests(pool, ask, 3)) == 2
     native = CreateNative(
-        ticket=1,
+        correlation_id=1,
         task="projects/eu/tasks/00-0197c3a0-0000-7000-8000-00000000ffff",
         spec=task(2),
         principal="op",
@@ -100,14 +101,14 @@ def test_no_more_than_the_share_is_lent_and_native_runs_take_the_rest(pool: Any,
     assert len(ask.sent(pool.do(native), StartRun)) == 1
 
 
-def test_an_offer_is_for_no_more_than_what_is_lent(pool: Any, ask: Any) -> None:
+def test_an_offer_is_for_no_more_than_what_is_lent(pool: Any, ask: Ask) -> None:
     lend(pool, floor=Quantity(devices=3))
     request = OfferRequest(id="o1", shapes=(rules_shape(task()),), count=4, hold_ms=0)
     (offer,) = ask.sent(pool.said(request), Offer)
     assert offer.units == 1
 
 
-def test_a_refusal_for_want_of_more_that_is_lent_names_what_could_run(pool: Any, ask: Any) -> None:
+def test_a_refusal_for_want_of_more_that_is_lent_names_what_could_run(pool: Any, ask: Ask) -> None:
     lend(pool, floor=Quantity(devices=4))
     request = OfferRequest(id="o1", shapes=(rules_shape(task()),), count=1, hold_ms=0)
     (offer,) = ask.sent(pool.said(request), Offer)
@@ -121,7 +122,7 @@ def rules_shape(spec: TaskSpec) -> Shape:
     )
 
 
-def test_the_federation_is_told_what_is_lent_and_what_is_left(pool: Any, ask: Any) -> None:
+def test_the_federation_is_told_what_is_lent_and_what_is_left(pool: Any, ask: Ask) -> None:
     (before,) = ask.sent(summary(pool), Summary)
     assert before.lending is None
     lend(pool, floor=Quantity(devices=1), kinds=("training",), share=1_000)
@@ -136,7 +137,7 @@ def summary(pool: Any) -> list[object]:
     return list(pool.do(Tick()))
 
 
-def test_a_project_holds_no_more_than_its_cap(pool: Any, ask: Any) -> None:
+def test_a_project_holds_no_more_than_its_cap(pool: Any, ask: Ask) -> None:
     lend(
         pool,
         caps=(ProjectCap(project="vision", most=Quantity(cpu=8_000, memory=32 * GIB, devices=1)),),
@@ -160,7 +161,7 @@ def test_a_project_holds_no_more_than_its_cap(pool: Any, ask: Any) -> None:
     ],
 )
 def test_what_is_not_lent_to_is_refused_with_the_reason(
-    pool: Any, ask: Any, policy: dict[str, Any], spec: TaskSpec, why: str
+    pool: Any, ask: Ask, policy: dict[str, Any], spec: TaskSpec, why: str
 ) -> None:
     lend(pool, **policy)
     _, out = pool.assign(spec)
@@ -169,7 +170,7 @@ def test_what_is_not_lent_to_is_refused_with_the_reason(
     assert why in ack.message
 
 
-def test_only_models_that_are_lent_are_given_to_guests(region: Any, ask: Any) -> None:
+def test_only_models_that_are_lent_are_given_to_guests(region: Region, ask: Ask) -> None:
     region.attach_upward(lease_ms=10_000_000)
     devices = ask.devices(2)
     mixed = (changed(devices[0], model="H100"), changed(devices[1], model="L4"))
@@ -180,7 +181,7 @@ def test_only_models_that_are_lent_are_given_to_guests(region: Any, ask: Any) ->
 
 
 def test_a_reclaim_gives_notice_to_whom_it_costs_least_and_is_done_when_they_are_gone(
-    pool: Any, ask: Any
+    pool: Any, ask: Ask
 ) -> None:
     started = guests(pool, ask, 4)
     for order in started:
@@ -202,7 +203,7 @@ def test_a_reclaim_gives_notice_to_whom_it_costs_least_and_is_done_when_they_are
 
 
 def test_a_guest_that_is_being_stopped_already_goes_by_the_owners_deadline(
-    pool: Any, ask: Any
+    pool: Any, ask: Ask
 ) -> None:
     (order,) = guests(pool, ask, 1)
     pool.runs_on("n1", order)
@@ -214,11 +215,11 @@ def test_a_guest_that_is_being_stopped_already_goes_by_the_owners_deadline(
     )
 
 
-def test_what_was_reclaimed_is_not_lent_again_until_it_is_given_back(pool: Any, ask: Any) -> None:
+def test_what_was_reclaimed_is_not_lent_again_until_it_is_given_back(pool: Any, ask: Ask) -> None:
     made = answer(reclaim(pool, 3))
     assert made.state is ReclaimState.RECLAIMED
     assert len(guests(pool, ask, 2)) == 1
-    back = ReturnReclaim(ticket=5, name=made.name, request_id="b", request_digest="d")
+    back = ReturnReclaim(correlation_id=5, name=made.name, request_id="b", request_digest="d")
     out = pool.do(back)
     assert answer(out).state is ReclaimState.RETURNED
     assert len(ask.sent(out, StartRun)) == 1
@@ -231,14 +232,14 @@ def test_no_more_is_reclaimed_than_the_pool_has(pool: Any) -> None:
     assert pool.core.lender.reclaims == {}
 
 
-def test_a_reclaim_with_an_end_gives_itself_back(pool: Any, ask: Any) -> None:
+def test_a_reclaim_with_an_end_gives_itself_back(pool: Any, ask: Ask) -> None:
     reclaim(pool, 4, for_ms=HOUR)
     assert guests(pool, ask, 1) == []
     pool.pass_ms(HOUR)
     assert len(ask.sent(pool.do(Tick()), StartRun)) == 1
 
 
-def test_a_reclaim_ends_in_time_though_the_clock_was_set_back(pool: Any, ask: Any) -> None:
+def test_a_reclaim_ends_in_time_though_the_clock_was_set_back(pool: Any, ask: Ask) -> None:
     reclaim(pool, 4, for_ms=HOUR)
     assert guests(pool, ask, 1) == []
     pool.pass_ms(HOUR)
@@ -246,7 +247,7 @@ def test_a_reclaim_ends_in_time_though_the_clock_was_set_back(pool: Any, ask: An
     assert len(ask.sent(pool.core.handle(Tick(), behind), StartRun)) == 1
 
 
-def test_guests_go_when_the_hours_end_and_come_back_when_they_begin(pool: Any, ask: Any) -> None:
+def test_guests_go_when_the_hours_end_and_come_back_when_they_begin(pool: Any, ask: Ask) -> None:
     now_ms = pool.core.now.utc_ms
     minute = now_ms % DAY // MINUTE
     lend(pool, hours=(Hours(start_minute=minute, end_minute=(minute + 30) % 1_440),))
@@ -264,7 +265,7 @@ def test_a_policy_that_somebody_else_changed_meanwhile_is_not_replaced(pool: Any
     assert pool.core.lender.policy.share == 900
 
 
-def test_policy_and_reclaims_outlive_the_process(pool: Any, ask: Any) -> None:
+def test_policy_and_reclaims_outlive_the_process(pool: Any, ask: Ask) -> None:
     lend(pool, share=750)
     reclaim(pool, 1)
     pool.restart()
@@ -273,7 +274,7 @@ def test_policy_and_reclaims_outlive_the_process(pool: Any, ask: Any) -> None:
 
 
 def test_a_region_that_has_just_begun_asks_nobody_to_go_before_it_knows_its_pool(
-    pool: Any, ask: Any
+    pool: Any, ask: Ask
 ) -> None:
     pool.attach("n2", capability=changed(NODE, devices=ask.devices(4)))
     lend(pool, floor=Quantity(devices=4))
@@ -422,7 +423,7 @@ def test_half_of_a_large_pool_is_taken_back_in_one_step() -> None:
 
 
 def test_a_reclaim_of_what_is_not_lent_stops_nobody_and_holds_when_more_is_lent(
-    pool: Any, ask: Any
+    pool: Any, ask: Ask
 ) -> None:
     lend(pool, share=0.0)
     made: Any = next(effect.value for effect in reclaim(pool, 4) if isinstance(effect, Reply))

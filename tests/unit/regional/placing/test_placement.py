@@ -11,6 +11,7 @@ from intertie.values import changed
 from regional.domain import scheduling
 from regional.domain.events import CreateNative
 from regional.domain.nodes.rooms import best
+from tests.support.regional import Ask, Region
 
 GIB = 1 << 30
 SMALL = NodeCapability(cpu=2_000, memory=4 * GIB, disk=64 * GIB, architecture="x86_64")
@@ -26,7 +27,7 @@ def _devices(count: int) -> TaskSpec:
     return TaskSpec(run=RunSpec(command=("x",)), resources=resources)
 
 
-def test_a_run_goes_to_the_node_with_the_least_left_over(region: Any, ask: Any) -> None:
+def test_a_run_goes_to_the_node_with_the_least_left_over(region: Region, ask: Ask) -> None:
     region.attach_upward()
     region.attach("large")
     region.attach("small", capability=SMALL)
@@ -36,7 +37,7 @@ def test_a_run_goes_to_the_node_with_the_least_left_over(region: Any, ask: Any) 
     assert len(ask.sent(out, StartRun, "large")) == 1
 
 
-def test_devices_are_given_whole_and_never_twice(region: Any, ask: Any) -> None:
+def test_devices_are_given_whole_and_never_twice(region: Region, ask: Ask) -> None:
     region.attach_upward()
     region.attach("n1", capability=changed(SMALL, devices=ask.devices(4)))
     taken: list[int] = []
@@ -50,7 +51,7 @@ def test_devices_are_given_whole_and_never_twice(region: Any, ask: Any) -> None:
     assert ask.sent(out, StartRun) == []
 
 
-def test_a_run_goes_only_to_a_node_that_has_what_it_requires(region: Any, ask: Any) -> None:
+def test_a_run_goes_only_to_a_node_that_has_what_it_requires(region: Region, ask: Ask) -> None:
     region.attach_upward()
     linked = tuple(changed(device, link="nvlink") for device in ask.devices(2))
     region.attach("bus", capability=changed(SMALL, devices=ask.devices(2)))
@@ -61,7 +62,7 @@ def test_a_run_goes_only_to_a_node_that_has_what_it_requires(region: Any, ask: A
     assert ask.sent(out, StartRun) == []
 
 
-def test_a_node_that_keeps_being_lost_is_not_for_long_runs(region: Any, ask: Any) -> None:
+def test_a_node_that_keeps_being_lost_is_not_for_long_runs(region: Region, ask: Ask) -> None:
     region.attach_upward()
     for _ in range(3):
         region.attach("n1", capability=SMALL)
@@ -73,7 +74,7 @@ def test_a_node_that_keeps_being_lost_is_not_for_long_runs(region: Any, ask: Any
     assert ask.sent(out, StartRun) == []
 
 
-def test_a_device_that_is_not_healthy_is_not_given(region: Any, ask: Any) -> None:
+def test_a_device_that_is_not_healthy_is_not_given(region: Region, ask: Ask) -> None:
     region.attach_upward()
     devices = ask.devices(2)
     sick = (changed(devices[0], healthy=False), devices[1])
@@ -83,7 +84,9 @@ def test_a_device_that_is_not_healthy_is_not_given(region: Any, ask: Any) -> Non
     assert start.devices == (1,)
 
 
-def test_a_node_without_devices_is_preferred_for_work_without_them(region: Any, ask: Any) -> None:
+def test_a_node_without_devices_is_preferred_for_work_without_them(
+    region: Region, ask: Ask
+) -> None:
     region.attach_upward()
     region.attach("gpu", capability=changed(SMALL, devices=ask.devices(1)))
     region.attach("plain", capability=SMALL)
@@ -92,7 +95,7 @@ def test_a_node_without_devices_is_preferred_for_work_without_them(region: Any, 
 
 
 def test_an_excluded_node_is_not_chosen_though_it_is_the_only_one(
-    linked: Any, ask: Any, spec: Any
+    linked: Region, ask: Ask, spec: TaskSpec
 ) -> None:
     task, out = linked.assign(spec, excluded=("n1",))
     assert ask.sent(out, StartRun) == []
@@ -100,13 +103,13 @@ def test_an_excluded_node_is_not_chosen_though_it_is_the_only_one(
     assert len(ask.sent(linked.attach("n2"), StartRun, "n2")) == 1
 
 
-def test_native_work_is_placed_before_guests_that_came_first(region: Any, ask: Any) -> None:
+def test_native_work_is_placed_before_guests_that_came_first(region: Region, ask: Ask) -> None:
     region.attach_upward()
     guest, _ = region.assign(_cpu(4))
     native = "projects/eu/tasks/03-01890000-0000-7000-8000-00000000ffff"
     region.do(
         CreateNative(
-            ticket=1,
+            correlation_id=1,
             task=native,
             spec=_cpu(4),
             principal="op-1",
@@ -119,7 +122,7 @@ def test_native_work_is_placed_before_guests_that_came_first(region: Any, ask: A
     assert region.run(guest).state is RunState.QUEUED
 
 
-def test_inside_a_class_first_come_is_first_served(region: Any, ask: Any) -> None:
+def test_inside_a_class_first_come_is_first_served(region: Region, ask: Ask) -> None:
     region.attach_upward()
     names = []
     for _ in range(3):
@@ -129,7 +132,7 @@ def test_inside_a_class_first_come_is_first_served(region: Any, ask: Any) -> Non
     assert [s.task for s in starts] == names[:2]
 
 
-def test_a_guaranteed_run_passes_normal_ones(region: Any, ask: Any) -> None:
+def test_a_guaranteed_run_passes_normal_ones(region: Region, ask: Ask) -> None:
     region.attach_upward()
     region.assign(_cpu(4))
     region.pass_ms(5)
@@ -138,7 +141,7 @@ def test_a_guaranteed_run_passes_normal_ones(region: Any, ask: Any) -> None:
     assert [s.task for s in starts] == [urgent]
 
 
-def test_a_small_run_passes_one_that_does_not_fit_now(region: Any, ask: Any) -> None:
+def test_a_small_run_passes_one_that_does_not_fit_now(region: Region, ask: Ask) -> None:
     region.attach_upward()
     region.attach("n1")
     region.assign(_cpu(2))
@@ -149,7 +152,7 @@ def test_a_small_run_passes_one_that_does_not_fit_now(region: Any, ask: Any) -> 
     assert region.run(large).state is RunState.QUEUED
 
 
-def test_a_variant_runs_only_where_its_software_is(region: Any, ask: Any) -> None:
+def test_a_variant_runs_only_where_its_software_is(region: Region, ask: Ask) -> None:
     region.attach_upward()
     variant = Variant(when=When(software=("cuda>=12",)), command=("y",))
     run = RunSpec(command=("x",), variants=(variant,))
@@ -161,7 +164,7 @@ def test_a_variant_runs_only_where_its_software_is(region: Any, ask: Any) -> Non
     assert start.command == ("y",)
 
 
-def test_a_move_run_is_placed_only_under_a_lease(region: Any, ask: Any) -> None:
+def test_a_move_run_is_placed_only_under_a_lease(region: Region, ask: Ask) -> None:
     region.attach_upward(lease_ms=0)
     region.attach("n1")
     _, out = region.assign(ask.moving())
@@ -171,7 +174,7 @@ def test_a_move_run_is_placed_only_under_a_lease(region: Any, ask: Any) -> None:
     assert start.lease_ms == 6_000
 
 
-def test_what_a_run_held_is_free_after_its_end(linked: Any, ask: Any) -> None:
+def test_what_a_run_held_is_free_after_its_end(linked: Region, ask: Ask) -> None:
     _, out = linked.assign(_cpu(4))
     (order,) = ask.sent(out, StartRun)
     linked.runs_on("n1", order)
@@ -182,7 +185,7 @@ def test_what_a_run_held_is_free_after_its_end(linked: Any, ask: Any) -> None:
 
 
 def test_placement_of_many_alike_runs_looks_at_their_line_once(
-    region: Any, monkeypatch: Any
+    region: Region, monkeypatch: Any
 ) -> None:
     region.attach_upward()
     region.attach("n1")

@@ -1,1 +1,0 @@
-"""What the keeper remembers, and the rule that nothing is told before it is on disk."""

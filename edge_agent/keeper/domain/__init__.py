@@ -1,1 +1,0 @@
-"""What the keeper decides, pure: no process, no file, no clock."""

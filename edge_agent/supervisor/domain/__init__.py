@@ -1,0 +1,1 @@
+"""What the supervisor decides, pure: no process, no file, no clock."""

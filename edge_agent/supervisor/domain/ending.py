@@ -1,0 +1,53 @@
+"""How a run ended, from the facts: its exit, the order that stopped it, and the kernel's counters.
+
+Pure. It gathers evidence and names the first cause; it does not classify failures.
+"""
+
+from typing import Final
+
+from edge_agent.supervisor.domain.events import Final as FinalFacts
+from edge_agent.supervisor.domain.record import Run
+from edge_agent.supervisor.report import BY_DISK, BY_MEMORY, BY_SELF, Ended
+
+SIGXFSZ: Final = 25
+
+
+def ending_of(run: Run, final: FinalFacts, now: int) -> Ended:
+    """The end of a run whose first process was reaped and of which nothing is left."""
+    exit_ = run.exit
+    assert exit_ is not None
+    assert run.by is not None
+    failed_start = run.start_fault is not None
+    by = run.by
+    usage, disk = final.usage, run.admission.limits.disk_bytes
+    if by == BY_SELF and disk and (exit_.signal == SIGXFSZ or (usage.disk_bytes or 0) > disk):
+        by = BY_DISK
+    return Ended(
+        by=by,
+        reason=run.reason,
+        boot_ns=now,
+        code=None if failed_start else exit_.code,
+        signal=None if failed_start else exit_.signal,
+        start_fault=run.start_fault,
+        oom=_out_of_memory(run, final),
+        oom_kills=usage.oom_kills or 0,
+        unkillable=run.unkillable,
+        leftovers=run.leftovers,
+        cpu_ns=exit_.cpu_ns if usage.cpu_ns is None else usage.cpu_ns,
+        max_rss_bytes=_peak(usage.memory_peak_bytes, exit_.max_rss_bytes),
+        stdout_bytes=final.stdout_bytes,
+        stderr_bytes=final.stderr_bytes,
+    )
+
+
+def _peak(group: int | None, first_process: int) -> int:
+    """The group's peak counts every process; without one, that of the largest process. The kernel
+    counts the fork before the program was executed in the latter, so it is never below ours.
+    """
+    return first_process if group is None else group
+
+
+def _out_of_memory(run: Run, final: FinalFacts) -> str | None:
+    if final.usage.oom_kills:
+        return "kernel"
+    return "measured" if run.by == BY_MEMORY else None

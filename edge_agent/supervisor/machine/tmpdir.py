@@ -1,0 +1,37 @@
+"""A short TMPDIR for a run: a symbolic link to its scratch directory.
+
+Programs create Unix sockets in TMPDIR, and a socket's path holds at most 107 bytes (unix(7)). The
+link is named by the run's random mark, so that no other user can create it first. A private
+/tmp is short too, but it is another mount: rename(2) from there to the run's directories fails.
+"""
+
+import contextlib
+import os
+from typing import Final
+
+from edge_agent.supervisor.protocol import SHARED_TMP
+
+_PARENTS: Final = ("/run", *reversed(SHARED_TMP))
+"""Those that the host cleans least come first: a run may last for weeks."""
+
+
+def create_link(mark: str, target: str, *, private_tmp: bool) -> str:
+    """Return a short path to `target`, or `target` itself if no shared directory is writable."""
+    for path in _paths(mark):
+        with contextlib.suppress(OSError):
+            os.symlink(target, path)
+            return path
+        if private_tmp:  # it hides the remaining places
+            return SHARED_TMP[0]
+    return target
+
+
+def remove_link(mark: str) -> None:
+    """Remove the link of a run, if it has one."""
+    for path in _paths(mark):
+        with contextlib.suppress(OSError):
+            os.unlink(path)
+
+
+def _paths(mark: str) -> list[str]:
+    return [f"{parent}/intertie-{mark}" for parent in _PARENTS]

@@ -1,0 +1,169 @@
+"""Starting the supervisor: lock, journal, containment, recovery, loop.
+
+    python -I -S .../edge_agent/supervisor/__main__.py STATE_DIR [--cgroup none] [--t-kill-ms N]
+        [--node NAME]
+
+Exit status: 0 after a complete shutdown, 2 usage, 3 another supervisor holds the directory, 4 the
+directory was written by a newer version or is damaged, 5 a supervisor of this node lives elsewhere.
+"""
+
+import contextlib
+import fcntl
+import gc
+import os
+import resource
+import socket
+import sys
+from typing import NamedTuple
+
+from edge_agent.supervisor import launch, mounts, protocol
+from edge_agent.supervisor.diary import log
+from edge_agent.supervisor.disk.journal import Journal, SchemaError
+from edge_agent.supervisor.domain.table import Table
+from edge_agent.supervisor.machine import linux
+from edge_agent.supervisor.machine.cgroup import Backend, CgroupFs
+from edge_agent.supervisor.machine.containment import NO_GROUPS, contain, machine_mounts
+from edge_agent.supervisor.machine.recovery import part_from_guard, recover
+from edge_agent.supervisor.shell import Shell
+
+EXIT_USAGE = 2
+EXIT_LOCKED = 3
+EXIT_SCHEMA = 4
+EXIT_TAKEN = 5
+T_KILL_MS = 10_000
+TASK_OPEN_FILES = 65_536
+"""The usual 1,024 are too few for PyTorch, which passes each shared tensor as a descriptor."""
+USAGE = "usage: supervisor STATE_DIR [--cgroup auto|none] [--t-kill-ms N] [--node NAME]\n"
+
+
+class Options(NamedTuple):
+    """The command line."""
+
+    directory: str
+    cgroup: str
+    t_kill_ms: int
+    node: str
+
+
+def main(arguments: list[str]) -> int:
+    """Run a supervisor until it is told to stop."""
+    options = _options(arguments)
+    if options is None:
+        sys.stderr.write(USAGE)
+        return EXIT_USAGE
+    directory, cgroup, t_kill_ms, node = options
+    _close_inherited_files()
+    with contextlib.suppress(PermissionError):  # whoever leads a group already was set apart
+        os.setsid()  # what ends the session of who started us must not end the tasks
+    os.makedirs(directory, mode=0o700, exist_ok=True)
+    lock = _lock(os.path.join(directory, "supervisor.lock"))
+    if lock is None:
+        log("locked", directory=directory)
+        return EXIT_LOCKED
+    name = _claim(node)
+    if name is None:
+        other = launch.rival(node)
+        if other is None or other.state_dir == directory:  # the last one's guard is just leaving
+            log("locked", directory=directory)
+            return EXIT_LOCKED
+        log("taken", pid=other.pid, directory=other.state_dir)
+        return EXIT_TAKEN
+    try:
+        journal = Journal(directory, os.urandom(6).hex())
+    except SchemaError as error:
+        log("schema", error=str(error))
+        return EXIT_SCHEMA
+    _let_go_of_streams()
+    backend = (
+        None if cgroup == "none" else contain(CgroupFs(), machine_mounts(), journal.supervisor_id)
+    )
+    status = part_from_guard(backend, t_kill_ms)
+    if status is not None:
+        return status
+    table = _recovered_table(journal, backend, t_kill_ms)
+    socket_path = os.path.join(directory, protocol.SOCKET_NAME)
+    features = (
+        (*protocol.FEATURES, protocol.OWN_MOUNTS) if mounts.are_possible() else protocol.FEATURES
+    )
+    shell = Shell(table, journal, backend, socket_path, _raise_open_files(), features)
+    log("serving", backend=backend.name if backend else NO_GROUPS, runs=len(table.runs))
+    gc.freeze()  # what is here now stays; a collection would only make each fork copy its pages
+    shell.run()
+    if backend is not None:
+        backend.close()
+    journal.close()
+    return 0
+
+
+def _recovered_table(journal: Journal, backend: Backend | None, t_kill_ms: int) -> Table:
+    kept = journal.load()
+    runs, lost = recover(kept.runs, backend, clock=linux.boot_ns, t_kill_ms=t_kill_ms)
+    table = Table(linux.boot_id(), t_kill_ms=t_kill_ms, runs=tuple(runs), fences=kept.fences)
+    journal.rewrite(table.runs.values(), table.fences)
+    if lost or journal.damaged:
+        log("recovered", lost=[str(run.key.run) for run in lost], damaged=journal.damaged)
+    return table
+
+
+def _close_inherited_files() -> None:
+    """Close what the agent or its own parent left open: every task would inherit it."""
+    os.closerange(3, max(map(int, os.listdir("/proc/self/fd"))) + 1)
+
+
+def _let_go_of_streams() -> None:
+    """Whoever started us may wait for the end of a pipe that we would hold open for ever."""
+    null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
+    for stream in (0, 1):
+        os.dup2(null, stream)
+    os.close(null)
+
+
+def _raise_open_files() -> int:
+    """A live run takes four descriptors. Returns the soft limit that tasks start with."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    return max(soft, TASK_OPEN_FILES)
+
+
+def _options(arguments: list[str]) -> Options | None:
+    values = {"--cgroup": "auto", "--t-kill-ms": str(T_KILL_MS), "--node": "-"}
+    if len(arguments) % 2 != 1 or arguments[0].startswith("-"):
+        return None
+    for name, value in zip(arguments[1::2], arguments[2::2], strict=True):
+        if name not in values:
+            return None
+        values[name] = value
+    if values["--cgroup"] not in ("auto", "none") or not values["--t-kill-ms"].isdigit():
+        return None
+    return Options(
+        os.path.abspath(arguments[0]),
+        values["--cgroup"],
+        int(values["--t-kill-ms"]),
+        values["--node"],
+    )
+
+
+def _claim(node: str) -> socket.socket | None:
+    """Hold the node's name on this host, until supervisor and guard have ended; None if it is
+    taken.
+
+    An abstract socket (unix(7)) is in no directory that could be another one.
+    """
+    name = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    try:
+        if node != "-":
+            name.bind(f"\0intertie-supervisor/{node}")
+    except OSError:
+        name.close()
+        return None
+    return name
+
+
+def _lock(path: str) -> int | None:
+    fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        os.close(fd)
+        return None
+    return fd

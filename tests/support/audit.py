@@ -1,0 +1,73 @@
+"""Logs with a past, written as services write them, and read back as an export."""
+
+from dataclasses import dataclass, replace
+
+from intertie.audit.entry import AUDIT, AuditEntry, Head, Kind
+from intertie.audit.verify import Report, Verifier
+from intertie.ports import Event, ShardCommit, StoredEvent
+from intertie.store.auditing.heads import Citing, LogRetention, heads_of
+from intertie.store.auditing.log import AuditLog
+from intertie.store.chained import ChainedStore
+from intertie.store.memory import MemoryStore
+from intertie.testing.clock import FakeClock
+
+CHANGES = (0, 1)
+DAY_MS = 86_400_000
+
+
+@dataclass(frozen=True)
+class Export:
+    """Entries of all logs, the audit log first, and where the logs end."""
+
+    events: tuple[StoredEvent, ...]
+    ends: tuple[Head, ...]
+
+    def verified(self, told: tuple[Head, ...] = ()) -> Report:
+        verifier = Verifier(self.ends, told)
+        for event in self.events:
+            verifier.add(event)
+        return verifier.finish()
+
+    def with_events(self, events: list[StoredEvent]) -> "Export":
+        return replace(self, events=tuple(events))
+
+
+class Past:
+    """A service's store over some days."""
+
+    def __init__(self) -> None:
+        self.clock = FakeClock(utc_ms=100 * DAY_MS)
+        self.inner = MemoryStore()
+        self.store = ChainedStore(self.inner)
+        self.log = AuditLog(self.store)
+        self.citing = Citing(self.log, self.clock, lambda: CHANGES)
+
+    async def day(self, changes: int = 3, *, store: ChainedStore | None = None) -> None:
+        """Some changes in each log, two acts, and heads at the end."""
+        for shard in CHANGES:
+            head = await self.store.acquire(shard)
+            events = [Event(f"t{n}", "p", f'{{"n":{n}}}'.encode()) for n in range(changes)]
+            commit = ShardCommit(shard, head.epoch, head.last_seq + 1, (), events)
+            await (store or self.store).commit([commit])
+        now_ms = self.clock.now().utc_ms
+        act = AuditEntry(
+            kind=Kind.ACT, at_ms=now_ms, actor="ann", act="Cordon", subject="regions/eu"
+        )
+        number = await self.log.append(act)
+        await self.log.append(AuditEntry(kind=Kind.OUTCOME, at_ms=now_ms, of=number, outcome="OK"))
+        await self.citing.sweep()
+        self.clock.advance(DAY_MS / 1000)
+
+    async def forget(self, *, keep_days: int, keep_audit_days: int) -> int:
+        return await LogRetention(
+            self.log,
+            self.clock,
+            keep_ms=keep_days * DAY_MS,
+            keep_audit_ms=keep_audit_days * DAY_MS,
+        ).sweep()
+
+    async def export(self) -> Export:
+        shards = (AUDIT, *CHANGES)
+        ends = tuple(await heads_of(self.store, shards))
+        events = [e for shard in shards for e in await self.store.events(shard, 0, limit=10_000)]
+        return Export(tuple(events), ends)

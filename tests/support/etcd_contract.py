@@ -1,0 +1,30 @@
+"""The kinds of membership that the contract runs over. A new kind is one more line in `_KINDS`."""
+
+from collections.abc import Callable
+
+import pytest
+
+from intertie.clock import SystemClock
+from intertie.store.etcd.channels import Limits
+from intertie.store.etcd.client import EtcdClient
+from intertie.store.etcd.model.memory import MemoryEtcd
+from intertie.store.etcd.port import Membership
+from intertie.testing.etcd import EtcdServers
+from intertie.twin.replicas.paced import PacedEtcd
+
+
+def _real(request: pytest.FixtureRequest) -> Membership:
+    servers: EtcdServers = request.getfixturevalue("servers")
+    # Three keys a page, so that every list of more has several pages.
+    return EtcdClient(servers.endpoints, limits=Limits(page_keys=3))
+
+
+def _memory(_: pytest.FixtureRequest) -> Membership:
+    return MemoryEtcd(SystemClock())
+
+
+_KINDS: dict[str, Callable[[pytest.FixtureRequest], Membership]] = {
+    "real": _real,
+    "memory": _memory,
+    "simulated": lambda _: PacedEtcd(),
+}
