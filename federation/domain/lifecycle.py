@@ -19,7 +19,11 @@ from intertie.model.states import (
 )
 from intertie.model.task import CheckpointRef, Run, Task
 from intertie.model.token import Epoch, Token
+from intertie.model.validate.limits import MAX_ATTEMPTS
 from intertie.values import changed
+
+_MAX_CHECKPOINT_STEP = 1 << 52
+"""The next region's nodes count on from the step, and it disconnects a node that reaches 2**53."""
 
 RETRIED = frozenset(
     {
@@ -167,7 +171,9 @@ def ended(task: Task, update: RunUpdate, now_ms: int) -> Task:
     assert update.outcome is not None, "an end without an outcome"
     run = _merged(_newest(task), update)
     # Each placement inside the region is an attempt; the first was counted with the assignment.
-    task = changed(task, attempts=task.attempts + max(0, update.placements - 1))
+    # The region chooses the number, so it is capped to keep the sum within the API's 32 bits.
+    local_retries = min(max(0, update.placements - 1), MAX_ATTEMPTS)
+    task = changed(task, attempts=task.attempts + local_retries)
     changes: dict[str, object] = {
         "runs": (*task.runs[:-1], run),
         "checkpoint": _best(task, update),
@@ -426,6 +432,8 @@ def _failures(run: Run, update: RunUpdate) -> tuple[Failure, ...]:
 def _best(task: Task, update: RunUpdate) -> CheckpointRef | None:
     """The committed checkpoint across epochs: a newer token wins, then a higher step (I4)."""
     new, old = update.checkpoint, task.checkpoint
-    if new is None or (old is not None and (old.token, old.step) >= (new.token, new.step)):
+    if new is None or new.step > _MAX_CHECKPOINT_STEP:
+        return old
+    if old is not None and (old.token, old.step) >= (new.token, new.step):
         return old
     return new

@@ -30,7 +30,8 @@ def _one_of(words: Iterable[object]) -> re.Pattern[str]:
     return re.compile("|".join(re.escape(str(word)) for word in words))
 
 
-TEXT = re.compile(r".{1,512}", re.DOTALL)
+MAX_TEXT = 512
+TEXT = re.compile(rf".{{1,{MAX_TEXT}}}", re.DOTALL)
 _HEX64 = re.compile(r"[0-9a-f]{64}")
 _SUM = re.compile(r"-?(?:0|[1-9][0-9]{0,38})")
 

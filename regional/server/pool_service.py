@@ -15,6 +15,7 @@ from intertie.api.regional.v1 import pool_service_pb2_grpc as pb_grpc
 from intertie.drive.effects import Replayed
 from intertie.errors import Reason, error, invalid
 from intertie.metering import records
+from intertie.metering.schema import MAX_TEXT
 from intertie.model.inputs import digest_of, items_of
 from intertie.model.names import TaskName, shard_of, task_id
 from intertie.model.spec import TaskSpec
@@ -267,6 +268,8 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         check_request_id(request.request_id)
         check_reason(request.reason)
         reason = unicodedata.normalize("NFC", request.reason)  # records hold no other form
+        if len(reason) > MAX_TEXT:
+            raise invalid("reason", f"is over {MAX_TEXT} characters, the limit of a record")
         if not 0 < abs(request.quantity) < MAX_QUANTITY:
             raise invalid("quantity", f"{request.quantity} is no change that a record can hold")
         digest = request_digest(request)

@@ -10,6 +10,8 @@ from intertie.model.money import Money
 
 TYPE = "intertie.statement/v2"
 PAYLOAD_TYPE = "application/vnd.intertie.statement+json"
+MAX_LISTED_ADJUSTMENTS = 250
+"""Regions can record any number of adjustments, and a statement must fit into one message."""
 
 
 def encode(
@@ -37,6 +39,7 @@ def encode(
         }
         for t in statement.times
     ]
+    listed = statement.upward_adjustments[:MAX_LISTED_ADJUSTMENTS]
     body = {
         "type": TYPE,
         "payer": statement.payer,
@@ -51,7 +54,8 @@ def encode(
         "unreadable_records": dict(unreadable),
         "over_grant": dict(statement.over_grant),
         "below_zero": dict(statement.below_zero),
-        "upward_adjustments": [asdict(entry) for entry in statement.upward_adjustments],
+        "upward_adjustments": [asdict(entry) for entry in listed],
+        "upward_adjustments_omitted": len(statement.upward_adjustments) - len(listed),
     }
     return json.dumps(body, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
 

@@ -113,6 +113,9 @@ async def _judge(record: Mapping[str, Any], region: str | None, into: _Reading) 
     if record["region"] != region:
         return Refusal.OTHER_LOG
     if record["kind"] == "run_end":
+        # It cites no grant, and each invented project would add a row to the statement.
+        if record["project"] != into.payer:
+            return Refusal.OTHER_PROJECT
         into.account.end(record)
         return None
     cited = record.get("grant_sha256")

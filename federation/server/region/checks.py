@@ -30,8 +30,11 @@ from intertie.model.names import REGION, TaskName
 from intertie.model.pool import Summary
 from intertie.model.position import position
 from intertie.model.states import RunState
+from intertie.model.task import CheckpointRef
 from intertie.model.token import Token
+from intertie.model.validate.limits import MAX_GANG
 from intertie.pki.identity import Identity
+from intertie.store.blob_root import is_digest
 from intertie.transport.versions import agree
 
 POLICY = "policy"
@@ -49,6 +52,9 @@ MAX_COUNT = 1_000_000
 MAX_BANDWIDTH = 10**12
 """Bytes a second; 8 Tbit/s."""
 
+_TIME_FIELDS = ("started_ms", "ended_ms", "run_ms", "useful_ms", "lost_ms", "reclaimed_ms")
+_MAX_TIME_MS = 253_402_300_799_000
+"""The end of the year 9999, the limit of a protobuf Timestamp."""
 _ADDRESS = re.compile(r"([A-Za-z0-9.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\]):([0-9]{1,5})")
 
 
@@ -134,14 +140,28 @@ def is_granted(run: RecalledRun, region: str, key: StatementKey) -> bool:
 def _check_update(update: RunUpdate) -> None:
     TaskName.parse(update.task, "run_update.task")
     _check_token(update.token)
-    if update.run_ms < 0:
-        raise _broken("run_update.run_ms: must not be negative")
+    # These are stored in the task. A value that the API cannot encode would fail every listing.
+    for field in _TIME_FIELDS:
+        if not 0 <= getattr(update, field) <= _MAX_TIME_MS:
+            raise _broken(f"run_update.{field}: must be between 0 and {_MAX_TIME_MS}")
+    if update.checkpoint is not None:
+        _check_checkpoint(update.checkpoint)
     if update.state is RunState.ASSIGNED:
         raise _broken("run_update.state: ASSIGNED is the federation's word")
     if update.checkpoint is not None and update.checkpoint.token > update.token:
         raise _broken("run_update.checkpoint: its token is above that of the run")
     if (update.state is RunState.ENDED) != (update.outcome is not None):
         raise _broken("run_update.outcome: goes with ENDED, and with nothing else")
+
+
+def _check_checkpoint(checkpoint: CheckpointRef) -> None:
+    """The next region of the task receives this checkpoint and trusts its form."""
+    for snapshot in checkpoint.snapshots:
+        if min(snapshot.step, snapshot.size) < 0:
+            raise _broken("run_update.checkpoint: step and size must not be negative")
+        manifests = snapshot.manifests
+        if not 1 <= len(manifests) <= MAX_GANG or not all(map(is_digest, manifests)):
+            raise _broken("run_update.checkpoint: needs one SHA-256 digest for each rank")
 
 
 def _check_place(summary: Summary, hello: RegionHello) -> None:

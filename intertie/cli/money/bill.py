@@ -136,6 +136,8 @@ def _print(body: dict[str, Any], output: Format) -> None:
         lines(["", "Upward adjustments by operators (included above, up to the observed usage):"])
         keys = ["region", "seq", "task", "meter", "quantity", "reason"]
         table([key.upper() for key in keys], [[str(i[key]) for key in keys] for i in increases])
+        if omitted := body["upward_adjustments_omitted"]:
+            lines([f"{omitted} more are not listed; `intertie metering pull` fetches all records"])
     _print_refused(body)
     lines(["", "the lines add up to the total"])
 

@@ -16,6 +16,7 @@ from intertie.errors import IntertieError, Reason
 from intertie.metering import records
 from intertie.metering.dsse import StatementKey, open_envelope
 from intertie.metering.grant import SignedGrant, parse_grant, verify_grant
+from intertie.metering.intervals import RunTime
 from intertie.metering.log.checkpoint import Checkpoint, add_lines, sign
 from intertie.metering.log.merkle import (
     CompactRange,
@@ -29,6 +30,7 @@ from intertie.metering.log.trust import open_checkpoint, parse_trust
 from intertie.metering.log.witness import SIZE_TYPE, build_request
 from intertie.metering.observation import with_tolerance
 from intertie.metering.records import RunKey, Span
+from intertie.model.states import Outcome
 from intertie.testing.fake_region import FakeRegion
 from intertie.testing.waiting import eventually
 from tests.support.federation_harness import Place
@@ -472,6 +474,35 @@ async def test_no_more_than_the_cap_of_a_grant_is_stated(
     assert 1_000 <= line["quantity"] <= with_tolerance(elapsed_ms + 1)
     assert statement["over_grant"] == {"cpu.held_core_ms": 1_000 + HOUR_MS - line["quantity"]}
     assert [entry["reason"] for entry in statement["upward_adjustments"]] == ["inflated"]
+
+
+async def test_a_region_cannot_make_a_statement_too_large_to_fetch(
+    place: Any, replica: Application, scheduler: Any, log: Log, granted: Granted
+) -> None:
+    log.add(granted.usage(1))
+    for n in range(1, 901):
+        log.add(records.adjustment(log.leaves[0], n=n, quantity=1, reason="\U0001f4b8" * 512))
+    key = RunKey(
+        region="eu",
+        project="invented",
+        payer="demo",
+        principal="p-1",
+        task=granted.task,
+        run="1-1.1",
+        rank=0,
+        node="n1",
+    )
+    span, time = Span(0, 1_000, 1_000), RunTime(useful_ms=1_000, lost_ms=0, reclaimed_ms=0)
+    log.add(
+        records.run_end(
+            key, span, outcome=Outcome.SUCCEEDED, time=time, cause="task", complete=True
+        )
+    )
+    await push(scheduler, log)
+    await cosign(scheduler, log.request(0))
+    statement = await stated(place, replica)
+    assert len(statement["upward_adjustments"]) + statement["upward_adjustments_omitted"] == 900
+    assert statement["times"] == []
 
 
 async def test_a_leaf_that_is_no_record_stops_no_statement(

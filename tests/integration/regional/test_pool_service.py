@@ -192,6 +192,10 @@ async def test_usage_is_corrected_by_new_records(place: Place, spec: TaskSpec) -
     await eventually(lambda: records("run_end"), what="the log")
     usage = records("usage")[0]
     pool = _pool(place)
+    too_long = pb.CreateAdjustmentRequest(
+        seq=usage["seq"], quantity=-1, reason="x" * 513, request_id=_request_id(9)
+    )
+    assert (await _refused(pool.CreateAdjustment(too_long))).reason is Reason.INVALID_FIELD
     rids = []
     for n in (1, 2):
         request = pb.CreateAdjustmentRequest(

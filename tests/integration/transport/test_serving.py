@@ -15,7 +15,9 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import (
 from intertie.clock import SystemClock
 from intertie.errors import IntertieError, Reason
 from intertie.pki.load import IdentityDirectory
+from intertie.pki.profile import DAY_MS
 from intertie.telemetry.metrics import CERTIFICATE_END, CERTIFICATE_ROTATIONS, CHANNELS_REBUILT
+from intertie.testing.pki import Forgery
 from intertie.testing.waiting import eventually
 from intertie.transport.call import Context
 from intertie.transport.channels import Channels
@@ -106,6 +108,13 @@ async def test_a_broken_rotation_keeps_the_old_certificate(bench: Bench, call: S
     (path / "cert.pem").write_bytes(b"nonsense")
     assert await call(bench.channel(target))
     assert bench.metrics.counter(CERTIFICATE_ROTATIONS, "failed")._value.get() >= 1
+
+
+async def test_a_server_starts_with_a_certificate_of_200_days(bench: Any) -> None:
+    uris = ["spiffe://intertie.example/federation/r1"]
+    identity = bench.pki.forge(Forgery(uris, [SERVER_NAME], ends_in_ms=200 * DAY_MS))
+    channel = bench.channel(await bench.serve(identity))
+    assert (await channel.unary_unary("/test.Echo/Say")(b"hello")).startswith(b"hello")
 
 
 async def test_channels_are_rebuilt_with_a_new_leaf_and_old_calls_may_end(bench: Bench) -> None:

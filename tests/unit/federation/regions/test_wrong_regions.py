@@ -13,9 +13,10 @@ from intertie.model.link import Offer, OfferRelease, OfferRequest, RegionHello, 
 from intertie.model.pool import LendingTerms, NodeClass, Summary
 from intertie.model.spec import Residency, TaskSpec
 from intertie.model.states import OnDisconnect, Outcome, RunState, TaskState
-from intertie.model.task import CheckpointRef
+from intertie.model.task import CheckpointRef, Snapshot
 from intertie.model.token import Epoch, Token
 from intertie.values import changed
+from intertie.wire.tasks import task_to_pb
 from tests.support.federation import Room
 
 PLACE = "DE/DE-HE/fra1"
@@ -148,6 +149,50 @@ def test_a_checkpoint_of_a_later_token_breaks_the_protocol() -> None:
     )
     with pytest.raises(PeerError, match="checkpoint"):
         check_message(update, HELLO)
+
+
+UPDATE = RunUpdate(
+    task="projects/demo/tasks/01-019b76da-a800-7c21-a29f-6fbed82c07cd",
+    token=Token(Epoch(1, 1), 1),
+    revision=9,
+    state=RunState.RUNNING,
+)
+CHECKPOINT = CheckpointRef(step=1, manifest="ab" * 32, size=1, token=UPDATE.token, committed_ms=1)
+
+
+@pytest.mark.parametrize("value", [-1, 2**62])
+@pytest.mark.parametrize(
+    "field", ["started_ms", "ended_ms", "run_ms", "useful_ms", "lost_ms", "reclaimed_ms"]
+)
+def test_a_time_that_the_api_cannot_encode_is_refused(field: str, value: int) -> None:
+    with pytest.raises(PeerError, match=field):
+        check_message(changed(UPDATE, **{field: value}), HELLO)
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"manifest": "../../key.pem"},
+        {"other_ranks": ("",)},
+        {"other_ranks": ("ab" * 32,) * 64},
+        {"step": -2},
+        {"previous": Snapshot(step=1, manifests=(), size=0)},
+    ],
+)
+def test_a_malformed_checkpoint_does_not_reach_another_region(changes: dict[str, Any]) -> None:
+    check_message(changed(UPDATE, checkpoint=CHECKPOINT), HELLO)
+    with pytest.raises(PeerError, match="checkpoint"):
+        check_message(changed(UPDATE, checkpoint=changed(CHECKPOINT, **changes)), HELLO)
+
+
+def test_a_region_cannot_overflow_the_counters_of_a_task(room: Any) -> None:
+    task = room.running()
+    for _ in range(2):
+        checkpoint = changed(CHECKPOINT, step=2**53 - 1)
+        room.end(task, Outcome.EVICTED, placements=2**31 - 1, checkpoint=checkpoint)
+        room.place_again()
+    assert task_to_pb(room.task(task)).attempts < 1_000
+    assert room.task(task).checkpoint is None
 
 
 def test_a_word_that_comes_after_a_newer_one_changes_nothing(room: Room) -> None:
