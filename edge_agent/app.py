@@ -11,25 +11,25 @@ import random
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from edge_agent.adapters.capability import bounded, probe
-from edge_agent.adapters.files.cache import BlobCache
-from edge_agent.adapters.files.directories import Directories, RunDirectories
-from edge_agent.adapters.files.trees import Trees
-from edge_agent.adapters.keeping.process import SupervisorProcess
-from edge_agent.adapters.keeping.supervision import Supervision
-from edge_agent.adapters.machine import machine_id
-from edge_agent.adapters.outward import Outward, Parts, TaskSettings
+from edge_agent.adapters.dispatcher import Outward, Parts, TaskSettings
 from edge_agent.adapters.region.connection import Connection
-from edge_agent.adapters.region.link import Dialling, RegionLink
 from edge_agent.adapters.region.logs import LogReads
-from edge_agent.adapters.work.checkpoints import Checkpoints
-from edge_agent.adapters.work.collecting import Collector
-from edge_agent.adapters.work.staging import Stager
+from edge_agent.adapters.region.session import Dialling, RegionLink
 from edge_agent.domain.core import ORDER, RUN, SAMPLE, SHARD, AgentCore, Node
 from edge_agent.domain.events import RunKey
 from edge_agent.domain.lease import Reserve
 from edge_agent.domain.run import PUBLIC, NodeRun
 from edge_agent.domain.settings import Settings
+from edge_agent.drivers.supervised import Supervision
+from edge_agent.drivers.supervisor_process import SupervisorProcess
+from edge_agent.fingerprint.machine_id import machine_id
+from edge_agent.fingerprint.runner import bounded, probe
+from edge_agent.staging.cache import BlobCache
+from edge_agent.staging.checkpoints import Checkpoints
+from edge_agent.staging.collector import Collector
+from edge_agent.staging.directories import Directories, RunDirectories
+from edge_agent.staging.stager import Stager
+from edge_agent.staging.tree_pool import Trees
 from intertie.clock import SystemClock, SystemIds
 from intertie.drive.drive import Drive, Loaded, Logged
 from intertie.model.agentlink import AgentHello, AgentRun, StartRun, UsageSample

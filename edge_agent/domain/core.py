@@ -9,7 +9,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from edge_agent.domain import usage
-from edge_agent.domain.agenda import Agenda
+from edge_agent.domain.checkpointing import Saving
+from edge_agent.domain.commands import Orders
 from edge_agent.domain.events import (
     CheckpointLooked,
     Collected,
@@ -29,12 +30,11 @@ from edge_agent.domain.events import (
     SupervisorUp,
 )
 from edge_agent.domain.lease import Lease, Reserve
-from edge_agent.domain.orders import Orders
+from edge_agent.domain.outbox import Telling
 from edge_agent.domain.processes import Processes
 from edge_agent.domain.run import NodeRun, Phase, after_boot
-from edge_agent.domain.saving import Saving
 from edge_agent.domain.slots import Slots
-from edge_agent.domain.telling import Telling
+from edge_agent.domain.timers import Agenda
 from intertie.drive.drive import Loaded
 from intertie.drive.effects import Erase, Tick, Write
 from intertie.drive.timers import earliest

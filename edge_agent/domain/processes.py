@@ -7,7 +7,7 @@ region was promised. Whenever a supervisor answers again, the two are compared.
 from typing import TYPE_CHECKING
 
 from edge_agent.domain import usage
-from edge_agent.domain.agenda import Due
+from edge_agent.domain.commands import evidence_of
 from edge_agent.domain.events import (
     Collect,
     Collected,
@@ -23,9 +23,9 @@ from edge_agent.domain.events import (
     SupervisorDown,
     SupervisorUp,
 )
-from edge_agent.domain.orders import evidence_of
 from edge_agent.domain.run import MS, End, NodeRun, Phase, Stop, after_boot, moved
 from edge_agent.domain.snapshot import Exit
+from edge_agent.domain.timers import Due
 from intertie.metering.intervals import INTERVAL_MS
 from intertie.model.agentlink import AgentRun
 from intertie.model.states import Outcome, RunState

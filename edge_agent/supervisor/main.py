@@ -17,14 +17,14 @@ import sys
 from typing import NamedTuple
 
 from edge_agent.supervisor import launch, mounts, protocol
-from edge_agent.supervisor.diary import log
+from edge_agent.supervisor.diagnostics import log
 from edge_agent.supervisor.disk.journal import Journal, SchemaError
 from edge_agent.supervisor.domain.table import Table
+from edge_agent.supervisor.loop import Shell
 from edge_agent.supervisor.machine import linux
 from edge_agent.supervisor.machine.cgroup import Backend, CgroupFs
 from edge_agent.supervisor.machine.containment import NO_GROUPS, contain, machine_mounts
 from edge_agent.supervisor.machine.recovery import part_from_guard, recover
-from edge_agent.supervisor.shell import Shell
 
 EXIT_USAGE = 2
 EXIT_LOCKED = 3

@@ -6,7 +6,7 @@ from typing import TypeVar
 
 import grpc.aio
 
-from edge_agent.adapters.region.blobs import RegionBlobs
+from edge_agent.staging.blobs import RegionBlobs
 from intertie.api.agent.v1.link_service_pb2_grpc import AgentLinkServiceStub
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.api.regional.v1 import enrollment_service_pb2 as enrollment_pb

@@ -7,7 +7,7 @@ runs that are forgotten are in the region's blob root, not here.
 import asyncio
 from collections.abc import Callable
 
-from edge_agent.adapters.files.directories import RunDirectories
+from edge_agent.staging.directories import RunDirectories
 from edge_agent.supervisor.logs import Chunk, LogReader
 from intertie.errors import Reason
 from intertie.model.agentlink import AgentBytes, AgentRead

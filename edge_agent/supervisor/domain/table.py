@@ -16,7 +16,6 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from edge_agent.supervisor import protocol
-from edge_agent.supervisor.domain.ending import ending_of
 from edge_agent.supervisor.domain.events import (
     DiskUsed,
     Drop,
@@ -48,6 +47,7 @@ from edge_agent.supervisor.domain.events import (
     Terminate,
     Tick,
 )
+from edge_agent.supervisor.domain.outcome import ending_of
 from edge_agent.supervisor.domain.record import MS, Exit, Run
 from edge_agent.supervisor.report import (
     BY_DEADLINE,

@@ -104,7 +104,7 @@ def doctor(
 
 
 def _probe(directory: Path) -> dict[str, Any]:
-    command = [sys.executable, "-m", "edge_agent.adapters.probes", str(directory)]
+    command = [sys.executable, "-m", "edge_agent.fingerprint", str(directory)]
     try:
         done = subprocess.run(command, capture_output=True, check=False, timeout=PROBE_S)
     except subprocess.TimeoutExpired:

@@ -57,7 +57,7 @@ MUTANTS = (
         ("L2", "L3"),
         (
             Cut(
-                "edge_agent.domain.telling:Telling.attached",
+                "edge_agent.domain.outbox:Telling.attached",
                 "self.flush(run)",
                 "pass",
             ),
@@ -69,7 +69,7 @@ MUTANTS = (
         ("L2", "L3"),
         (
             Cut(
-                "edge_agent.domain.orders:Orders.stop_ordered",
+                "edge_agent.domain.commands:Orders.stop_ordered",
                 "self.stop(run, stop)",
                 "pass",
             ),
@@ -81,7 +81,7 @@ MUTANTS = (
         ("L4",),
         (
             Cut(
-                "edge_agent.domain.telling:Telling.unkillable",
+                "edge_agent.domain.outbox:Telling.unkillable",
                 "if not told.unkillable:",
                 "if True:",
             ),

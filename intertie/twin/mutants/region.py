@@ -253,7 +253,7 @@ MUTANTS = (
                 "return decide(NONE, want(Residency()), ",
             ),
             Cut(
-                "edge_agent.domain.orders:Orders._accept",
+                "edge_agent.domain.commands:Orders._accept",
                 "if not ruling.allowed:",
                 "if ruling is None:",
             ),

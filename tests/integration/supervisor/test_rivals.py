@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from edge_agent.adapters.keeping.process import SupervisorProcess
+from edge_agent.drivers.supervisor_process import SupervisorProcess
 from edge_agent.supervisor import launch
 from intertie.cli.dev.cluster import supervisor_pids
 from intertie.errors import IntertieError, Reason

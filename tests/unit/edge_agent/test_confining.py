@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.adapters.work.confining import SHM_BYTES, hidden_devices, own_view
+from edge_agent.drivers.isolation import SHM_BYTES, hidden_devices, own_view
 from intertie.model.pool import Device
 
 SCRATCH = "/srv/agent/runs/r/scratch"

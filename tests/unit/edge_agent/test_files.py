@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from edge_agent.adapters.files.cache import BlobCache
-from edge_agent.adapters.files.directories import TASK_DIRECTORIES, Directories
-from edge_agent.adapters.files.trees import Trees, remove_tree
 from edge_agent.domain.events import RunKey
+from edge_agent.staging.cache import BlobCache
+from edge_agent.staging.directories import TASK_DIRECTORIES, Directories
+from edge_agent.staging.tree_pool import Trees, remove_tree
 from intertie.errors import IntertieError
 from intertie.model.token import Epoch, Token
 from intertie.testing.waiting import eventually_sync

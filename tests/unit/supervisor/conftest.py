@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.supervisor import FakeCgroupV2
+from tests.support.fake_cgroup import FakeCgroupV2
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from edge_agent.supervisor.machine.cgroup_v2 import BackendV2
 from edge_agent.supervisor.machine.containment import detect, machine_mounts
 from edge_agent.supervisor.report import Usage
 from edge_agent.supervisor.spec import Limits
-from tests.support.supervisor import FakeCgroupV2
+from tests.support.fake_cgroup import FakeCgroupV2
 
 ALL = "cpu memory pids"
 LIMITS = Limits(memory_bytes=1 << 20, cpu_millis=1500, pids=9)

@@ -1,0 +1,248 @@
+"""Upload snapshots of checkpoint directories. `edge_agent.domain.snapshot` decides when."""
+
+import asyncio
+import json
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from edge_agent.domain.events import LookForCheckpoint, RunKey, SavedCheckpoint
+from edge_agent.domain.snapshot import Exit, Observed, Selection, SnapshotPolicy, is_log
+from edge_agent.staging.blobs import RegionBlobs
+from edge_agent.staging.directories import Directories, RunDirectories
+from edge_agent.staging.observer import Observation, Observer
+from edge_agent.staging.sources import Bytes, task_files
+from edge_agent.supervisor.machine.process import NOTICE_FILE
+from intertie.errors import IntertieError
+from intertie.model.manifest import (
+    EMPTY_MANIFEST,
+    MAX_BYTES,
+    MAX_FILES,
+    Manifest,
+    encode_manifest,
+    tree_size,
+)
+from intertie.model.spec import FileRef
+from intertie.model.texts import abbreviated
+from intertie.ports import Clock
+from intertie.telemetry.logs import logger
+from intertie.tree.reader import RefusedError, TreeReader
+from intertie.values import Value, changed
+
+POLL_S = 0.2
+POLL_S_PER_FILE = 0.002
+"""A large tree is scanned less often, so that polling takes a few percent of a core."""
+_NS_PER_MS = 1_000_000
+_ERRORS = (RefusedError, IntertieError, OSError)
+
+_log = logger(__name__)
+
+
+class Restored(Value, frozen=True, kw_only=True):
+    """What staging put into the directory; kept on disk to survive a restart of the agent.
+
+    `borrowed` are files of other ranks. They stay out of this rank's snapshots unless it changes
+    them, or its stale copies would hide the owner's newer versions.
+    """
+
+    step: int = 0
+    own: tuple[FileRef, ...] = ()
+    borrowed: tuple[FileRef, ...] = ()
+    provisional: bool = False
+    warnings: tuple[str, ...] = ()
+
+    def write(self, directories: RunDirectories) -> None:
+        """Store it where the task cannot change it. Blocks."""
+        Path(directories.restored).write_bytes(msgspec.json.encode(self))
+
+    @staticmethod
+    def read(directories: RunDirectories) -> "Restored":
+        """Load it; empty if nothing was restored. Blocks."""
+        try:
+            return msgspec.json.decode(Path(directories.restored).read_bytes(), type=Restored)
+        except (OSError, msgspec.DecodeError):
+            return Restored()
+
+
+class Checkpoints:
+    """The snapshotters of all runs of this node."""
+
+    def __init__(self, directories: Directories, blobs: RegionBlobs, clock: Clock) -> None:
+        self._directories = directories
+        self._blobs = blobs
+        self._clock = clock
+        self._runs: dict[RunKey, Snapshotter] = {}
+
+    def of(self, key: RunKey, slot: int) -> "Snapshotter":
+        """Return the snapshotter of a staged run; it lives until `release`."""
+        if key not in self._runs:
+            directories, uid = self._directories.of(key), self._directories.uid(slot)
+            self._runs[key] = Snapshotter(directories, uid, self._blobs, self._clock)
+        return self._runs[key]
+
+    def release(self, key: RunKey) -> None:
+        """Stop observing a run."""
+        if snapshotter := self._runs.pop(key, None):
+            snapshotter.close()
+
+    def close(self) -> None:
+        """Stop observing all runs."""
+        for key in list(self._runs):
+            self.release(key)
+
+
+class Snapshotter:
+    """Observes one run's checkpoint directory and uploads snapshots of it."""
+
+    def __init__(
+        self, directories: RunDirectories, uid: int | None, blobs: RegionBlobs, clock: Clock
+    ) -> None:
+        self._blobs = blobs
+        self._clock = clock
+        self._notice = Path(directories.control, NOTICE_FILE)
+        self._tree = TreeReader(Path(directories.checkpoint), uid)
+        self._restored = restored = Restored.read(directories)
+        self._borrowed = {entry.path for entry in restored.borrowed}
+        self._observer = Observer(self._tree, (*restored.own, *restored.borrowed), clock)
+        self._digests: dict[Observed, FileRef] = {}
+        self._uploaded = restored.own
+        self._scans: asyncio.Queue[Observation] = asyncio.Queue(1)
+        self._polling: asyncio.Task[None] | None = None
+
+    def close(self) -> None:
+        """Stop polling."""
+        if self._polling is not None:
+            self._polling.cancel()
+
+    async def next(self, request: LookForCheckpoint) -> SavedCheckpoint:
+        """Wait until the running task has a new complete state, and upload it."""
+        self._polling = self._polling or asyncio.create_task(self._poll())
+        policy, failures = self._policy(request), 0
+        while True:
+            seen = await self._scans.get()
+            if os.path.lexists(self._notice):
+                continue  # A writer may just have been killed; `final` knows more.
+            try:
+                selection = await asyncio.to_thread(
+                    policy.while_running, self._own(seen), seen.at_ms, seen.removed_ms
+                )
+                if saved := await self._upload(request, selection):
+                    return saved
+            except _ERRORS as problem:
+                _log.warning("snapshot failed", run=str(request.key), why=str(problem))
+                failures += 1
+                await asyncio.sleep(min(failures * POLL_S, 60))
+
+    async def final(
+        self, request: LookForCheckpoint, end: Exit
+    ) -> tuple[SavedCheckpoint | None, list[str]]:
+        """Upload what an ended run left, if it is complete. Also returns warnings for the user."""
+        self.close()
+        saved, warnings = None, list(self._restored.warnings)
+        try:
+            seen = await asyncio.to_thread(self._observer.scan)
+            policy, end = self._policy(request), self._with_notice(end)
+            selection = policy.after_exit(self._own(seen), end, seen.removed_ms)
+            if selection.files is None:
+                raise RefusedError(selection.warning)
+            saved = await self._upload(request, selection)
+            warnings += filter(None, [selection.warning])
+            if seen.skipped:
+                warnings.append(f"not saved: {abbreviated(seen.skipped)}")
+        except _ERRORS as problem:
+            warnings.append(f"the last changes were not saved: {problem}")
+        return saved, [f"checkpoint: {warning}" for warning in warnings]
+
+    async def _poll(self) -> None:
+        files = 0
+        while True:
+            await asyncio.sleep(max(POLL_S, files * POLL_S_PER_FILE))
+            try:
+                seen = await asyncio.to_thread(self._observer.scan)
+            except RefusedError:
+                files = MAX_FILES
+            except OSError:
+                pass  # Files vanish during a scan. An error that persists is reported by `final`.
+            else:
+                files = len(seen.files) + len(seen.skipped)
+                if self._scans.full():
+                    self._scans.get_nowait()
+                self._scans.put_nowait(seen)
+
+    def _policy(self, request: LookForCheckpoint) -> SnapshotPolicy:
+        restored = self._restored
+        restored_good = bool(restored.step) and not restored.provisional
+        return SnapshotPolicy(
+            settle_ms=request.order.checkpoint_settle_ms,
+            has_good=restored_good or request.offered not in ("", EMPTY_MANIFEST),
+            in_gang=request.order.nodes > 1,
+        )
+
+    def _own(self, seen: Observation) -> list[Observed]:
+        return [f for f in seen.files if f.changed_ms or f.entry.path not in self._borrowed]
+
+    def _with_notice(self, end: Exit) -> Exit:
+        """Add what the supervisor's stop notice says. The task may have replaced that file."""
+        control = TreeReader(self._notice.parent, self._tree.uid)
+        with suppress(*_ERRORS, ValueError, LookupError, TypeError, OverflowError, RecursionError):
+            status = self._notice.lstat()
+            notice = json.loads(
+                control.read(FileRef(path=NOTICE_FILE, size=status.st_size), 0, 8192)
+            )
+            stopped_ms = status.st_mtime_ns / _NS_PER_MS
+            kill_ms = stopped_ms + (notice["kill_boot_ns"] - notice["term_boot_ns"]) / _NS_PER_MS
+            out_of_time = end.at_ms >= kill_ms - 100  # The notice is written a little late.
+            return changed(end, stopped_ms=stopped_ms, forced=end.forced or out_of_time)
+        return end
+
+    async def _upload(
+        self, request: LookForCheckpoint, selection: Selection
+    ) -> SavedCheckpoint | None:
+        """Upload a selection, unless it is nothing new. A rank always reports: its gang waits."""
+        in_gang = request.order.nodes > 1
+        if selection.files is None or not (selection.files or in_gang):
+            return None
+        files = await asyncio.to_thread(self._hash, selection.files, request.order.disk)
+        manifest = Bytes(encode_manifest(Manifest(files=files, provisional=selection.provisional)))
+        is_restored = not request.offered and files == self._restored.own
+        if not in_gang and (is_restored or manifest.sha256 == request.offered):
+            return None
+        if manifest.size > MAX_BYTES:
+            raise RefusedError(f"the list of files exceeds {MAX_BYTES} bytes")
+        # The region verifies digests, so a file that changes from here on fails the upload.
+        await self._blobs.upload([*task_files(self._tree, files), manifest])
+        differences, self._uploaded = set(files) ^ set(self._uploaded), files
+        now = self._clock.now()
+        state = (f.changed_ms for f in selection.files if not is_log(f.entry.path))
+        age_ms = max(0, now.utc_ms - int(max(state, default=0)))
+        return SavedCheckpoint(
+            step=request.above_step + 1,
+            manifest=manifest.sha256,
+            size=tree_size(files),
+            written_ns=now.boot_ns - age_ms * _NS_PER_MS,
+            logs_only=all(is_log(entry.path) for entry in differences),
+        )
+
+    def _hash(self, files: Sequence[Observed], max_bytes: int) -> tuple[FileRef, ...]:
+        """Return the entries with digests, reading only files that changed. Blocks."""
+        if (size := tree_size(file.entry for file in files)) > max_bytes:
+            raise RefusedError(f"the files have {size} bytes; resources.disk allows {max_bytes}")
+        digests = {file: entry for file in files if (entry := self._digests.get(file))}
+        if new := [file for file in files if file not in digests]:
+            hashed = self._tree.with_digests(self._relocatable(file.entry) for file in new)
+            digests.update(zip(new, hashed, strict=True))
+            for file in set(new) - set(self._observer.scan().files):
+                if not is_log(file.entry.path):
+                    raise RefusedError(f"{file.entry.path!r} changed while it was read")
+        self._digests = digests
+        return tuple(digests[file] for file in files)
+
+    def _relocatable(self, entry: FileRef) -> FileRef:
+        """Make an absolute link into the directory relative: the next attempt has another path."""
+        if not Path(entry.symlink).is_relative_to(self._tree.root):
+            return entry
+        parent = (self._tree.root / entry.path).parent
+        return changed(entry, symlink=os.path.relpath(entry.symlink, parent))

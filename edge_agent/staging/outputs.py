@@ -1,0 +1,142 @@
+"""Select and hash the outputs of an ended run. All calls block."""
+
+import hashlib
+from bisect import bisect_right
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from msgspec.structs import asdict
+
+from edge_agent.staging.blobs import CHUNK_BYTES, Source
+from edge_agent.staging.sources import hash_tree, task_files
+from intertie.model.agentlink import StartRun
+from intertie.model.manifest import MAX_BYTES, MAX_FILES, Manifest, encode_manifest
+from intertie.model.outputs import (
+    BUNDLE_PREFIX,
+    MAX_LISTING_BYTES,
+    bundle_layout,
+    is_declared,
+    missing_outputs,
+)
+from intertie.model.spec import FileRef
+from intertie.model.task import StoredFile
+from intertie.model.texts import abbreviated, relative_path_fault
+from intertie.tree.reader import RefusedError, TreeReader, broken_links, link_destination
+from intertie.values import changed
+
+_MAX_RESOLVED_LINKS = 100
+"""Each costs a scan. Further links to undeclared files stay links, with a warning."""
+
+
+@dataclass(slots=True)
+class Outputs:
+    """What to upload and report. An error fails a run that would otherwise succeed."""
+
+    files: tuple[StoredFile, ...] = ()
+    blobs: Sequence[Source] = ()
+    errors: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+
+
+def read_outputs(tree: TreeReader, start: StartRun) -> Outputs:
+    """Return the declared outputs of a run, or its whole output directory if it declares none.
+
+    Raises:
+        RefusedError: there are too many files or bytes.
+        OSError: the directory cannot be read.
+    """
+    result = Outputs()
+    entries = hash_tree(tree, _select(tree, start.outputs, result), start.disk)
+    paths = [entry.path for entry in entries]
+    # Any rank of a gang may write an output, so there the region checks.
+    if start.nodes == 1 and (missing := missing_outputs(start.outputs, paths)):
+        result.errors.append(missing)
+    manifest = encode_manifest(Manifest(files=entries))
+    if len(manifest) > MAX_BYTES or len(entries) > MAX_FILES:
+        raise RefusedError(f"the list of {len(entries)} files is too long")
+    is_ambiguous = any(path.startswith(BUNDLE_PREFIX) for path in paths)
+    if is_ambiguous or len(manifest) > MAX_LISTING_BYTES // start.nodes:
+        bundle = _Bundle(tree, manifest + b"\n", entries)
+        path = BUNDLE_PREFIX + bundle.sha256
+        entries = (FileRef(path=path, sha256=bundle.sha256, size=bundle.size),)
+        result.blobs = [bundle]
+    else:
+        result.blobs = task_files(tree, entries)
+    result.files = tuple(StoredFile(**asdict(entry)) for entry in entries)
+    return result
+
+
+def _select(tree: TreeReader, patterns: Sequence[str], result: Outputs) -> list[FileRef]:
+    """Return the entries to keep, sorted by path, and add to `result` what is left out."""
+    undeclared = 0
+
+    def select(path: str, is_directory: bool) -> bool:
+        nonlocal undeclared
+        selected = is_declared(patterns, path, or_parent=is_directory)
+        undeclared += not selected
+        return selected
+
+    listing = tree.scan(select)
+    entries = {e.path: e for e in listing.entries if is_declared(patterns, e.path)}
+    broken = []
+    for number, link in enumerate(broken_links(list(entries.values()))):
+        if len(entries) > MAX_FILES:
+            raise RefusedError(f"there are more than {MAX_FILES} files")
+        if patterns and number < _MAX_RESOLVED_LINKS and (content := _link_content(tree, link)):
+            del entries[link.path]
+            entries |= {entry.path: entry for entry in content}
+        elif link.path in patterns:
+            del entries[link.path]
+            result.errors.append(
+                f"the output {link.path} cannot be kept: it is a symbolic link to something that is"
+                " not in the output directory; copy the file instead"
+            )
+        else:
+            broken.append(repr(link.path))
+    if listing.skipped:
+        result.warnings.append(f"not kept: {abbreviated(listing.skipped)}")
+    if broken:
+        result.warnings.append(f"links kept without their targets: {abbreviated(broken)}")
+    if undeclared:  # Only their number: the user has not agreed to publish these names.
+        result.warnings.append(f"not kept: {undeclared} path(s) that `outputs` does not select")
+    return [entries[path] for path in sorted(entries)]
+
+
+def _link_content(tree: TreeReader, link: FileRef) -> list[FileRef]:
+    """Return the link's target under the link's name, as for `last.pt` -> an undeclared `e9.pt`."""
+    target = link_destination(link)
+    listing = tree.scan(
+        lambda path, _: f"{target}/".startswith(f"{path}/") or path.startswith(f"{target}/")
+    )
+    content = [
+        changed(
+            entry,
+            path=link.path + entry.path.removeprefix(target),
+            hardlink=entry.path if entry.is_file else "",
+        )
+        for entry in listing.entries
+        if entry.path.startswith(f"{target}/") or (entry.path == target and not entry.symlink)
+    ]
+    return [] if any(relative_path_fault(entry.path) for entry in content) else content
+
+
+class _Bundle:
+    """A bundle that is assembled while it is read, so that it needs no disk space."""
+
+    def __init__(self, tree: TreeReader, header: bytes, entries: Sequence[FileRef]) -> None:
+        self._tree = tree
+        self._header = header
+        self._layout = bundle_layout(entries, len(header))
+        self.size = len(header) + sum(entry.size for _, entry in self._layout)
+        digest = hashlib.sha256()
+        for offset in range(0, self.size, CHUNK_BYTES):
+            digest.update(self.read(offset, CHUNK_BYTES))
+        self.sha256 = digest.hexdigest()
+
+    def read(self, offset: int, limit: int) -> bytes:
+        data = bytearray(self._header[offset : offset + limit])
+        end = min(offset + limit, self.size)
+        while (at := offset + len(data)) < end:
+            start, entry = self._layout[bisect_right(self._layout, at, key=lambda e: e[0]) - 1]
+            data += self._tree.read(entry, at - start, end - at)
+        return bytes(data)

@@ -1,0 +1,115 @@
+"""Staging: the files of a run and the checkpoint to resume from, brought into its directories.
+
+Everything is verified by digest; paths are checked although the region has checked them. Waits for
+a region that is away, since a run is accepted for good.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+
+from edge_agent.domain.events import Stage, Staged, StagingFailed
+from edge_agent.staging.blobs import RegionBlobs
+from edge_agent.staging.cache import BlobCache
+from edge_agent.staging.checkpoints import Restored
+from edge_agent.staging.directories import Directories
+from edge_agent.staging.tree_pool import Trees
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.agentlink import StartRun
+from intertie.model.checkpoint import merge_trees
+from intertie.model.manifest import MAX_BYTES, decode_manifest
+from intertie.model.spec import FileRef
+from intertie.model.task import CheckpointRef, Snapshot
+from intertie.telemetry.logs import logger
+from intertie.tree.writer import TreeWriter
+from intertie.values import changed
+
+_DAMAGED = frozenset({Reason.NOT_FOUND, Reason.DIGEST_MISMATCH, Reason.INVALID_FIELD})
+
+_log = logger(__name__)
+
+
+class Stager:
+    """See the module's text."""
+
+    def __init__(
+        self, directories: Directories, trees: Trees, cache: BlobCache, blobs: RegionBlobs
+    ) -> None:
+        self._directories = directories
+        self._trees = trees
+        self._cache = cache
+        self._blobs = blobs
+
+    async def stage(self, order: Stage) -> Staged | StagingFailed:
+        """Bring everything here; the event that says so, or why it cannot be."""
+        try:
+            return await self._stage(order)
+        except IntertieError as fault:
+            return StagingFailed(key=order.key, message=str(fault))
+        except OSError as fault:
+            return StagingFailed(key=order.key, message=f"the node's disk: {fault.strerror}")
+
+    async def _stage(self, order: Stage) -> Staged:
+        directories = self._trees.make(order.key, order.slot)
+        uid = self._directories.uid(order.slot)
+        start = order.order
+        await self._fill(Path(directories.work), start.files, uid)
+        if start.checkpoint is None:
+            return Staged(key=order.key, resumed_step=0)
+        restored = await self._restore(start, start.checkpoint, Path(directories.checkpoint), uid)
+        await asyncio.to_thread(restored.write, directories)
+        return Staged(key=order.key, resumed_step=restored.step)
+
+    async def _restore(
+        self, order: StartRun, ref: CheckpointRef, root: Path, uid: int | None
+    ) -> Restored:
+        """Restore the newest snapshot that is available in full.
+
+        Without one the task starts over, or it could never outlive the loss of its region. A task
+        that was asked to resume from another task fails instead.
+        """
+        warnings: list[str] = []
+        for snapshot in ref.snapshots:
+            try:
+                restored = await self._restore_snapshot(order, snapshot, root, uid)
+            except IntertieError as problem:
+                if problem.reason not in _DAMAGED:
+                    raise
+                _log.warning("snapshot not restored", task=order.task, why=problem.message)
+                warnings.append(
+                    f"snapshot {snapshot.step} could not be restored: {problem.message}"
+                )
+            else:
+                return changed(restored, warnings=tuple(warnings))
+        if ref.is_inherited:
+            raise error(Reason.NOT_FOUND, f"resume_from: {warnings[0]}")
+        return Restored(warnings=(*warnings, "the run started with an empty directory"))
+
+    async def _restore_snapshot(
+        self, order: StartRun, snapshot: Snapshot, root: Path, uid: int | None
+    ) -> Restored:
+        ranks = [decode_manifest(await self._blobs.get(m, MAX_BYTES)) for m in snapshot.manifests]
+        # A smaller gang shares out the ranks that it no longer has, so no file loses its owner.
+        own = merge_trees(rank.files for rank in ranks[order.rank :: order.nodes])
+        files = merge_trees([own, *(rank.files for rank in ranks)])
+        await self._fill(root, files, uid)
+        return Restored(
+            step=snapshot.step,
+            own=tuple(own),
+            borrowed=tuple(set(files) - set(own)),
+            provisional=any(rank.provisional for rank in ranks),
+        )
+
+    async def _fill(self, root: Path, entries: Sequence[FileRef], uid: int | None) -> None:
+        writer = TreeWriter(root, entries, uid)
+        with self._cache.holding(ref.sha256 for ref in writer.files):
+            for ref in writer.files:
+                fetch = partial(self._blobs.download, ref.sha256, ref.size)
+                await self._cache.need(ref.sha256, ref.size, fetch)
+            await asyncio.to_thread(self._write, writer)
+
+    def _write(self, writer: TreeWriter) -> None:
+        for ref in writer.files:
+            writer.copy(ref, self._cache.path(ref.sha256))
+        writer.finish()

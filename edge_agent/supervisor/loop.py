@@ -1,0 +1,257 @@
+"""The loop: wait, look at the clock, tell the table what happened, do what it decides.
+
+The order inside one turn is what makes the promises hold:
+1. deadlines, so that after a suspend everything overdue is killed before anything else is seen;
+2. dead children, then ready pipes and requests; whatever kills is done at once;
+3. one commit of all changed records (`disk/outbox.py`);
+4. only then replies, notifications and starts.
+"""
+
+import os
+import selectors
+import signal
+import time
+from collections import deque
+from collections.abc import Callable, Iterator
+
+from edge_agent.supervisor import protocol
+from edge_agent.supervisor.diagnostics import log
+from edge_agent.supervisor.disk.journal import Journal
+from edge_agent.supervisor.disk.outbox import Broadcast, Outbox
+from edge_agent.supervisor.domain.events import (
+    DiskUsed,
+    Drop,
+    Effect,
+    Event,
+    Key,
+    Note,
+    Notice,
+    Poll,
+    Refuse,
+    Release,
+    Reply,
+    Save,
+    Shutdown,
+    Spawn,
+    SpawnFailed,
+    Start,
+    Sweep,
+    Terminate,
+    Tick,
+)
+from edge_agent.supervisor.domain.table import Table
+from edge_agent.supervisor.machine import linux, procfs
+from edge_agent.supervisor.machine.cgroup import Backend
+from edge_agent.supervisor.machine.children import Children
+from edge_agent.supervisor.machine.containment import NO_GROUPS
+from edge_agent.supervisor.machine.process import fault_of
+from edge_agent.supervisor.protocol import Body, Hello, ProtocolFault
+from edge_agent.supervisor.report import STARTING
+from edge_agent.supervisor.requests import READS, change_of, read_key, start_of
+from edge_agent.supervisor.server import Server
+from edge_agent.supervisor.spec import StartSpec
+
+HEARD = (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT)
+UNHEARD = (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGHUP)
+"""Signals that the supervisor blocks: the first it reads from a descriptor."""
+
+
+class Shell:
+    """Owns the selector and carries effects out."""
+
+    def __init__(
+        self,
+        table: Table,
+        journal: Journal,
+        backend: Backend | None,
+        socket_path: str,
+        task_open_files: int,
+        features: tuple[str, ...] = protocol.FEATURES,
+    ) -> None:
+        self._table = table
+        self._outbox = Outbox(journal, linux.boot_ns)
+        self._events: deque[Event] = deque()
+        self._specs: dict[Key, StartSpec] = {}
+        self._selector = selectors.DefaultSelector()
+        self._timer = linux.BootTimer()
+        self._children = Children(
+            self._selector, backend, linux.boot_ns, self._events.append, task_open_files
+        )
+        self._features = features
+        self._backend_name = backend.name if backend else NO_GROUPS
+        self._journal_id = journal.supervisor_id
+        self._started_boot_ns = linux.boot_ns()
+        self._server = Server(self._selector, socket_path, self._request)
+
+    def run(self) -> None:
+        """Serve until a shutdown is complete."""
+        signals = _catch_signals()
+        self._selector.register(self._timer.fd, selectors.EVENT_READ, self._timer.clear)
+        self._selector.register(signals, selectors.EVENT_READ, lambda: self._signalled(signals))
+        try:
+            while not self._finished():
+                due = self._next_due()
+                self._timer.arm(due)
+                ready = [key.data for key, _ in self._selector.select()]
+                if due is not None and due <= linux.boot_ns():
+                    self._events.append(Tick())
+                self._turn(ready)
+        finally:
+            self._server.close()
+            self._timer.close()
+
+    def _finished(self) -> bool:
+        return self._table.draining and not self._table.live and not self._outbox.behind
+
+    def _turn(self, ready: list[Callable[[], None]]) -> None:
+        self._decide()
+        self._events.extend(self._children.reap())
+        self._decide()
+        for callback in ready:
+            callback()
+            self._decide()
+        for key, used in self._children.measure_disks(linux.boot_ns()):
+            self._events.append(DiskUsed(key, used))
+        self._events.extend(self._children.measure_memory(linux.boot_ns()))
+        self._decide()
+        while self._outbox.due:
+            self._commit()
+        self._server.flush()
+
+    def _next_due(self) -> int | None:
+        instants = (self._table.next_due(), self._children.next_due(), self._outbox.next_due())
+        return min((instant for instant in instants if instant is not None), default=None)
+
+    def _signalled(self, signals: int) -> None:
+        if linux.read_signals(signals) & {signal.SIGTERM, signal.SIGINT}:
+            self._events.append(Shutdown())
+
+    # -- requests ---------------------------------------------------------------------------------
+
+    def _request(self, tag: int, op: str, body: Body) -> None:
+        if op in READS:
+            self._outbox.put(Reply(tag, self._answer(op, body)))
+        elif op == "start":
+            event, spec = start_of(body, tag, os.urandom(procfs.MARK_BYTES).hex())
+            self._specs.setdefault(event.admission.key, spec)
+            self._events.append(event)
+        else:
+            self._events.append(change_of(op, body, tag))
+
+    def _answer(self, op: str, body: Body) -> Body:
+        table = self._table
+        if op == "hello":
+            return self._hello(protocol.agree_version(body.get("versions"))).to_body()
+        if self._outbox.behind:
+            message = "the last changes are not on disk yet: ask again"
+            raise ProtocolFault(protocol.STORE_UNAVAILABLE, message)
+        if op == "list":
+            return {"runs": [run.view(table.boot_id).to_body() for run in table.runs.values()]}
+        if op == "status":
+            return self._status()
+        key = read_key(body)
+        if key not in table.runs:
+            raise ProtocolFault(protocol.NOT_FOUND, "no such run under this token", "run")
+        return {
+            "run": table.runs[key].view(table.boot_id).to_body(),
+            "usage": self._children.usage(key)._asdict(),
+            "boot_ns": linux.boot_ns(),
+        }
+
+    def _status(self) -> Body:
+        return {
+            **self._hello(protocol.VERSION_NEWEST).to_body(),
+            "runs": len(self._table.runs),
+            "live": len(self._table.live),
+            "fences": len(self._table.fences),
+            "draining": self._table.draining,
+            "rss_bytes": procfs.resident_bytes(),
+            "cpu_ns": time.process_time_ns(),
+        }
+
+    def _hello(self, version: int) -> Hello:
+        return Hello(
+            version=version,
+            pid=os.getpid(),
+            boot_id=self._table.boot_id,
+            boot_ns=linux.boot_ns(),
+            started_boot_ns=self._started_boot_ns,
+            backend=self._backend_name,
+            features=self._features,
+            journal=self._journal_id,
+        )
+
+    # -- deciding ---------------------------------------------------------------------------------
+
+    def _decide(self) -> None:
+        while self._events:
+            event = self._events.popleft()
+            for effect in self._table.handle(event, linux.boot_ns()):
+                self._sort(effect)
+            if isinstance(event, Start):
+                self._keep_spec_only_if_needed(event.admission.key)
+
+    def _keep_spec_only_if_needed(self, key: Key) -> None:
+        run = self._table.runs.get(key)
+        if run is None or run.state != STARTING or run.pid is not None:
+            self._specs.pop(key, None)
+
+    def _sort(self, effect: Effect) -> None:
+        """What kills is done at once, the rest after the commit."""
+        if isinstance(effect, Sweep):
+            self._events.append(self._children.sweep(effect.key))
+        elif isinstance(effect, Poll):
+            self._events.append(self._children.poll(effect.key))
+        elif isinstance(effect, Notice):
+            self._children.notice(effect)
+        elif isinstance(effect, Terminate):
+            self._children.terminate(effect.key)
+        elif isinstance(effect, Release):
+            self._specs.pop(effect.key, None)
+            self._children.release(effect.key)
+        elif isinstance(effect, Save):
+            self._outbox.save(effect)
+        elif isinstance(effect, Drop):
+            self._outbox.drop(effect)
+        elif isinstance(effect, Note):
+            view = self._table.runs[effect.key].view(self._table.boot_id)
+            self._outbox.put(Broadcast(effect.note, view.to_body()))
+        else:
+            self._outbox.put(effect)
+
+    def _commit(self) -> None:
+        effects, error = self._outbox.commit(self._table.runs, self._table.fences)
+        if error is not None:
+            log("commit_failed", error=str(error))
+        spawns = []
+        for effect in effects:
+            if isinstance(effect, Spawn):
+                spawns.append(effect.key)
+            elif isinstance(effect, Reply):
+                self._server.answer(effect.tag, effect.result)
+            elif isinstance(effect, Refuse):
+                self._server.refuse(effect.tag, effect.fault)
+            else:
+                self._server.broadcast(effect.note, effect.run)
+        if error is not None:
+            self._events.extend(SpawnFailed(key, fault_of("journal", error)) for key in spawns)
+        else:
+            self._events.extend(self._children.spawn(self._starts(spawns)))
+        self._decide()
+
+    def _starts(self, keys: list[Key]) -> Iterator[tuple[Key, StartSpec, str]]:
+        """What is to be started, but for what was stopped between the decision and the commit."""
+        for key in keys:
+            run, spec = self._table.runs.get(key), self._specs.pop(key, None)
+            if run is not None and run.state == STARTING and spec is not None:
+                yield key, spec, run.mark
+
+
+def _catch_signals() -> int:
+    """Block what would end the supervisor, and read it from a descriptor. Nothing has a handler, so
+    a task has only to unblock all; what was ignored by whoever started us is at its default for it.
+    """
+    for number in signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}:
+        signal.signal(number, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_BLOCK, (*HEARD, *UNHEARD))
+    return linux.signal_fd(HEARD)
