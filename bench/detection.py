@@ -18,7 +18,7 @@ from intertie.cli.dev.cluster import Cluster
 from intertie.model.states import Reachability
 from intertie.sdk.client import Client
 from intertie.sdk.pool import PoolClient
-from intertie.testing.waiting import eventually
+from tests.support.waiting import eventually
 
 ROUNDS = 3
 FAULTS = (("dead", signal.SIGKILL, 3), ("silent", signal.SIGSTOP, 15))

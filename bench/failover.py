@@ -26,17 +26,18 @@ from bench.submit import PARENT
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.clock import SystemClock
+from intertie.devcluster.ports import free_ports
+from intertie.devcluster.postgres import running_postgres
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.spiffe import federation_dns_name
 from intertie.store.etcd.client import EtcdClient
-from intertie.testing.etcd import free_ports, running_etcd
-from intertie.testing.pki import FederationPki, federation_pki
-from intertie.testing.postgres.server import running_postgres
-from intertie.testing.waiting import eventually
 from intertie.transport.channel import open_channel
 from intertie.transport.credentials import channel_credentials
 from intertie.wire.tasks import spec_to_pb
+from tests.support.etcd_server import running_etcd
+from tests.support.pki import FederationPki, federation_pki
+from tests.support.waiting import eventually
 
 REPLICAS = ("r1", "r2", "r3")
 KILLS = 20

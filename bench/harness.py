@@ -24,9 +24,9 @@ import grpc.aio
 from intertie.clock import SystemClock
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.spiffe import federation_dns_name
-from intertie.testing.pki import FederationPki, federation_pki
 from intertie.transport.channel import open_channel
 from intertie.transport.credentials import channel_credentials
+from tests.support.pki import FederationPki, federation_pki
 
 LIBRARIES = ("grpcio", "protobuf", "msgspec", "uvloop", "cryptography")
 START_S = 120.0

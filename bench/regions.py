@@ -1,10 +1,10 @@
 """A hundred regions at one replica: `python -m bench.regions [-o json]`.
 
 The replica is a process of its own (SQLite, mutual TLS). The regions are real links of scripted
-ones (`intertie.testing.fake_region`), all in the process of the bench, each under a certificate of
-its own CA: they say hello, have a lease, send a summary every two seconds as real ones do by their
-defaults, answer offers, accept and end runs at once. What real regions do beside (stores, nodes,
-metering) is not in the figures.
+ones (`tests.support.fakes.region_client`), all in the process of the bench, each under a
+certificate of its own CA: they say hello, have a lease, send a summary every two seconds as real
+ones do by their defaults, answer offers, accept and end runs at once. What real regions do beside
+(stores, nodes, metering) is not in the figures.
 
 memory     resident, before and with the regions attached
 idle       CPU of the replica, no task at all
@@ -23,9 +23,9 @@ from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.model.link import Assign, FromFederation, LeaseGrant, RunClosed
 from intertie.model.spec import RunSpec, TaskSpec
-from intertie.testing import fake_region
-from intertie.testing.fake_region import FakeRegion
 from intertie.wire.tasks import spec_to_pb
+from tests.support.fakes import region_client
+from tests.support.fakes.region_client import FakeRegion
 
 REGIONS = 100
 WATCH_S = 20.0
@@ -70,7 +70,7 @@ class QuickRegion(FakeRegion):
 
 def main() -> None:
     """All figures."""
-    fake_region.HEARTBEAT_S = 2.0  # as a region by its defaults; tests heartbeat faster
+    region_client.HEARTBEAT_S = 2.0  # as a region by its defaults; tests heartbeat faster
     asyncio.run(measure(report("regions", __doc__ or "")))
 
 

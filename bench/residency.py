@@ -16,7 +16,7 @@ from collections.abc import Iterator, Sequence
 from bench.harness import Figure, Report
 from intertie.residency import Source, Want, decide
 from intertie.sdk.policy.file import parse_policy
-from intertie.testing.residency import dumb_ruling, random_cases
+from tests.support.residency_reference import dumb_ruling, random_cases
 
 CASES = 1_000_000
 PART = 20_000

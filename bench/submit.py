@@ -21,8 +21,8 @@ from intertie.api.federation.v1.blob_service_pb2 import UploadBlobRequest
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.clock import SystemIds
+from intertie.devcluster.postgres import running_postgres
 from intertie.model.spec import FileRef, OutputSpec, Resources, RunSpec, TaskSpec
-from intertie.testing.postgres.server import running_postgres
 from intertie.wire.canonical import encode_spec
 
 PARENT = "projects/bench"

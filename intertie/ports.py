@@ -1,7 +1,7 @@
 """The ports between pure code and the world: small protocols, no implementation.
 
 Imports nothing of Intertie and nothing that does I/O, so that pure code may name what it is given.
-Implementations: `intertie.clock`, `intertie.store`, and the fakes in `intertie.testing`. Each port
+Implementations: `intertie.clock`, `intertie.store`, and the fakes in `tests.support`. Each port
 has at least two and one contract suite in `tests/contract` that runs over all of them.
 """
 

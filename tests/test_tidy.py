@@ -136,7 +136,7 @@ def test_tests_wait_for_conditions_and_never_sleep() -> None:
         and ast.unparse(call.func) in {"time.sleep", "asyncio.sleep", "sleep"}
         and not (len(call.args) == 1 and ast.unparse(call.args[0]) in {"0", "0.0"})
     ]
-    complain(offences, "use intertie.testing.waiting: eventually, consistently, let_pass")
+    complain(offences, "use tests.support.waiting: eventually, consistently, let_pass")
 
 
 def test_production_code_waits_in_no_way_that_swallows_a_cancellation() -> None:

@@ -8,8 +8,8 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 
 from intertie.twin.checkers.all import all_checkers
-from intertie.twin.mutants.all import MUTANTS
-from intertie.twin.mutants.recorded import RECORDED, SEARCHED
+from tests.simulation.mutants.all import MUTANTS
+from tests.simulation.mutants.recorded import RECORDED, SEARCHED
 from tools.environment import ROOT
 
 PAGE = ROOT / "docs" / "safety.md"

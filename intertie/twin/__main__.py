@@ -4,9 +4,6 @@ import argparse
 import sys
 from collections.abc import Sequence
 
-from intertie.twin.mutants.all import MUTANTS
-from intertie.twin.mutants.hunting import hunt
-from intertie.twin.mutants.rewriting import by_name
 from intertie.twin.swarm.draw import draw
 from intertie.twin.swarm.fuzz import fuzz, replay, report
 
@@ -29,20 +26,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     again.add_argument("seed", type=int)
     again.add_argument("--trace", action="store_true", help="show its history")
     again.add_argument("--shrink", action="store_true", help="show what it takes to fail")
-    hunting = commands.add_parser("mutants", help="find a seed that notices each missing guard")
-    hunting.add_argument("names", nargs="*", help="mutants; all if none is named")
-    hunting.add_argument("--seeds", type=int, default=500, help="seeds to try")
     chosen = parser.parse_args(arguments)
     if chosen.command == "fuzz":
         seeds = range(chosen.first_seed, chosen.first_seed + chosen.seeds)
         return EXIT_VIOLATED if fuzz(seeds, jobs=chosen.jobs, say=_say).failed else 0
-    if chosen.command == "replay":
-        result = replay(draw(chosen.seed), _say, trace=chosen.trace)
-        if result.violations:
-            report(result, _say, shrunk=chosen.shrink)
-        return EXIT_VIOLATED if result.violations else 0
-    mutants = [by_name(MUTANTS, name) for name in chosen.names] or MUTANTS
-    return 0 if hunt(mutants, range(chosen.seeds), _say) else EXIT_VIOLATED
+    result = replay(draw(chosen.seed), _say, trace=chosen.trace)
+    if result.violations:
+        report(result, _say, shrunk=chosen.shrink)
+    return EXIT_VIOLATED if result.violations else 0
 
 
 if __name__ == "__main__":

@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from intertie.twin.mutants.all import MUTANTS
-from intertie.twin.mutants.hunting import hunt, noticed
-from intertie.twin.mutants.recorded import RECORDED, SEARCHED, Recorded
-from intertie.twin.mutants.rewriting import Mutant, by_name, mutated
 from intertie.twin.scenarios.stage import Stage
 from intertie.twin.scenarios.transcript import played
+from tests.simulation.mutants.all import MUTANTS
+from tests.simulation.mutants.hunting import hunt, noticed
+from tests.simulation.mutants.recorded import RECORDED, SEARCHED, Recorded
+from tests.simulation.mutants.rewriting import Mutant, by_name, mutated
 
 SCENARIOS = Path(__file__).parent / "scenarios"
 

@@ -9,7 +9,7 @@ from intertie.store.auditing.heads import Citing, LogRetention, heads_of
 from intertie.store.auditing.log import AuditLog
 from intertie.store.chained import ChainedStore
 from intertie.store.memory import MemoryStore
-from intertie.testing.clock import FakeClock
+from tests.support.clock import FakeClock
 
 CHANGES = (0, 1)
 DAY_MS = 86_400_000

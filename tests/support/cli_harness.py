@@ -41,11 +41,11 @@ from intertie.pki.spiffe import federation_dns_name
 from intertie.sdk.client import Client
 from intertie.sdk.connection import Patience
 from intertie.sdk.contexts import Context, Contexts
-from intertie.testing.fake_region import FakeRegion, FakeRun
-from intertie.testing.pki import FederationPki
-from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually_sync, let_pass
 from intertie.transport.channel import open_channel
 from intertie.transport.credentials import channel_credentials
+from tests.support.fakes.region_client import FakeRegion, FakeRun
+from tests.support.pki import FederationPki
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually_sync, let_pass
 
 T = TypeVar("T")
 HEARTBEAT_S = 0.5

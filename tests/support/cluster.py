@@ -20,8 +20,8 @@ from intertie.model.states import OnDisconnect, Reachability, RunState, TaskStat
 from intertie.model.task import Run, Task
 from intertie.sdk.client import Client
 from intertie.sdk.pool import PoolClient
-from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually, eventually_sync
 from intertie.values import changed
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually, eventually_sync
 
 SMALL = Resources(cpu=200, memory=64 << 20, disk=64 << 20)
 LARGE = changed(SMALL, cpu=2_000, memory=1 << 30)

@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from intertie.drive.drive import Drive, Released
 from intertie.drive.effects import Request
 from intertie.ports import Claim, Now, ShardCommit, ShardHead
-from intertie.testing.clock import FakeClock
-from intertie.testing.cores.bank import SHARDS, SPACE, Move, digest_of
+from tests.support.bank import SHARDS, SPACE, Move, digest_of
+from tests.support.clock import FakeClock
 
 
 @dataclass

@@ -19,9 +19,9 @@ from typing import Any
 from urllib.request import urlopen
 
 from intertie.cli.dev.delays import tell_delays
-from intertie.testing.chaos.ether import Ether
-from intertie.testing.disks.small import SmallDisk
-from intertie.testing.etcd import free_ports
+from intertie.devcluster.ports import free_ports
+from tests.support.chaos.veth import Ether
+from tests.support.disks.small import SmallDisk
 
 ADDRESS = re.compile(r"127\.0\.0\.1:(\d+)")
 DISK = 64 << 20
@@ -65,7 +65,7 @@ class Wires:
         ]
         file = self.cluster.layout.root / "wires.json"
         file.write_text(json.dumps({"routes": routes, "paths": []}), encoding="utf-8")
-        command = [sys.executable, "-m", "intertie.testing.delay", "--routes", str(file)]
+        command = [sys.executable, "-m", "intertie.devcluster.delay", "--routes", str(file)]
         self.cluster.processes.start(WIRES, [*command, "--control", str(self.control)], "")
 
     def lead(self, name: str, tables: dict[str, Any]) -> dict[str, Any]:

@@ -29,8 +29,8 @@ from intertie.model.agentlink import (
     UsageSample,
 )
 from intertie.model.states import Outcome, RunState
-from intertie.testing.clock import FakeClock
-from intertie.testing.scripted_region import start_order
+from tests.support.clock import FakeClock
+from tests.support.fakes.region_server import start_order
 
 TASK = "projects/p1/tasks/07-01a22e89-65ab-704c-b12f-be4a9bae32c3"
 BOOT_SUPERVISOR = "k1"

@@ -24,9 +24,9 @@ from intertie.model.agentlink import StartRun
 from intertie.model.names import task_id
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import FileRef
-from intertie.testing.pki import FederationPki
-from intertie.testing.scripted_region import ScriptedRegion, start_order
-from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually, eventually_sync
+from tests.support.fakes.region_server import ScriptedRegion, start_order
+from tests.support.pki import FederationPki
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually, eventually_sync
 
 PYTHON = "/usr/bin/python3"
 """Tasks run as users who may not enter the directories of the interpreter that runs the tests."""

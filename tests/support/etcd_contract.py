@@ -9,8 +9,8 @@ from intertie.store.etcd.channels import Limits
 from intertie.store.etcd.client import EtcdClient
 from intertie.store.etcd.model.memory import MemoryEtcd
 from intertie.store.etcd.port import Membership
-from intertie.testing.etcd import EtcdServers
 from intertie.twin.replicas.paced import PacedEtcd
+from tests.support.etcd_server import EtcdServers
 
 
 def _real(request: pytest.FixtureRequest) -> Membership:

@@ -44,8 +44,8 @@ from intertie.model.spec import RunSpec, TaskSpec, Tolerance
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.task import Task, TaskEvent, Wait
 from intertie.model.token import Token
-from intertie.testing.clock import FakeClock, SeededIds
 from intertie.wire.canonical import spec_sha256
+from tests.support.clock import FakeClock, SeededIds
 
 T = TypeVar("T")
 PROJECT = "demo"

@@ -21,13 +21,13 @@ from intertie.model.spec import RunSpec, TaskSpec
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.spiffe import federation_dns_name
 from intertie.ports import Clock
-from intertie.testing.fake_region import FakeRegion
-from intertie.testing.pki import FederationPki
-from intertie.testing.waiting import WAIT_TIMEOUT_S
 from intertie.transport.channel import open_channel
 from intertie.transport.credentials import channel_credentials
 from intertie.transport.failure import error_from_rpc
 from intertie.wire.tasks import spec_to_pb
+from tests.support.fakes.region_client import FakeRegion
+from tests.support.pki import FederationPki
+from tests.support.waiting import WAIT_TIMEOUT_S
 
 PARENT = "projects/demo"
 

@@ -20,10 +20,10 @@ from federation.app import Application
 from intertie.cli.app import app
 from intertie.config import load
 from intertie.sdk.contexts import Context, Contexts, load_contexts
-from intertie.testing.pki import FederationPki
-from intertie.testing.waiting import WAIT_TIMEOUT_S
 from regional.app import Application as RegionalApplication
 from regional.config import Config as RegionalConfig
+from tests.support.pki import FederationPki
+from tests.support.waiting import WAIT_TIMEOUT_S
 
 T = TypeVar("T")
 JURISDICTION = "DE/DE-HE/fra1"

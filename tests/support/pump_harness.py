@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from intertie.drive.drive import Logged
 from intertie.ports import Clock
 from intertie.store.pump import Pump
-from intertie.testing.cores.bank import (
+from tests.support.bank import (
     ACCOUNT,
     DECODERS,
     SHARDS,
@@ -17,7 +17,7 @@ from intertie.testing.cores.bank import (
     bank_drive,
     digest_of,
 )
-from intertie.testing.faulty_store import FaultyStore
+from tests.support.faulty_store import FaultyStore
 
 
 @dataclass

@@ -15,15 +15,15 @@ from intertie.pki.authority import region_trust_pem
 from intertie.pki.load import IdentityDirectory
 from intertie.store.blobs import BlobStore
 from intertie.telemetry.registry import Metrics
-from intertie.testing.fakes.agent import FakeAgent
-from intertie.testing.fakes.federation import FakeFederation
-from intertie.testing.fakes.witness import FakeWitness
-from intertie.testing.pki import FederationPki
-from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually
 from intertie.transport.channels import Channels
 from intertie.transport.server import Server
 from regional.app import Application
 from regional.config import Config
+from tests.support.fakes.agent import FakeAgent
+from tests.support.fakes.federation import FakeFederation
+from tests.support.fakes.witness import FakeWitness
+from tests.support.pki import FederationPki
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 REGION, JURISDICTION = "eu", "DE/DE-HE/fra1"
 

@@ -15,19 +15,19 @@ import grpc.aio
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.clock import SystemClock
+from intertie.devcluster.postgres import PostgresServer
 from intertie.metering.dsse import StatementKey
 from intertie.model.spec import Residency, RunSpec, TaskSpec
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.spiffe import federation_dns_name
 from intertie.store.etcd.client import EtcdClient
-from intertie.testing.etcd import EtcdServers
-from intertie.testing.fake_region import FakeRegion
-from intertie.testing.pki import FederationPki, federation_pki
-from intertie.testing.postgres.server import PostgresServer
-from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually
 from intertie.transport.channel import open_channel
 from intertie.transport.credentials import channel_credentials
 from intertie.wire.tasks import spec_to_pb
+from tests.support.etcd_server import EtcdServers
+from tests.support.fakes.region_client import FakeRegion
+from tests.support.pki import FederationPki, federation_pki
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 PARENT = "projects/demo"
 TTL_S = 2

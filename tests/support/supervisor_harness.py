@@ -15,7 +15,7 @@ from edge_agent.supervisor.logs import LogReader
 from edge_agent.supervisor.protocol import Framer, ProtocolFault
 from edge_agent.supervisor.report import ENDED, RUNNING, Ended, RunView
 from edge_agent.supervisor.spec import Limits, StartSpec, Token
-from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually_sync
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually_sync
 
 
 def wait_for(condition: Callable[[], Any], what: str = "condition") -> Any:

@@ -16,7 +16,6 @@ from intertie.pki.load import IdentityDirectory, load
 from intertie.pki.spiffe import Role
 from intertie.ports import Clock
 from intertie.telemetry.registry import Metrics
-from intertie.testing.pki import FederationPki
 from intertie.transport.call import Context, caller
 from intertie.transport.channel import ChannelOptions, open_channel
 from intertie.transport.credentials import channel_credentials
@@ -24,6 +23,7 @@ from intertie.transport.failure import error_from_rpc
 from intertie.transport.layers.chain import Handler
 from intertie.transport.methods import METHODS
 from intertie.transport.server import Server
+from tests.support.pki import FederationPki
 
 SERVICE = "test.Echo"
 SERVER_NAME = "federation.intertie.example"

@@ -290,7 +290,7 @@ class Cluster:
             return [python, "-m", "intertie.cli.dev.renewal", str(self.layout.root)]
         if name == "delay":
             return [
-                *(python, "-m", "intertie.testing.delay"),
+                *(python, "-m", "intertie.devcluster.delay"),
                 *("--routes", str(self.layout.delays_file)),
                 *("--control", str(self.layout.delay_control)),
             ]

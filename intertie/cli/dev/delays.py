@@ -1,8 +1,8 @@
 """The delay proxy of a development federation: its file of routes, and commands to it.
 
 Each region's link to the federation and its probes of other regions' beacons pass the proxy, which
-takes as long as a real link between the two places. The proxy itself is `intertie.testing.delay`,
-a process of its own.
+takes as long as a real link between the two places. The proxy itself is
+`intertie.devcluster.delay`, a process of its own.
 """
 
 import json

@@ -22,8 +22,8 @@ from pathlib import Path
 from tenacity import RetryError, retry, retry_if_result, stop_after_delay, wait_fixed
 
 from intertie.cli.dev.layout import Layout
+from intertie.devcluster.postgres import is_taking_connections
 from intertie.errors import IntertieError, Reason, error
-from intertie.testing.postgres.server import is_taking_connections
 
 STOP_S = 15.0
 POSTGRES = "postgres:"

@@ -17,8 +17,7 @@ from intertie.drive.effects import Fail, Replayed, Reply, Request
 from intertie.errors import Reason
 from intertie.ports import FencedError, ShardCommit, StoreUnavailableError
 from intertie.store.memory import MemoryStore
-from intertie.testing.clock import FakeClock
-from intertie.testing.cores.bank import (
+from tests.support.bank import (
     ACCOUNT,
     DECODERS,
     SHARDS,
@@ -32,7 +31,8 @@ from intertie.testing.cores.bank import (
     decode_moved,
     digest_of,
 )
-from intertie.testing.faulty_store import Fault, FaultyStore
+from tests.support.clock import FakeClock
+from tests.support.faulty_store import Fault, FaultyStore
 
 T = TypeVar("T")
 accounts = st.sampled_from(["ann", "bob", "cid", "dan", "eve"])

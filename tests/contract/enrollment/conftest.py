@@ -11,7 +11,7 @@ from intertie.store.enrollment.registry import Registry
 from intertie.store.etcd.model.memory import MemoryEtcd
 from intertie.store.memory import MemoryStore
 from intertie.store.open import open_store
-from intertie.testing.clock import FakeClock
+from tests.support.clock import FakeClock
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from intertie.store.enrollment.registry import Bearer, Registry
 from intertie.store.etcd.model.memory import MemoryEtcd
 from intertie.store.etcd.port import Absent, Remove, Unchanged, Write
 from intertie.store.memory import MemoryStore
-from intertie.testing.clock import FakeClock, SeededIds
+from tests.support.clock import FakeClock, SeededIds
 
 EU = "spiffe://eu.intertie.example/scheduler"
 

@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator, Iterator
 import pytest
 
 from intertie.store.etcd.port import Membership
-from intertie.testing.etcd import EtcdServers, etcd_binary, running_etcd
 from tests.support.etcd_contract import _KINDS
+from tests.support.etcd_server import EtcdServers, etcd_binary, running_etcd
 
 
 @pytest.fixture(scope="session")

@@ -12,7 +12,7 @@ from intertie.store.etcd.port import (
     UnderLease,
     Write,
 )
-from intertie.testing.waiting import eventually
+from tests.support.waiting import eventually
 
 
 async def test_a_key_that_was_never_written_reads_as_nothing(

@@ -12,7 +12,7 @@ from intertie.store.etcd.claims import body_of, incarnation_of
 from intertie.store.etcd.faults import SessionTakenError
 from intertie.store.etcd.port import Membership, Remove, Write
 from intertie.store.etcd.registration import Registration, Standing, register
-from intertie.testing.waiting import consistently, eventually
+from tests.support.waiting import consistently, eventually
 
 CLOCK = SystemClock()
 TTL_S = 2

@@ -3,7 +3,7 @@
 import contextlib
 
 from intertie.store.etcd.port import Delete, Membership, Put, Remove, Resync, Write
-from intertie.testing.watched import Watched
+from tests.support.etcd_watcher import Watched
 
 
 async def test_a_watch_begins_with_everything_that_stands(

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from intertie.ports import Store
-from intertie.testing.postgres.server import (
+from intertie.devcluster.postgres import (
     PostgresServer,
     postgres_programs,
     running_postgres,
 )
+from intertie.ports import Store
 from tests.support.store_contract import (
     _BACKENDS,
     Backend,

@@ -5,6 +5,7 @@ import tempfile
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
+from intertie.devcluster.postgres import PostgresServer
 from intertie.ports import (
     Change,
     Claim,
@@ -19,7 +20,6 @@ from intertie.ports import (
 from intertie.store.chained import ChainedStore
 from intertie.store.memory import MemoryStore
 from intertie.store.open import open_store
-from intertie.testing.postgres.server import PostgresServer
 from intertie.twin.replicas.paced_store import PacedDatabase
 
 _NAMES = st.sampled_from(["", "a", "b", "c", "ä"])

@@ -10,8 +10,8 @@ import pytest
 from intertie.clock import SystemClock
 from intertie.store.blobs import BlobStore
 from intertie.store.sweeping.blobs import BlobCollector
-from intertie.testing.clock import FakeClock
-from intertie.testing.waiting import eventually
+from tests.support.clock import FakeClock
+from tests.support.waiting import eventually
 
 OLD, NEW, NEEDED = b"old", b"new", b"needed"
 HOUR_MS = 3_600_000

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from intertie.errors import IntertieError, Reason
 from intertie.ports import StoreUnavailableError
 from intertie.store.blobs import BlobLimits, BlobStat, BlobStore
-from intertie.testing.waiting import WAIT_TIMEOUT_S
+from tests.support.waiting import WAIT_TIMEOUT_S
 
 _DATA = random.Random(300_000).randbytes(300_000)
 _SHA = hashlib.sha256(_DATA).hexdigest()

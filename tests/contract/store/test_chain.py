@@ -15,7 +15,7 @@ from intertie.ports import (
 )
 from intertie.store.chained import ChainedStore
 from intertie.store.memory import MemoryStore
-from intertie.testing.faulty_store import Fault, FaultyStore
+from tests.support.faulty_store import Fault, FaultyStore
 
 Reopen = Callable[[], Awaitable[Store]]
 

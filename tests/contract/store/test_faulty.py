@@ -6,7 +6,7 @@ import pytest
 
 from intertie.ports import Event, FencedError, Put, ShardCommit, StoreUnavailableError
 from intertie.store.memory import MemoryStore
-from intertie.testing.faulty_store import Fault, FaultyStore
+from tests.support.faulty_store import Fault, FaultyStore
 
 _FIRST = [ShardCommit(0, 1, 1, [Put("task", "t", b"x")], [Event("t", "", b"")])]
 

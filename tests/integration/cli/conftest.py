@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from intertie.testing.pki import federation_pki
 from tests.support.cli_harness import Background, Place
+from tests.support.pki import federation_pki
 
 
 @pytest.fixture(scope="module")

@@ -18,11 +18,11 @@ from intertie.sdk.client import Client
 from intertie.sdk.connection import Patience
 from intertie.sdk.specfile import spec_of
 from intertie.sdk.sync import SyncClient
-from intertie.testing.cut_proxy import CutProxy
-from intertie.testing.pki import Forgery
-from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually
 from intertie.values import changed
 from tests.support.cli_harness import Place
+from tests.support.cut_proxy import CutProxy
+from tests.support.pki import Forgery
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 
 def spec(name: str) -> TaskSpec:

@@ -14,7 +14,7 @@ import pytest
 
 from intertie.cli.calling import INTERRUPTED
 from intertie.cli.dev.cluster import Cluster
-from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually_sync
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually_sync
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
 

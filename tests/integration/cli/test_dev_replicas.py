@@ -12,10 +12,10 @@ from typer.testing import CliRunner
 
 from intertie.cli.app import app
 from intertie.cli.dev.cluster import Cluster, Store
+from intertie.devcluster.postgres import postgres_programs
 from intertie.errors import Exit, IntertieError
-from intertie.testing.etcd import etcd_binary
-from intertie.testing.postgres.server import postgres_programs
-from intertie.testing.waiting import eventually_sync
+from tests.support.etcd_server import etcd_binary
+from tests.support.waiting import eventually_sync
 
 pytestmark = pytest.mark.timeout(300)  # a dozen processes begin, on a machine that others use too
 TASK = "run:\n  command: [echo, hello]\nresources: {cpu: 0.1, memory: 64MiB, disk: 64MiB}\n"

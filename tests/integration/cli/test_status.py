@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from intertie.testing.waiting import eventually_sync
 from tests.support.cli_harness import Place
+from tests.support.waiting import eventually_sync
 
 
 async def _detach(place: Place) -> None:

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from intertie.model.states import Outcome
-from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually_sync
 from tests.support.cli_harness import Place
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually_sync
 
 
 def test_a_plan_says_the_answer_first_and_every_check_when_asked(place: Place) -> None:

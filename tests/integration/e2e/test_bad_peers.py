@@ -35,8 +35,8 @@ from intertie.pki.spiffe import federation_dns_name, parse
 from intertie.sdk.connection import Connection, Endpoint, Patience
 from intertie.sdk.pool import PoolClient
 from intertie.store.open import open_store
-from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually
 from tests.support.cluster import Person, RealCluster
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 MODULES = {"federation": "federation", "region": "regional"}
 IMPATIENT = Patience(call_s=10.0, retry_s=1.0)

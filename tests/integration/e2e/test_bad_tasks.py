@@ -8,9 +8,9 @@ import pytest
 from intertie.clock import SystemIds
 from intertie.errors import IntertieError, Reason
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState
-from intertie.testing.waiting import eventually
 from intertie.values import changed
 from tests.support.cluster import Person, RealCluster
+from tests.support.waiting import eventually
 
 CHILDREN = 1_000
 GIB = 1 << 30

@@ -11,9 +11,9 @@ import pytest
 
 from intertie.model.spec import CheckpointSpec
 from intertie.model.states import Outcome, TaskState
-from intertie.testing.lives import WITNESS, overlaps, read_lives
-from intertie.testing.waiting import eventually, let_pass
 from tests.support.cluster import Person, RealCluster
+from tests.support.process_log import WITNESS, overlaps, read_lives
+from tests.support.waiting import eventually, let_pass
 
 pytestmark = pytest.mark.alone
 

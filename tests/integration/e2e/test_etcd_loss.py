@@ -7,8 +7,8 @@ import pytest
 from intertie.model.states import Reachability, TaskState
 from intertie.store.etcd.channels import Tls
 from intertie.store.etcd.client import EtcdClient
-from intertie.testing.waiting import eventually, let_pass
 from tests.support.cluster import Person, RealCluster
+from tests.support.waiting import eventually, let_pass
 
 pytestmark = pytest.mark.alone
 

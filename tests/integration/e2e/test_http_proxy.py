@@ -9,8 +9,8 @@ import pytest
 
 from intertie.cli.dev.readiness import wait_connected
 from intertie.errors import IntertieError
-from intertie.testing.waiting import eventually_sync
 from tests.support.cluster import RealCluster, make_cluster
+from tests.support.waiting import eventually_sync
 
 
 def test_a_dead_proxy_spares_loopback_and_is_named_otherwise(

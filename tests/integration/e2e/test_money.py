@@ -9,8 +9,8 @@ from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
 from intertie.sdk.metering.directory import logs_in
 from intertie.sdk.specfile import spec_of
-from intertie.testing.waiting import eventually_sync
 from tests.support.cluster import Person, RealCluster
+from tests.support.waiting import eventually_sync
 
 SAVES_ON_SIGTERM = """
 cd "$INTERTIE_CHECKPOINT_DIR"

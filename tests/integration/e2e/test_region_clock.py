@@ -11,10 +11,10 @@ import pytest
 from intertie.clock import SystemClock
 from intertie.config import load
 from intertie.model.states import TaskState
-from intertie.testing.waiting import eventually
 from regional.app import Application as Region
 from regional.config import Config as RegionConfig
 from tests.support.cluster import RealCluster
+from tests.support.waiting import eventually
 
 MINUTE_MS = 60_000
 

@@ -5,8 +5,8 @@ import os
 import pytest
 
 from intertie.model.states import Reachability, TaskState
-from intertie.testing.waiting import let_pass
 from tests.support.cluster import Person
+from tests.support.waiting import let_pass
 
 pytestmark = pytest.mark.alone
 

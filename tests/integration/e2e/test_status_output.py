@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from intertie.model.spec import Estimate
-from intertie.testing.waiting import eventually_sync
 from tests.support.cluster import Person, RealCluster
+from tests.support.waiting import eventually_sync
 
 
 @pytest.mark.parametrize(

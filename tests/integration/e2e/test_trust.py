@@ -26,9 +26,9 @@ from intertie.sdk.contexts import load_contexts
 from intertie.store.etcd.channels import Limits, Tls, read_tls
 from intertie.store.etcd.client import EtcdClient
 from intertie.store.etcd.port import Write
-from intertie.testing.pki import FederationPki, Forgery
-from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually
 from tests.support.cluster import Person, RealCluster, connect, make_cluster
+from tests.support.pki import FederationPki, Forgery
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 ROOT = Path(__file__).parents[3]
 REGION = "suzhou-core"

@@ -36,8 +36,8 @@ from intertie.residency import OnDeny, Zone
 from intertie.sdk.client import Client
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.policy.client import PolicyClient
-from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually
 from intertie.values import changed
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 SMALL = Resources(cpu=200, memory=64 << 20, disk=64 << 20)
 POLICY = "description: of a test\nzones: {west: [DE], south: [CN]}\n"

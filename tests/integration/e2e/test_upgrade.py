@@ -13,12 +13,12 @@ import pytest
 from intertie.cli.dev.cluster import Store
 from intertie.cli.dev.identities import replica_id
 from intertie.clock import SystemClock
+from intertie.devcluster.postgres import postgres_programs
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.sdk.connection import Patience
-from intertie.testing.postgres.server import postgres_programs
-from intertie.testing.waiting import let_pass
 from tests.support.cluster import RealCluster
+from tests.support.waiting import let_pass
 
 pytestmark = [pytest.mark.alone, pytest.mark.timeout(420)]
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from intertie.testing.pki import federation_pki
 from tests.support.edge_agent_harness import Agent, Site, alive
+from tests.support.pki import federation_pki
 
 
 @pytest.fixture(name="alive")

@@ -3,8 +3,8 @@
 from itertools import pairwise
 
 from intertie.model.manifest import decode_manifest
-from intertie.testing.waiting import eventually
 from tests.support.edge_agent_harness import Agent, Site
+from tests.support.waiting import eventually
 
 WRITER = """
 import os, signal, time

@@ -13,8 +13,8 @@ import pytest
 
 from intertie.errors import IntertieError, Reason
 from intertie.model.states import RunState
-from intertie.testing.waiting import eventually, let_pass
 from tests.support.edge_agent_harness import Agent, Site
+from tests.support.waiting import eventually, let_pass
 
 
 async def test_a_state_directory_serves_one_agent(site: Site, agent: Agent) -> None:

@@ -23,7 +23,6 @@ from intertie.model.spec import OutputSpec, Resources, RunSpec, TaskSpec
 from intertie.sdk.contexts import Context, Contexts, RegionAccess
 from intertie.store.blobs import BlobStore
 from intertie.telemetry.registry import Metrics
-from intertie.testing.waiting import eventually
 from intertie.transport.channels import Channels
 from intertie.wire.tasks import spec_to_pb
 from regional.adapters.checkpoints import CheckpointIndex
@@ -33,6 +32,7 @@ from regional.adapters.reading import RunReader
 from regional.app import Application as Region
 from regional.config import Config as RegionConfig
 from tests.support.edge_agent_harness import Site
+from tests.support.waiting import eventually
 
 SMALL = Resources(cpu=100, memory=64 << 20, disk=32 << 20)
 

@@ -7,8 +7,8 @@ import pytest
 
 from intertie.failure.signature import digest_of_tail
 from intertie.model.states import Outcome, RunState
-from intertie.testing.waiting import eventually
 from tests.support.edge_agent_harness import Agent, Site
+from tests.support.waiting import eventually
 
 MIB = 1 << 20
 

@@ -4,8 +4,8 @@ from intertie.model.manifest import Manifest, encode_manifest
 from intertie.model.spec import FileRef
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import CheckpointRef
-from intertie.testing.waiting import eventually
 from tests.support.edge_agent_harness import Agent, Site
+from tests.support.waiting import eventually
 
 
 async def test_files_arrive_with_their_modes_and_belong_to_the_task(

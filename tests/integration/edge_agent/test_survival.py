@@ -6,8 +6,8 @@ import signal
 from typing import Any
 
 from intertie.model.states import Outcome, RunState
-from intertie.testing.waiting import consistently, eventually, let_pass
 from tests.support.edge_agent_harness import Agent, Site
+from tests.support.waiting import consistently, eventually, let_pass
 
 COUNT = "i=0; while :; do i=$((i+1)); echo $i; sleep 0.1; done"
 

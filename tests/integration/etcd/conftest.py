@@ -8,8 +8,8 @@ import pytest
 
 from intertie.store.etcd.channels import Limits, Tls
 from intertie.store.etcd.client import EtcdClient
-from intertie.testing.cut_proxy import CutProxy
-from intertie.testing.etcd import EtcdServers, etcd_binary, running_etcd
+from tests.support.cut_proxy import CutProxy
+from tests.support.etcd_server import EtcdServers, etcd_binary, running_etcd
 
 LIMITS = Limits(call_s=3.0, attempt_s=0.5, heartbeat_s=0.2, silence_s=0.8, backoff_max_s=0.2)
 

@@ -10,9 +10,9 @@ from intertie.store.etcd.client import EtcdClient
 from intertie.store.etcd.faults import EtcdUnavailableError
 from intertie.store.etcd.port import Write
 from intertie.store.etcd.registration import Registration, Standing, register
-from intertie.testing.etcd import EtcdNode, EtcdServers
-from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually, let_pass
-from intertie.testing.watched import Watched
+from tests.support.etcd_server import EtcdNode, EtcdServers
+from tests.support.etcd_watcher import Watched
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually, let_pass
 
 CLOCK = SystemClock()
 Connect = Callable[..., EtcdClient]

@@ -6,14 +6,15 @@ from collections.abc import Callable
 import pytest
 
 from intertie.clock import SystemClock
+from intertie.devcluster.ports import free_ports
 from intertie.errors import Reason
 from intertie.store.etcd.claims import claim
 from intertie.store.etcd.client import EtcdClient
 from intertie.store.etcd.faults import EtcdRefusedError, EtcdUnavailableError, OutcomeUnknownError
 from intertie.store.etcd.port import Absent, Write
-from intertie.testing.cut_proxy import CutProxy
-from intertie.testing.etcd import EtcdServers, free_ports
-from intertie.testing.waiting import eventually
+from tests.support.cut_proxy import CutProxy
+from tests.support.etcd_server import EtcdServers
+from tests.support.waiting import eventually
 
 Connect = Callable[..., EtcdClient]
 

@@ -13,9 +13,9 @@ from intertie.clock import SystemClock
 from intertie.store.etcd.client import EtcdClient
 from intertie.store.etcd.faults import SessionTakenError
 from intertie.store.etcd.registration import Registration, Standing, register
-from intertie.testing.cut_proxy import CutProxy
-from intertie.testing.etcd import EtcdServers
-from intertie.testing.waiting import eventually
+from tests.support.cut_proxy import CutProxy
+from tests.support.etcd_server import EtcdServers
+from tests.support.waiting import eventually
 
 CLOCK = SystemClock()
 TTL_S = 2

@@ -16,8 +16,8 @@ from intertie.store.etcd.channels import Tls
 from intertie.store.etcd.client import EtcdClient
 from intertie.store.etcd.faults import EtcdUnavailableError
 from intertie.store.etcd.port import Write
-from intertie.testing.etcd import EtcdServers, ServerTls, etcd_binary, running_etcd
-from intertie.testing.watched import Watched
+from tests.support.etcd_server import EtcdServers, ServerTls, etcd_binary, running_etcd
+from tests.support.etcd_watcher import Watched
 
 Connect = Callable[..., EtcdClient]
 

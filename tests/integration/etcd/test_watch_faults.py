@@ -9,10 +9,10 @@ import structlog.testing
 
 from intertie.store.etcd.client import EtcdClient
 from intertie.store.etcd.port import Put, Resync, Write
-from intertie.testing.cut_proxy import CutProxy
-from intertie.testing.etcd import EtcdServers
-from intertie.testing.waiting import eventually, let_pass
-from intertie.testing.watched import Watched
+from tests.support.cut_proxy import CutProxy
+from tests.support.etcd_server import EtcdServers
+from tests.support.etcd_watcher import Watched
+from tests.support.waiting import eventually, let_pass
 
 Connect = Callable[..., EtcdClient]
 

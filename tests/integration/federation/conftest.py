@@ -10,8 +10,7 @@ from federation.app import Application
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.metering.dsse import StatementKey
 from intertie.model.spec import TaskSpec
-from intertie.testing.fake_region import FakeRegion
-from intertie.testing.pki import FederationPki, federation_pki
+from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import (
     Place,
     make_create,
@@ -20,6 +19,7 @@ from tests.support.federation_harness import (
     reason_of,
     refusal_of,
 )
+from tests.support.pki import FederationPki, federation_pki
 
 
 @pytest.fixture

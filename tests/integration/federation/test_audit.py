@@ -20,9 +20,9 @@ from intertie.audit.verify import Report, Verifier
 from intertie.errors import IntertieError, Reason
 from intertie.sdk.audit.client import AuditClient
 from intertie.sdk.connection import Endpoint
-from intertie.testing.fake_region import FakeRegion
-from intertie.testing.waiting import eventually
+from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import Place
+from tests.support.waiting import eventually
 
 ADMIN = "admin/root"
 ANN = "spiffe://intertie.example/project/demo/ann"

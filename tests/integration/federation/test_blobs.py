@@ -16,10 +16,10 @@ from intertie.clock import SystemClock
 from intertie.errors import IntertieError, Reason
 from intertie.model.spec import FileRef, RunSpec
 from intertie.ports import Now
-from intertie.testing.fake_region import FakeRegion
-from intertie.testing.waiting import eventually
 from intertie.values import changed
+from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import Place
+from tests.support.waiting import eventually
 
 DATA = b"the weights of a project" * 1_000
 SHA = hashlib.sha256(DATA).hexdigest()

@@ -24,9 +24,9 @@ from intertie.store.enrollment.registry import JOINS
 from intertie.store.etcd.client import EtcdClient
 from intertie.store.etcd.port import Entry, Write
 from intertie.store.open import open_store
-from intertie.testing.etcd import EtcdNode, EtcdServers, etcd_binary, running_etcd
-from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually
+from tests.support.etcd_server import EtcdNode, EtcdServers, etcd_binary, running_etcd
 from tests.support.federation_harness import Place
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 
 @pytest.fixture

@@ -31,9 +31,9 @@ from intertie.metering.log.witness import SIZE_TYPE, build_request
 from intertie.metering.observation import with_tolerance
 from intertie.metering.records import RunKey, Span
 from intertie.model.states import Outcome
-from intertie.testing.fake_region import FakeRegion
-from intertie.testing.waiting import eventually
+from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import Place
+from tests.support.waiting import eventually
 
 ORIGIN = "intertie.example/region/eu/metering"
 Refusal = Callable[[Any], Awaitable[IntertieError]]

@@ -14,14 +14,14 @@ from intertie.metering import records
 from intertie.metering.log.note import ED25519_COSIGNATURE, Signer
 from intertie.ports import Put, ShardCommit, ShardHead, Store
 from intertie.store.open import open_store
-from intertie.testing.clock import FakeClock, SeededIds
-from intertie.testing.waiting import eventually
 from regional.adapters.log.publisher import Publisher
 from regional.adapters.log.sequencer import Sequencer
 from regional.adapters.log.signing import DurableSigner
 from regional.adapters.log.store import LOG_SHARD, LogStore
 from regional.adapters.log.witness import WitnessClient
 from regional.domain.core import PENDING, SHARD
+from tests.support.clock import FakeClock, SeededIds
+from tests.support.waiting import eventually
 
 ORIGIN = "intertie.example/region/eu/metering"
 LOG = Signer.from_seed(ORIGIN, b"\1" * 32)

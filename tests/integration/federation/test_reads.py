@@ -11,10 +11,10 @@ from intertie.api.federation.v1 import region_service_pb2, states_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.errors import IntertieError, Reason
-from intertie.testing.fake_region import FakeRegion
-from intertie.testing.faulty_store import Fault, FaultyStore
-from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually
+from tests.support.fakes.region_client import FakeRegion
+from tests.support.faulty_store import Fault, FaultyStore
 from tests.support.federation_harness import Place
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 PARENT = "projects/demo"
 Create = Callable[..., pb.CreateTaskRequest]

@@ -11,10 +11,10 @@ from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.model.link import Beacons, RoundTrip, RttReport
 from intertie.model.spec import Latency, TaskSpec
-from intertie.testing.fake_region import FakeRegion
-from intertie.testing.waiting import eventually
 from intertie.wire.tasks import spec_to_pb
+from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import Place
+from tests.support.waiting import eventually
 
 
 def report(region: str, p95_us: int) -> RttReport:

@@ -19,9 +19,9 @@ from intertie.cli.dev.cluster import supervisor_pids
 from intertie.config import load
 from intertie.pki.authority import create_intermediate
 from intertie.pki.ca_files import write_authority
-from intertie.testing.etcd import etcd_binary, running_etcd
-from intertie.testing.pki import FederationPki, federation_pki
+from tests.support.etcd_server import etcd_binary, running_etcd
 from tests.support.joining_harness import Background, Place, write_contexts
+from tests.support.pki import FederationPki, federation_pki
 
 
 @pytest.fixture(autouse=True)

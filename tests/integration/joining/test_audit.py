@@ -6,8 +6,8 @@ from typing import Any
 
 from intertie.audit.chain import GENESIS, link
 from intertie.audit.entry import AUDIT
-from intertie.testing.waiting import eventually_sync
 from tests.support.joining_harness import Place
+from tests.support.waiting import eventually_sync
 
 ROOT = "spiffe://intertie.example/admin/root"
 

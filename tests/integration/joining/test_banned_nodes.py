@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from intertie.pki.load import load
-from intertie.testing.waiting import eventually_sync
 from tests.support.joining_harness import Place
+from tests.support.waiting import eventually_sync
 
 TD = "intertie.example"
 

@@ -11,9 +11,9 @@ from intertie.pki.join.pending import key_at
 from intertie.pki.load import KEY, load, write_identity
 from intertie.pki.profile import REGIONAL_CA_LIFE_MS
 from intertie.pki.spiffe import SERVING_ROLES, parse
-from intertie.testing.waiting import eventually_sync
 from intertie.values import changed
 from tests.support.joining_harness import Place
+from tests.support.waiting import eventually_sync
 
 TD = "intertie.example"
 OUTAGE_MS = 3 * 86_400_000

@@ -16,9 +16,9 @@ from intertie.pki.load import load
 from intertie.sdk.client import Client
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.membership.admin import AdminClient
-from intertie.testing.waiting import eventually_sync
 from intertie.transport.joining.renewal import Renewal
 from tests.support.joining_harness import Place
+from tests.support.waiting import eventually_sync
 
 TD = "intertie.example"
 CUT_WITHIN_S = 5

@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from intertie.testing.waiting import eventually_sync
 from tests.support.joining_harness import Place
+from tests.support.waiting import eventually_sync
 
 TASK = (
     'name: hello\nrun: {{command: ["true"]}}\nresources: {{cpu: 0.1, memory: 64MiB, disk: 64MiB}}\n'

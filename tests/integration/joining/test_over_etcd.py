@@ -15,8 +15,8 @@ from intertie.model.spec import RunSpec, TaskSpec
 from intertie.sdk.client import Client
 from intertie.sdk.connection import Endpoint
 from intertie.sdk.contexts import load_contexts
-from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually_sync
 from tests.support.joining_harness import Place
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually_sync
 
 pytestmark = pytest.mark.parametrize("place", ["etcd"], indirect=True)
 

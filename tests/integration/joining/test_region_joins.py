@@ -3,8 +3,8 @@
 import re
 from pathlib import Path
 
-from intertie.testing.waiting import eventually_sync
 from tests.support.joining_harness import Place
+from tests.support.waiting import eventually_sync
 
 
 def test_a_region_joins_by_a_token_is_approved_and_attaches(place: Place, tmp_path: Path) -> None:

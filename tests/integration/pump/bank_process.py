@@ -13,7 +13,7 @@ from intertie.clock import SystemClock
 from intertie.drive.drive import Logged
 from intertie.store.open import open_store
 from intertie.store.pump import Pump
-from intertie.testing.cores.bank import (
+from tests.support.bank import (
     ACCOUNT,
     DECODERS,
     SHARDS,

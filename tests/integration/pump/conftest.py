@@ -10,7 +10,7 @@ from intertie.clock import SystemClock
 from intertie.ports import Clock, Store
 from intertie.store.memory import MemoryStore
 from intertie.store.open import open_store
-from intertie.testing.faulty_store import FaultyStore
+from tests.support.faulty_store import FaultyStore
 from tests.support.pump_harness import RunningBank, StartBank
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from intertie.errors import IntertieError, Reason
 from intertie.ports import StoreUnavailableError
-from intertie.testing.faulty_store import Fault
+from tests.support.faulty_store import Fault
 from tests.support.pump_harness import StartBank
 
 

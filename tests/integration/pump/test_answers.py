@@ -7,9 +7,9 @@ import pytest
 from intertie.drive.effects import Replayed
 from intertie.errors import IntertieError, Reason
 from intertie.store import pump as pump_module
-from intertie.testing.cores.bank import Move, Notice
-from intertie.testing.waiting import WAIT_TIMEOUT_S, consistently, eventually
+from tests.support.bank import Move, Notice
 from tests.support.pump_harness import RunningBank
+from tests.support.waiting import WAIT_TIMEOUT_S, consistently, eventually
 
 
 async def test_an_answer_means_that_the_change_is_stored_and_seen(bank: RunningBank) -> None:

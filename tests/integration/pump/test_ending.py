@@ -8,9 +8,9 @@ import pytest
 
 from intertie.clock import SystemClock
 from intertie.errors import IntertieError, Reason
-from intertie.testing.cores.bank import Break, Promise
-from intertie.testing.waiting import WAIT_TIMEOUT_S, consistently
+from tests.support.bank import Break, Promise
 from tests.support.pump_harness import RunningBank, StartBank
+from tests.support.waiting import WAIT_TIMEOUT_S, consistently
 
 
 async def refused(answer: Any, reason: Reason) -> None:

@@ -9,7 +9,7 @@ from random import Random
 from time import perf_counter
 
 from intertie.store.open import open_store
-from intertie.testing.cores.bank import (
+from tests.support.bank import (
     ACCOUNT,
     DECODERS,
     SHARDS,

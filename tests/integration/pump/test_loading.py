@@ -8,9 +8,9 @@ import pytest
 from intertie.drive.drive import Loaded
 from intertie.errors import IntertieError
 from intertie.ports import Now
-from intertie.testing.faulty_store import Fault
-from intertie.testing.waiting import eventually
+from tests.support.faulty_store import Fault
 from tests.support.pump_harness import RunningBank
+from tests.support.waiting import eventually
 
 
 async def test_readers_see_the_last_commits_while_a_core_is_made(

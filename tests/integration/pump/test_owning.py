@@ -6,9 +6,9 @@ import pytest
 
 from federation.adapters import owning
 from intertie.ports import FencedError, StoreUnavailableError
-from intertie.testing.faulty_store import Fault
-from intertie.testing.waiting import WAIT_TIMEOUT_S, consistently, eventually
+from tests.support.faulty_store import Fault
 from tests.support.pump_harness import RunningBank, StartBank
+from tests.support.waiting import WAIT_TIMEOUT_S, consistently, eventually
 
 UNASKED_S = 0.2
 

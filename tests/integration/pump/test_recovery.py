@@ -10,10 +10,10 @@ from intertie.drive import holding
 from intertie.drive.effects import Replayed
 from intertie.errors import IntertieError, Reason
 from intertie.ports import FencedError
-from intertie.testing.cores.bank import SHARDS, Move, Notice, Promise
-from intertie.testing.faulty_store import Fault, FaultyStore
-from intertie.testing.waiting import consistently, eventually
+from tests.support.bank import SHARDS, Move, Notice, Promise
+from tests.support.faulty_store import Fault, FaultyStore
 from tests.support.pump_harness import RunningBank, StartBank
+from tests.support.waiting import consistently, eventually
 
 FAILURES = [Fault.FAIL_BEFORE, Fault.FAIL_AFTER, Fault.FENCE]
 

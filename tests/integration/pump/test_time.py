@@ -6,10 +6,10 @@ import pytest
 
 from intertie.clock import SystemClock
 from intertie.store import pump as pump_module
-from intertie.testing.clock import FakeClock
-from intertie.testing.cores.bank import Move, Promise
-from intertie.testing.waiting import WAIT_TIMEOUT_S, consistently, eventually
+from tests.support.bank import Move, Promise
+from tests.support.clock import FakeClock
 from tests.support.pump_harness import RunningBank, StartBank
+from tests.support.waiting import WAIT_TIMEOUT_S, consistently, eventually
 
 MS = 1_000_000
 

@@ -13,11 +13,11 @@ from intertie.model.states import OnDisconnect
 from intertie.pki.load import IdentityDirectory
 from intertie.store.blobs import BlobStore
 from intertie.telemetry.registry import Metrics
-from intertie.testing.fakes.federation import FakeFederation
-from intertie.testing.fakes.witness import FakeWitness
-from intertie.testing.pki import federation_pki
 from intertie.transport.blobs import BlobServicer, SharedBlobs
 from intertie.transport.server import Server
+from tests.support.fakes.federation import FakeFederation
+from tests.support.fakes.witness import FakeWitness
+from tests.support.pki import federation_pki
 from tests.support.regional_harness import REGION, Place
 
 

@@ -12,10 +12,10 @@ from intertie.errors import IntertieError, Reason
 from intertie.latency import echo, probe
 from intertie.model.link import Beacon as Named
 from intertie.model.link import Beacons, RttReport
-from intertie.testing.waiting import eventually
 from intertie.transport.beacons.asking import ask
 from intertie.transport.beacons.echo import Beacon, Rate
 from regional.adapters.beacon.prober import Prober, Rhythm
+from tests.support.waiting import eventually
 
 NONCE = bytes(range(16))
 QUICK = Rhythm(every_ms=100, timeout_ms=200, window=5, keep_ms=60_000)

@@ -7,8 +7,8 @@ from typing import Any
 from intertie.metering.log.merkle import CompactRange
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
-from intertie.testing.waiting import eventually, let_pass
 from tests.support.regional_harness import Place
+from tests.support.waiting import eventually, let_pass
 
 
 def _records(place: Place) -> list[dict[str, Any]]:

@@ -14,9 +14,9 @@ from intertie.errors import IntertieError, Reason
 from intertie.model.agentlink import StopRun
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome
-from intertie.testing.waiting import eventually
 from intertie.transport.failure import error_from_rpc
 from tests.support.regional_harness import Place
+from tests.support.waiting import eventually
 
 
 def request_id(n: int = 1) -> str:

@@ -12,12 +12,12 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.model.agentlink import AgentHello, Heartbeat, UsageSample
 from intertie.model.token import Epoch, Token
 from intertie.telemetry.metrics import ALARMS
-from intertie.testing.fakes.agent import SMALL
-from intertie.testing.waiting import consistently, eventually
 from intertie.transport.failure import error_from_rpc, told_why
 from intertie.values import changed
 from intertie.wire.agent import agent_message_to_pb
+from tests.support.fakes.agent import SMALL
 from tests.support.regional_harness import Place
+from tests.support.waiting import consistently, eventually
 
 HELLO = AgentHello(
     node="n1",

@@ -7,8 +7,8 @@ from intertie.metering.log.checkpoint import Checkpoint
 from intertie.metering.log.note import Note
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
-from intertie.testing.waiting import eventually
 from tests.support.regional_harness import Place
+from tests.support.waiting import eventually
 
 
 def _records(place: Place) -> list[dict[str, Any]]:

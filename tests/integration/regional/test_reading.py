@@ -16,10 +16,10 @@ from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome
 from intertie.model.task import StoredFile
 from intertie.store.blobs import BlobStore
-from intertie.testing.waiting import eventually
 from intertie.transport.failure import error_from_rpc
 from intertie.values import changed
 from tests.support.regional_harness import Place
+from tests.support.waiting import eventually
 
 
 def _question(task: str, **changes: Any) -> ReadBytes:

@@ -12,10 +12,10 @@ from intertie.metering.grant import parse_grant, sign_grants
 from intertie.model.link import Assign
 from intertie.model.spec import Residency, TaskSpec, Tolerance
 from intertie.model.token import Epoch
-from intertie.testing.waiting import eventually
 from intertie.values import changed
 from intertie.wire.canonical import decode_spec, encode_spec
 from tests.support.regional_harness import Place
+from tests.support.waiting import eventually
 
 
 def _resigned(assign: Assign, signer: StatementSigner, **changes: Any) -> Assign:

@@ -12,8 +12,8 @@ from intertie.pki.bans import Bans
 from intertie.store.enrollment.session import Session, remember_incarnation
 from intertie.store.etcd.model.memory import MemoryEtcd
 from intertie.store.etcd.port import Write
-from intertie.testing.waiting import consistently, eventually
 from tests.support.regional_harness import Place
+from tests.support.waiting import consistently, eventually
 
 
 def _session(

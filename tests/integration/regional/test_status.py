@@ -6,9 +6,9 @@ from intertie.api.federation.v1.status_service_pb2 import GetStatusRequest
 from intertie.api.federation.v1.status_service_pb2_grpc import StatusServiceStub
 from intertie.model.spec import TaskSpec
 from intertie.store.backup.archive import RESTORED
-from intertie.testing.waiting import eventually
 from intertie.wire.status import STATUS
 from tests.support.regional_harness import Place
+from tests.support.waiting import eventually
 
 
 async def conditions(place: Place) -> dict[tuple[str, str], Any]:

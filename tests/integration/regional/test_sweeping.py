@@ -12,12 +12,12 @@ from intertie.model.spec import FileRef, TaskSpec
 from intertie.ports import Now
 from intertie.store.blobs import BlobStore
 from intertie.store.codec import decoder
-from intertie.testing.waiting import eventually
 from regional.adapters.sweeping.blobs import BlobNeeds
 from regional.adapters.sweeping.runs import RunRetention
 from regional.domain.core import DONE, RUN, SHARD
 from regional.domain.runs.run import RegionRun
 from tests.support.regional_harness import Place
+from tests.support.waiting import eventually
 
 DAY_MS = 24 * 3_600_000
 decode = decoder(RegionRun)

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from intertie.testing.etcd import EtcdServers, etcd_binary, running_etcd
-from intertie.testing.postgres.server import PostgresServer, postgres_programs, running_postgres
+from intertie.devcluster.postgres import PostgresServer, postgres_programs, running_postgres
+from tests.support.etcd_server import EtcdServers, etcd_binary, running_etcd
 from tests.support.replicas_harness import Replicas, _make, _pair
 
 

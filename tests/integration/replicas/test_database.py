@@ -10,9 +10,9 @@ import asyncpg
 import grpc.aio
 import pytest
 
-from intertie.testing.postgres.server import postgres_programs, running_postgres
-from intertie.testing.waiting import eventually
+from intertie.devcluster.postgres import postgres_programs, running_postgres
 from tests.support.replicas_harness import Replicas
+from tests.support.waiting import eventually
 
 pytestmark = [
     pytest.mark.timeout(240),

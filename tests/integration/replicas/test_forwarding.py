@@ -21,10 +21,10 @@ from intertie.api.federation.v1.enrollment_service_pb2_grpc import EnrollmentSer
 from intertie.api.federation.v1.states_pb2 import TASK_STATE_SUCCEEDED
 from intertie.errors import IntertieError, Reason
 from intertie.model.states import Outcome
-from intertie.testing.waiting import eventually
 from intertie.transport.failure import error_from_rpc
 from intertie.transport.methods import METHODS
 from tests.support.replicas_harness import Replicas
+from tests.support.waiting import eventually
 
 PARENT = "projects/demo"
 

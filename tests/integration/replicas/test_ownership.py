@@ -9,8 +9,8 @@ from federation.adapters.ownership import Ownership
 from federation.domain.recovery import election as module
 from federation.domain.recovery.election import KEY, Event, Look, Ready, Seek
 from intertie.store.etcd.model.memory import MemoryEtcd
-from intertie.testing.clock import FakeClock
-from intertie.testing.waiting import WAIT_TIMEOUT_S, consistently, eventually
+from tests.support.clock import FakeClock
+from tests.support.waiting import WAIT_TIMEOUT_S, consistently, eventually
 
 TTL_S = 5
 

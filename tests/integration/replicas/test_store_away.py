@@ -4,10 +4,10 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from intertie.testing.cut_proxy import CutProxy
-from intertie.testing.postgres.server import PostgresServer
-from intertie.testing.waiting import eventually
+from intertie.devcluster.postgres import PostgresServer
+from tests.support.cut_proxy import CutProxy
 from tests.support.replicas_harness import Replicas
+from tests.support.waiting import eventually
 
 
 class Behind:

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from intertie.testing.pki import FederationPki, federation_pki
 from intertie.transport.server import ServerOptions
+from tests.support.pki import FederationPki, federation_pki
 from tests.support.transport_harness import Bench, say
 
 

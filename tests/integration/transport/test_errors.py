@@ -11,12 +11,12 @@ from structlog.testing import capture_logs
 from intertie.errors import FieldViolation, IntertieError, Reason, error
 from intertie.ports import FencedError, StoreUnavailableError
 from intertie.telemetry.metrics import RPC_HANDLED, RPC_IN_FLIGHT
-from intertie.testing.waiting import eventually
 from intertie.transport.call import Context
 from intertie.transport.channel import ChannelOptions
 from intertie.transport.layers.bounds import Limits
 from intertie.transport.server import ServerOptions
 from tests.support.transport_harness import Bench
+from tests.support.waiting import eventually
 
 Say = Callable[..., Awaitable[bytes]]
 

@@ -10,8 +10,8 @@ from intertie.pki.authority import create_regional, create_root, new_key, region
 from intertie.pki.issue import issue
 from intertie.pki.load import write_identity
 from intertie.pki.profile import HOUR_MS, MINUTE_MS
-from intertie.testing.pki import FederationPki, Forgery, federation_pki
 from intertie.transport.credentials import anonymous_credentials
+from tests.support.pki import FederationPki, Forgery, federation_pki
 from tests.support.transport_harness import Bench
 
 ADMIN = "spiffe://intertie.example/admin/ann"

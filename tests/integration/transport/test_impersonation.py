@@ -12,10 +12,10 @@ from intertie.errors import IntertieError
 from intertie.pki.authority import create_regional, root_pin
 from intertie.pki.issue import build_leaf
 from intertie.telemetry.registry import Metrics
-from intertie.testing.pki import FederationPki, Forgery
 from intertie.transport.channel import ChannelOptions
 from intertie.transport.channels import Channels
 from intertie.transport.joining.pinning import pinned_in
+from tests.support.pki import FederationPki, Forgery
 
 FEDERATION = "federation.intertie.example"
 REGION = "scheduler.eu.intertie.example"

@@ -9,10 +9,10 @@ from typing import Any
 
 import grpc.aio
 
-from intertie.testing.waiting import eventually, let_pass
 from intertie.transport.channel import ChannelOptions
 from intertie.transport.server import ServerOptions
 from tests.support.transport_harness import Bench
+from tests.support.waiting import eventually, let_pass
 
 CLIENT_MS = ChannelOptions().keepalive_ms
 ALLOWED_MS = ServerOptions().min_ping_interval_ms

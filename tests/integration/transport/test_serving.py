@@ -17,12 +17,12 @@ from intertie.errors import IntertieError, Reason
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.profile import DAY_MS
 from intertie.telemetry.metrics import CERTIFICATE_END, CERTIFICATE_ROTATIONS, CHANNELS_REBUILT
-from intertie.testing.pki import Forgery
-from intertie.testing.waiting import eventually
 from intertie.transport.call import Context
 from intertie.transport.channels import Channels
 from intertie.transport.server import ServerOptions
+from tests.support.pki import Forgery
 from tests.support.transport_harness import Bench
+from tests.support.waiting import eventually
 
 Say = Callable[..., Awaitable[bytes]]
 SERVER_NAME = "federation.intertie.example"

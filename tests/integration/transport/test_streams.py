@@ -11,10 +11,10 @@ from intertie.errors import Reason
 from intertie.pki.check import read_leaf
 from intertie.pki.profile import HOUR_MS
 from intertie.ports import Now
-from intertie.testing.waiting import WAIT_TIMEOUT_S, eventually
 from intertie.transport.client import clock_metadata
 from intertie.transport.failure import error_from_rpc
 from tests.support.transport_harness import Bench
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 NODE = "spiffe://eu.intertie.example/node/n1"
 Say = Callable[..., Awaitable[bytes]]

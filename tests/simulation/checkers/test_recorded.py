@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from intertie.ports import Event, Put, ShardCommit
-from intertie.testing.clock import FakeClock
-from intertie.testing.lives import Life
-from intertie.twin.recorded.commits import Pen
-from intertie.twin.recorded.history import Bodies, in_order, lived, read_commits
+from tests.support.clock import FakeClock
+from tests.support.commit_log.commits import Pen
+from tests.support.commit_log.history import Bodies, in_order, lived, read_commits
+from tests.support.process_log import Life
 
 BODIES = Bodies({"task": bytes.decode}, bytes.decode)
 

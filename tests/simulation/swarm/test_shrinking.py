@@ -3,13 +3,13 @@
 from dataclasses import replace
 
 from intertie.twin.__main__ import main
-from intertie.twin.mutants.all import MUTANTS
-from intertie.twin.mutants.rewriting import by_name, mutated
 from intertie.twin.swarm.draw import draw
 from intertie.twin.swarm.fuzz import report
 from intertie.twin.swarm.plan import Ask
 from intertie.twin.swarm.run import simulate
 from intertie.twin.swarm.shrink import shrink
+from tests.simulation.mutants.all import MUTANTS
+from tests.simulation.mutants.rewriting import by_name, mutated
 
 
 def test_faults_and_requests_that_it_does_not_take_are_left_out() -> None:

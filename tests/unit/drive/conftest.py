@@ -6,7 +6,7 @@ import pytest
 
 from intertie.drive.effects import Fail, Reply
 from intertie.ports import Put, ShardCommit
-from intertie.testing.cores.bank import bank_drive
+from tests.support.bank import bank_drive
 from tests.support.drive import Crank
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 
 from intertie.drive.effects import Replayed
-from intertie.testing.cores.bank import ACCOUNT, Account
+from tests.support.bank import ACCOUNT, Account
 from tests.support.drive import Crank
 
 FIRST = Replayed("m1 of 5")

@@ -7,7 +7,7 @@ import pytest
 
 from intertie.drive.effects import Fail, Tick
 from intertie.errors import Reason
-from intertie.testing.cores.bank import ACCOUNT, Account, Promise
+from tests.support.bank import ACCOUNT, Account, Promise
 from tests.support.drive import Crank
 
 

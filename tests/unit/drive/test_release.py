@@ -9,8 +9,7 @@ from intertie.drive.drive import Drive, Loaded
 from intertie.drive.effects import Erase, Hold, Record, Reply, Reserve, Write
 from intertie.ports import Delete, Now, Put, ShardCommit, ShardHead
 from intertie.store.codec import encode
-from intertie.testing.clock import FakeClock
-from intertie.testing.cores.bank import (
+from tests.support.bank import (
     ACCOUNT,
     CLOSED,
     SHARDS,
@@ -21,6 +20,7 @@ from intertie.testing.cores.bank import (
     Promise,
     shard_of,
 )
+from tests.support.clock import FakeClock
 from tests.support.drive import Crank
 
 

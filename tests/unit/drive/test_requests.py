@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from intertie.drive.effects import Replayed, Request
 from intertie.errors import IntertieError, Reason
 from intertie.ports import Claim
-from intertie.testing.cores.bank import ACCOUNT, SPACE, Account, Move, digest_of
+from tests.support.bank import ACCOUNT, SPACE, Account, Move, digest_of
 from tests.support.drive import Crank
 
 FIRST = Replayed("m1 of 5")

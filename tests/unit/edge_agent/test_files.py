@@ -15,7 +15,7 @@ from edge_agent.staging.directories import TASK_DIRECTORIES, Directories
 from edge_agent.staging.tree_pool import Trees, remove_tree
 from intertie.errors import IntertieError
 from intertie.model.token import Epoch, Token
-from intertie.testing.waiting import eventually_sync
+from tests.support.waiting import eventually_sync
 
 TASK = "projects/p1/tasks/07-01a22e89-65ab-704c-b12f-be4a9bae32c3"
 

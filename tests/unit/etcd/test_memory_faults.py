@@ -8,8 +8,8 @@ from intertie.store.etcd.claims import claim, claim_session, session_value
 from intertie.store.etcd.faults import EtcdUnavailableError, LeaseGoneError, OutcomeUnknownError
 from intertie.store.etcd.model.memory import MemoryEtcd
 from intertie.store.etcd.port import Absent, Delete, Write
-from intertie.testing.clock import FakeClock
-from intertie.testing.watched import Watched
+from tests.support.clock import FakeClock
+from tests.support.etcd_watcher import Watched
 
 
 @pytest.fixture

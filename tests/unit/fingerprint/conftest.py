@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from intertie.testing import fake_nvml
-from intertie.testing.native import NoCompilerError
+from tests.support import fake_nvml
+from tests.support.native import NoCompilerError
 
 RunWithNvml = Callable[[str], Any]
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from edge_agent.fingerprint.nvidia.inventory import architecture
-from intertie.testing.fake_nvml import FakeGpu, FakeLink, FakeMig, write_state
+from tests.support.fake_nvml import FakeGpu, FakeLink, FakeMig, write_state
 
 RunWithNvml = Callable[[str], Any]
 
@@ -267,8 +267,10 @@ def test_critical_errors_are_told_once_and_by_device_as_they_come(
     write_state(nvml_state, [gpu_a(xids=[79]), gpu_b()])
     lines = f"""
 from pathlib import Path
-from edge_agent.fingerprint.nvidia import open_nvml, watch_xids
-from intertie.testing.fake_nvml import FakeGpu, write_state
+from edge_agent.fingerprint.nvidia import open_nvml
+from edge_agent.fingerprint.nvidia import watch_xids
+from tests.support.fake_nvml import FakeGpu
+from tests.support.fake_nvml import write_state
 session = open_nvml()
 watch = watch_xids(["GPU-a", "GPU-b"]).value
 first = watch.poll()

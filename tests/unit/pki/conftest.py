@@ -6,7 +6,7 @@ import pytest
 
 from intertie.clock import SystemClock
 from intertie.ports import Now
-from intertie.testing.pki import FederationPki, federation_pki
+from tests.support.pki import FederationPki, federation_pki
 
 
 @pytest.fixture

@@ -6,8 +6,8 @@ from intertie.errors import Reason
 from intertie.pki.join.again import ended
 from intertie.pki.profile import DAY_MS, REGIONAL_CA_LIFE_MS
 from intertie.ports import Now
-from intertie.testing.pki import FederationPki
 from intertie.values import changed
+from tests.support.pki import FederationPki
 
 
 @pytest.mark.parametrize(

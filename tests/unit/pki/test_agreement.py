@@ -3,7 +3,7 @@
 import pytest
 
 from intertie.pki.agreement import Agreement
-from intertie.testing.clock import FakeClock
+from tests.support.clock import FakeClock
 
 DAY_MS = 86_400_000
 

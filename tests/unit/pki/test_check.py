@@ -11,7 +11,7 @@ from intertie.pki.bans import LINK
 from intertie.pki.profile import BACKDATE_MS, HOUR_MS, MINUTE_MS
 from intertie.pki.spiffe import Role
 from intertie.ports import Now
-from intertie.testing.pki import FederationPki, Forgery
+from tests.support.pki import FederationPki, Forgery
 
 NODE = "spiffe://eu.intertie.example/node/n1"
 

@@ -15,7 +15,7 @@ from intertie.pki.ca_files import load_authority, write_authority
 from intertie.pki.keys import generate_signing_key, load_signing_key, seed_of
 from intertie.pki.load import IdentityDirectory, key_to_pem, load
 from intertie.pki.profile import BACKDATE_MS, renew_at_ms
-from intertie.testing.pki import FederationPki
+from tests.support.pki import FederationPki
 
 TD = "intertie.example"
 

@@ -13,7 +13,7 @@ from intertie.pki.issue import create_csr, issue, public_key_of_csr
 from intertie.pki.profile import BACKDATE_MS, HOUR_MS, LEAF_LIFE_MS
 from intertie.pki.spiffe import Role
 from intertie.ports import Now
-from intertie.testing.pki import FederationPki
+from tests.support.pki import FederationPki
 
 
 def leaf_of(

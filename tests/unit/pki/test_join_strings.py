@@ -13,7 +13,7 @@ from intertie.pki.join.strings import (
     new_join_string,
     parse_join_string,
 )
-from intertie.testing.clock import FakeClock, SeededIds
+from tests.support.clock import FakeClock, SeededIds
 
 PIN = "ab" * 32
 

@@ -17,7 +17,7 @@ from intertie.pki.join.strings import Purpose, hash_secret
 from intertie.pki.join.tokens import REPLAY_MS, Redemption, Token, check_new, redeem
 from intertie.pki.profile import DAY_MS, HOUR_MS, MINUTE_MS
 from intertie.pki.spiffe import parse
-from intertie.testing.clock import FakeClock
+from tests.support.clock import FakeClock
 
 SECRET = b"s" * 32
 NOW_MS = 1_700_000_000_000

@@ -10,7 +10,7 @@ from intertie.model.spec import DataItem, Residency, TransferBasis
 from intertie.residency import NONE, Policy, Stop, TransferRule, Zone, decide, may_leave, want
 from intertie.residency.days import day_of
 from intertie.residency.paths import allowed
-from intertie.testing.residency import dumb_ruling, random_cases, random_path
+from tests.support.residency_reference import dumb_ruling, random_cases, random_path
 
 CASES = 20_000
 POLICY = Policy(

@@ -5,7 +5,7 @@ import uuid
 import pytest
 
 from intertie.ports import Clock, IdSource
-from intertie.testing.clock import FakeClock, SeededIds
+from tests.support.clock import FakeClock, SeededIds
 
 
 def test_the_fake_clock_stands_still_until_told() -> None:

@@ -6,7 +6,7 @@ from intertie.ports import Claim, ShardCommit
 from intertie.store.memory import MemoryStore
 from intertie.store.sweeping import request_ids
 from intertie.store.sweeping.request_ids import Retention
-from intertie.testing.clock import FakeClock
+from tests.support.clock import FakeClock
 
 DAY_S = 24 * 3_600
 

@@ -7,7 +7,7 @@ import pytest
 from intertie.errors import Reason, error
 from intertie.ports import FencedError, StoreUnavailableError
 from intertie.store.sweeping.sweeper import Sweeper
-from intertie.testing.waiting import eventually
+from tests.support.waiting import eventually
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from intertie.errors import IntertieError, Reason
 from intertie.telemetry.http import TelemetryServer
 from intertie.telemetry.metrics import RPC_REFUSED
 from intertie.telemetry.registry import Metrics
-from intertie.testing.waiting import WAIT_TIMEOUT_S
+from tests.support.waiting import WAIT_TIMEOUT_S
 
 
 class Health:

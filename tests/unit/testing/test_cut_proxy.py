@@ -6,8 +6,8 @@ from contextlib import suppress
 
 import pytest
 
-from intertie.testing.cut_proxy import CutProxy
-from intertie.testing.waiting import WAIT_TIMEOUT_S
+from tests.support.cut_proxy import CutProxy
+from tests.support.waiting import WAIT_TIMEOUT_S
 
 
 @pytest.mark.parametrize("turns", range(9))

@@ -10,10 +10,10 @@ from typing import cast
 
 import pytest
 
-from intertie.testing.delay.control import serve_control
-from intertie.testing.delay.paths import Path, Route, Table
-from intertie.testing.delay.proxy import DelayProxy
-from intertie.testing.waiting import WAIT_TIMEOUT_S
+from intertie.devcluster.delay.control import serve_control
+from intertie.devcluster.delay.paths import Path, Route, Table
+from intertie.devcluster.delay.proxy import DelayProxy
+from tests.support.waiting import WAIT_TIMEOUT_S
 
 
 async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -5,7 +5,7 @@ import subprocess
 from pathlib import Path
 from subprocess import PIPE
 
-from intertie.testing.lives import WITNESS, Life, overlaps, read_lives
+from tests.support.process_log import WITNESS, Life, overlaps, read_lives
 
 
 def argv(lives: Path, task: str, then: str) -> list[str]:

@@ -1,10 +1,10 @@
-"""`intertie.testing.waiting`: what tests wait with."""
+"""`tests.support.waiting`: what tests wait with."""
 
 from collections.abc import Iterator
 
 import pytest
 
-from intertie.testing.waiting import (
+from tests.support.waiting import (
     NeverHappenedError,
     consistently,
     eventually,

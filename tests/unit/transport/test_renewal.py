@@ -4,9 +4,9 @@ from pathlib import Path
 from random import Random
 
 from intertie.pki.load import IdentityDirectory
-from intertie.testing.clock import FakeClock
-from intertie.testing.pki import federation_pki
 from intertie.transport.joining.renewal import self_renewal
+from tests.support.clock import FakeClock
+from tests.support.pki import federation_pki
 
 DAY_S = 86_400
 

@@ -6,8 +6,8 @@ With fsync, as in production. Must not be used beyond this machine.
 import secrets
 
 from intertie.cli.dev.layout import Description, Layout
+from intertie.devcluster.postgres import PostgresServer, postgres_programs
 from intertie.errors import Reason, error
-from intertie.testing.postgres.server import PostgresServer, postgres_programs
 
 NAME = "postgres"
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from intertie.devcluster.postgres import PostgresServer, running_postgres
 from intertie.errors import IntertieError, Reason
 from intertie.ports import (
     Change,
@@ -22,9 +23,8 @@ from intertie.store.sql.migrations import MIGRATIONS
 from intertie.store.sql.postgres.failures import UnknownOutcomeError
 from intertie.store.sql.postgres.server import PostgresServer as Database
 from intertie.store.sql.postgres.store import PostgresStore
-from intertie.testing.cut_proxy import CutProxy
-from intertie.testing.postgres.server import PostgresServer, running_postgres
-from intertie.testing.waiting import WAIT_TIMEOUT_S, consistently, eventually
+from tests.support.cut_proxy import CutProxy
+from tests.support.waiting import WAIT_TIMEOUT_S, consistently, eventually
 
 SLOW_COMMIT = """
 CREATE FUNCTION linger() RETURNS trigger LANGUAGE plpgsql AS $$

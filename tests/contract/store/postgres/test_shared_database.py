@@ -9,14 +9,14 @@ from typing import Protocol
 
 import pytest
 
+from intertie.devcluster.postgres import PostgresServer
 from intertie.ports import Event, FencedError, Put, ShardCommit, Store, StoreUnavailableError
 from intertie.store.open import open_store
 from intertie.store.sql.postgres.server import PostgresServer as Database
 from intertie.store.sql.postgres.store import PostgresStore
-from intertie.testing.cut_proxy import CutProxy
-from intertie.testing.postgres.server import PostgresServer
-from intertie.testing.waiting import consistently, eventually
 from intertie.twin.replicas.paced_store import PacedDatabase
+from tests.support.cut_proxy import CutProxy
+from tests.support.waiting import consistently, eventually
 
 SLOW_COMMIT = """
 CREATE FUNCTION linger() RETURNS trigger LANGUAGE plpgsql AS $$

@@ -13,7 +13,7 @@ from intertie.ports import Event, FencedError, Put, ShardCommit, Store
 from intertie.store.open import open_store
 from intertie.store.sql.postgres.server import PostgresServer as Database
 from intertie.store.sql.postgres.store import PostgresStore
-from intertie.testing.waiting import consistently
+from tests.support.waiting import consistently
 
 PUT = "INSERT INTO rows VALUES (0, 'task', 't', '', '', 'acked')"
 MOVE = "UPDATE shards SET last_seq = last_seq + 1 WHERE shard = 0"

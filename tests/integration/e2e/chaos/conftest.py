@@ -16,8 +16,8 @@ import pytest
 
 from intertie.cli.dev.cluster import Store
 from intertie.cli.dev.plan import Plan
-from intertie.testing.chaos.ether import Ether
-from intertie.testing.disks.small import SmallDisk
+from tests.support.chaos.veth import Ether
+from tests.support.disks.small import SmallDisk
 from tests.support.e2e_chaos_harness import (
     DISK,
     WATCHED,

@@ -24,21 +24,21 @@ from intertie.cli.dev.cluster import Store
 from intertie.cli.dev.layout import TRUST_DOMAIN
 from intertie.cli.dev.plan import read_plan
 from intertie.clock import SystemClock
+from intertie.devcluster.postgres import postgres_programs
 from intertie.errors import IntertieError, Reason
 from intertie.model.pool import NodeCapability
 from intertie.model.task import Task
 from intertie.sdk.client import Client
 from intertie.sdk.connection import Patience
 from intertie.sdk.pool import PoolClient
-from intertie.testing.chaos.promises import check_promises
-from intertie.testing.lives import WITNESS, read_lives
-from intertie.testing.postgres.server import postgres_programs
-from intertie.testing.waiting import eventually, let_pass
 from intertie.twin.checkers.all import all_checkers
 from intertie.twin.checkers.base import Judge, Violation
 from intertie.twin.engine.history import Entry, Healed, Joined, Promised
-from intertie.twin.recorded.history import Bodies, in_order, lived, read_commits
 from regional.adapters.rows import DECODERS as REGION_ROWS
+from tests.support.chaos.guarantees import check_promises
+from tests.support.commit_log.history import Bodies, in_order, lived, read_commits
+from tests.support.process_log import WITNESS, read_lives
+from tests.support.waiting import eventually, let_pass
 
 SEED = int(os.environ.get("INTERTIE_TEST_SEED", "20261201"))
 CHAOS_S = float(os.environ.get("INTERTIE_CHAOS_S", "45"))

@@ -21,10 +21,10 @@ from intertie.cli.dev.layout import TRUST_DOMAIN
 from intertie.model.task import Task
 from intertie.sdk.client import Client
 from intertie.sdk.connection import Patience
-from intertie.testing.chaos.promises import check_promises
-from intertie.testing.lives import WITNESS
-from intertie.testing.waiting import let_pass
+from tests.support.chaos.guarantees import check_promises
 from tests.support.cluster import Person, RealCluster
+from tests.support.process_log import WITNESS
+from tests.support.waiting import let_pass
 
 pytestmark = [pytest.mark.alone, pytest.mark.timeout(240)]
 

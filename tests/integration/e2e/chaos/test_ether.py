@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from intertie.testing.chaos.ether import Ether
+from tests.support.chaos.veth import Ether
 
 
 def _echo(listener: socket.socket) -> None:

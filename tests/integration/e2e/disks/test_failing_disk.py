@@ -10,10 +10,10 @@ import pytest
 
 from intertie.model.states import TaskState
 from intertie.sdk.connection import Patience
-from intertie.testing.disks.failing import FailingDisk
-from intertie.testing.native import NoCompilerError
-from intertie.testing.waiting import let_pass
 from tests.support.cluster import RealCluster
+from tests.support.disks.failing import FailingDisk
+from tests.support.native import NoCompilerError
+from tests.support.waiting import let_pass
 
 HANG_S = int(os.environ.get("INTERTIE_TEST_HANG_S", "12"))
 """How long one sync takes: longer than any lease here."""

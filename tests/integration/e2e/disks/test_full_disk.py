@@ -8,9 +8,9 @@ import pytest
 from intertie.errors import IntertieError
 from intertie.model.states import Reachability, TaskState
 from intertie.sdk.connection import Patience
-from intertie.testing.disks.small import SmallDisk
-from intertie.testing.waiting import let_pass
 from tests.support.cluster import Person, RealCluster
+from tests.support.disks.small import SmallDisk
+from tests.support.waiting import let_pass
 
 SIZE = 24 << 20
 STORES = ("federation", "region")

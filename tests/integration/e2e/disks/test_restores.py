@@ -13,8 +13,8 @@ import pytest
 
 from intertie.model.states import TaskState
 from intertie.model.task import Task
-from intertie.testing.waiting import eventually
 from tests.support.cluster import Person, RealCluster
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.alone
 

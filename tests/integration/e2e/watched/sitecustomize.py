@@ -1,6 +1,6 @@
 """Loaded by Python itself in services whose PYTHONPATH names this directory.
 
-Has each commit of the service written down (`intertie.twin.recorded`), and its wall clock shifted
+Has each commit of the service written down (`tests.support.commit_log`), and its wall clock shifted
 by the milliseconds in `NAME.clock`, if there is such a file; NAME is that of the process's
 directory.
 """
@@ -41,7 +41,7 @@ def install(module: str, name: str) -> None:
     if module == "edge_agent":
         return
     from intertie.store.chained import ChainedStore
-    from intertie.twin.recorded.commits import Pen, record
+    from tests.support.commit_log.commits import Pen, record
 
     store = "federation" if module == "federation" else name  # which all replicas share
     record(ChainedStore, Pen(Path(DIRECTORY, f"{store}@{name}-{os.getpid()}")))

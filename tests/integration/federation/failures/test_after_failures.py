@@ -22,10 +22,10 @@ from intertie.model.states import FailureClass, Outcome
 from intertie.store.auditing.log import AuditLog
 from intertie.store.memory import MemoryStore
 from intertie.store.open import open_store
-from intertie.testing.fake_region import FakeRegion
-from intertie.testing.waiting import eventually
 from intertie.values import changed
+from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import Place
+from tests.support.waiting import eventually
 
 Create = Callable[..., pb.CreateTaskRequest]
 Refusal = Callable[[Any], Awaitable[IntertieError]]

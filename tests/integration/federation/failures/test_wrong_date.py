@@ -8,8 +8,8 @@ from intertie.api.federation.v1 import states_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.clock import SystemClock
 from intertie.model.spec import Tolerance
-from intertie.testing.waiting import consistently
 from tests.support.federation_harness import Place
+from tests.support.waiting import consistently
 
 DAY_MS = 86_400_000
 

@@ -22,10 +22,10 @@ from intertie.sdk.contexts import Context
 from intertie.sdk.policy.client import PolicyClient
 from intertie.sdk.policy.file import load_policy
 from intertie.sdk.specfile import parse_spec
-from intertie.testing.pki import FederationPki
 from intertie.transport.call import Call
 from intertie.transport.layers.identity import IdentityLayer
 from intertie.wire.canonical import encode_spec
+from tests.support.pki import FederationPki
 
 POLICY = Path(__file__).resolve().parents[4] / "examples" / "policy.yaml"
 CANARY = "canary"

@@ -14,7 +14,7 @@ from intertie.errors import Reason
 from intertie.residency import Policy, Zone
 from intertie.store.etcd.client import EtcdClient
 from intertie.store.etcd.port import Remove
-from intertie.testing.etcd import EtcdServers, etcd_binary, running_etcd
+from tests.support.etcd_server import EtcdServers, etcd_binary, running_etcd
 from tests.support.federation_harness import Place
 
 EU = Policy(zones=(Zone("EU", ("DE", "FR")),))

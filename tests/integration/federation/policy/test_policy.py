@@ -19,11 +19,11 @@ from intertie.model.link import Assign, PolicyUpdate
 from intertie.model.spec import DataItem, Residency
 from intertie.residency import NO_POLICY, Policy, Zone
 from intertie.sdk.policy.file import load_policy
-from intertie.testing.fake_region import FakeRegion
-from intertie.testing.pki import FederationPki
-from intertie.testing.waiting import eventually
 from intertie.values import changed
+from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import Place
+from tests.support.pki import FederationPki
+from tests.support.waiting import eventually
 
 EXAMPLE = Path(__file__).resolve().parents[4] / "examples" / "policy.yaml"
 EU = Policy(zones=(Zone("EU", ("DE", "FR")),), data_classes=(("personal", "of people"),))

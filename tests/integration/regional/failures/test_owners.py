@@ -1,8 +1,8 @@
 """A region and two owners of the federation's shards, one after the other, over a real link."""
 
 from intertie.telemetry.metrics import ALARMS
-from intertie.testing.waiting import consistently, eventually
 from tests.support.regional_harness import Place
+from tests.support.waiting import consistently, eventually
 
 
 async def test_a_replica_that_was_followed_by_another_is_not_listened_to(place: Place) -> None:

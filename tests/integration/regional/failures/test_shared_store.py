@@ -4,11 +4,11 @@ from collections.abc import Iterator
 
 import pytest
 
+from intertie.devcluster.postgres import PostgresServer, postgres_programs, running_postgres
 from intertie.model.agentlink import AgentLease
-from intertie.testing.cut_proxy import CutProxy
-from intertie.testing.postgres.server import PostgresServer, postgres_programs, running_postgres
-from intertie.testing.waiting import consistently, eventually
+from tests.support.cut_proxy import CutProxy
 from tests.support.regional_harness import Place
+from tests.support.waiting import consistently, eventually
 
 
 @pytest.fixture

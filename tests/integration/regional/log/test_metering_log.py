@@ -12,8 +12,8 @@ from intertie.metering.log.witness import SIZE_TYPE, TEXT_TYPE
 from intertie.metering.records import parse_record
 from intertie.model.spec import TaskSpec
 from intertie.telemetry.metrics import ALARMS
-from intertie.testing.waiting import consistently, eventually
 from tests.support.regional_harness import Place
+from tests.support.waiting import consistently, eventually
 
 
 async def _finish_one(place: Place, spec: TaskSpec, agent: Any) -> str:

@@ -11,8 +11,8 @@ from intertie.metering.records import parse_record
 from intertie.model.spec import Resources, RunSpec, TaskSpec
 from intertie.store.backup.restore import restore
 from intertie.store.backup.save import save
-from intertie.testing.waiting import consistently, eventually
 from tests.support.regional_harness import Place
+from tests.support.waiting import consistently, eventually
 
 WHOLE_NODE = TaskSpec(run=RunSpec(command=("true",)), resources=Resources(cpu=4_000))
 

@@ -15,12 +15,12 @@ from intertie.metering.sequence import LogState
 from intertie.model.states import Outcome
 from intertie.ports import Put, ShardCommit
 from intertie.store.open import open_store
-from intertie.testing.clock import FakeClock, SeededIds
-from intertie.testing.faulty_store import Fault, FaultyStore
-from intertie.testing.waiting import eventually
 from regional.adapters.log.sequencer import Sequencer
 from regional.adapters.log.store import APART, LOG_SHARD, LogStore
 from regional.domain.core import PENDING, SHARD
+from tests.support.clock import FakeClock, SeededIds
+from tests.support.faulty_store import Fault, FaultyStore
+from tests.support.waiting import eventually
 
 ORIGIN = "intertie.example/region/eu/metering"
 

@@ -9,8 +9,8 @@ from intertie.errors import IntertieError, Reason
 from intertie.model.link import BandwidthReport, RegionHello, RoundTrip, RttReport
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import Role
-from intertie.testing.clock import FakeClock
 from intertie.values import changed
+from tests.support.clock import FakeClock
 
 KEEP_MS = 120_000
 HELLO = RegionHello(

@@ -11,8 +11,8 @@ from federation.domain.events import GrantRead, ReadGrant
 from intertie.model.token import Epoch
 from intertie.ports import Put, ShardCommit
 from intertie.store.memory import MemoryStore
-from intertie.testing.faulty_store import FaultyStore
-from intertie.testing.waiting import eventually
+from tests.support.faulty_store import FaultyStore
+from tests.support.waiting import eventually
 
 
 @pytest.fixture

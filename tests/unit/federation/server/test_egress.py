@@ -13,8 +13,8 @@ from intertie.model.spec import DataItem, Residency, TaskSpec
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import parse
 from intertie.residency import NONE, Policy, TransferRule
-from intertie.testing.clock import FakeClock
 from intertie.transport.call import set_passed_by
+from tests.support.clock import FakeClock
 from tests.support.federation import Room
 
 TD = "intertie.example"

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from federation.adapters.keys import load_keys
 from intertie.pki.files import make_private_directory, write_private
-from intertie.testing.clock import SeededIds
+from tests.support.clock import SeededIds
 
 
 class Overtaken(SeededIds):

@@ -11,12 +11,12 @@ from intertie.model.agentlink import AgentBytes, AgentHello, AgentRead
 from intertie.model.pool import NodeCapability
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import Role
-from intertie.testing.waiting import eventually
 from intertie.transport.call import set_caller
 from intertie.wire.agent import agent_message_to_pb
 from regional.domain.events import NodeDown, NodeUp
 from regional.server.agent_link import AgentLinkServicer
 from regional.server.node_links import NodeLinks
+from tests.support.waiting import eventually
 
 HELLO = AgentHello(
     node="n1",

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 from typing import Any
 
 from intertie.errors import Reason, error
-from intertie.testing.clock import FakeClock
-from intertie.testing.waiting import eventually
 from regional.adapters.federation_link import MOST_BACKOFF_S, FederationLink, jittered_s
+from tests.support.clock import FakeClock
+from tests.support.waiting import eventually
 
 
 def test_regions_that_lost_the_federation_together_do_not_come_back_together() -> None:

@@ -1,0 +1,1 @@
+"""Components of a local development cluster (`intertie dev up`)."""

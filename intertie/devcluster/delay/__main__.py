@@ -1,0 +1,47 @@
+"""Run the delay proxy: `python -m intertie.devcluster.delay --routes FILE --control SOCKET`.
+
+FILE is `{"routes": [{"listen", "target", "origin", "place"}], "paths": [{"from", "to", ...}]}`;
+a route with `"udp": true` is for datagrams.
+"""
+
+import argparse
+import asyncio
+import json
+import random
+import resource
+import signal
+from pathlib import Path
+
+from intertie.devcluster.delay.control import serve_control
+from intertie.devcluster.delay.paths import Route, Table
+from intertie.devcluster.delay.proxy import DelayProxy
+
+
+async def _run(routes: Path, control: Path) -> None:
+    asked = json.loads(routes.read_text(encoding="utf-8"))
+    rng = random.Random()
+    proxy = DelayProxy(Table.of_rows(asked["paths"]), rng)
+    told = asyncio.Event()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, told.set)
+    await proxy.open(Route(**route) for route in asked["routes"])
+    server = await serve_control(proxy, control)
+    await told.wait()
+    server.close()
+    await proxy.close()
+    control.unlink(missing_ok=True)
+
+
+def main() -> None:
+    """Serve until told to stop."""
+    parser = argparse.ArgumentParser(description="Delay connections between places.")
+    parser.add_argument("--routes", type=Path, required=True)
+    parser.add_argument("--control", type=Path, required=True)
+    asked = parser.parse_args()
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # a socket for each pair of regions
+    asyncio.run(_run(asked.routes, asked.control))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,1 +1,0 @@
-"""Public test support: fake clocks, faulty stores, loopback links, builders, waiting."""

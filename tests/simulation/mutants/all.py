@@ -1,0 +1,5 @@
+"""The list of all mutants."""
+
+from tests.simulation.mutants import agent, federation, region, replicas
+
+MUTANTS = (*federation.MUTANTS, *region.MUTANTS, *agent.MUTANTS, *replicas.MUTANTS)

@@ -1,0 +1,139 @@
+"""The metering logs as a billing system has them, held against the runs that there were.
+
+Nothing here asks the federation what should be true of a run's usage: logs are pulled and verified
+from their files alone.
+"""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+from intertie.metering.audit.held import HeldIntervals
+from intertie.metering.cursor import Cursor
+from intertie.metering.faults import Fault
+from intertie.metering.log.trust import Trust, parse_trust
+from intertie.metering.records import parse_record
+from intertie.metering.verify import verify_log
+from intertie.model.states import Outcome
+from intertie.model.task import Run
+from intertie.sdk.client import Client
+from intertie.sdk.metering.directory import LogDirectory
+from intertie.sdk.metering.pull import pull
+from tests.support.waiting import eventually
+
+RunKey = tuple[str, str]
+"""Task id and epoch: a run as the federation counts it."""
+Record = Mapping[str, Any]
+BILLED = frozenset({"cpu.held_core_ms", "mem.held_mib_ms"})
+"""What tasks without accelerators are billed for."""
+WITHIN_S = 60.0
+
+
+@dataclass(frozen=True)
+class Logs:
+    """The pulled logs of some regions, below one directory.
+
+    Args:
+        client: of a billing identity.
+        directory: one directory in it for each log.
+        origins: of the logs.
+    """
+
+    client: Client
+    directory: Path
+    origins: Sequence[str]
+
+    async def pull(self) -> list[Record]:
+        """All records that are cosigned now, those of one log in their order."""
+        trust = await self._trust()
+        records: list[Record] = []
+        for origin in self.origins:
+            log = self._log(origin)
+            cursor = log.cursor()
+            log.begin(cursor)
+            await pull(self.client.metering, cursor, log, trust)
+            records += [parse_record(leaf) for leaf in log.leaves() if isinstance(leaf, bytes)]
+        return records
+
+    async def until_ended(self, runs: set[RunKey]) -> list[Record]:
+        """All records, once the end of each of these runs is among them."""
+        seen: list[Record] = []
+
+        async def ask() -> bool:
+            seen[:] = await self.pull()
+            missing = runs - {run_of(record) for record in seen if record["kind"] == "run_end"}
+            assert not missing, missing
+            return True
+
+        await eventually(ask, WITHIN_S, 0.5, what="the end of every run in a log")
+        return seen
+
+    async def verify(self, expected: frozenset[Fault]) -> None:
+        """Every signature, the root and every record, from the pulled files alone."""
+        trust = await self._trust()
+        for origin in self.origins:
+            log = self._log(origin)
+            start = Cursor.start(origin)
+            report = verify_log(log.leaves(), log.checkpoint(), trust, cursor=start)
+            findings = [each for each in report.findings if each.fault not in expected]
+            assert findings == [], (origin, findings)
+            assert report.records > 0, origin
+
+    async def _trust(self) -> Trust:
+        return parse_trust((await self.client.metering.trust_file()).decode())
+
+    def _log(self, origin: str) -> LogDirectory:
+        return LogDirectory(self.directory / origin.replace("/", "_"), origin)
+
+
+def run_of(record: Record) -> RunKey:
+    """The run that a record is about."""
+    return record["task"], record["run"].rpartition(".")[0]
+
+
+def check_usage(records: Sequence[Record], runs: Mapping[RunKey, Run]) -> None:
+    """One end for each run, all its usage before it, and nothing held twice."""
+    ends = Counter(run_of(record) for record in records if record["kind"] == "run_end")
+    assert {run: ends[run] for run in runs if ends[run] != 1} == {}
+    held = HeldIntervals()
+    metered: Counter[RunKey] = Counter()
+    for record in records:
+        if record["kind"] == "usage" and ".held_" in record["meter"]:
+            thing = (record["task"], record["rank"], record["meter"])
+            if record["start_ms"] < record["end_ms"]:
+                assert held.add(thing, record["start_ms"], record["end_ms"]) is None, record
+            metered[run_of(record)] += record["boot_ms"] if "cpu" in record["meter"] else 0
+    for record in records:
+        if record["kind"] != "run_end" or run_of(record) not in runs:
+            continue
+        run = runs[run_of(record)]
+        if run.outcome is not Outcome.LOST:  # given up after a silence, whatever it came to be
+            assert record["outcome"] == run.outcome, record
+        assert record["useful_ms"] + record["lost_ms"] == metered[run_of(record)], record
+        was_placed_once = record["run"].endswith(".1")
+        if run.outcome is Outcome.SUCCEEDED and was_placed_once:
+            assert record["complete"], record
+
+
+def check_statement(statement: Mapping[str, Any], records: Sequence[Record]) -> None:
+    """Its lines add up to its total, and its quantities are those of the logs."""
+    (stated,) = statement["totals"]
+    total = stated["amount"]
+    assert _nanos(total) == sum(_nanos(line["amount"]) for line in statement["lines"])
+    assert sum(Decimal(line["cost"]) for line in statement["lines"]) == Decimal(stated["exact"])
+    quantities: Counter[str] = Counter()
+    for record in records:
+        if record["kind"] == "usage":
+            quantities[record["meter"]] += record["quantity"]
+    billed: Counter[str] = Counter()
+    for line in statement["lines"]:
+        billed[line["meter"]] += int(line["quantity"])
+    assert set(billed) == BILLED
+    assert billed == {meter: quantities[meter] for meter in billed}
+
+
+def _nanos(amount: Mapping[str, Any]) -> int:
+    return int(amount["units"]) * 10**9 + int(amount["nanos"])

@@ -1,0 +1,66 @@
+"""The promises of docs/safety.md, held against what tasks, logs and bills say in the end."""
+
+import json
+from collections import Counter
+from collections.abc import Sequence
+from pathlib import Path
+
+from intertie.metering.faults import Fault
+from intertie.model.states import Outcome, TaskState
+from intertie.model.task import Task
+from intertie.sdk.client import Client
+from tests.support.chaos.billing import Logs, check_statement, check_usage
+from tests.support.process_log import overlaps, read_lives
+
+DONE = frozenset({TaskState.SUCCEEDED, TaskState.CANCELLED})
+
+
+async def check_promises(
+    ended: Sequence[Task],
+    lives: Path,
+    biller: Client,
+    directory: Path,
+    trust_domain: str,
+    *,
+    wrong_clocks: bool = False,
+) -> str:
+    """Nothing acked is lost, nothing ran twice, all is metered once and billed right.
+
+    Args:
+        ended: all tasks that were acknowledged, as they are now; none has failed by itself.
+        lives: what their processes wrote (`tests.support.process_log`).
+        biller: a client of a billing identity.
+        directory: for the pulled logs.
+        trust_domain: of the federation.
+        wrong_clocks: whether clocks were set wrong, which the logs rightly show.
+
+    Returns:
+        How much that was, for people.
+
+    Raises:
+        AssertionError: what does not hold.
+    """
+    unlike = [(task.id, task.state, task.message) for task in ended if task.state not in DONE]
+    assert unlike == [], unlike
+    found, twice = read_lives(lives)
+    assert twice == [], twice
+    assert overlaps(found) == []
+    runs = {
+        (task.id, str(run.token.epoch)): run
+        for task in ended
+        for run in task.runs
+        if run.outcome is not Outcome.REJECTED
+    }
+    regions = sorted({run.region for run in runs.values()})
+    origins = [f"{trust_domain}/region/{region}/metering" for region in regions]
+    logs = Logs(biller, directory, origins)
+    records = await logs.until_ended(set(runs))
+    await logs.verify(frozenset({Fault.CLOCK_ANOMALY} if wrong_clocks else ()))
+    check_usage(records, runs)
+    statement = await biller.metering.statement(ended[0].project)
+    check_statement(json.loads(statement.statement), await logs.pull())
+    states = ", ".join(f"{n} {state}" for state, n in Counter(t.state.value for t in ended).items())
+    return (
+        f"{states}; {len(runs)} runs, {len(found)} processes, {len(records)} records in"
+        f" {len(origins)} log(s)"
+    )
