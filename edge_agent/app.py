@@ -15,10 +15,10 @@ from edge_agent.adapters.dispatcher import Outward, Parts, TaskSettings
 from edge_agent.adapters.region.connection import Connection
 from edge_agent.adapters.region.logs import LogReads
 from edge_agent.adapters.region.session import Dialling, RegionLink
-from edge_agent.domain.core import ORDER, RUN, SAMPLE, SHARD, AgentCore, Node
+from edge_agent.domain.core import COMMAND, RUN, SAMPLE, SHARD, AgentCore, NodeSettings
 from edge_agent.domain.events import RunKey
-from edge_agent.domain.lease import Reserve
-from edge_agent.domain.run import PUBLIC, NodeRun
+from edge_agent.domain.lease import LeaseMargin
+from edge_agent.domain.run import REPORTED_STATE, NodeRun
 from edge_agent.domain.settings import Settings
 from edge_agent.drivers.supervised import Supervision
 from edge_agent.drivers.supervisor_process import SupervisorProcess
@@ -184,7 +184,7 @@ class Application:
             shards=(SHARD,),
             decoders={
                 RUN: decoder(NodeRun),
-                ORDER: decoder(StartRun),
+                COMMAND: decoder(StartRun),
                 SAMPLE: decoder(UsageSample),
             },
             release=self._release,
@@ -239,14 +239,14 @@ class Application:
             reserve=self._reserve,
             clock=self._clock,
             rng=self._rng,
-            dialling=Dialling(settings.reconnect_ms / 1000, settings.reconnect_most_ms / 1000),
+            dialling=Dialling(settings.reconnect_ms / 1000, settings.reconnect_max_ms / 1000),
         )
         link.serve_logs(LogReads(self._find_logs, link.answer))
         return link
 
     @property
-    def _reserve(self) -> Reserve:
-        return Reserve(self.settings.kill_ms, self.settings.delta_ms)
+    def _reserve(self) -> LeaseMargin:
+        return LeaseMargin(self.settings.kill_ms, self.settings.delta_ms)
 
     def _task_settings(self) -> TaskSettings:
         settings = self.settings
@@ -271,10 +271,10 @@ class Application:
 
     def _make_core(self, loaded: Iterable[Loaded], now: Now) -> AgentCore:
         settings = self.settings
-        node = Node(
+        node = NodeSettings(
             site=settings.site,
             slots=settings.uid_count,
-            reserve=self._reserve,
+            margin=self._reserve,
             resend_ms=settings.resend_ms,
         )
         return AgentCore(loaded, now, node=node)
@@ -293,7 +293,7 @@ class Application:
         assert self._pump is not None, "not started"
         core = self._pump.drive.core
         listed = [
-            AgentRun(task=run.key.task, token=run.key.token, state=PUBLIC[run.phase])
+            AgentRun(task=run.key.task, token=run.key.token, state=REPORTED_STATE[run.phase])
             for run in self._runs()
         ]
         if isinstance(core, AgentCore):

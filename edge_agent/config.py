@@ -212,7 +212,7 @@ class Config(Settings):
             resend_ms=self.timing.resend,
             grace_ms=self.timing.grace,
             reconnect_ms=self.timing.reconnect,
-            reconnect_most_ms=self.timing.reconnect_most,
+            reconnect_max_ms=self.timing.reconnect_most,
             log_bytes=self.task.log_bytes,
             pids=self.task.pids,
             cgroup=self.task.cgroup,

@@ -9,18 +9,18 @@ from dataclasses import dataclass
 
 from edge_agent.adapters.region.session import RegionLink
 from edge_agent.domain.events import (
-    Abandon,
-    CheckpointLooked,
+    CancelStaging,
     Collect,
-    Extend,
-    Forget,
-    Halt,
-    Launch,
-    LaunchRefused,
-    LookForCheckpoint,
-    Measure,
+    ExtendDeadline,
+    MeasureUsage,
+    PurgeRun,
     RunKey,
+    SnapshotTaken,
     Stage,
+    StartProcess,
+    StartRejected,
+    StopProcess,
+    TakeSnapshot,
     ToRegion,
 )
 from edge_agent.drivers.accounts import create_account
@@ -101,25 +101,25 @@ class Outward:
     def _carry_out(self, effect: object) -> None:
         parts = self._parts
         match effect:
-            case ToRegion(link=link, message=message):
+            case ToRegion(session=link, message=message):
                 parts.link.send(link, message)
-            case Launch():
+            case StartProcess():
                 self._launch(effect)
-            case Halt():
+            case StopProcess():
                 parts.keeping.halt(effect)
-            case Extend():
+            case ExtendDeadline():
                 parts.keeping.extend(effect)
-            case Measure():
+            case MeasureUsage():
                 parts.keeping.measure(effect)
             case Stage(key=key):
                 self._begin(key, self._staged(effect))
-            case LookForCheckpoint(key=key):
+            case TakeSnapshot(key=key):
                 self._begin(key, self._looked(effect))
             case Collect(key=key):
                 self._begin(key, self._collected(effect))
-            case Abandon(key=key):
+            case CancelStaging(key=key):
                 self._end(key)
-            case Forget(key=key, n=n):
+            case PurgeRun(key=key, n=n):
                 self._forget(key, n)
             case _:
                 raise AssertionError(f"nobody carries out a {type(effect).__name__}")
@@ -144,20 +144,20 @@ class Outward:
 
     # --- processes -------------------------------------------------------------------------------
 
-    def _launch(self, effect: Launch) -> None:
+    def _launch(self, effect: StartProcess) -> None:
         try:
             directories = self._parts.trees.make(effect.key, effect.slot)
             spec = self._spec(effect, directories)
         except (IntertieError, OSError) as fault:
-            refused = LaunchRefused(
+            refused = StartRejected(
                 key=effect.key, retry=False, evidence={"staging": f"its directories: {fault}"}
             )
             self._tell(refused)
             return
         self._parts.keeping.launch(effect.key, spec, effect.supervisor)
 
-    def _spec(self, effect: Launch, directories: RunDirectories) -> StartSpec:
-        order, settings = effect.order, self._settings
+    def _spec(self, effect: StartProcess, directories: RunDirectories) -> StartSpec:
+        order, settings = effect.command, self._settings
         uid = self._parts.directories.uid(effect.slot)
         hello = self._parts.keeping.hello
         can_mount = hello is not None and OWN_MOUNTS in hello.features
@@ -216,9 +216,9 @@ class Outward:
     async def _staged(self, effect: Stage) -> None:
         self._tell(await self._parts.stager.stage(effect))
 
-    async def _looked(self, effect: LookForCheckpoint) -> None:
+    async def _looked(self, effect: TakeSnapshot) -> None:
         saved = await self._parts.checkpoints.of(effect.key, effect.slot).next(effect)
-        self._tell(CheckpointLooked(key=effect.key, saved=saved))
+        self._tell(SnapshotTaken(key=effect.key, saved=saved))
 
     async def _collected(self, effect: Collect) -> None:
         self._tell(await self._parts.collector.collect(effect))

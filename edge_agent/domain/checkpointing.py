@@ -7,14 +7,14 @@ ranks of a gang get their verdicts together, so they take their next snapshots t
 from typing import TYPE_CHECKING
 
 from edge_agent.domain.events import (
-    CheckpointLooked,
-    LookForCheckpoint,
     RunKey,
     SavedCheckpoint,
-    offer_of,
+    SnapshotTaken,
+    TakeSnapshot,
+    checkpoint_offer,
 )
 from edge_agent.domain.run import MS, NodeRun, Phase
-from edge_agent.domain.timers import Due
+from edge_agent.domain.timers import TimerKind
 from intertie.model.agentlink import CheckpointVerdict
 from intertie.values import changed
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from edge_agent.domain.core import AgentCore
 
 
-class Saving:
+class CheckpointScheduler:
     """See the module's text."""
 
     def __init__(self, core: "AgentCore") -> None:
@@ -37,7 +37,7 @@ class Saving:
     def _again(self, run: NodeRun) -> None:
         assert run.checkpoint_interval_ms > 0, f"{run.key} saves nothing"
         due_ns = self._core.now.boot_ns + run.checkpoint_interval_ms * MS
-        self._core.agenda.add(due_ns, Due.CHECKPOINT, run.key)
+        self._core.agenda.add(due_ns, TimerKind.CHECKPOINT, run.key)
 
     def due(self, run: NodeRun) -> None:
         """Request a snapshot, unless one is in progress."""
@@ -47,12 +47,12 @@ class Saving:
             self._looking.add(run.key)
             self._core.emit(self.request(run))
 
-    def request(self, run: NodeRun) -> LookForCheckpoint:
+    def request(self, run: NodeRun) -> TakeSnapshot:
         """Describe the next snapshot of a run."""
         order, offered = self._core.orders[run.key], run.offer.manifest if run.offer else ""
-        return LookForCheckpoint(run.key, run.slot, run.saved_step, order, offered)
+        return TakeSnapshot(run.key, run.slot, run.saved_step, order, offered)
 
-    def looked(self, event: CheckpointLooked) -> None:
+    def looked(self, event: SnapshotTaken) -> None:
         """What was found."""
         self._looking.discard(event.key)
         run = self._core.runs.get(event.key)
@@ -69,7 +69,9 @@ class Saving:
     def with_offer(self, run: NodeRun, saved: SavedCheckpoint) -> NodeRun:
         """The run with a newer checkpoint to offer."""
         assert saved.step > run.saved_step, f"{run.key}: step {saved.step} is no news"
-        offer = offer_of(run.key, saved, run.ran_ms(saved.written_ns), final=not run.is_live)
+        offer = checkpoint_offer(
+            run.key, saved, run.ran_ms(saved.written_ns), final=not run.is_live
+        )
         return changed(run, offer=offer)
 
     def verdict(self, verdict: CheckpointVerdict) -> None:

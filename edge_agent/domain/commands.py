@@ -9,22 +9,22 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from edge_agent.domain.events import (
-    Abandon,
-    Forget,
-    Halt,
+    CancelStaging,
+    PurgeRun,
     RunKey,
     Stage,
     Staged,
     StagingFailed,
+    StopProcess,
 )
 from edge_agent.domain.run import (
     End,
     NodeRun,
     Phase,
     Stop,
-    accepted,
-    moved,
-    refused_update,
+    new_run,
+    rejection_update,
+    transition,
 )
 from intertie.model.agentlink import StartRun, StopRun, UsageSample
 from intertie.model.states import Outcome
@@ -42,7 +42,7 @@ def evidence_of(stop: Stop) -> Mapping[str, str]:
     return {name: stop.reason or "1"}
 
 
-class Orders:
+class CommandHandler:
     """See the module's text."""
 
     def __init__(self, core: "AgentCore") -> None:
@@ -66,18 +66,18 @@ class Orders:
         for run in others:
             assert run.key.token < order.token, f"{run.key} and {order.token}"
             self.stop(run, _REPLACED)
-        if order.is_move and core.lease.started_with(order.lease_ms):
+        if order.is_move and core.lease.on_start_command(order.lease_ms):
             core.lease_grew()
         self._accept(order)
 
     def _accept(self, order: StartRun) -> None:
         core, key = self._core, RunKey(order.task, order.token)
         found = core.processes.found.pop(key, None)
-        slot = core.slots.next() if found is None else found.slot
+        slot = core.slots.allocate() if found is None else found.slot
         if slot is None:
             self.refuse(key, {"staging": "all slots of the node are taken"})
             return
-        run = accepted(order, slot, core.processes.supervisor_for(key))
+        run = new_run(order, slot, core.processes.supervisor_for(key))
         core.accept(order, run)
         if found is not None:  # it runs, or has ended: our journal was lost
             core.processes.seen(found)
@@ -110,7 +110,7 @@ class Orders:
                 final=True,
             )
         )
-        self._core.telling.say(refused_update(key.task, key.token, now_ms, evidence))
+        self._core.telling.say(rejection_update(key.task, key.token, now_ms, evidence))
 
     def stage(self, run: NodeRun) -> None:
         """Bring files and checkpoint here, unless that is under way."""
@@ -123,7 +123,7 @@ class Orders:
         """Files and checkpoint are in place."""
         run = self._staged_run(event.key)
         if run is not None:
-            after = moved(run, Phase.STARTING, resumed_step=event.resumed_step)
+            after = transition(run, Phase.STARTING, resumed_step=event.resumed_step)
             self._core.put(after)
             self._core.telling.flush(after)
             self._core.processes.launch(after)
@@ -165,7 +165,7 @@ class Orders:
             return
         assert run.phase is not Phase.ENDED, f"{run.key} has ended"
         if run.phase is not Phase.STOPPING:
-            run = moved(run, Phase.STOPPING, stop=stop)
+            run = transition(run, Phase.STOPPING, stop=stop)
             core.put(run)
             core.telling.flush(run)
         self.halt(run, stop)
@@ -173,7 +173,9 @@ class Orders:
     def halt(self, run: NodeRun, stop: Stop) -> None:
         """Have the supervisor stop it; a shorter notice hastens a stop that is under way."""
         self._core.emit(
-            Halt(key=run.key, n=run.n, reason=stop.reason[:200] or "1", notice_ms=stop.notice_ms)
+            StopProcess(
+                key=run.key, n=run.n, reason=stop.reason[:200] or "1", notice_ms=stop.notice_ms
+            )
         )
 
     # --- ends ------------------------------------------------------------------------------------
@@ -186,9 +188,9 @@ class Orders:
         assert run.end is None, f"{run.key} ends twice"
         if run.key in self._staging:
             self._staging.remove(run.key)
-            core.emit(Abandon(run.key))
+            core.emit(CancelStaging(run.key))
         closed = core.cut(
-            moved(run, Phase.ENDED, started_ms=now_ms),
+            transition(run, Phase.ENDED, started_ms=now_ms),
             run_ms=0,
             cpu_ms=0,
             memory_peak=0,
@@ -204,6 +206,6 @@ class Orders:
         run = self._core.runs.get(key)
         if run is not None and run.phase is Phase.ENDED:
             self._core.erase(run)
-            self._core.emit(Forget(key, run.n))
+            self._core.emit(PurgeRun(key, run.n))
         elif run is None:
             self._core.processes.forget_found(key)

@@ -9,32 +9,32 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from edge_agent.domain import usage
-from edge_agent.domain.checkpointing import Saving
-from edge_agent.domain.commands import Orders
+from edge_agent.domain.checkpointing import CheckpointScheduler
+from edge_agent.domain.commands import CommandHandler
 from edge_agent.domain.events import (
-    CheckpointLooked,
     Collected,
-    Extend,
-    HaltMissed,
+    ExtendDeadline,
     HeartbeatSent,
-    LaunchRefused,
-    Measured,
-    ProcessSeen,
+    ProcessUpdated,
     RegionDown,
-    RegionSaid,
+    RegionMessage,
     RegionUp,
     RunKey,
+    SnapshotTaken,
     Staged,
     StagingFailed,
+    StartRejected,
+    StopTargetMissing,
     SupervisorDown,
     SupervisorUp,
+    UsageMeasured,
 )
-from edge_agent.domain.lease import Lease, Reserve
-from edge_agent.domain.outbox import Telling
-from edge_agent.domain.processes import Processes
+from edge_agent.domain.lease import Lease, LeaseMargin
+from edge_agent.domain.outbox import Outbox
+from edge_agent.domain.processes import ProcessReconciler
 from edge_agent.domain.run import NodeRun, Phase, after_boot
 from edge_agent.domain.slots import Slots
-from edge_agent.domain.timers import Agenda
+from edge_agent.domain.timers import TimerQueue
 from intertie.drive.drive import Loaded
 from intertie.drive.effects import Erase, Tick, Write
 from intertie.drive.timers import earliest
@@ -51,15 +51,15 @@ from intertie.ports import Now
 from intertie.values import Value
 
 SHARD = 0
-RUN, ORDER, SAMPLE = "run", "order", "sample"
+RUN, COMMAND, SAMPLE = "run", "order", "sample"
 
 
-class Node(Value, frozen=True, kw_only=True):
+class NodeSettings(Value, frozen=True, kw_only=True):
     """What the core must know of its node. `site` is a jurisdiction path; empty = the region's."""
 
     site: str
     slots: int
-    reserve: Reserve
+    margin: LeaseMargin
     resend_ms: int = 3_000
     retry_ms: int = 1_000
 
@@ -67,34 +67,34 @@ class Node(Value, frozen=True, kw_only=True):
 class AgentCore:
     """See the module's text."""
 
-    def __init__(self, loaded: Iterable[Loaded], now: Now, *, node: Node) -> None:
+    def __init__(self, loaded: Iterable[Loaded], now: Now, *, node: NodeSettings) -> None:
         self.node = node
         self.now = now
         self.effects: list[object] = []
         self.runs: dict[RunKey, NodeRun] = {}
         self.orders: dict[RunKey, StartRun] = {}
-        self.agenda = Agenda()
-        self.lease = Lease(node.reserve)
+        self.agenda = TimerQueue()
+        self.lease = Lease(node.margin)
         self.slots = Slots(node.slots)
-        self.telling = Telling(self, resend_ms=node.resend_ms)
-        self.saving = Saving(self)
-        self.processes = Processes(self)
-        self.order_book = Orders(self)
+        self.telling = Outbox(self, resend_ms=node.resend_ms)
+        self.saving = CheckpointScheduler(self)
+        self.processes = ProcessReconciler(self)
+        self.order_book = CommandHandler(self)
         self.jurisdiction = ""
         self._handlers: dict[type, Callable[[Any], None]] = {
             RegionUp: self._region_up,
             RegionDown: self._region_down,
-            RegionSaid: self._region_said,
-            HeartbeatSent: lambda event: self.lease.sent(event.seq, event.sent_ns),
+            RegionMessage: self._region_said,
+            HeartbeatSent: lambda event: self.lease.on_heartbeat_sent(event.seq, event.sent_ns),
             SupervisorUp: self.processes.supervisor_up,
             SupervisorDown: self.processes.supervisor_down,
-            ProcessSeen: lambda event: self.processes.seen(event.process),
-            LaunchRefused: self.processes.launch_refused,
-            HaltMissed: lambda event: self.processes.halt_missed(event.key),
-            Measured: self.processes.measured,
+            ProcessUpdated: lambda event: self.processes.seen(event.process),
+            StartRejected: self.processes.launch_refused,
+            StopTargetMissing: lambda event: self.processes.halt_missed(event.key),
+            UsageMeasured: self.processes.measured,
             Staged: self.order_book.staged,
             StagingFailed: self.order_book.staging_failed,
-            CheckpointLooked: self.saving.looked,
+            SnapshotTaken: self.saving.looked,
             Collected: self.processes.collected,
             Tick: self._tick,
         }
@@ -132,21 +132,21 @@ class AgentCore:
 
     def _region_up(self, event: RegionUp) -> None:
         self.jurisdiction = event.jurisdiction
-        self.lease.agree(event.reserve)
-        self.lease.link_began(event.heartbeat_ms)
-        self.telling.attached(event.link)
+        self.lease.set_margin(event.margin)
+        self.lease.on_session_opened(event.heartbeat_ms)
+        self.telling.attached(event.session)
 
     def _region_down(self, event: RegionDown) -> None:
-        if event.link == self.telling.link:
+        if event.session == self.telling.link:
             self.telling.detached()
-            self.lease.link_broke()
+            self.lease.on_session_closed()
 
-    def _region_said(self, event: RegionSaid) -> None:
-        if event.link != self.telling.link:
+    def _region_said(self, event: RegionMessage) -> None:
+        if event.session != self.telling.link:
             return
         match event.message:
             case AgentLease(seq=seq, lease_ms=lease_ms):
-                if self.lease.granted(seq, lease_ms):
+                if self.lease.on_heartbeat_ack(seq, lease_ms):
                     self.lease_grew()
                 for run in self.runs.values():
                     self.processes.launch(run)
@@ -167,7 +167,7 @@ class AgentCore:
         """Move the deadlines of live `move` runs, and start those that waited for a lease."""
         moving = [run for run in self.runs.values() if run.is_move and run.is_live]
         if moving:
-            self.emit(Extend(self.lease.stop_at_ns))
+            self.emit(ExtendDeadline(self.lease.stop_at_ns))
         for run in moving:
             self.processes.launch(run)
 
@@ -180,7 +180,7 @@ class AgentCore:
         self.telling.flush(run)
 
     def _tick(self, _: Tick) -> None:
-        for due, key in self.agenda.take(self.now.boot_ns):
+        for due, key in self.agenda.pop_due(self.now.boot_ns):
             run = self.runs.get(key)
             if run is not None:
                 self.processes.due(due, run)
@@ -197,7 +197,7 @@ class AgentCore:
         assert run.key not in self.runs, f"{run.key} is accepted twice"
         assert run.key == RunKey(order.task, order.token), f"{run.key} under another order"
         self.orders[run.key] = order
-        self.emit(Write(SHARD, ORDER, str(run.key), order))
+        self.emit(Write(SHARD, COMMAND, str(run.key), order))
         self.put(run)
 
     def put(self, run: NodeRun) -> None:
@@ -220,9 +220,9 @@ class AgentCore:
         """Nothing of a run is needed any longer."""
         assert run.phase is Phase.ENDED, f"{run.key} is {run.phase}"
         del self.runs[run.key], self.orders[run.key]
-        self.slots.give_back(run.slot)
+        self.slots.release(run.slot)
         self.emit(Erase(SHARD, RUN, str(run.key)))
-        self.emit(Erase(SHARD, ORDER, str(run.key)))
+        self.emit(Erase(SHARD, COMMAND, str(run.key)))
         for sample in self.telling.forgotten(run.key):
             self.emit(Erase(SHARD, SAMPLE, sample_key(sample)))
 

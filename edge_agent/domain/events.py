@@ -5,7 +5,7 @@ Instants end in `_ns` and count on the boot clock; `_ms` are durations, or UTC w
 
 from collections.abc import Mapping
 
-from edge_agent.domain.lease import Reserve
+from edge_agent.domain.lease import LeaseMargin
 from edge_agent.domain.snapshot import Exit
 from intertie.model.agentlink import CheckpointOffer, FromAgent, FromRegionToAgent, StartRun
 from intertie.model.task import StoredFile
@@ -32,22 +32,22 @@ class RunKey(Value, frozen=True, order=True):
 class RegionUp(Value, frozen=True, kw_only=True):
     """The region said welcome on a link."""
 
-    link: int
+    session: int
     jurisdiction: str
-    reserve: Reserve
+    margin: LeaseMargin
     heartbeat_ms: int
 
 
 class RegionDown(Value, frozen=True, kw_only=True):
     """The link broke."""
 
-    link: int
+    session: int
 
 
-class RegionSaid(Value, frozen=True, kw_only=True):
+class RegionMessage(Value, frozen=True, kw_only=True):
     """A message by a link (welcomes and log reads are the shell's)."""
 
-    link: int
+    session: int
     message: FromRegionToAgent
 
 
@@ -108,13 +108,13 @@ class SupervisorDown(Value, frozen=True):
     """The supervisor is gone or does not answer. Its tasks die with it."""
 
 
-class ProcessSeen(Value, frozen=True):
+class ProcessUpdated(Value, frozen=True):
     """A reply or a notification of the supervisor."""
 
     process: Process
 
 
-class LaunchRefused(Value, frozen=True, kw_only=True):
+class StartRejected(Value, frozen=True, kw_only=True):
     """The supervisor did not start a run. `retry` = it may later; else `evidence` says why never."""
 
     key: RunKey
@@ -122,13 +122,13 @@ class LaunchRefused(Value, frozen=True, kw_only=True):
     evidence: Mapping[str, str] = field(default_factory=dict)
 
 
-class HaltMissed(Value, frozen=True):
+class StopTargetMissing(Value, frozen=True):
     """The supervisor has no run to stop under this key."""
 
     key: RunKey
 
 
-class Measured(Value, frozen=True, kw_only=True):
+class UsageMeasured(Value, frozen=True, kw_only=True):
     """What a run has used up to an instant."""
 
     key: RunKey
@@ -166,8 +166,8 @@ class SavedCheckpoint(Value, frozen=True, kw_only=True):
     logs_only: bool = False
 
 
-class CheckpointLooked(Value, frozen=True, kw_only=True):
-    """The answer to LookForCheckpoint: what was found and uploaded, if anything."""
+class SnapshotTaken(Value, frozen=True, kw_only=True):
+    """The answer to TakeSnapshot: what was found and uploaded, if anything."""
 
     key: RunKey
     saved: SavedCheckpoint | None
@@ -180,7 +180,7 @@ class Collected(Value, frozen=True, kw_only=True):
     outputs: tuple[StoredFile, ...] = ()
     logs: tuple[StoredFile, ...] = ()
     saved: SavedCheckpoint | None = None
-    fault: str = ""
+    output_error: str = ""
     """Why an output is missing, empty if none is."""
     warning: str = ""
     """What was left out of the outputs or logs; does not fail the run."""
@@ -194,7 +194,7 @@ class Collected(Value, frozen=True, kw_only=True):
 class ToRegion(Value, frozen=True, kw_only=True):
     """Outward: a message by this link; lost if it is no more."""
 
-    link: int
+    session: int
     message: FromAgent
 
 
@@ -202,31 +202,33 @@ class Stage(Value, frozen=True):
     """Outward: bring files and checkpoint here. Answered by Staged or StagingFailed."""
 
     key: RunKey
-    order: StartRun
+    command: StartRun
     slot: int
 
 
-class Abandon(Value, frozen=True):
+class CancelStaging(Value, frozen=True):
     """Outward: end all work on a run's files; its answers are no longer wanted."""
 
     key: RunKey
 
 
-class Launch(Value, frozen=True):
-    """Outward: start the process, under a deadline for `move` runs. Answered by ProcessSeen or
-    LaunchRefused.
+class StartProcess(Value, frozen=True):
+    """Outward: start the process, under a deadline for `move` runs. Answered by ProcessUpdated or
+    StartRejected.
     """
 
     key: RunKey
-    order: StartRun
+    command: StartRun
     slot: int
     deadline_ns: int | None
     supervisor: str
     """The life that it is for. A later one must not get it: the run is lost by then."""
 
 
-class Halt(Value, frozen=True, kw_only=True):
-    """Outward: SIGTERM now, SIGKILL after `notice_ms`. Answered by ProcessSeen or HaltMissed."""
+class StopProcess(Value, frozen=True, kw_only=True):
+    """Outward: SIGTERM now, SIGKILL after `notice_ms`. Answered by ProcessUpdated or
+    StopTargetMissing.
+    """
 
     key: RunKey
     n: int
@@ -234,21 +236,21 @@ class Halt(Value, frozen=True, kw_only=True):
     notice_ms: int
 
 
-class Extend(Value, frozen=True):
+class ExtendDeadline(Value, frozen=True):
     """Outward: the deadline of all live `move` runs is now this."""
 
     deadline_ns: int
 
 
-class Measure(Value, frozen=True):
+class MeasureUsage(Value, frozen=True):
     """Outward: ask what a run has used. Answered by Measured, or not."""
 
     key: RunKey
     n: int
 
 
-class LookForCheckpoint(Value, frozen=True):
-    """Outward: upload the next snapshot, once there is one. Answered by CheckpointLooked.
+class TakeSnapshot(Value, frozen=True):
+    """Outward: upload the next snapshot, once there is one. Answered by SnapshotTaken.
 
     `above_step` numbers the last snapshot; `offered` is its manifest, if this run took it.
     """
@@ -256,7 +258,7 @@ class LookForCheckpoint(Value, frozen=True):
     key: RunKey
     slot: int
     above_step: int
-    order: StartRun
+    command: StartRun
     offered: str
 
 
@@ -264,13 +266,13 @@ class Collect(Value, frozen=True):
     """Outward: upload outputs, logs and the final snapshot. Answered by Collected."""
 
     key: RunKey
-    order: StartRun
+    command: StartRun
     slot: int
-    snapshot: LookForCheckpoint
+    snapshot: TakeSnapshot
     end: Exit
 
 
-class Forget(Value, frozen=True):
+class PurgeRun(Value, frozen=True):
     """Outward: nothing of the run is needed here any longer: supervisor's record, directories,
     logs.
     """
@@ -279,7 +281,7 @@ class Forget(Value, frozen=True):
     n: int
 
 
-def offer_of(
+def checkpoint_offer(
     key: RunKey, saved: SavedCheckpoint, written_boot_ms: int, *, final: bool
 ) -> CheckpointOffer:
     """The offer of a saved checkpoint; `written_boot_ms` counts from the run's start."""

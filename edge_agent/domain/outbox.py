@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from edge_agent.domain.events import RunKey, ToRegion
-from edge_agent.domain.run import NodeRun, Phase, update_of
+from edge_agent.domain.run import NodeRun, Phase, run_update
 from intertie.model.agentlink import FromAgent, UsageSample
 from intertie.model.states import RunState
 from intertie.values import changed
@@ -34,7 +34,7 @@ class _Told:
     sent_ns: int = 0
 
 
-class Telling:
+class Outbox:
     """See the module's text."""
 
     def __init__(self, core: "AgentCore", *, resend_ms: int) -> None:
@@ -65,14 +65,14 @@ class Telling:
     def say(self, message: FromAgent) -> None:
         """Send one message; lost if nobody listens."""
         if self.link:
-            self._core.emit(ToRegion(link=self.link, message=message))
+            self._core.emit(ToRegion(session=self.link, message=message))
 
     def unkillable(self, run: NodeRun) -> None:
         """Say once on a link that a run cannot be killed: the region may answer by ordering it."""
         told = self._told.setdefault(run.key, _Told())
         if not told.unkillable:
             told.unkillable = True
-            self.say(changed(update_of(run), evidence={"unkillable": "1"}))
+            self.say(changed(run_update(run), evidence={"unkillable": "1"}))
 
     def kept(self, sample: UsageSample, key: RunKey) -> None:
         """There is one more sample."""
@@ -123,7 +123,7 @@ class Telling:
             told.offer_step = offer.step
 
     def _flush_state(self, run: NodeRun, told: _Told) -> None:
-        update = update_of(run)
+        update = run_update(run)
         if update.state is not RunState.ENDED:
             if told.state is not update.state:
                 self.say(update)

@@ -11,21 +11,21 @@ from edge_agent.domain.commands import evidence_of
 from edge_agent.domain.events import (
     Collect,
     Collected,
-    Forget,
-    Halt,
-    Launch,
-    LaunchRefused,
-    Measure,
-    Measured,
+    MeasureUsage,
     Process,
     ProcessEnd,
+    PurgeRun,
     RunKey,
+    StartProcess,
+    StartRejected,
+    StopProcess,
     SupervisorDown,
     SupervisorUp,
+    UsageMeasured,
 )
-from edge_agent.domain.run import MS, End, NodeRun, Phase, Stop, after_boot, moved
+from edge_agent.domain.run import MS, End, NodeRun, Phase, Stop, after_boot, transition
 from edge_agent.domain.snapshot import Exit
-from edge_agent.domain.timers import Due
+from edge_agent.domain.timers import TimerKind
 from intertie.metering.intervals import INTERVAL_MS
 from intertie.model.agentlink import AgentRun
 from intertie.model.states import Outcome, RunState
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 _STARTED = (Phase.RUNNING, Phase.STOPPING)
 
 
-class Processes:
+class ProcessReconciler:
     """See the module's text."""
 
     def __init__(self, core: "AgentCore") -> None:
@@ -140,10 +140,10 @@ class Processes:
         if slot is not None:
             self.found[process.key] = changed(process, slot=slot)
         elif process.end is not None:
-            self._core.emit(Forget(process.key, process.n))
+            self._core.emit(PurgeRun(process.key, process.n))
         else:
             reason = "this agent has no order for it"
-            self._core.emit(Halt(key=process.key, n=process.n, reason=reason, notice_ms=0))
+            self._core.emit(StopProcess(key=process.key, n=process.n, reason=reason, notice_ms=0))
 
     @property
     def lacking_orders(self) -> tuple[AgentRun, ...]:
@@ -165,7 +165,7 @@ class Processes:
             self.forget_found(key)
             return False
         self._halted.add(key)
-        self._core.emit(Halt(key=key, n=process.n, reason=reason[:200] or "1", notice_ms=0))
+        self._core.emit(StopProcess(key=key, n=process.n, reason=reason[:200] or "1", notice_ms=0))
         return True
 
     def forget_found(self, key: RunKey) -> None:
@@ -174,25 +174,25 @@ class Processes:
         if process is not None:
             assert process.slot is not None, f"{key} has no slot"
             self._halted.discard(key)
-            self._core.slots.give_back(process.slot)
-            self._core.emit(Forget(key, process.n))
+            self._core.slots.release(process.slot)
+            self._core.emit(PurgeRun(key, process.n))
 
     # --- starting --------------------------------------------------------------------------------
 
     def launch(self, run: NodeRun) -> None:
         """Start a staged run; a `move` run only under a lease. Each answered heartbeat tries again."""
         core = self._core
-        if not core.lease.is_in_touch(core.now.boot_ns):
+        if not core.lease.has_recent_ack(core.now.boot_ns):
             return  # somebody may have seen no process, and vouched for its death (safety.md)
         ready = run.phase is Phase.STARTING and run.key not in self._launched and self._is_up
-        if not ready or (run.is_move and not core.lease.holds(core.now.boot_ns)):
+        if not ready or (run.is_move and not core.lease.is_valid(core.now.boot_ns)):
             return
         deadline = core.lease.stop_at_ns if run.is_move else None
         assert deadline is None or deadline > core.now.boot_ns, f"{run.key}: no lease"
         self._launched.add(run.key)
-        core.emit(Launch(run.key, core.orders[run.key], run.slot, deadline, self._supervisor))
+        core.emit(StartProcess(run.key, core.orders[run.key], run.slot, deadline, self._supervisor))
 
-    def launch_refused(self, event: LaunchRefused) -> None:
+    def launch_refused(self, event: StartRejected) -> None:
         """The supervisor did not take it."""
         core = self._core
         self._launched.discard(event.key)
@@ -203,7 +203,7 @@ class Processes:
             assert run.stop is not None, f"{run.key} stops without an order"
             core.order_book.end_unstarted(run, evidence_of(run.stop))
         elif event.retry:
-            core.agenda.add(core.now.boot_ns + core.node.retry_ms * MS, Due.LAUNCH, run.key)
+            core.agenda.add(core.now.boot_ns + core.node.retry_ms * MS, TimerKind.LAUNCH, run.key)
         else:
             core.order_book.end_unstarted(run, event.evidence)
 
@@ -229,7 +229,7 @@ class Processes:
             return
         self._launched.add(run.key)
         if run.phase is Phase.STAGING:
-            run = moved(run, Phase.STARTING)
+            run = transition(run, Phase.STARTING)
         unseen_end = process.end is not None and process.end.lost
         if process.started_ns is not None and not run.started_ns and not unseen_end:
             run = self._with_start(run, process)
@@ -248,7 +248,7 @@ class Processes:
                 self.forget_found(key)
                 self._core.order_book.refuse(key, process.end.evidence)
         elif process.end is not None:
-            self._core.emit(Forget(process.key, process.n))
+            self._core.emit(PurgeRun(process.key, process.n))
 
     def _with_start(self, run: NodeRun, process: Process) -> NodeRun:
         now = self._core.now
@@ -267,30 +267,30 @@ class Processes:
     def _running(self, run: NodeRun) -> None:
         core = self._core
         if run.phase is Phase.STARTING:
-            run = moved(run, Phase.RUNNING)
+            run = transition(run, Phase.RUNNING)
         core.put(run)
         core.telling.flush(run)
-        core.agenda.add(usage.next_cut_ns(run), Due.SAMPLE, run.key)
+        core.agenda.add(usage.next_cut_ns(run), TimerKind.SAMPLE, run.key)
         if run.phase is Phase.RUNNING:
             core.saving.begin(run)
 
     # --- time ------------------------------------------------------------------------------------
 
-    def due(self, due: Due, run: NodeRun) -> None:
+    def due(self, due: TimerKind, run: NodeRun) -> None:
         """Something of a run is due."""
         core = self._core
-        if due is Due.LAUNCH:
+        if due is TimerKind.LAUNCH:
             self.launch(run)
-        elif due is Due.CHECKPOINT:
+        elif due is TimerKind.CHECKPOINT:
             core.saving.due(run)
         elif run.phase in _STARTED and run.started_ns:
             cut_ns = usage.next_cut_ns(run)
             if cut_ns <= core.now.boot_ns:
-                core.emit(Measure(run.key, run.n))
+                core.emit(MeasureUsage(run.key, run.n))
                 cut_ns = core.now.boot_ns + INTERVAL_MS * MS
-            core.agenda.add(cut_ns, Due.SAMPLE, run.key)
+            core.agenda.add(cut_ns, TimerKind.SAMPLE, run.key)
 
-    def measured(self, event: Measured) -> None:
+    def measured(self, event: UsageMeasured) -> None:
         """Cut the intervals that are over."""
         run = self._core.runs.get(event.key)
         if run is None or run.phase not in _STARTED:
@@ -301,7 +301,7 @@ class Processes:
         if after is not run:
             self._core.put(after)
             self._core.telling.flush(after)
-        self._core.agenda.add(usage.next_cut_ns(after), Due.SAMPLE, run.key)
+        self._core.agenda.add(usage.next_cut_ns(after), TimerKind.SAMPLE, run.key)
 
     # --- ends ------------------------------------------------------------------------------------
 
@@ -328,7 +328,7 @@ class Processes:
             message=end.message,
         )
         collects = self._leaves_something(run, over, end)
-        after = moved(run, Phase.COLLECTING if collects else Phase.ENDED, end=over)
+        after = transition(run, Phase.COLLECTING if collects else Phase.ENDED, end=over)
         after = after_boot(after, core.now.boot_id)
         core.put(after)
         if collects:
@@ -377,16 +377,16 @@ class Processes:
         if event.saved is not None and event.saved.step > run.saved_step:
             run = core.saving.with_offer(run, event.saved)
         assert run.end is not None, f"{run.key} is collected before its end"
-        missing = {"output": event.fault} if event.fault and run.end.by_itself else {}
+        missing = {"output": event.output_error} if event.output_error and run.end.succeeded else {}
         if event.warning:
             missing["output_warning"] = event.warning
-        words = {"tail": event.tail} if event.tail and not run.end.by_itself else {}
+        words = {"tail": event.tail} if event.tail and not run.end.succeeded else {}
         end = changed(
             run.end,
             outputs=event.outputs,
             logs=event.logs,
             evidence={**run.end.evidence, **missing, **words},
         )
-        ended = moved(run, Phase.ENDED, end=end)
+        ended = transition(run, Phase.ENDED, end=end)
         core.put(ended)
         core.telling.flush(ended)

@@ -37,7 +37,7 @@ class Phase(StrEnum):
     ENDED = "ENDED"
 
 
-NEXT: Mapping[Phase, frozenset[Phase]] = {
+TRANSITIONS: Mapping[Phase, frozenset[Phase]] = {
     Phase.STAGING: frozenset({Phase.STARTING, Phase.ENDED}),
     Phase.STARTING: frozenset({Phase.RUNNING, Phase.STOPPING, Phase.COLLECTING, Phase.ENDED}),
     Phase.RUNNING: frozenset({Phase.STOPPING, Phase.COLLECTING, Phase.ENDED}),
@@ -46,7 +46,7 @@ NEXT: Mapping[Phase, frozenset[Phase]] = {
     Phase.ENDED: frozenset(),
 }
 
-PUBLIC: Mapping[Phase, RunState] = {
+REPORTED_STATE: Mapping[Phase, RunState] = {
     Phase.STAGING: RunState.STAGING,
     Phase.STARTING: RunState.STARTING,
     Phase.RUNNING: RunState.RUNNING,
@@ -78,7 +78,7 @@ class End(Value, frozen=True, kw_only=True):
     logs: tuple[StoredFile, ...] = ()
 
     @property
-    def by_itself(self) -> bool:
+    def succeeded(self) -> bool:
         """Whether it did its work: exit code 0, and nothing seen that says otherwise."""
         return self.exit_code == 0 and self.evidence.keys() <= _HARMLESS
 
@@ -143,7 +143,7 @@ def after_boot(run: NodeRun, boot_id: str) -> NodeRun:
     return changed(run, end=changed(end, evidence=left))
 
 
-def accepted(order: StartRun, slot: int, supervisor: str) -> NodeRun:
+def new_run(order: StartRun, slot: int, supervisor: str) -> NodeRun:
     """A run as it begins here. Without files and checkpoint there is nothing to stage."""
     bare = not order.files and order.checkpoint is None
     return NodeRun(
@@ -157,21 +157,21 @@ def accepted(order: StartRun, slot: int, supervisor: str) -> NodeRun:
     )
 
 
-def moved(run: NodeRun, phase: Phase, **changes: object) -> NodeRun:
+def transition(run: NodeRun, phase: Phase, **changes: object) -> NodeRun:
     """The run in another phase; a move that the table lacks is our own bug."""
-    assert phase in NEXT[run.phase], f"{run.key}: {run.phase} -> {phase}"
+    assert phase in TRANSITIONS[run.phase], f"{run.key}: {run.phase} -> {phase}"
     assert run.end is None or phase is Phase.ENDED, f"{run.key}: moved on after its end"
     return changed(run, phase=phase, **changes)
 
 
-def update_of(run: NodeRun) -> AgentRunUpdate:
+def run_update(run: NodeRun) -> AgentRunUpdate:
     """What the region is told of a run."""
     end = run.end if run.phase is Phase.ENDED else None
     if end is None:
         return AgentRunUpdate(
             task=run.key.task,
             token=run.key.token,
-            state=PUBLIC[run.phase],
+            state=REPORTED_STATE[run.phase],
             pid=run.pid,
             started_ms=run.started_ms,
             resumed_step=run.resumed_step,
@@ -196,7 +196,7 @@ def update_of(run: NodeRun) -> AgentRunUpdate:
     )
 
 
-def refused_update(
+def rejection_update(
     task: str, token: Token, at_ms: int, evidence: Mapping[str, str]
 ) -> AgentRunUpdate:
     """The end of a run that never was one here."""

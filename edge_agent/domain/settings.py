@@ -38,7 +38,7 @@ class Settings(Value, frozen=True, kw_only=True):
     resend_ms: int
     grace_ms: int
     reconnect_ms: int
-    reconnect_most_ms: int
+    reconnect_max_ms: int
     log_bytes: int
     pids: int
     cgroup: str

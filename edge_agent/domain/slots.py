@@ -14,7 +14,7 @@ class Slots:
         self._taken: set[int] = set()
         self._last = -1
 
-    def next(self) -> int | None:
+    def allocate(self) -> int | None:
         """Take a free slot, None if there is none."""
         for step in range(1, self._count + 1):
             slot = (self._last + step) % self._count
@@ -26,7 +26,7 @@ class Slots:
     def claim(self, slot: int | None) -> int | None:
         """Take the slot that a run has, or any if that is not known; None if there is none."""
         if slot is None or slot in self._taken:
-            return self.next()
+            return self.allocate()
         self.take(slot)
         return slot
 
@@ -37,7 +37,7 @@ class Slots:
         self._taken.add(slot)
         self._last = slot
 
-    def give_back(self, slot: int) -> None:
+    def release(self, slot: int) -> None:
         """The run is forgotten."""
         assert slot in self._taken, f"slot {slot} is not taken"
         self._taken.remove(slot)

@@ -6,7 +6,7 @@ from enum import StrEnum
 from edge_agent.domain.events import RunKey
 
 
-class Due(StrEnum):
+class TimerKind(StrEnum):
     """What is due."""
 
     SAMPLE = "sample"
@@ -14,26 +14,26 @@ class Due(StrEnum):
     LAUNCH = "launch"
 
 
-class Agenda:
+class TimerQueue:
     """A heap of (instant, what, run)."""
 
     def __init__(self) -> None:
-        self._heap: list[tuple[int, Due, RunKey]] = []
+        self._heap: list[tuple[int, TimerKind, RunKey]] = []
 
     @property
     def next_ns(self) -> int | None:
         """The earliest instant, None if there is none."""
         return self._heap[0][0] if self._heap else None
 
-    def add(self, at_ns: int, what: Due, key: RunKey) -> None:
+    def add(self, at_ns: int, kind: TimerKind, key: RunKey) -> None:
         """Remember."""
-        assert at_ns > 0, f"{what} of {key} is due before the boot"
-        heapq.heappush(self._heap, (at_ns, what, key))
+        assert at_ns > 0, f"{kind} of {key} is due before the boot"
+        heapq.heappush(self._heap, (at_ns, kind, key))
 
-    def take(self, now_ns: int) -> list[tuple[Due, RunKey]]:
+    def pop_due(self, now_ns: int) -> list[tuple[TimerKind, RunKey]]:
         """All that is due, each thing once."""
-        due: dict[tuple[Due, RunKey], None] = {}
+        due: dict[tuple[TimerKind, RunKey], None] = {}
         while self._heap and self._heap[0][0] <= now_ns:
-            _, what, key = heapq.heappop(self._heap)
-            due[what, key] = None
+            _, kind, key = heapq.heappop(self._heap)
+            due[kind, key] = None
         return list(due)

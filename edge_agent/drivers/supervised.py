@@ -8,23 +8,23 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 
 from edge_agent.domain.events import (
-    Extend,
-    Halt,
-    HaltMissed,
-    LaunchRefused,
-    Measure,
-    Measured,
+    ExtendDeadline,
+    MeasureUsage,
     Process,
-    ProcessSeen,
+    ProcessUpdated,
     RunKey,
+    StartRejected,
+    StopProcess,
+    StopTargetMissing,
     SupervisorDown,
     SupervisorUp,
+    UsageMeasured,
 )
 from edge_agent.drivers import translate
 from edge_agent.drivers.supervisor_client import SupervisorClient, TooLargeError
 from edge_agent.drivers.supervisor_process import SupervisorProcess
 from edge_agent.supervisor import protocol
-from edge_agent.supervisor.protocol import Hello, ProtocolFault
+from edge_agent.supervisor.protocol import Hello, ProtocolError
 from edge_agent.supervisor.report import RunView
 from edge_agent.supervisor.spec import MAX_MS, StartSpec
 from intertie.telemetry.logs import logger
@@ -137,7 +137,7 @@ class Supervision:
                 pause_s = _FIRST_PAUSE_S
             except (OSError, TimeoutError):
                 self._process.ensure()
-            except ProtocolFault as fault:
+            except ProtocolError as fault:
                 _log.error(
                     "the supervisor cannot be used", reason=fault.reason, fault=fault.message
                 )
@@ -184,13 +184,13 @@ class Supervision:
                     await client.ask("status")
 
     def _process_of(self, view: RunView) -> Process:
-        process = translate.process_of(view)
+        process = translate.to_process(view)
         if process.end is None or not self._has_outputs(process.key):
             return process
         return changed(process, end=changed(process.end, has_outputs=True))
 
     def _noted(self, _note: str, view: RunView) -> None:
-        self._tell(ProcessSeen(self._process_of(view)))
+        self._tell(ProcessUpdated(self._process_of(view)))
 
     # --- orders ----------------------------------------------------------------------------------
 
@@ -203,17 +203,17 @@ class Supervision:
         try:
             view = RunView.from_body(await client.ask("start", **spec.to_body()))
         except TooLargeError:
-            self._tell(LaunchRefused(key=key, retry=False, evidence={"errno": "E2BIG"}))
-        except ProtocolFault as fault:
+            self._tell(StartRejected(key=key, retry=False, evidence={"errno": "E2BIG"}))
+        except ProtocolError as fault:
             self._tell(_refused(key, fault))
         else:
-            self._tell(ProcessSeen(self._process_of(view)))
+            self._tell(ProcessUpdated(self._process_of(view)))
 
-    def halt(self, effect: Halt) -> None:
+    def halt(self, effect: StopProcess) -> None:
         """Stop a run: SIGTERM at once is its notice, SIGKILL follows."""
         self._order(self._halt, effect)
 
-    async def _halt(self, client: SupervisorClient, effect: Halt) -> None:
+    async def _halt(self, client: SupervisorClient, effect: StopProcess) -> None:
         try:
             body = await client.ask(
                 "stop",
@@ -223,29 +223,29 @@ class Supervision:
                 notice_ms=0,
                 grace_ms=min(max(effect.notice_ms, 0), MAX_MS),
             )
-        except ProtocolFault as fault:
+        except ProtocolError as fault:
             if fault.reason == protocol.NOT_FOUND:
-                self._tell(HaltMissed(effect.key))
+                self._tell(StopTargetMissing(effect.key))
             else:
                 _log.warning("stop refused", run=str(effect.key), reason=fault.reason)
         else:
-            self._tell(ProcessSeen(self._process_of(RunView.from_body(body))))
+            self._tell(ProcessUpdated(self._process_of(RunView.from_body(body))))
 
-    def extend(self, effect: Extend) -> None:
+    def extend(self, effect: ExtendDeadline) -> None:
         """Move the deadline of all runs that have one."""
         self._order(self._extend, effect)
 
-    async def _extend(self, client: SupervisorClient, effect: Extend) -> None:
+    async def _extend(self, client: SupervisorClient, effect: ExtendDeadline) -> None:
         assert self.hello is not None, "a client without a hello"
         await client.ask(
             "extend", deadline_boot_ns=effect.deadline_ns, boot_id=self.hello.boot_id, runs=None
         )
 
-    def measure(self, effect: Measure) -> None:
+    def measure(self, effect: MeasureUsage) -> None:
         """Ask what a run has used."""
         self._order(self._measure, effect)
 
-    async def _measure(self, client: SupervisorClient, effect: Measure) -> None:
+    async def _measure(self, client: SupervisorClient, effect: MeasureUsage) -> None:
         body = await client.ask(
             "usage",
             run=translate.run_name(effect.key.task, effect.n),
@@ -253,7 +253,7 @@ class Supervision:
         )
         usage = body["usage"]
         self._tell(
-            Measured(
+            UsageMeasured(
                 key=effect.key,
                 at_ns=body["boot_ns"],
                 cpu_ms=(usage["cpu_ns"] or 0) // translate.NS_PER_MS,
@@ -288,16 +288,16 @@ class Supervision:
             await carry(client, *arguments)
         except OSError:
             return  # the connection broke: whoever comes next is told again
-        except ProtocolFault as fault:
+        except ProtocolError as fault:
             _log.info("supervisor refused", reason=fault.reason, fault=fault.message)
 
 
-def _refused(key: RunKey, fault: ProtocolFault) -> LaunchRefused:
+def _refused(key: RunKey, fault: ProtocolError) -> StartRejected:
     match fault.reason:
         case protocol.STALE_TOKEN:
-            return LaunchRefused(key=key, retry=False, evidence={"superseded": fault.message})
+            return StartRejected(key=key, retry=False, evidence={"superseded": fault.message})
         case reason if reason in _RETRY or reason == protocol.DEADLINE_PASSED:
-            return LaunchRefused(key=key, retry=True)
+            return StartRejected(key=key, retry=True)
         case _:
             text = f"{fault.field}: {fault.message}" if fault.field else fault.message
-            return LaunchRefused(key=key, retry=False, evidence={"staging": text})
+            return StartRejected(key=key, retry=False, evidence={"staging": text})

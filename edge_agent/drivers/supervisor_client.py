@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from edge_agent.supervisor import launch, protocol
-from edge_agent.supervisor.protocol import Body, Framer, Hello, ProtocolFault
+from edge_agent.supervisor.protocol import Body, Framer, Hello, ProtocolError
 from edge_agent.supervisor.report import RunView
 
 Note = Callable[[str, RunView], None]
@@ -35,7 +35,7 @@ class SupervisorClient(asyncio.Protocol):
 
         Raises:
             OSError: nobody listens.
-            ProtocolFault: the supervisor speaks another version.
+            ProtocolError: the supervisor speaks another version.
         """
         loop = asyncio.get_running_loop()
         with launch.short_address(path) as address:
@@ -51,7 +51,7 @@ class SupervisorClient(asyncio.Protocol):
         """One request.
 
         Raises:
-            ProtocolFault: the supervisor refuses.
+            ProtocolError: the supervisor refuses.
             ConnectionError: the connection broke before the reply; the request may have been done.
             TooLargeError: the request does not fit into a frame.
         """
@@ -83,7 +83,7 @@ class SupervisorClient(asyncio.Protocol):
         try:
             for line in self._framer.feed(data):
                 self._frame(protocol.decode(line))
-        except (ProtocolFault, KeyError, TypeError, ValueError):
+        except (ProtocolError, KeyError, TypeError, ValueError):
             self.close()  # not a supervisor, or one that is broken: the owner starts over
 
     def connection_lost(self, _exc: Exception | None) -> None:
@@ -105,4 +105,4 @@ class SupervisorClient(asyncio.Protocol):
         if body["ok"]:
             reply.set_result(body["result"])
         else:
-            reply.set_exception(ProtocolFault.from_body(body["error"]))
+            reply.set_exception(ProtocolError.from_body(body["error"]))

@@ -8,14 +8,14 @@ from collections.abc import Mapping
 
 from edge_agent.domain.events import Process, ProcessEnd, RunKey
 from edge_agent.supervisor import report
-from edge_agent.supervisor.report import Ended, RunView, StartFault
+from edge_agent.supervisor.report import Ended, RunView, StartFailure
 from edge_agent.supervisor.spec import Token as SupervisorToken
 from edge_agent.supervisor.spec import task_of
 from intertie.model.token import Epoch, Token
 
 NS_PER_MS = 1_000_000
 
-_BY: Mapping[str, str] = {
+_EVIDENCE_BY_CAUSE: Mapping[str, str] = {
     report.BY_STOP: "stopped",
     report.BY_TIMEOUT: "timeout",
     report.BY_DEADLINE: "deadline",
@@ -37,35 +37,35 @@ def supervisor_token(token: Token) -> SupervisorToken:
     return SupervisorToken(token.epoch.generation, token.epoch.n, token.sub)
 
 
-def key_of(view: RunView) -> RunKey:
+def to_run_key(view: RunView) -> RunKey:
     """The run and token of a view."""
     generation, n, sub = view.token
     return RunKey(task_of(view.run), Token(Epoch(generation, n), sub))
 
 
-def process_of(view: RunView) -> Process:
+def to_process(view: RunView) -> Process:
     """What the core learns of a run."""
     return Process(
-        key=key_of(view),
+        key=to_run_key(view),
         n=int(view.run.rpartition("/")[2]),
         boot_id=view.boot_id,
         pid=view.pid or 0,
         started_ns=view.started_boot_ns,
         running=view.state in (report.RUNNING, report.STOPPING) and view.ended is None,
         unkillable=view.unkillable,
-        end=end_of(view.ended) if view.ended is not None else None,
+        end=to_process_end(view.ended) if view.ended is not None else None,
     )
 
 
-def end_of(ended: Ended) -> ProcessEnd:
+def to_process_end(ended: Ended) -> ProcessEnd:
     """How it ended, with evidence."""
-    fault = ended.start_fault
+    failure = ended.start_failure
     return ProcessEnd(
         at_ns=ended.boot_ns,
         exit_code=ended.code,
         signal=ended.signal or 0,
-        evidence=evidence_of(ended),
-        message=fault.message if fault is not None else ended.reason,
+        evidence=end_evidence(ended),
+        message=failure.message if failure is not None else ended.reason,
         cpu_ms=(ended.cpu_ns or 0) // NS_PER_MS,
         memory_peak=ended.max_rss_bytes or 0,
         log_bytes=ended.stdout_bytes + ended.stderr_bytes,
@@ -73,25 +73,25 @@ def end_of(ended: Ended) -> ProcessEnd:
     )
 
 
-def evidence_of(ended: Ended) -> dict[str, str]:
+def end_evidence(ended: Ended) -> dict[str, str]:
     """The facts about an end that say why."""
-    found: dict[str, str] = {}
-    name = _BY.get(ended.by)
+    evidence: dict[str, str] = {}
+    name = _EVIDENCE_BY_CAUSE.get(ended.by)
     if name is not None:
-        found[name] = ended.reason or "1"
+        evidence[name] = ended.reason or "1"
     if ended.oom is not None:
-        found["oom"] = ended.oom
+        evidence["oom"] = ended.oom
     if ended.unkillable:
-        found["unkillable"] = "1"
-    if ended.start_fault is not None:
-        found |= start_evidence(ended.start_fault)
+        evidence["unkillable"] = "1"
+    if ended.start_failure is not None:
+        evidence |= start_evidence(ended.start_failure)
     if ended.leftovers:
-        found["leftovers"] = str(ended.leftovers)
-    return found
+        evidence["leftovers"] = str(ended.leftovers)
+    return evidence
 
 
-def start_evidence(fault: StartFault) -> dict[str, str]:
+def start_evidence(failure: StartFailure) -> dict[str, str]:
     """Why there was no program: the task's doing if it could not be executed, else the node's."""
-    if fault.stage == "exec":
-        return {"errno": fault.errno, "exec": fault.message}
-    return {"staging": f"{fault.stage}: {fault.message} ({fault.errno})"}
+    if failure.stage == "exec":
+        return {"errno": failure.errno, "exec": failure.message}
+    return {"staging": f"{failure.stage}: {failure.message} ({failure.errno})"}

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from edge_agent.domain.events import LookForCheckpoint, RunKey, SavedCheckpoint
+from edge_agent.domain.events import RunKey, SavedCheckpoint, TakeSnapshot
 from edge_agent.domain.snapshot import Exit, Observed, Selection, SnapshotPolicy, is_log
 from edge_agent.staging.blobs import RegionBlobs
 from edge_agent.staging.directories import Directories, RunDirectories
@@ -117,7 +117,7 @@ class Snapshotter:
         if self._polling is not None:
             self._polling.cancel()
 
-    async def next(self, request: LookForCheckpoint) -> SavedCheckpoint:
+    async def next(self, request: TakeSnapshot) -> SavedCheckpoint:
         """Wait until the running task has a new complete state, and upload it."""
         self._polling = self._polling or asyncio.create_task(self._poll())
         policy, failures = self._policy(request), 0
@@ -137,7 +137,7 @@ class Snapshotter:
                 await asyncio.sleep(min(failures * POLL_S, 60))
 
     async def final(
-        self, request: LookForCheckpoint, end: Exit
+        self, request: TakeSnapshot, end: Exit
     ) -> tuple[SavedCheckpoint | None, list[str]]:
         """Upload what an ended run left, if it is complete. Also returns warnings for the user."""
         self.close()
@@ -172,13 +172,13 @@ class Snapshotter:
                     self._scans.get_nowait()
                 self._scans.put_nowait(seen)
 
-    def _policy(self, request: LookForCheckpoint) -> SnapshotPolicy:
+    def _policy(self, request: TakeSnapshot) -> SnapshotPolicy:
         restored = self._restored
         restored_good = bool(restored.step) and not restored.provisional
         return SnapshotPolicy(
-            settle_ms=request.order.checkpoint_settle_ms,
+            settle_ms=request.command.checkpoint_settle_ms,
             has_good=restored_good or request.offered not in ("", EMPTY_MANIFEST),
-            in_gang=request.order.nodes > 1,
+            in_gang=request.command.nodes > 1,
         )
 
     def _own(self, seen: Observation) -> list[Observed]:
@@ -198,14 +198,12 @@ class Snapshotter:
             return changed(end, stopped_ms=stopped_ms, forced=end.forced or out_of_time)
         return end
 
-    async def _upload(
-        self, request: LookForCheckpoint, selection: Selection
-    ) -> SavedCheckpoint | None:
+    async def _upload(self, request: TakeSnapshot, selection: Selection) -> SavedCheckpoint | None:
         """Upload a selection, unless it is nothing new. A rank always reports: its gang waits."""
-        in_gang = request.order.nodes > 1
+        in_gang = request.command.nodes > 1
         if selection.files is None or not (selection.files or in_gang):
             return None
-        files = await asyncio.to_thread(self._hash, selection.files, request.order.disk)
+        files = await asyncio.to_thread(self._hash, selection.files, request.command.disk)
         manifest = Bytes(encode_manifest(Manifest(files=files, provisional=selection.provisional)))
         is_restored = not request.offered and files == self._restored.own
         if not in_gang and (is_restored or manifest.sha256 == request.offered):

@@ -43,7 +43,7 @@ class Collector:
         """Upload everything; the event that says what there is."""
         directories = self._directories.of(order.key)
         place = TreeReader(Path(directories.out), self._directories.uid(order.slot))
-        outputs = await self._outputs(place, order.order)
+        outputs = await self._outputs(place, order.command)
         logs = await self._logs(directories, outputs.warnings)
         tail = await asyncio.to_thread(_last_words, directories)
         snapshotter = self._checkpoints.of(order.key, order.slot)
@@ -53,7 +53,7 @@ class Collector:
             outputs=outputs.files,
             logs=logs,
             saved=saved,
-            fault=_message(outputs.errors),
+            output_error=_message(outputs.errors),
             warning=_message([*warnings, *outputs.warnings]),
             tail=tail,
         )

@@ -53,7 +53,7 @@ class Stager:
     async def _stage(self, order: Stage) -> Staged:
         directories = self._trees.make(order.key, order.slot)
         uid = self._directories.uid(order.slot)
-        start = order.order
+        start = order.command
         await self._fill(Path(directories.work), start.files, uid)
         if start.checkpoint is None:
             return Staged(key=order.key, resumed_step=0)

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from edge_agent.supervisor import protocol
 
 
-class Rival(NamedTuple):
+class RunningSupervisor(NamedTuple):
     """The supervisor that lives for a node, and where it keeps its state."""
 
     pid: int
@@ -33,7 +33,7 @@ def command(
     return [sys.executable, *flags, program, state_dir, *options]
 
 
-def rival(node: str) -> Rival | None:
+def rival(node: str) -> RunningSupervisor | None:
     """The other supervisor of a node, found by its command line."""
     for pid in sorted(int(name) for name in os.listdir("/proc") if name.isdigit()):
         try:
@@ -42,7 +42,7 @@ def rival(node: str) -> Rival | None:
         except OSError:
             continue
         if words[-3:] == ["--node", node, ""] and pid != os.getpid():
-            return Rival(pid, words[words.index("--cgroup") - 1])
+            return RunningSupervisor(pid, words[words.index("--cgroup") - 1])
     return None
 
 

@@ -24,10 +24,10 @@ from edge_agent.supervisor.domain.events import (
     Effect,
     Event,
     Key,
-    Note,
     Notice,
+    Notify,
     Poll,
-    Refuse,
+    Reject,
     Release,
     Reply,
     Save,
@@ -39,13 +39,13 @@ from edge_agent.supervisor.domain.events import (
     Terminate,
     Tick,
 )
-from edge_agent.supervisor.domain.table import Table
+from edge_agent.supervisor.domain.table import RunTable
 from edge_agent.supervisor.machine import linux, procfs
 from edge_agent.supervisor.machine.cgroup import Backend
 from edge_agent.supervisor.machine.children import Children
 from edge_agent.supervisor.machine.containment import NO_GROUPS
 from edge_agent.supervisor.machine.process import fault_of
-from edge_agent.supervisor.protocol import Body, Hello, ProtocolFault
+from edge_agent.supervisor.protocol import Body, Hello, ProtocolError
 from edge_agent.supervisor.report import STARTING
 from edge_agent.supervisor.requests import READS, change_of, read_key, start_of
 from edge_agent.supervisor.server import Server
@@ -56,12 +56,12 @@ UNHEARD = (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGHUP)
 """Signals that the supervisor blocks: the first it reads from a descriptor."""
 
 
-class Shell:
+class EventLoop:
     """Owns the selector and carries effects out."""
 
     def __init__(
         self,
-        table: Table,
+        table: RunTable,
         journal: Journal,
         backend: Backend | None,
         socket_path: str,
@@ -144,14 +144,14 @@ class Shell:
             return self._hello(protocol.agree_version(body.get("versions"))).to_body()
         if self._outbox.behind:
             message = "the last changes are not on disk yet: ask again"
-            raise ProtocolFault(protocol.STORE_UNAVAILABLE, message)
+            raise ProtocolError(protocol.STORE_UNAVAILABLE, message)
         if op == "list":
             return {"runs": [run.view(table.boot_id).to_body() for run in table.runs.values()]}
         if op == "status":
             return self._status()
         key = read_key(body)
         if key not in table.runs:
-            raise ProtocolFault(protocol.NOT_FOUND, "no such run under this token", "run")
+            raise ProtocolError(protocol.NOT_FOUND, "no such run under this token", "run")
         return {
             "run": table.runs[key].view(table.boot_id).to_body(),
             "usage": self._children.usage(key)._asdict(),
@@ -213,7 +213,7 @@ class Shell:
             self._outbox.save(effect)
         elif isinstance(effect, Drop):
             self._outbox.drop(effect)
-        elif isinstance(effect, Note):
+        elif isinstance(effect, Notify):
             view = self._table.runs[effect.key].view(self._table.boot_id)
             self._outbox.put(Broadcast(effect.note, view.to_body()))
         else:
@@ -229,8 +229,8 @@ class Shell:
                 spawns.append(effect.key)
             elif isinstance(effect, Reply):
                 self._server.answer(effect.tag, effect.result)
-            elif isinstance(effect, Refuse):
-                self._server.refuse(effect.tag, effect.fault)
+            elif isinstance(effect, Reject):
+                self._server.refuse(effect.tag, effect.error)
             else:
                 self._server.broadcast(effect.note, effect.run)
         if error is not None:

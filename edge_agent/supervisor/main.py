@@ -19,8 +19,8 @@ from typing import NamedTuple
 from edge_agent.supervisor import launch, mounts, protocol
 from edge_agent.supervisor.diagnostics import log
 from edge_agent.supervisor.disk.journal import Journal, SchemaError
-from edge_agent.supervisor.domain.table import Table
-from edge_agent.supervisor.loop import Shell
+from edge_agent.supervisor.domain.table import RunTable
+from edge_agent.supervisor.loop import EventLoop
 from edge_agent.supervisor.machine import linux
 from edge_agent.supervisor.machine.cgroup import Backend, CgroupFs
 from edge_agent.supervisor.machine.containment import NO_GROUPS, contain, machine_mounts
@@ -85,7 +85,7 @@ def main(arguments: list[str]) -> int:
     features = (
         (*protocol.FEATURES, protocol.OWN_MOUNTS) if mounts.are_possible() else protocol.FEATURES
     )
-    shell = Shell(table, journal, backend, socket_path, _raise_open_files(), features)
+    shell = EventLoop(table, journal, backend, socket_path, _raise_open_files(), features)
     log("serving", backend=backend.name if backend else NO_GROUPS, runs=len(table.runs))
     gc.freeze()  # what is here now stays; a collection would only make each fork copy its pages
     shell.run()
@@ -95,10 +95,10 @@ def main(arguments: list[str]) -> int:
     return 0
 
 
-def _recovered_table(journal: Journal, backend: Backend | None, t_kill_ms: int) -> Table:
+def _recovered_table(journal: Journal, backend: Backend | None, t_kill_ms: int) -> RunTable:
     kept = journal.load()
     runs, lost = recover(kept.runs, backend, clock=linux.boot_ns, t_kill_ms=t_kill_ms)
-    table = Table(linux.boot_id(), t_kill_ms=t_kill_ms, runs=tuple(runs), fences=kept.fences)
+    table = RunTable(linux.boot_id(), t_kill_ms=t_kill_ms, runs=tuple(runs), fences=kept.fences)
     journal.rewrite(table.runs.values(), table.fences)
     if lost or journal.damaged:
         log("recovered", lost=[str(run.key.run) for run in lost], damaged=journal.damaged)

@@ -48,7 +48,7 @@ SHUTTING_DOWN: Final = "SHUTTING_DOWN"
 Body = dict[str, Any]
 
 
-class ProtocolFault(Exception):  # noqa: N818 - blame is in the reason: the peer's or the world's
+class ProtocolError(Exception):  # noqa: N818 - blame is in the reason: the peer's or the world's
     """A request that the supervisor refuses: a reason of this module, the field, and what to do."""
 
     def __init__(self, reason: str, message: str, field: str = "") -> None:
@@ -62,7 +62,7 @@ class ProtocolFault(Exception):  # noqa: N818 - blame is in the reason: the peer
         return {"reason": self.reason, "message": self.message, "field": self.field}
 
     @classmethod
-    def from_body(cls, body: Body) -> "ProtocolFault":
+    def from_body(cls, body: Body) -> "ProtocolError":
         """The fault that a reply carries (link side)."""
         return cls(str(body["reason"]), str(body["message"]), str(body.get("field", "")))
 
@@ -104,9 +104,9 @@ def decode(line: bytes) -> Body:
     try:
         body = json.loads(line)
     except (ValueError, RecursionError) as error:
-        raise ProtocolFault(MALFORMED, f"send one JSON object per line: {error}") from None
+        raise ProtocolError(MALFORMED, f"send one JSON object per line: {error}") from None
     if not isinstance(body, dict):
-        raise ProtocolFault(MALFORMED, "send one JSON object per line, not another value")
+        raise ProtocolError(MALFORMED, "send one JSON object per line, not another value")
     return body
 
 
@@ -120,7 +120,7 @@ def reply(number: int, result: Body) -> bytes:
     return encode({"id": number, "ok": True, "result": result})
 
 
-def refusal(number: int, fault: ProtocolFault) -> bytes:
+def refusal(number: int, fault: ProtocolError) -> bytes:
     """A reply frame that says why not."""
     return encode({"id": number, "ok": False, "error": fault.to_body()})
 
@@ -136,11 +136,11 @@ def agree_version(offered: object) -> int:
     if not (
         isinstance(offered, list) and len(offered) == 2 and all(type(v) is int for v in offered)
     ):
-        raise ProtocolFault(INVALID_ARGUMENT, "give [oldest, newest]", "versions")
+        raise ProtocolError(INVALID_ARGUMENT, "give [oldest, newest]", "versions")
     oldest, newest = int(offered[0]), int(offered[1])
     version = min(newest, VERSION_NEWEST)
     if version < max(oldest, VERSION_OLDEST):
-        raise ProtocolFault(
+        raise ProtocolError(
             UNSUPPORTED_VERSION,
             f"this supervisor speaks {VERSION_OLDEST} to {VERSION_NEWEST}, the peer {oldest} to "
             f"{newest}: upgrade the older of the two",
@@ -159,9 +159,9 @@ class Framer:
         self._limit = limit
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Complete frames, without their newline. Raises ProtocolFault when one is too long."""
+        """Complete frames, without their newline. Raises ProtocolError when one is too long."""
         lines = (self._buffer + data).split(b"\n")
         self._buffer = lines.pop()
         if max(len(self._buffer), *(len(line) for line in lines), 0) > self._limit:
-            raise ProtocolFault(MALFORMED, f"a frame may have {self._limit} bytes at most")
+            raise ProtocolError(MALFORMED, f"a frame may have {self._limit} bytes at most")
         return lines

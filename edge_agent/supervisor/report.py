@@ -26,7 +26,7 @@ BY_START_FAILURE: Final = "START_FAILURE"
 BY_LOST: Final = "LOST"
 
 
-class StartFault(NamedTuple):
+class StartFailure(NamedTuple):
     """Why a process could not be started: the step that failed and the errno's name (`ENOENT`)."""
 
     stage: str
@@ -46,7 +46,7 @@ class Usage(NamedTuple):
 
 
 class Ended(NamedTuple):
-    """How a run ended. Exactly one of code, signal, start_fault is set, or none when it is LOST."""
+    """How a run ended. Exactly one of code, signal, start_failure is set, or none when it is LOST."""
 
     by: str
     """Who ended it: the first cause, not the last."""
@@ -55,7 +55,7 @@ class Ended(NamedTuple):
     """The words of whoever ordered the stop."""
     code: int | None = None
     signal: int | None = None
-    start_fault: StartFault | None = None
+    start_failure: StartFailure | None = None
     oom: str | None = None
     """`kernel`: the cgroup's OOM killer took processes of this run. `measured`: there is no
     memory cgroup, and the run was killed because its resident memory exceeded the limit."""
@@ -71,15 +71,15 @@ class Ended(NamedTuple):
 
     def to_body(self) -> Body:
         """As JSON."""
-        fault = self.start_fault._asdict() if self.start_fault else None
-        return {**self._asdict(), "start_fault": fault}
+        fault = self.start_failure._asdict() if self.start_failure else None
+        return {**self._asdict(), "start_failure": fault}
 
     @classmethod
     def from_body(cls, body: Body) -> "Ended":
         """From JSON; unknown keys of a newer supervisor are ignored."""
         known = {name: body[name] for name in cls._fields if name in body}
-        if known.get("start_fault"):
-            known["start_fault"] = StartFault(**known["start_fault"])
+        if known.get("start_failure"):
+            known["start_failure"] = StartFailure(**known["start_failure"])
         return cls(**known)
 
 

@@ -1,7 +1,7 @@
 """From a request's JSON to an event for the table: validation only, no decision, no effect."""
 
-from edge_agent.supervisor.domain.events import Admission, Extend, Forget, Key, Start, Stop
-from edge_agent.supervisor.protocol import INVALID_ARGUMENT, Body, ProtocolFault
+from edge_agent.supervisor.domain.events import Admission, Extend, Key, Purge, Start, Stop
+from edge_agent.supervisor.protocol import INVALID_ARGUMENT, Body, ProtocolError
 from edge_agent.supervisor.spec import (
     StartSpec,
     read_run,
@@ -27,12 +27,12 @@ def start_of(body: Body, tag: int, mark: str) -> tuple[Start, StartSpec]:
     return Start(Admission.of(spec, mark), tag), spec
 
 
-def change_of(op: str, body: Body, tag: int) -> Extend | Stop | Forget:
+def change_of(op: str, body: Body, tag: int) -> Extend | Stop | Purge:
     """The other changes."""
     if op == "stop":
         return Stop(read_stop(body), tag)
     if op == "forget":
-        return Forget(read_key(body), tag)
+        return Purge(read_key(body), tag)
     assert op == "extend", op
     return Extend(
         deadline_boot_ns=read_whole(body, "deadline_boot_ns", least=1),
@@ -47,5 +47,5 @@ def _runs(body: Body) -> frozenset[str] | None:
     if names is None:
         return None
     if not isinstance(names, list):
-        raise ProtocolFault(INVALID_ARGUMENT, "give a list of run names or null", "runs")
+        raise ProtocolError(INVALID_ARGUMENT, "give a list of run names or null", "runs")
     return frozenset(read_run({"run": name}) for name in names)

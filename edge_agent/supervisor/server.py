@@ -15,7 +15,7 @@ from typing import Final
 
 from edge_agent.supervisor import launch, protocol
 from edge_agent.supervisor.machine import procfs
-from edge_agent.supervisor.protocol import Body, Framer, ProtocolFault
+from edge_agent.supervisor.protocol import Body, Framer, ProtocolError
 
 MAX_CONNECTIONS: Final = 8
 MAX_UNSENT_BYTES: Final = 2 * protocol.MAX_MESSAGE_BYTES
@@ -70,7 +70,7 @@ class Server:
         """Reply to a request; the peer may be gone."""
         self._respond(tag, lambda number: protocol.reply(number, result))
 
-    def refuse(self, tag: int, fault: ProtocolFault) -> None:
+    def refuse(self, tag: int, fault: ProtocolError) -> None:
         """Refuse a request."""
         self._respond(tag, lambda number: protocol.refusal(number, fault))
 
@@ -114,7 +114,7 @@ class Server:
         try:
             for line in connection.framer.feed(data):
                 self._request(connection, line)
-        except ProtocolFault as fault:
+        except ProtocolError as fault:
             self._send(connection, protocol.refusal(0, fault))
             connection.closing = True
 
@@ -122,21 +122,21 @@ class Server:
         body = protocol.decode(line)
         number = body.get("id")
         if type(number) is not int:
-            raise ProtocolFault(protocol.MALFORMED, "give a whole number", "id")
+            raise ProtocolError(protocol.MALFORMED, "give a whole number", "id")
         self._tags += 1
         self._waiting[self._tags] = (connection, number)
         try:
             op = body.get("op")
             if op not in protocol.OPS:
                 known = ", ".join(protocol.OPS)
-                raise ProtocolFault(protocol.UNKNOWN_OP, f"there are {known}", "op")
+                raise ProtocolError(protocol.UNKNOWN_OP, f"there are {known}", "op")
             if not connection.greeted and op != "hello":
-                raise ProtocolFault(protocol.HELLO_FIRST, "say hello first", "op")
+                raise ProtocolError(protocol.HELLO_FIRST, "say hello first", "op")
             if op == "hello":
                 protocol.agree_version(body.get("versions"))
                 connection.greeted = True
             self._handler(self._tags, op, body)
-        except ProtocolFault as fault:
+        except ProtocolError as fault:
             self.refuse(self._tags, fault)
 
     def _send(self, connection: Connection, frame: bytes) -> None:

@@ -6,7 +6,7 @@ or a user exists is found out when the process is started.
 
 from typing import Final, NamedTuple
 
-from edge_agent.supervisor.protocol import INVALID_ARGUMENT, Body, ProtocolFault
+from edge_agent.supervisor.protocol import INVALID_ARGUMENT, Body, ProtocolError
 
 MAX_ENV: Final = 4096
 MAX_ARGV: Final = 16384
@@ -92,7 +92,7 @@ class StartSpec(NamedTuple):
         }
 
 
-class StopOrder(NamedTuple):
+class StopRequest(NamedTuple):
     """Stop a run: notice now, SIGTERM after `notice_ms`, SIGKILL after `grace_ms` more."""
 
     run: str
@@ -107,8 +107,8 @@ def task_of(run: str) -> str:
     return run.rpartition("/runs/")[0]
 
 
-def _fault(field: str, message: str) -> ProtocolFault:
-    return ProtocolFault(INVALID_ARGUMENT, message, field)
+def _fault(field: str, message: str) -> ProtocolError:
+    return ProtocolError(INVALID_ARGUMENT, message, field)
 
 
 def read_text(body: Body, field: str, *, most: int = 4096) -> str:
@@ -209,7 +209,7 @@ def _limits(body: Body) -> Limits:
         raise _fault(f"limits.{unknown[0]}", f"unknown; there are {', '.join(Limits._fields)}")
     try:
         return Limits(*(read_optional_whole(value, name, least=1) for name in Limits._fields))
-    except ProtocolFault as fault:
+    except ProtocolError as fault:
         raise _fault(f"limits.{fault.field}", fault.message) from None
 
 
@@ -247,9 +247,9 @@ def read_start(body: Body) -> StartSpec:
     )
 
 
-def read_stop(body: Body) -> StopOrder:
+def read_stop(body: Body) -> StopRequest:
     """The whole of a `stop` request."""
-    return StopOrder(
+    return StopRequest(
         run=read_run(body),
         token=read_token(body),
         reason=read_text(body, "reason", most=200),

@@ -4,19 +4,19 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from edge_agent.domain.core import AgentCore, Node
+from edge_agent.domain.core import AgentCore, NodeSettings
 from edge_agent.domain.events import (
     HeartbeatSent,
     Process,
     ProcessEnd,
-    ProcessSeen,
-    RegionSaid,
+    ProcessUpdated,
+    RegionMessage,
     RegionUp,
     RunKey,
     SupervisorUp,
     ToRegion,
 )
-from edge_agent.domain.lease import Reserve
+from edge_agent.domain.lease import LeaseMargin
 from intertie.drive.drive import Loaded
 from intertie.drive.effects import Erase, Tick, Write
 from intertie.model.agentlink import (
@@ -34,7 +34,7 @@ from tests.support.fakes.region_server import start_order
 
 TASK = "projects/p1/tasks/07-01a22e89-65ab-704c-b12f-be4a9bae32c3"
 BOOT_SUPERVISOR = "k1"
-RESERVE = Reserve(kill_ms=2_000, delta_ms=1_000)
+RESERVE = LeaseMargin(kill_ms=2_000, delta_ms=1_000)
 
 
 @dataclass
@@ -53,7 +53,7 @@ class Desk:
         self.core = self._make()
 
     def _make(self) -> AgentCore:
-        node = Node(site=self.site, slots=self.slots, reserve=RESERVE)
+        node = NodeSettings(site=self.site, slots=self.slots, margin=RESERVE)
         loaded = [Loaded(kind, key, value) for (kind, key), value in self.rows.items()]
         return AgentCore(loaded, self.clock.now(), node=node)
 
@@ -66,7 +66,7 @@ class Desk:
                     self.rows[kind, key] = value
                 case Erase(kind=kind, key=key):
                     self.rows.pop((kind, key), None)
-                case ToRegion(link=link, message=message):
+                case ToRegion(session=link, message=message):
                     assert link == self.link, "a message by a link that is no more"
                     self.said.append(message)
                     fresh.append(message)
@@ -89,7 +89,7 @@ class Desk:
         self.link += 1
         return self.tell(
             RegionUp(
-                link=self.link, jurisdiction="DE/DE-HE/fra1", reserve=RESERVE, heartbeat_ms=2_000
+                session=self.link, jurisdiction="DE/DE-HE/fra1", margin=RESERVE, heartbeat_ms=2_000
             )
         )
 
@@ -109,7 +109,7 @@ class Desk:
 
     def hear(self, message: Any) -> list[object]:
         """The region says something."""
-        return self.tell(RegionSaid(link=self.link, message=message))
+        return self.tell(RegionMessage(session=self.link, message=message))
 
     def start(self, **changes: Any) -> StartRun:
         """The region orders a run."""
@@ -154,7 +154,7 @@ class Desk:
     def runs(self, order: StartRun) -> Process:
         """The program runs, from now on."""
         process = self.process(order, running=True)
-        self.tell(ProcessSeen(process))
+        self.tell(ProcessUpdated(process))
         return process
 
     def exits(self, process: Process, **changes: Any) -> list[object]:
@@ -168,7 +168,7 @@ class Desk:
             started_ns=process.started_ns,
             end=end,
         )
-        return self.tell(ProcessSeen(ended))
+        return self.tell(ProcessUpdated(ended))
 
     def tick(self, seconds: float) -> list[object]:
         """Time passes; what is due happens."""

@@ -12,7 +12,7 @@ from typing import Any
 
 from edge_agent.supervisor import launch, protocol
 from edge_agent.supervisor.logs import LogReader
-from edge_agent.supervisor.protocol import Framer, ProtocolFault
+from edge_agent.supervisor.protocol import Framer, ProtocolError
 from edge_agent.supervisor.report import ENDED, RUNNING, Ended, RunView
 from edge_agent.supervisor.spec import Limits, StartSpec, Token
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually_sync
@@ -68,7 +68,7 @@ class Link:
             assert frame["id"] == number
             if frame["ok"]:
                 return dict(frame["result"])
-            raise ProtocolFault.from_body(frame["error"])
+            raise ProtocolError.from_body(frame["error"])
 
     def frame(self) -> dict[str, Any]:
         while not self._frames:

@@ -13,8 +13,8 @@ from typing import Any
 import grpc.aio
 
 from edge_agent.adapters.region.logs import LogReads
-from edge_agent.domain.events import HeartbeatSent, RegionDown, RegionSaid, RegionUp
-from edge_agent.domain.lease import Reserve
+from edge_agent.domain.events import HeartbeatSent, RegionDown, RegionMessage, RegionUp
+from edge_agent.domain.lease import LeaseMargin
 from intertie.api.agent.v1 import link_pb2
 from intertie.api.agent.v1 import link_service_pb2 as pb
 from intertie.api.agent.v1.link_service_pb2_grpc import AgentLinkServiceStub
@@ -78,7 +78,7 @@ class RegionLink:
         tell: Callable[[object], None],
         *,
         free_disk: Callable[[], int],
-        reserve: Reserve,
+        reserve: LeaseMargin,
         clock: Clock,
         rng: random.Random,
         dialling: Dialling = Dialling(),
@@ -177,7 +177,7 @@ class RegionLink:
             if not isinstance(welcome, AgentWelcome):
                 raise PeerError(Reason.INVALID_FIELD, "The region's first message is no welcome.")
             agree("The region", welcome.protocol, welcome.protocol)
-            reserve = self._reserve.agreed(welcome.kill_ms, welcome.delta_ms)
+            reserve = self._reserve.negotiate(welcome.kill_ms, welcome.delta_ms)
             await self._serve(stream, responses, welcome, reserve, first)
         except asyncio.InvalidStateError:  # written to a stream that is over
             if (told := await error_of_call(stream)) is not None:
@@ -190,7 +190,7 @@ class RegionLink:
         stream: Stream,
         responses: Responses,
         welcome: AgentWelcome,
-        reserve: Reserve,
+        reserve: LeaseMargin,
         first: pb.AttachResponse,
     ) -> None:
         self._number += 1
@@ -201,9 +201,9 @@ class RegionLink:
         place = welcome.jurisdiction
         self._tell(
             RegionUp(
-                link=self._number,
+                session=self._number,
                 jurisdiction=place,
-                reserve=reserve,
+                margin=reserve,
                 heartbeat_ms=welcome.heartbeat_ms,
             )
         )
@@ -227,7 +227,7 @@ class RegionLink:
             for part in parts:
                 part.cancel()
             await asyncio.gather(*parts, return_exceptions=True)
-            self._tell(RegionDown(link=self._number))
+            self._tell(RegionDown(session=self._number))
             if self._reads is not None:
                 self._reads.stop()
 
@@ -247,7 +247,7 @@ class RegionLink:
             elif isinstance(message, AgentWelcome):
                 raise PeerError(Reason.INVALID_FIELD, "The region said welcome twice.")
             else:
-                self._tell(RegionSaid(link=self._number, message=message))
+                self._tell(RegionMessage(session=self._number, message=message))
 
     async def _send_all(self, stream: Stream, outbox: Outbox[link_pb2.AgentMessage]) -> None:
         async for batch in outbox.batches():

@@ -31,7 +31,7 @@ class SchemaError(Exception):
     """The directory was written by a newer version: upgrade this one, or use another directory."""
 
 
-class Kept(NamedTuple):
+class JournalState(NamedTuple):
     """What the log says."""
 
     runs: list[Run]
@@ -79,7 +79,7 @@ class Journal:
 
     # -- reading ----------------------------------------------------------------------------------
 
-    def load(self) -> Kept:
+    def load(self) -> JournalState:
         """Every run and fence. Call `rewrite` next: it ends a torn line."""
         runs: dict[str, Run] = {}
         fences: dict[str, Token] = {}
@@ -92,7 +92,7 @@ class Journal:
                         self.damaged.append(f"line {number}")
         if self.damaged:
             self._set_aside()
-        return Kept(list(runs.values()), fences)
+        return JournalState(list(runs.values()), fences)
 
     def _set_aside(self) -> None:
         number = 1

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from edge_agent.supervisor.disk.journal import Journal
-from edge_agent.supervisor.domain.events import Drop, Key, Refuse, Reply, Save, Spawn
+from edge_agent.supervisor.domain.events import Drop, Key, Reject, Reply, Save, Spawn
 from edge_agent.supervisor.domain.record import Run
-from edge_agent.supervisor.protocol import STORE_UNAVAILABLE, Body, ProtocolFault
+from edge_agent.supervisor.protocol import STORE_UNAVAILABLE, Body, ProtocolError
 from edge_agent.supervisor.spec import Token
 
 RETRY_NS: Final = 1_000_000_000
@@ -26,7 +26,7 @@ class Broadcast(NamedTuple):
     run: Body
 
 
-Release = Reply | Refuse | Spawn | Broadcast
+Release = Reply | Reject | Spawn | Broadcast
 
 
 class Outbox:
@@ -121,5 +121,5 @@ class Outbox:
 def _called_off(effect: Release, error: OSError) -> Release:
     if isinstance(effect, Reply):
         message = f"the supervisor cannot write its state ({error.strerror}): make room, then retry"
-        return Refuse(effect.tag, ProtocolFault(STORE_UNAVAILABLE, message))
+        return Reject(effect.tag, ProtocolError(STORE_UNAVAILABLE, message))
     return effect

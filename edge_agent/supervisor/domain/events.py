@@ -6,9 +6,9 @@ hands it back.
 
 from typing import NamedTuple
 
-from edge_agent.supervisor.protocol import Body, ProtocolFault
-from edge_agent.supervisor.report import StartFault, Usage
-from edge_agent.supervisor.spec import Limits, StartSpec, StopOrder, Token
+from edge_agent.supervisor.protocol import Body, ProtocolError
+from edge_agent.supervisor.report import StartFailure, Usage
+from edge_agent.supervisor.spec import Limits, StartSpec, StopRequest, Token
 
 
 class Key(NamedTuple):
@@ -63,11 +63,11 @@ class Extend(NamedTuple):
 class Stop(NamedTuple):
     """Link stops a run."""
 
-    order: StopOrder
+    request: StopRequest
     tag: int
 
 
-class Forget(NamedTuple):
+class Purge(NamedTuple):
     """Link has the end of a run in safe hands: drop it."""
 
     key: Key
@@ -91,7 +91,7 @@ class SpawnFailed(NamedTuple):
     """There never was a process."""
 
     key: Key
-    fault: StartFault
+    failure: StartFailure
 
 
 class Executed(NamedTuple):
@@ -104,7 +104,7 @@ class ExecFailed(NamedTuple):
     """The process could not become the program; its exit follows."""
 
     key: Key
-    fault: StartFault
+    failure: StartFailure
 
 
 class Exited(NamedTuple):
@@ -117,7 +117,7 @@ class Exited(NamedTuple):
     max_rss_bytes: int
 
 
-class Final(NamedTuple):
+class FinalStats(NamedTuple):
     """What is known once nothing of a run is left."""
 
     usage: Usage
@@ -132,7 +132,7 @@ class Swept(NamedTuple):
     left: int
     leftovers: int
     """Of those seen, how many were not the first process."""
-    final: Final | None
+    final: FinalStats | None
 
 
 class Polled(NamedTuple):
@@ -164,7 +164,7 @@ Event = (
     Start
     | Extend
     | Stop
-    | Forget
+    | Purge
     | Shutdown
     | Spawned
     | SpawnFailed
@@ -236,7 +236,7 @@ class Release(NamedTuple):
     mark: str
 
 
-class Note(NamedTuple):
+class Notify(NamedTuple):
     """Tell every link."""
 
     note: str
@@ -250,11 +250,11 @@ class Reply(NamedTuple):
     result: Body
 
 
-class Refuse(NamedTuple):
+class Reject(NamedTuple):
     """Refuse a request."""
 
     tag: int
-    fault: ProtocolFault
+    error: ProtocolError
 
 
-Effect = Save | Drop | Notice | Terminate | Poll | Sweep | Spawn | Release | Note | Reply | Refuse
+Effect = Save | Drop | Notice | Terminate | Poll | Sweep | Spawn | Release | Notify | Reply | Reject

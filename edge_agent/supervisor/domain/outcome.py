@@ -5,19 +5,19 @@ Pure. It gathers evidence and names the first cause; it does not classify failur
 
 from typing import Final
 
-from edge_agent.supervisor.domain.events import Final as FinalFacts
+from edge_agent.supervisor.domain.events import FinalStats as FinalFacts
 from edge_agent.supervisor.domain.record import Run
 from edge_agent.supervisor.report import BY_DISK, BY_MEMORY, BY_SELF, Ended
 
 SIGXFSZ: Final = 25
 
 
-def ending_of(run: Run, final: FinalFacts, now: int) -> Ended:
+def build_outcome(run: Run, final: FinalFacts, now: int) -> Ended:
     """The end of a run whose first process was reaped and of which nothing is left."""
     exit_ = run.exit
     assert exit_ is not None
     assert run.by is not None
-    failed_start = run.start_fault is not None
+    failed_start = run.start_failure is not None
     by = run.by
     usage, disk = final.usage, run.admission.limits.disk_bytes
     if by == BY_SELF and disk and (exit_.signal == SIGXFSZ or (usage.disk_bytes or 0) > disk):
@@ -28,7 +28,7 @@ def ending_of(run: Run, final: FinalFacts, now: int) -> Ended:
         boot_ns=now,
         code=None if failed_start else exit_.code,
         signal=None if failed_start else exit_.signal,
-        start_fault=run.start_fault,
+        start_failure=run.start_failure,
         oom=_out_of_memory(run, final),
         oom_kills=usage.oom_kills or 0,
         unkillable=run.unkillable,

@@ -22,7 +22,7 @@ from edge_agent.supervisor.report import (
     STOPPING,
     Ended,
     RunView,
-    StartFault,
+    StartFailure,
 )
 from edge_agent.supervisor.spec import Limits, Token
 
@@ -54,13 +54,13 @@ class Run(NamedTuple):
     waiting: bool = False
     """An older run of the task must be dead first."""
     deadline_at: int | None = None
-    lease_over: bool = False
+    lease_expired: bool = False
     """Whether its deadline has come and the stop for it is under way."""
     timeout_at: int | None = None
     pid: int | None = None
     pid_ticks: int = 0
     started_at: int | None = None
-    start_fault: StartFault | None = None
+    start_failure: StartFailure | None = None
     exit: Exit | None = None
     by: str | None = None
     reason: str = ""
@@ -90,11 +90,11 @@ class Run(NamedTuple):
         return self.state != ENDED
 
     @property
-    def holds(self) -> bool:
+    def may_have_processes(self) -> bool:
         """Whether it may have processes now."""
         return self.live and not self.waiting
 
-    def moved(self, state: str, **changes: Any) -> "Run":  # noqa: ANN401 - fields of this class
+    def transition(self, state: str, **changes: Any) -> "Run":  # noqa: ANN401 - fields of this class
         """The run in another state; a move that the table above lacks is our bug."""
         assert state in NEXT[self.state], f"{self.key}: {self.state} -> {state}"
         return self._replace(state=state, **changes)
@@ -102,7 +102,7 @@ class Run(NamedTuple):
     @property
     def next_deadline(self) -> int | None:
         """Its deadline, unless that has done its work or the run is being killed anyway."""
-        return None if self.lease_over or self.killing_since is not None else self.deadline_at
+        return None if self.lease_expired or self.killing_since is not None else self.deadline_at
 
     def overdue(self, now: int) -> bool:
         """Whether its deadline has passed and nothing was done about it yet."""
@@ -115,12 +115,12 @@ class Run(NamedTuple):
         assert self.deadline_at is not None
         return self.deadline_at + min(self.admission.grace_ms * MS, t_kill_ns // 2)
 
-    def proof_due_at(self, t_kill_ns: int) -> int | None:
+    def verify_due_at(self, t_kill_ns: int) -> int | None:
         """When its death must have been verified; None while nobody kills it."""
         if self.killing_since is None:
             return None
         bound = self.killing_since + t_kill_ns
-        if self.lease_over and self.deadline_at is not None:
+        if self.lease_expired and self.deadline_at is not None:
             return min(bound, max(self.deadline_at + t_kill_ns, self.killing_since))
         return bound
 
@@ -132,7 +132,7 @@ class Run(NamedTuple):
         if self.state == STOPPING:
             instants += [self.term_at, self.kill_at, self.poll_at, self.sweep_at]
             if not self.unkillable:
-                instants.append(self.proof_due_at(t_kill_ns))
+                instants.append(self.verify_due_at(t_kill_ns))
         else:
             instants.append(self.timeout_at)
         return min((instant for instant in instants if instant is not None), default=None)

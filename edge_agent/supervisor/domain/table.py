@@ -25,14 +25,14 @@ from edge_agent.supervisor.domain.events import (
     Executed,
     Exited,
     Extend,
-    Forget,
     Key,
     MemoryUsed,
-    Note,
     Notice,
+    Notify,
     Poll,
     Polled,
-    Refuse,
+    Purge,
+    Reject,
     Release,
     Reply,
     Save,
@@ -47,7 +47,7 @@ from edge_agent.supervisor.domain.events import (
     Terminate,
     Tick,
 )
-from edge_agent.supervisor.domain.outcome import ending_of
+from edge_agent.supervisor.domain.outcome import build_outcome
 from edge_agent.supervisor.domain.record import MS, Exit, Run
 from edge_agent.supervisor.report import (
     BY_DEADLINE,
@@ -64,20 +64,20 @@ from edge_agent.supervisor.report import (
     STARTING,
     STOPPING,
     Ended,
-    StartFault,
+    StartFailure,
 )
 from edge_agent.supervisor.spec import Token, task_of
 
 MAX_RUNS: Final = 1024
-FENCES_KEPT: Final = 4096
+MAX_IDLE_FENCES: Final = 4096
 """Fences of tasks that have no run here any more; the oldest go first. The region and the link
 fence as well: this is the last of three."""
 SWEEP_FIRST_NS: Final = 2 * MS
-SWEEP_LONGEST_NS: Final = 200 * MS
+SWEEP_MAX_NS: Final = 200 * MS
 POLL_INTERVAL_NS: Final = 100 * MS
 
 
-class Table:
+class RunTable:
     """All runs of a node and the fences of their tasks."""
 
     def __init__(
@@ -97,21 +97,21 @@ class Table:
         self._by_task: dict[str, set[Key]] = {}
         self._effects: list[Effect] = []
         self._handlers: dict[type, Callable[[Any, int], None]] = {
-            Start: self._start,
-            Extend: self._extend,
-            Stop: self._stop,
-            Forget: self._forget,
-            Shutdown: self._shutdown,
-            Spawned: self._spawned,
-            SpawnFailed: self._spawn_failed,
-            Executed: self._executed,
-            ExecFailed: self._exec_failed,
-            Exited: self._exited,
-            Swept: self._swept,
-            Polled: self._polled,
-            DiskUsed: self._disk_used,
-            MemoryUsed: self._memory_used,
-            Tick: self._tick,
+            Start: self._on_start,
+            Extend: self._on_extend,
+            Stop: self._on_stop,
+            Purge: self._on_purge,
+            Shutdown: self._on_shutdown,
+            Spawned: self._on_spawned,
+            SpawnFailed: self._on_spawn_failed,
+            Executed: self._on_executed,
+            ExecFailed: self._on_exec_failed,
+            Exited: self._on_exited,
+            Swept: self._on_swept,
+            Polled: self._on_polled,
+            DiskUsed: self._on_disk_used,
+            MemoryUsed: self._on_memory_used,
+            Tick: self._on_tick,
         }
         for run in runs:
             self._raise_fence(task_of(run.key.run), run.key.token)
@@ -136,17 +136,17 @@ class Table:
 
     # -- requests ---------------------------------------------------------------------------------
 
-    def _start(self, event: Start, now: int) -> None:
+    def _on_start(self, event: Start, now: int) -> None:
         admission = event.admission
         key = admission.key
         task = task_of(key.run)
-        known = self.runs.get(key)
-        if known is not None:
-            self._emit(Reply(event.tag, known.view(self.boot_id).to_body()))
+        existing = self.runs.get(key)
+        if existing is not None:
+            self._emit(Reply(event.tag, existing.view(self.boot_id).to_body()))
             return
-        fault = self._admission_fault(event, task, now)
-        if fault is not None:
-            self._emit(Refuse(event.tag, fault))
+        error = self._admission_error(event, task, now)
+        if error is not None:
+            self._emit(Reject(event.tag, error))
             return
         for other in sorted(self._by_task.get(task, ())):
             if self.runs[other].live:
@@ -156,7 +156,7 @@ class Table:
             admission,
             accepted_at=now,
             deadline_at=admission.deadline_boot_ns,
-            waiting=self._held(task),
+            waiting=self._has_processes(task),
         )
         self._put(run)
         self._emit(Save(key, durable=True))
@@ -164,41 +164,41 @@ class Table:
         if not run.waiting:
             self._emit(Spawn(key))
 
-    def _admission_fault(self, event: Start, task: str, now: int) -> protocol.ProtocolFault | None:
+    def _admission_error(self, event: Start, task: str, now: int) -> protocol.ProtocolError | None:
         token, deadline = event.admission.key.token, event.admission.deadline_boot_ns
         fence = self.fences.get(task)
         if fence is not None and token <= fence:
-            return protocol.ProtocolFault(
+            return protocol.ProtocolError(
                 protocol.STALE_TOKEN, f"token {token} is not above {fence}, the last seen", "token"
             )
         if self.draining:
-            return protocol.ProtocolFault(
+            return protocol.ProtocolError(
                 protocol.SHUTTING_DOWN, "this supervisor is stopping: start the run elsewhere"
             )
         if deadline is not None and deadline <= now:
-            return protocol.ProtocolFault(
+            return protocol.ProtocolError(
                 protocol.DEADLINE_PASSED,
                 "the lease is over already: renew it first",
                 "deadline_boot_ns",
             )
         if len(self.runs) >= MAX_RUNS:
-            return protocol.ProtocolFault(
+            return protocol.ProtocolError(
                 protocol.TABLE_FULL, f"{MAX_RUNS} runs are kept: forget those that ended"
             )
         return None
 
-    def _extend(self, event: Extend, _now: int) -> None:
+    def _on_extend(self, event: Extend, _now: int) -> None:
         if event.boot_id != self.boot_id:
-            fault = protocol.ProtocolFault(
+            error = protocol.ProtocolError(
                 protocol.BOOT_MISMATCH, f"the boot clock here is of {self.boot_id}", "boot_id"
             )
-            self._emit(Refuse(event.tag, fault))
+            self._emit(Reject(event.tag, error))
             return
         extended = 0
         for key in sorted(self._live):
             run = self.runs[key]
-            named = event.runs is None or key.run in event.runs
-            if not named or run.next_deadline is None:
+            selected = event.runs is None or key.run in event.runs
+            if not selected or run.next_deadline is None:
                 continue
             if event.deadline_boot_ns > run.next_deadline:
                 self._put(run._replace(deadline_at=event.deadline_boot_ns))
@@ -206,42 +206,42 @@ class Table:
             extended += 1
         self._emit(Reply(event.tag, {"extended": extended}))
 
-    def _stop(self, event: Stop, now: int) -> None:
-        order = event.order
-        named = sorted(
-            key for key in self._by_task.get(task_of(order.run), ()) if key[0] == order.run
+    def _on_stop(self, event: Stop, now: int) -> None:
+        request = event.request
+        matching = sorted(
+            key for key in self._by_task.get(task_of(request.run), ()) if key[0] == request.run
         )
-        ours = [key for key in named if key.token <= order.token]
-        if not named:
-            fault = protocol.ProtocolFault(protocol.NOT_FOUND, "no such run on this node", "run")
-            self._emit(Refuse(event.tag, fault))
+        stoppable = [key for key in matching if key.token <= request.token]
+        if not matching:
+            error = protocol.ProtocolError(protocol.NOT_FOUND, "no such run on this node", "run")
+            self._emit(Reject(event.tag, error))
             return
-        if not ours:
-            fault = protocol.ProtocolFault(
-                protocol.STALE_TOKEN, f"the run is held under {named[-1].token}", "token"
+        if not stoppable:
+            error = protocol.ProtocolError(
+                protocol.STALE_TOKEN, f"the run is held under {matching[-1].token}", "token"
             )
-            self._emit(Refuse(event.tag, fault))
+            self._emit(Reject(event.tag, error))
             return
-        for key in ours:
+        for key in stoppable:
             run = self.runs[key]
             if run.live:
-                grace_ms = run.admission.grace_ms if order.grace_ms is None else order.grace_ms
-                self._stop_run(run, BY_STOP, order.reason, now, order.notice_ms, grace_ms)
-        self._emit(Reply(event.tag, self.runs[ours[-1]].view(self.boot_id).to_body()))
+                grace_ms = run.admission.grace_ms if request.grace_ms is None else request.grace_ms
+                self._stop_run(run, BY_STOP, request.reason, now, request.notice_ms, grace_ms)
+        self._emit(Reply(event.tag, self.runs[stoppable[-1]].view(self.boot_id).to_body()))
 
-    def _forget(self, event: Forget, _now: int) -> None:
+    def _on_purge(self, event: Purge, _now: int) -> None:
         run = self.runs.get(event.key)
         if run is None:
             self._emit(Reply(event.tag, {"forgotten": False}))
         elif run.live:
-            fault = protocol.ProtocolFault(protocol.NOT_ENDED, "stop the run first", "run")
-            self._emit(Refuse(event.tag, fault))
+            error = protocol.ProtocolError(protocol.NOT_ENDED, "stop the run first", "run")
+            self._emit(Reject(event.tag, error))
         else:
             self._remove(run)
             self._emit(Drop(run.key, run.mark))
             self._emit(Reply(event.tag, {"forgotten": True}))
 
-    def _shutdown(self, _event: Shutdown, now: int) -> None:
+    def _on_shutdown(self, _event: Shutdown, now: int) -> None:
         self.draining = True
         for key in sorted(self._live):
             run = self.runs[key]
@@ -250,7 +250,7 @@ class Table:
 
     # -- what happened ----------------------------------------------------------------------------
 
-    def _spawned(self, event: Spawned, now: int) -> None:
+    def _on_spawned(self, event: Spawned, now: int) -> None:
         run = self.runs[event.key]
         timeout_ms = run.admission.timeout_ms
         self._put(
@@ -262,31 +262,33 @@ class Table:
             )
         )
 
-    def _spawn_failed(self, event: SpawnFailed, now: int) -> None:
+    def _on_spawn_failed(self, event: SpawnFailed, now: int) -> None:
         run = self.runs[event.key]
         if run.live:
-            self._end_unstarted(run._replace(start_fault=event.fault), BY_START_FAILURE, "", now)
+            self._end_unstarted(
+                run._replace(start_failure=event.failure), BY_START_FAILURE, "", now
+            )
 
-    def _executed(self, event: Executed, _now: int) -> None:
+    def _on_executed(self, event: Executed, _now: int) -> None:
         run = self.runs[event.key]
         if run.state == STARTING:
-            self._put(run.moved(RUNNING))
+            self._put(run.transition(RUNNING))
             self._emit(Save(event.key, durable=False))
-            self._emit(Note("started", event.key))
+            self._emit(Notify("started", event.key))
 
-    def _exec_failed(self, event: ExecFailed, _now: int) -> None:
+    def _on_exec_failed(self, event: ExecFailed, _now: int) -> None:
         run = self.runs[event.key]
         by = run.by or BY_START_FAILURE
-        self._put(run._replace(start_fault=event.fault, by=by))
+        self._put(run._replace(start_failure=event.failure, by=by))
 
-    def _exited(self, event: Exited, now: int) -> None:
+    def _on_exited(self, event: Exited, now: int) -> None:
         run = self.runs[event.key]
         run = run._replace(
             exit=Exit(event.code, event.signal, event.cpu_ns, event.max_rss_bytes),
             by=run.by or BY_SELF,
         )
         if run.state != STOPPING:
-            run = run.moved(STOPPING)
+            run = run.transition(STOPPING)
         if run.kill_at is not None and now < run.kill_at:
             # A shell dies of SIGTERM at once, while the program that it started is still saving.
             self._put(run)
@@ -294,7 +296,7 @@ class Table:
         else:
             self._kill(run, now)
 
-    def _polled(self, event: Polled, now: int) -> None:
+    def _on_polled(self, event: Polled, now: int) -> None:
         run = self.runs[event.key]
         if run.killing_since is not None:
             return
@@ -303,19 +305,19 @@ class Table:
         else:
             self._kill(run, now)
 
-    def _swept(self, event: Swept, now: int) -> None:
+    def _on_swept(self, event: Swept, now: int) -> None:
         run = self.runs[event.key]
         if not run.live:
             return
         run = run._replace(leftovers=max(run.leftovers, event.leftovers))
         if event.left == 0 and run.exit is not None:
             assert event.final is not None, "a sweep after the exit measures what was used"
-            self._end(run, ending_of(run, event.final, now))
+            self._end(run, build_outcome(run, event.final, now))
             return
-        pause = min(SWEEP_FIRST_NS << min(run.sweeps, 16), SWEEP_LONGEST_NS)
+        pause = min(SWEEP_FIRST_NS << min(run.sweeps, 16), SWEEP_MAX_NS)
         self._put(run._replace(sweeps=run.sweeps + 1, sweep_at=now + pause))
 
-    def _disk_used(self, event: DiskUsed, now: int) -> None:
+    def _on_disk_used(self, event: DiskUsed, now: int) -> None:
         run = self.runs.get(event.key)
         if run is None or run.state not in (STARTING, RUNNING):
             return
@@ -324,7 +326,7 @@ class Table:
             reason = f"{event.used_bytes} bytes in its directory, {limit} allowed"
             self._stop_run(run, BY_DISK, reason, now)
 
-    def _memory_used(self, event: MemoryUsed, now: int) -> None:
+    def _on_memory_used(self, event: MemoryUsed, now: int) -> None:
         """Kill at once, as the kernel would: also during a grace period."""
         run = self.runs[event.key]
         limit = run.admission.limits.memory_bytes
@@ -332,13 +334,13 @@ class Table:
             reason = f"{event.used_bytes} bytes of resident memory, {limit} allowed"
             self._stop_run(run, BY_MEMORY, reason, now)
 
-    def _tick(self, _event: Tick, now: int) -> None:
+    def _on_tick(self, _event: Tick, now: int) -> None:
         for key in sorted(self._live):
             run = self.runs[key]
             if not run.live:
                 continue
             if run.overdue(now):
-                self._end_lease(run, now)
+                self._expire_lease(run, now)
             elif run.state == STOPPING:
                 self._tick_stopping(run, now)
             elif run.timeout_at is not None and run.timeout_at <= now:
@@ -359,12 +361,12 @@ class Table:
             self._emit(Poll(run.key))
         if run.killing_since is None:
             return
-        proof_due_at = run.proof_due_at(self.t_kill_ns)
-        if not run.unkillable and proof_due_at is not None and proof_due_at <= now:
+        verify_due_at = run.verify_due_at(self.t_kill_ns)
+        if not run.unkillable and verify_due_at is not None and verify_due_at <= now:
             run = run._replace(unkillable=True)
             self._put(run)
-            self._emit(Note("unkillable", run.key))
-            self._give_up_waiting(task_of(run.key.run), now)
+            self._emit(Notify("unkillable", run.key))
+            self._fail_waiting(task_of(run.key.run), now)
         if run.sweep_at is not None and run.sweep_at <= now:
             self._put(run._replace(sweep_at=None))
             self._emit(Sweep(run.key))
@@ -387,16 +389,16 @@ class Table:
             run = run._replace(term_at=pending, kill_at=min(run.kill_at, kill_at))
         else:
             by = run.by or by  # a program that could not be executed comes first
-            run = run.moved(STOPPING, by=by, reason=reason, term_at=term_at, kill_at=kill_at)
+            run = run.transition(STOPPING, by=by, reason=reason, term_at=term_at, kill_at=kill_at)
         self._put(run)
         self._emit(Save(run.key, durable=False))
         assert run.kill_at is not None
         self._emit(Notice(run.key, by, reason, run.term_at or now, run.kill_at))
         self._tick_stopping(run, now)
 
-    def _end_lease(self, run: Run, now: int) -> None:
+    def _expire_lease(self, run: Run, now: int) -> None:
         """The grace counts from the deadline, not from now: who looks late, kills at once."""
-        run = run._replace(lease_over=True)
+        run = run._replace(lease_expired=True)
         self._put(run)
         left_ms = max(run.lease_kill_at(self.t_kill_ns) - now, 0) // MS
         self._stop_run(run, BY_DEADLINE, "deadline", now, 0, left_ms)
@@ -408,18 +410,18 @@ class Table:
         self._emit(Sweep(run.key))
 
     def _end_unstarted(self, run: Run, by: str, reason: str, now: int) -> None:
-        fault = run.start_fault if by == BY_START_FAILURE else None
-        self._end(run, Ended(by=by, reason=reason, boot_ns=now, start_fault=fault))
+        failure = run.start_failure if by == BY_START_FAILURE else None
+        self._end(run, Ended(by=by, reason=reason, boot_ns=now, start_failure=failure))
 
     def _end(self, run: Run, ended: Ended) -> None:
-        self._put(run.moved(ENDED, ended=ended, waiting=False, sweep_at=None))
+        self._put(run.transition(ENDED, ended=ended, waiting=False, sweep_at=None))
         self._emit(Release(run.key, run.mark))
         self._emit(Save(run.key, durable=True))
-        self._emit(Note("ended", run.key))
+        self._emit(Notify("ended", run.key))
         self._start_waiting(task_of(run.key.run))
 
     def _start_waiting(self, task: str) -> None:
-        if self._held(task):
+        if self._has_processes(task):
             return
         for key in sorted(self._by_task.get(task, ())):
             run = self.runs[key]
@@ -428,21 +430,21 @@ class Table:
                 self._emit(Spawn(key))
                 return
 
-    def _give_up_waiting(self, task: str, now: int) -> None:
+    def _fail_waiting(self, task: str, now: int) -> None:
         for key in sorted(self._by_task.get(task, ())):
             run = self.runs[key]
             if run.live and run.waiting:
                 message = "the run that this one replaces does not die"
-                fault = StartFault("predecessor", "EBUSY", message)
-                self._end_unstarted(run._replace(start_fault=fault), BY_START_FAILURE, "", now)
+                failure = StartFailure("predecessor", "EBUSY", message)
+                self._end_unstarted(run._replace(start_failure=failure), BY_START_FAILURE, "", now)
 
     # -- bookkeeping ------------------------------------------------------------------------------
 
     def _emit(self, effect: Effect) -> None:
         self._effects.append(effect)
 
-    def _held(self, task: str) -> bool:
-        return any(self.runs[key].holds for key in self._by_task.get(task, ()))
+    def _has_processes(self, task: str) -> bool:
+        return any(self.runs[key].may_have_processes for key in self._by_task.get(task, ()))
 
     def _put(self, run: Run) -> None:
         self.runs[run.key] = run
@@ -459,7 +461,7 @@ class Table:
         if not self._by_task[task]:
             del self._by_task[task]
             self.fences[task] = self.fences.pop(task)
-        excess = len(self.fences) - len(self._by_task) - FENCES_KEPT
+        excess = len(self.fences) - len(self._by_task) - MAX_IDLE_FENCES
         if excess > 0:
             idle = (name for name in self.fences if name not in self._by_task)
             for name in [name for name, _ in zip(idle, range(excess), strict=False)]:

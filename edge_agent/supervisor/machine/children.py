@@ -24,13 +24,13 @@ from edge_agent.supervisor.domain.events import (
     SpawnFailed,
     Swept,
 )
-from edge_agent.supervisor.domain.events import Final as FinalFacts
+from edge_agent.supervisor.domain.events import FinalStats as FinalFacts
 from edge_agent.supervisor.logs import LogWriter
 from edge_agent.supervisor.machine import members, memory, process, procfs, tmpdir
 from edge_agent.supervisor.machine.cgroup import MEMORY, PIDS, Backend, Group
-from edge_agent.supervisor.machine.members import Home
+from edge_agent.supervisor.machine.members import RunIdentity
 from edge_agent.supervisor.machine.quota import DiskMeter, quick_scan
-from edge_agent.supervisor.report import StartFault, Usage
+from edge_agent.supervisor.report import StartFailure, Usage
 from edge_agent.supervisor.spec import StartSpec
 
 _READ_BYTES: Final = 1 << 16
@@ -46,7 +46,7 @@ _HELPERS: Final = (_DATA_LOADER, "tee")
 saving its state: PyTorch raises when a DataLoader worker is killed, and `| tee` breaks the pipe."""
 
 
-class Resident:
+class RunProcess:
     """One started run: its process and all that belongs to it."""
 
     def __init__(self, key: Key, spec: StartSpec, mark: str) -> None:
@@ -65,9 +65,9 @@ class Resident:
         self.meter: DiskMeter | None = None
 
     @property
-    def home(self) -> Home:
+    def home(self) -> RunIdentity:
         """How its processes are recognised."""
-        return Home(self.mark, None if self.reaped else self.pid, self.pid, self.ticks)
+        return RunIdentity(self.mark, None if self.reaped else self.pid, self.pid, self.ticks)
 
 
 class Children:
@@ -86,8 +86,8 @@ class Children:
         self._clock = clock
         self._report = report
         self._task_open_files = task_open_files
-        self._residents: dict[Key, Resident] = {}
-        self._by_pid: dict[int, Resident] = {}
+        self._residents: dict[Key, RunProcess] = {}
+        self._by_pid: dict[int, RunProcess] = {}
         self._unremoved: list[Group] = []
         self._memory_due_at: int | None = None
 
@@ -105,8 +105,8 @@ class Children:
 
     def _prepare(
         self, key: Key, spec: StartSpec, mark: str
-    ) -> tuple[Resident, process.Orders | StartFault]:
-        resident = Resident(key, spec, mark)
+    ) -> tuple[RunProcess, process.ExecPlan | StartFailure]:
+        resident = RunProcess(key, spec, mark)
         stage = "cgroup"
         try:
             if self._backend is not None:
@@ -123,12 +123,12 @@ class Children:
         except OSError as error:
             return resident, process.fault_of(stage, error)
         except ValueError as error:  # a text that the kernel does not take
-            return resident, StartFault(stage, "EINVAL", str(error))
+            return resident, StartFailure(stage, "EINVAL", str(error))
 
     def _adopt(
-        self, resident: Resident, child: process.Child | StartFault
+        self, resident: RunProcess, child: process.Child | StartFailure
     ) -> Spawned | SpawnFailed:
-        if isinstance(child, StartFault):
+        if isinstance(child, StartFailure):
             self._discard(resident)
             return SpawnFailed(resident.key, child)
         resident.pid, resident.fault_fd = child.pid, child.fault_fd
@@ -147,7 +147,7 @@ class Children:
             self._watch(fd, partial(self._pump, resident, fd, _READS_PER_TURN))
         return Spawned(resident.key, child.pid, resident.ticks)
 
-    def _plan(self, resident: Resident, spec: StartSpec) -> process.Plan:
+    def _plan(self, resident: RunProcess, spec: StartSpec) -> process.Plan:
         limits, controllers = spec.limits, self._controllers
         capped = limits.pids if PIDS not in controllers else None
         user = spec.uid if spec.uid is not None else os.geteuid()
@@ -170,7 +170,7 @@ class Children:
         self._selector.unregister(fd)
         os.close(fd)
 
-    def _read_fault(self, resident: Resident) -> None:
+    def _read_fault(self, resident: RunProcess) -> None:
         if resident.fault_fd is None:
             return
         told = process.read_fault(resident.fault_fd)
@@ -178,7 +178,7 @@ class Children:
             return
         self._unwatch(resident.fault_fd)
         resident.fault_fd = None
-        if isinstance(told, StartFault):
+        if isinstance(told, StartFailure):
             self._report(ExecFailed(resident.key, told))
         else:
             self._report(Executed(resident.key))
@@ -211,7 +211,7 @@ class Children:
                 )
             )
 
-    def _pump(self, resident: Resident, fd: int, reads: int) -> None:
+    def _pump(self, resident: RunProcess, fd: int, reads: int) -> None:
         writer = resident.streams.get(fd)
         if writer is None:
             return
@@ -267,7 +267,7 @@ class Children:
         usage = resident.group.usage() if resident.group else self._usage_by_proc(resident)
         return usage._replace(disk_bytes=resident.meter.used_bytes if resident.meter else None)
 
-    def _usage_by_proc(self, resident: Resident) -> Usage:
+    def _usage_by_proc(self, resident: RunProcess) -> Usage:
         found = members.members(resident.home, self._others(resident))
         return Usage(
             cpu_ns=sum(proc.cpu_ticks for proc in found) * 1_000_000_000 // procfs.TICKS_PER_SECOND,
@@ -309,7 +309,7 @@ class Children:
         found = self._processes(self._residents[key])
         return Polled(key, busy=any(proc.name != _DATA_LOADER for proc in found))
 
-    def _processes(self, resident: Resident) -> list[procfs.Proc]:
+    def _processes(self, resident: RunProcess) -> list[procfs.Proc]:
         if resident.group is None:
             return members.members(resident.home, self._others(resident))
         pids = set(resident.group.pids())
@@ -331,7 +331,7 @@ class Children:
         final = self._final(resident) if left == 0 and resident.reaped else None
         return Swept(key, left, len(seen - {resident.pid}) if resident.reaped else 0, final)
 
-    def _final(self, resident: Resident) -> FinalFacts:
+    def _final(self, resident: RunProcess) -> FinalFacts:
         for fd in list(resident.streams):
             self._pump(resident, fd, _DRAIN_READS)
         usage = resident.group.usage() if resident.group else Usage()
@@ -342,10 +342,10 @@ class Children:
         stdout, stderr = resident.written
         return FinalFacts(usage, stdout.offset, stderr.offset)
 
-    def _homes(self) -> list[Home]:
+    def _homes(self) -> list[RunIdentity]:
         return [resident.home for resident in self._residents.values()]
 
-    def _others(self, resident: Resident) -> list[Home]:
+    def _others(self, resident: RunProcess) -> list[RunIdentity]:
         return [other.home for other in self._residents.values() if other is not resident]
 
     def release(self, key: Key) -> None:
@@ -357,7 +357,7 @@ class Children:
             left = [self._backend.release(group) for group in self._unremoved]
             self._unremoved = [group for group in left if group is not None]
 
-    def _discard(self, resident: Resident) -> None:
+    def _discard(self, resident: RunProcess) -> None:
         for fd in list(resident.streams):
             self._unwatch(fd)
         if resident.fault_fd is not None:
@@ -370,8 +370,8 @@ class Children:
             self._unremoved.append(resident.group)
 
 
-def _fork(orders: process.Orders | StartFault) -> process.Child | StartFault:
-    if isinstance(orders, StartFault):
+def _fork(orders: process.ExecPlan | StartFailure) -> process.Child | StartFailure:
+    if isinstance(orders, StartFailure):
         return orders
     try:
         return process.fork(orders)

@@ -16,7 +16,7 @@ _FREEZE_ROUNDS: Final = 4
 """Rounds of SIGSTOP before SIGKILL, so that something that forks fast cannot outrun us."""
 
 
-class Home(NamedTuple):
+class RunIdentity(NamedTuple):
     """How processes of one run are recognised."""
 
     mark: str
@@ -27,13 +27,15 @@ class Home(NamedTuple):
     """Start time of the first process: nothing of the run is older."""
 
 
-def has_orphans(homes: list[Home]) -> bool:
+def has_orphans(homes: list[RunIdentity]) -> bool:
     """Whether we have children that are no run's first process. Cheap: reads one file."""
     firsts = {home.pid for home in homes}
     return any(pid not in firsts for pid in procfs.children_of_self())
 
 
-def members(home: Home, others: list[Home], snapshot: dict[int, Proc] | None = None) -> list[Proc]:
+def members(
+    home: RunIdentity, others: list[RunIdentity], snapshot: dict[int, Proc] | None = None
+) -> list[Proc]:
     """All live processes of `home`; `others` are the other live runs.
 
     Pass a `snapshot` of /proc to share one among several calls.
@@ -58,7 +60,7 @@ def members(home: Home, others: list[Home], snapshot: dict[int, Proc] | None = N
     return [proc for proc in found if not proc.dead]
 
 
-def _is_ours(orphan: Proc, home: Home, others: list[Home]) -> bool:
+def _is_ours(orphan: Proc, home: RunIdentity, others: list[RunIdentity]) -> bool:
     if orphan.ticks < home.ticks:
         return False
     groups = procfs.cgroups_of(orphan.pid)
@@ -74,7 +76,7 @@ def _is_ours(orphan: Proc, home: Home, others: list[Home]) -> bool:
     return mark == home.mark or mark not in {other.mark for other in others}
 
 
-def kill_members(home: Home, others: list[Home]) -> list[Proc]:
+def kill_members(home: RunIdentity, others: list[RunIdentity]) -> list[Proc]:
     """Stop, then kill, everything of a run. Returns what was found; call again until empty."""
     found = members(home, others)
     for _ in range(_FREEZE_ROUNDS):

@@ -7,7 +7,7 @@ Fork without threads is safe; nothing here waits.
 
 A child shares all memory with the supervisor, and each page that it reads or writes first costs a
 page fault: code that it runs for the first time too, and so many that they are most of a start. So
-all that can be worked out is worked out before the fork (`Orders`), and the child makes system
+all that can be worked out is worked out before the fork (`ExecPlan`), and the child makes system
 calls.
 """
 
@@ -21,7 +21,7 @@ from typing import Final, NamedTuple, NoReturn
 from edge_agent.supervisor import mounts
 from edge_agent.supervisor.machine import linux
 from edge_agent.supervisor.machine.procfs import MARK_LIMIT, MARK_VARIABLE
-from edge_agent.supervisor.report import StartFault
+from edge_agent.supervisor.report import StartFailure
 from edge_agent.supervisor.spec import StartSpec
 
 NOTICE_VARIABLE: Final = "INTERTIE_NOTICE_FILE"
@@ -52,7 +52,7 @@ class Child(NamedTuple):
     stderr_fd: int
 
 
-class Orders(NamedTuple):
+class ExecPlan(NamedTuple):
     """What a child does, in the form in which the kernel takes it."""
 
     join: tuple[str, ...]
@@ -69,7 +69,7 @@ class Orders(NamedTuple):
     env: dict[bytes, bytes]
 
 
-def ordered(plan: Plan) -> Orders:
+def ordered(plan: Plan) -> ExecPlan:
     """Work out all that can be worked out before the fork. Raises OSError."""
     spec = plan.spec
     gid = spec.gid if spec.gid is not None else spec.uid
@@ -77,7 +77,7 @@ def ordered(plan: Plan) -> Orders:
     environment = {**spec.env, MARK_VARIABLE: plan.mark}
     if spec.control_dir is not None:
         environment[NOTICE_VARIABLE] = os.path.join(spec.control_dir, NOTICE_FILE)
-    return Orders(
+    return ExecPlan(
         join=plan.join,
         mounts=mounts.planned(spec),
         limits=tuple(_limits(plan)),
@@ -126,7 +126,7 @@ def _along_path(name: str, environment: Mapping[str, str]) -> Iterator[bytes]:
         yield os.fsencode(os.path.join(directory, name))
 
 
-def fork(orders: Orders) -> Child:
+def fork(orders: ExecPlan) -> Child:
     """Start. Raises OSError when there cannot be a process; later faults come through the pipe."""
     opened: list[int] = []
     try:
@@ -148,7 +148,7 @@ def fork(orders: Orders) -> Child:
     return Child(pid, pipes[0][0], pipes[1][0], pipes[2][0])
 
 
-def read_fault(fault_fd: int) -> StartFault | bool:
+def read_fault(fault_fd: int) -> StartFailure | bool:
     """What the fault pipe says: a fault, True when the program runs, False when not yet known."""
     try:
         data = os.read(fault_fd, 4096)
@@ -160,16 +160,16 @@ def read_fault(fault_fd: int) -> StartFault | bool:
     return fault_of(stage, OSError(int(number), message))
 
 
-def fault_of(stage: str, error: OSError) -> StartFault:
+def fault_of(stage: str, error: OSError) -> StartFailure:
     """A start fault with the errno's name."""
     name = errno.errorcode.get(error.errno or 0, "EIO")
-    return StartFault(stage, name, error.strerror or str(error))
+    return StartFailure(stage, name, error.strerror or str(error))
 
 
 # --- in the child --------------------------------------------------------------------------------
 
 
-def _become(orders: Orders, supervisor: int, fault: int, stdout: int, stderr: int) -> NoReturn:
+def _become(orders: ExecPlan, supervisor: int, fault: int, stdout: int, stderr: int) -> NoReturn:
     stage = ["setup"]
     try:
         _enter(orders, supervisor, stdout, stderr, stage)
@@ -185,7 +185,7 @@ def _become(orders: Orders, supervisor: int, fault: int, stdout: int, stderr: in
         os._exit(127)
 
 
-def _enter(orders: Orders, supervisor: int, stdout: int, stderr: int, stage: list[str]) -> None:
+def _enter(orders: ExecPlan, supervisor: int, stdout: int, stderr: int, stage: list[str]) -> None:
     linux.unblock_signals()  # no signal of the supervisor has a handler
     os.setsid()
     stage[0] = "cgroup"
@@ -223,7 +223,7 @@ def _enter(orders: Orders, supervisor: int, stdout: int, stderr: int, stage: lis
     # Everything else of the supervisor is close-on-exec: Python opens all descriptors so (PEP 446).
 
 
-def _execute(orders: Orders) -> NoReturn:
+def _execute(orders: ExecPlan) -> NoReturn:
     """Execute the first candidate that works, or raise an OSError that explains the failure."""
     refused: OSError | None = None
     for program in orders.programs:

@@ -22,12 +22,12 @@ from typing import Final
 from edge_agent.supervisor.domain.record import Run
 from edge_agent.supervisor.machine import linux, members, tmpdir
 from edge_agent.supervisor.machine.cgroup import Backend, Group
-from edge_agent.supervisor.machine.members import Home
+from edge_agent.supervisor.machine.members import RunIdentity
 from edge_agent.supervisor.report import BY_LOST, ENDED, Ended, Usage
 
 PAUSE_S: Final = 0.005
 _HEARD: Final = (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT)
-_ANY_RUN: Final = Home(mark="", pid=None, session=0, ticks=0)
+_ANY_RUN: Final = RunIdentity(mark="", pid=None, session=0, ticks=0)
 """With no run beside it, every orphan is taken for one of its processes."""
 
 

@@ -7,7 +7,7 @@ rows, of several changes in one commit only the last: where the table has one wa
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from edge_agent.domain.run import NEXT, NodeRun
+from edge_agent.domain.run import TRANSITIONS, NodeRun
 from federation.domain.region_record import RegionRecord
 from intertie.model.states import (
     REGION_TRANSITIONS,
@@ -24,7 +24,7 @@ TABLES: Mapping[str, Mapping[Any, frozenset[Any]]] = {
     "task": TASK_TRANSITIONS,
     "run": RUN_TRANSITIONS,
     "region": REGION_TRANSITIONS,
-    "run on its node": NEXT,
+    "run on its node": TRANSITIONS,
 }
 Row = tuple[str, str, str]
 """Table, state before, state after."""

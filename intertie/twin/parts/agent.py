@@ -6,31 +6,31 @@ files: staging and uploads take time and may be cut short. Must not decide.
 
 from collections.abc import Callable, Iterable, Sequence
 
-from edge_agent.domain.core import ORDER, RUN, SAMPLE, SHARD, AgentCore
-from edge_agent.domain.core import Node as NodeSettings
+from edge_agent.domain.core import COMMAND, RUN, SAMPLE, SHARD, AgentCore
+from edge_agent.domain.core import NodeSettings as NodeSettings
 from edge_agent.domain.events import (
-    Abandon,
-    CheckpointLooked,
+    CancelStaging,
     Collect,
     Collected,
-    Extend,
-    Forget,
-    Halt,
+    ExtendDeadline,
     HeartbeatSent,
-    Launch,
-    LookForCheckpoint,
-    Measure,
+    MeasureUsage,
+    PurgeRun,
     RegionDown,
-    RegionSaid,
+    RegionMessage,
     RegionUp,
     RunKey,
+    SnapshotTaken,
     Stage,
     Staged,
     StagingFailed,
+    StartProcess,
+    StopProcess,
+    TakeSnapshot,
     ToRegion,
 )
-from edge_agent.domain.lease import Reserve
-from edge_agent.domain.run import PUBLIC, NodeRun
+from edge_agent.domain.lease import LeaseMargin
+from edge_agent.domain.run import REPORTED_STATE, NodeRun
 from intertie.drive.drive import Core, Loaded
 from intertie.model.agentlink import AgentHello, AgentRun, AgentWelcome, FromAgent, Heartbeat
 from intertie.model.pool import NodeCapability
@@ -50,7 +50,7 @@ SLOTS = 64
 class AgentPart:
     """See the module's text. `staging_fails` is a share of stagings."""
 
-    kinds: Sequence[str] = (RUN, ORDER, SAMPLE)
+    kinds: Sequence[str] = (RUN, COMMAND, SAMPLE)
     shards: Sequence[int] = (SHARD,)
     unseen: frozenset[str] = frozenset()
 
@@ -64,7 +64,7 @@ class AgentPart:
         recorder: Recorder,
         *,
         site: str,
-        reserve: Reserve,
+        reserve: LeaseMargin,
     ) -> None:
         self.host = host
         self.supervisor = supervisor
@@ -92,7 +92,7 @@ class AgentPart:
         if self._stream is not None:
             self._stream.close(0)
         self.supervisor.connect()
-        node = NodeSettings(site=self.site, slots=SLOTS, reserve=self._reserve)
+        node = NodeSettings(site=self.site, slots=SLOTS, margin=self._reserve)
         return AgentCore(loaded, now, node=node)
 
     def started(self) -> None:
@@ -148,7 +148,8 @@ class AgentPart:
             protocol_max=1,
             capability=self._capability,
             runs=tuple(
-                AgentRun(task=r.key.task, token=r.key.token, state=PUBLIC[r.phase]) for r in runs
+                AgentRun(task=r.key.task, token=r.key.token, state=REPORTED_STATE[r.phase])
+                for r in runs
             )
             + core.processes.lacking_orders,
             supervisor_incarnation=self.supervisor.incarnation,
@@ -164,19 +165,19 @@ class AgentPart:
             return
         if number:
             self._dial_ms = FIRST_DIAL_MS
-            self.host.push(RegionDown(link=number))
+            self.host.push(RegionDown(session=number))
         self._dial_again()
 
     def _heard(self, message: object) -> None:
         if isinstance(message, AgentWelcome):
             self._numbers += 1
             self._number = self._numbers
-            reserve = self._reserve.agreed(message.kill_ms, message.delta_ms)
+            reserve = self._reserve.negotiate(message.kill_ms, message.delta_ms)
             self.host.push(
                 RegionUp(
-                    link=self._number,
+                    session=self._number,
                     jurisdiction=message.jurisdiction,
-                    reserve=reserve,
+                    margin=reserve,
                     heartbeat_ms=message.heartbeat_ms,
                 )
             )
@@ -185,7 +186,7 @@ class AgentPart:
             self._heartbeat(self._number, message.heartbeat_ms)
         elif self._number:
             self.host.push(
-                RegionSaid(link=self._number, message=message)  # type: ignore[arg-type] # the region sends only those
+                RegionMessage(session=self._number, message=message)  # type: ignore[arg-type] # the region sends only those
             )
 
     def _heartbeat(self, number: int, every_ms: int) -> None:
@@ -207,21 +208,21 @@ class AgentPart:
     def release(self, effect: object) -> None:
         """Carry out what the core decided."""
         match effect:
-            case ToRegion(link=link, message=message):
+            case ToRegion(session=link, message=message):
                 self._send(link, message)
-            case Launch() | Halt() | Measure():
+            case StartProcess() | StopProcess() | MeasureUsage():
                 self.supervisor.ask(effect)
-            case Extend(deadline_ns=deadline_ns):
+            case ExtendDeadline(deadline_ns=deadline_ns):
                 self.supervisor.extend(deadline_ns)
             case Stage(key=key):
                 self._begin(key, 20 + 300 * self.host.rng.random(), self._staged, effect)
-            case LookForCheckpoint(key=key):
+            case TakeSnapshot(key=key):
                 self._begin(key, 50, self._looked, effect)
             case Collect(key=key):
                 self._begin(key, 20 + 200 * self.host.rng.random(), self._collected, effect)
-            case Abandon(key=key):
+            case CancelStaging(key=key):
                 self._work.pop(key, None)
-            case Forget(key=key):
+            case PurgeRun(key=key):
                 self._work.pop(key, None)
                 self.supervisor.forget(key)
             case _:
@@ -242,13 +243,13 @@ class AgentPart:
         if self.host.rng.random() < self.staging_fails:
             self.host.push(StagingFailed(key=stage.key, message="the region lacks a blob"))
             return
-        checkpoint = stage.order.checkpoint
+        checkpoint = stage.command.checkpoint
         step = checkpoint.step if checkpoint is not None else 0
         self.host.push(Staged(key=stage.key, resumed_step=step))
 
-    def _looked(self, look: LookForCheckpoint) -> None:
+    def _looked(self, look: TakeSnapshot) -> None:
         saved = self.supervisor.newest_step(look.key, look.above_step)
-        self.host.push(CheckpointLooked(key=look.key, saved=saved))
+        self.host.push(SnapshotTaken(key=look.key, saved=saved))
 
     def _collected(self, collect: Collect) -> None:
         saved = self.supervisor.newest_step(collect.key, collect.snapshot.above_step)

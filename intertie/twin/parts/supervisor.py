@@ -9,19 +9,19 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from edge_agent.domain.events import (
-    Halt,
-    HaltMissed,
-    Launch,
-    LaunchRefused,
-    Measure,
-    Measured,
+    MeasureUsage,
     Process,
     ProcessEnd,
-    ProcessSeen,
+    ProcessUpdated,
     RunKey,
     SavedCheckpoint,
+    StartProcess,
+    StartRejected,
+    StopProcess,
+    StopTargetMissing,
     SupervisorDown,
     SupervisorUp,
+    UsageMeasured,
 )
 from intertie.model.agentlink import StartRun
 from intertie.model.token import Token
@@ -142,7 +142,7 @@ class Supervisor:
         self._after(SAYS_MS, say)
 
     def _seen(self, proc: _Proc) -> None:
-        self._tell(ProcessSeen(self._view(proc)))
+        self._tell(ProcessUpdated(self._view(proc)))
 
     def _view(self, proc: _Proc) -> Process:
         return Process(
@@ -166,11 +166,11 @@ class Supervisor:
         if connection != self._connection or not self.is_up:
             return
         match effect:
-            case Launch(supervisor=self.incarnation):
+            case StartProcess(supervisor=self.incarnation):
                 self._launch(effect)
-            case Halt():
+            case StopProcess():
                 self._halt(effect)
-            case Measure(key=key):
+            case MeasureUsage(key=key):
                 self._measure(key)
 
     def extend(self, deadline_ns: int) -> None:
@@ -199,7 +199,7 @@ class Supervisor:
         step = base + steps
         return SavedCheckpoint(step=step, manifest=f"{step:064x}", size=1, written_ns=written_ns)
 
-    def _launch(self, launch: Launch) -> None:
+    def _launch(self, launch: StartProcess) -> None:
         key, now_ns = launch.key, self.agent.clock.boot_ns
         known = self._procs.get(key)
         if known is not None:
@@ -208,15 +208,15 @@ class Supervisor:
         fence = self._fences.get(key.task)
         if fence is not None and key.token <= fence:
             stale = {"superseded": f"{key.token} is not above {fence}"}
-            self._tell(LaunchRefused(key=key, retry=False, evidence=stale))
+            self._tell(StartRejected(key=key, retry=False, evidence=stale))
             return
         if launch.deadline_ns is not None and launch.deadline_ns <= now_ns:
-            self._tell(LaunchRefused(key=key, retry=True))
+            self._tell(StartRejected(key=key, retry=True))
             return
         self._fences[key.task] = key.token
         proc = _Proc(
             key,
-            launch.order,
+            launch.command,
             SICK if self.is_sick else self._behave(key.task, key.token),
             self.agent.clock.boot_id,
             launch.deadline_ns,
@@ -252,7 +252,9 @@ class Supervisor:
         if proc is not None and proc.lives and proc.started_ns is not None:
             now_ns = self.agent.clock.boot_ns
             ran_ms = (now_ns - proc.started_ns) // MS
-            self._tell(Measured(key=key, at_ns=now_ns, cpu_ms=ran_ms // 2, memory_peak=1 << 20))
+            self._tell(
+                UsageMeasured(key=key, at_ns=now_ns, cpu_ms=ran_ms // 2, memory_peak=1 << 20)
+            )
 
     # --- ends ------------------------------------------------------------------------------------
 
@@ -274,10 +276,10 @@ class Supervisor:
         late_ms = (self.agent.clock.boot_ns - proc.deadline_ns) / MS
         self._stop(proc, "deadline", max(0, self.kill_ms / 2 - late_ms))
 
-    def _halt(self, halt: Halt) -> None:
+    def _halt(self, halt: StopProcess) -> None:
         proc = self._procs.get(halt.key)
         if proc is None:
-            self._tell(HaltMissed(halt.key))
+            self._tell(StopTargetMissing(halt.key))
             return
         if proc.end is None and proc.started_ns is None:
             self._end(proc, by="stopped")

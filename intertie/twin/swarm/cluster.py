@@ -4,7 +4,7 @@ import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
-from edge_agent.domain.lease import Reserve
+from edge_agent.domain.lease import LeaseMargin
 from federation.domain.fleet import Timing as FederationTiming
 from intertie.model.pool import Device, NodeCapability
 from intertie.model.token import Token
@@ -140,7 +140,7 @@ class Cluster:
             capability,
             self.recorder,
             site=region.jurisdiction,
-            reserve=Reserve(KILL_MS, DELTA_MS),
+            reserve=LeaseMargin(KILL_MS, DELTA_MS),
         )
         host.part = part
         self.machines[plan.id] = Machine(plan, region.region, host, part, supervisor)

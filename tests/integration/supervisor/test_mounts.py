@@ -78,4 +78,4 @@ def test_a_view_that_cannot_be_made_starts_nothing(link: Any, box: SupervisorBox
     spec = box.spec("/bin/true")._replace(tmp_dir=str(box.root / "gone"))
     link.start(spec)
     ended = link.ended(spec.run)
-    assert (ended.start_fault.stage, ended.start_fault.errno) == ("mounts", "ENOENT")
+    assert (ended.start_failure.stage, ended.start_failure.errno) == ("mounts", "ENOENT")

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from edge_agent.supervisor import protocol
-from edge_agent.supervisor.protocol import ProtocolFault
+from edge_agent.supervisor.protocol import ProtocolError
 from edge_agent.supervisor.report import ENDED, RUNNING, STARTING
 from edge_agent.supervisor.spec import Token
 from tests.support.supervisor_harness import SupervisorBox
@@ -98,7 +98,7 @@ def test_a_stale_token_starts_nothing_even_after_the_run_is_forgotten(box: Super
     link.ended(spec.run)
     link.forget(spec.run, spec.token)
     for token in (Token(1, 5, 2), Token(1, 5, 1), Token(0, 9, 9)):
-        with pytest.raises(ProtocolFault) as refused:
+        with pytest.raises(ProtocolError) as refused:
             link.start(spec._replace(token=token))
         assert refused.value.reason == protocol.STALE_TOKEN
 
@@ -119,7 +119,7 @@ def test_a_stop_under_an_older_token_is_refused(box: SupervisorBox) -> None:
     link = box.up()
     spec = box.spec("sleep", "100", token=Token(1, 5, 2))
     link.start(spec)
-    with pytest.raises(ProtocolFault) as refused:
+    with pytest.raises(ProtocolError) as refused:
         link.stop(spec.run, Token(1, 5, 1))
     assert refused.value.reason == protocol.STALE_TOKEN
     assert link.running(spec.run)
@@ -145,9 +145,9 @@ def test_a_program_that_cannot_be_executed_is_a_start_failure_with_its_errno(
     link.start(spec)
     ended = link.ended(spec.run)
     assert ended.by == "START_FAILURE"
-    assert ended.start_fault is not None
-    assert (ended.start_fault.stage, ended.start_fault.errno) == ("exec", errno)
-    assert str(path) in ended.start_fault.message
+    assert ended.start_failure is not None
+    assert (ended.start_failure.stage, ended.start_failure.errno) == ("exec", errno)
+    assert str(path) in ended.start_failure.message
     assert (ended.code, ended.signal) == (None, None)
 
 
@@ -155,7 +155,7 @@ def test_a_missing_work_directory_is_a_start_failure(box: SupervisorBox) -> None
     link = box.up()
     spec = box.spec("true", cwd=str(box.root / "gone"))
     link.start(spec)
-    fault = link.ended(spec.run).start_fault
+    fault = link.ended(spec.run).start_failure
     assert fault is not None
     assert (fault.stage, fault.errno) == ("chdir", "ENOENT")
 
@@ -164,7 +164,7 @@ def test_an_argument_of_200_kilobytes_is_a_start_failure_not_a_crash(box: Superv
     link = box.up()
     spec = box.spec("echo", "x" * 200_000)
     link.start(spec)
-    fault = link.ended(spec.run).start_fault
+    fault = link.ended(spec.run).start_failure
     assert fault is not None
     assert fault.errno == "E2BIG"
 
@@ -173,7 +173,7 @@ def test_a_text_that_cannot_be_encoded_is_a_start_failure_not_a_crash(box: Super
     link = box.up()
     refused, taken = box.spec("true", "\ud800"), box.spec("true")
     link.start(refused)
-    assert link.ended(refused.run).start_fault is not None
+    assert link.ended(refused.run).start_failure is not None
     link.start(taken)
     assert link.ended(taken.run).code == 0
 
@@ -183,7 +183,7 @@ def test_a_path_of_countless_directories_costs_the_supervisor_nothing(box: Super
     supervisor = Path(f"/proc/{link.ask('status')['pid']}/status")
     spec = box.spec("a" * 10_000)._replace(env={"PATH": ":" * 10_000})
     link.start(spec)
-    assert link.ended(spec.run).start_fault is not None
+    assert link.ended(spec.run).start_failure is not None
     most = next(line for line in supervisor.read_text().splitlines() if line.startswith("VmHWM"))
     assert int(most.split()[1]) < 50 << 10, "KiB that it ever had"
 

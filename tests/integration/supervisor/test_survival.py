@@ -11,7 +11,7 @@ import pytest
 
 from edge_agent.supervisor import launch, protocol
 from edge_agent.supervisor.machine import linux
-from edge_agent.supervisor.protocol import ProtocolFault
+from edge_agent.supervisor.protocol import ProtocolError
 from edge_agent.supervisor.report import ENDED, RUNNING
 from edge_agent.supervisor.spec import StartSpec, Token
 from tests.support.supervisor_harness import SupervisorBox
@@ -71,7 +71,7 @@ def test_a_deadline_moves_only_later_and_only_by_its_own_boot_clock(box: Supervi
     stays = box.spec("sleep", "600")
     link.start(spec)
     link.start(stays)
-    with pytest.raises(ProtocolFault) as refused:
+    with pytest.raises(ProtocolError) as refused:
         link.ask("extend", deadline_boot_ns=first * 2, boot_id="another boot", runs=None)
     assert refused.value.reason == protocol.BOOT_MISMATCH
     later = first + 200 * MS
@@ -181,7 +181,7 @@ def test_tasks_die_with_the_supervisor_and_the_next_one_reports_them_lost(
     lost = again.run(spec.run).ended
     assert (lost.by, lost.code, lost.unkillable) == ("LOST", None, False)
     assert again.run(done.run).ended == finished
-    with pytest.raises(ProtocolFault) as refused:
+    with pytest.raises(ProtocolError) as refused:
         again.start(spec._replace(run=spec.run.replace("runs/1", "runs/9")))
     assert refused.value.reason == protocol.STALE_TOKEN
     box.down()
@@ -272,13 +272,13 @@ def test_a_directory_of_a_newer_version_is_refused_with_the_remedy(auto_box: Sup
     assert b"use the version that wrote it" in newer.stderr
 
 
-def _start_until_refused(box: SupervisorBox, link: Any) -> tuple[StartSpec, ProtocolFault]:
+def _start_until_refused(box: SupervisorBox, link: Any) -> tuple[StartSpec, ProtocolError]:
     """The last block of the journal has room for a few records even on a full disk."""
     for _ in range(50):
         spec = box.spec("true")
         try:
             link.start(spec)
-        except ProtocolFault as fault:
+        except ProtocolError as fault:
             return spec, fault
     raise AssertionError("a full disk refuses nothing")
 
@@ -308,13 +308,13 @@ def test_a_full_disk_stops_acks_but_no_task_and_heals(
         wait_for(
             lambda: not Path(f"/proc/{link.notes[0][1].pid}").exists(), "the task has finished"
         )
-        with pytest.raises(ProtocolFault):
+        with pytest.raises(ProtocolError):
             link.runs()
         told = [note for note, view in link.notes if view.run == runs.run]
         assert told == ["started"]
         filler.unlink()
         assert link.ended(runs.run).code == 6
-        assert link.ended(refused_spec.run).start_fault.errno == "ENOSPC"
+        assert link.ended(refused_spec.run).start_failure.errno == "ENOSPC"
         fresh = auto_box.spec("true")
         link.start(fresh)
         assert link.ended(fresh.run).code == 0
@@ -383,7 +383,7 @@ def test_a_flood_of_runs_is_served_and_forgotten(auto_box: SupervisorBox) -> Non
     for spec in specs:
         assert link.forget(spec.run, spec.token)
     assert link.ask("status")["runs"] == 0
-    with pytest.raises(ProtocolFault):
+    with pytest.raises(ProtocolError):
         link.start(specs[0]._replace(token=Token(1, 1, 1)))
 
 

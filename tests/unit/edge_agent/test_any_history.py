@@ -12,20 +12,20 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from edge_agent.domain.events import (
-    Abandon,
+    CancelStaging,
     Collect,
     Collected,
-    Forget,
-    Halt,
-    HaltMissed,
-    Launch,
     Process,
     ProcessEnd,
-    ProcessSeen,
+    ProcessUpdated,
+    PurgeRun,
     RegionDown,
     RunKey,
     Stage,
     Staged,
+    StartProcess,
+    StopProcess,
+    StopTargetMissing,
     SupervisorDown,
 )
 from intertie.model.agentlink import AckRun, AckUsage, StartRun, UsageSample
@@ -59,13 +59,13 @@ class World:
         effects, self.desk.outward = self.desk.outward, []
         for effect in effects:
             match effect:
-                case Launch(key=key) if self.supervisor_is_up:
+                case StartProcess(key=key) if self.supervisor_is_up:
                     self._launched(key)
-                case Halt(key=key) if self.supervisor_is_up:
+                case StopProcess(key=key) if self.supervisor_is_up:
                     self._halted(key)
-                case Forget(key=key) if self.supervisor_is_up:
+                case PurgeRun(key=key) if self.supervisor_is_up:
                     self.processes.pop(key, None)
-                case Abandon(key=key):
+                case CancelStaging(key=key):
                     self.wanted = [w for w in self.wanted if getattr(w, "key", None) != key]
                 case Stage() | Collect():
                     self.wanted.append(effect)
@@ -77,12 +77,12 @@ class World:
         if key not in self.processes:
             self.launches[key] += 1
             self.processes[key] = self.desk.process(self.orders[key])
-        self.desk.tell(ProcessSeen(self.processes[key]))
+        self.desk.tell(ProcessUpdated(self.processes[key]))
 
     def _halted(self, key: RunKey) -> None:
         process = self.processes.get(key)
         if process is None:
-            self.desk.tell(HaltMissed(key))
+            self.desk.tell(StopTargetMissing(key))
         elif process.end is None:
             self._end(key, evidence={"stopped": "asked"}, exit_code=None, signal=15)
 
@@ -90,7 +90,7 @@ class World:
         end = ProcessEnd(at_ns=self.desk.clock.now().boot_ns, **changes)
         self.processes[key] = changed(self.processes[key], running=False, end=end)
         if self.supervisor_is_up:
-            self.desk.tell(ProcessSeen(self.processes[key]))
+            self.desk.tell(ProcessUpdated(self.processes[key]))
 
     # --- steps -----------------------------------------------------------------------------------
 
@@ -128,7 +128,7 @@ class World:
         if waiting and self.supervisor_is_up:
             key = self._pick(waiting, pick)
             self.processes[key] = changed(self.processes[key], running=True)
-            self.desk.tell(ProcessSeen(self.processes[key]))
+            self.desk.tell(ProcessUpdated(self.processes[key]))
 
     def _exit(self, pick: int) -> None:
         alive = [k for k, p in self.processes.items() if p.end is None]
@@ -169,7 +169,7 @@ class World:
 
     def _away(self, _: int) -> None:
         if self.desk.core.telling.link:
-            self.desk.tell(RegionDown(link=self.desk.link))
+            self.desk.tell(RegionDown(session=self.desk.link))
 
     def _back(self, _: int) -> None:
         if not self.desk.core.telling.link:

@@ -2,7 +2,14 @@
 
 import pytest
 
-from edge_agent.domain.events import Abandon, HeartbeatSent, Launch, RegionDown, RunKey, Staged
+from edge_agent.domain.events import (
+    CancelStaging,
+    HeartbeatSent,
+    RegionDown,
+    RunKey,
+    Staged,
+    StartProcess,
+)
 from intertie.model.spec import FileRef
 from tests.support.edge_agent import Desk
 
@@ -15,7 +22,7 @@ def staged(desk: Desk) -> Staged:
 
 
 def _launches(effects: list[object]) -> int:
-    return sum(isinstance(effect, Launch) for effect in effects)
+    return sum(isinstance(effect, StartProcess) for effect in effects)
 
 
 def test_a_restarted_link_begins_nothing_before_a_heartbeat_is_answered(desk: Desk) -> None:
@@ -26,7 +33,7 @@ def test_a_restarted_link_begins_nothing_before_a_heartbeat_is_answered(desk: De
 
 
 def test_a_run_that_was_given_up_behind_a_cut_never_begins(desk: Desk, staged: Staged) -> None:
-    desk.tell(RegionDown(link=desk.link))
+    desk.tell(RegionDown(session=desk.link))
     desk.tell(staged)
     desk.welcome()
     desk.stop(desk.core.orders[staged.key])
@@ -42,4 +49,4 @@ def test_an_answer_that_waited_for_a_frozen_link_begins_nothing(desk: Desk, stag
 
 
 def test_staging_is_abandoned_when_another_supervisor_answers(desk: Desk, staged: Staged) -> None:
-    assert Abandon(staged.key) in desk.supervisor(incarnation="k2")
+    assert CancelStaging(staged.key) in desk.supervisor(incarnation="k2")

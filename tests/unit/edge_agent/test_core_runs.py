@@ -5,24 +5,24 @@ from typing import Any
 import pytest
 
 from edge_agent.domain.events import (
-    Abandon,
+    CancelStaging,
     Collect,
     Collected,
-    Forget,
-    Halt,
-    HaltMissed,
-    Launch,
-    LaunchRefused,
     ProcessEnd,
-    ProcessSeen,
+    ProcessUpdated,
+    PurgeRun,
     RunKey,
     SavedCheckpoint,
     Stage,
     Staged,
     StagingFailed,
+    StartProcess,
+    StartRejected,
+    StopProcess,
+    StopTargetMissing,
     SupervisorDown,
 )
-from edge_agent.domain.run import NEXT, PUBLIC
+from edge_agent.domain.run import REPORTED_STATE, TRANSITIONS
 from intertie.drive.effects import Tick
 from intertie.model.agentlink import AckRun, CheckpointOffer, StartRun, UsageSample
 from intertie.model.spec import FileRef
@@ -39,16 +39,16 @@ def key_of(order: Any) -> RunKey:
 
 
 def test_the_phases_of_a_node_are_moves_that_a_region_knows() -> None:
-    for before, followers in NEXT.items():
+    for before, followers in TRANSITIONS.items():
         for after in followers:
-            a, b = PUBLIC[before], PUBLIC[after]
+            a, b = REPORTED_STATE[before], REPORTED_STATE[after]
             assert a is b or b in RUN_TRANSITIONS[a], f"{before} -> {after}"
 
 
 def test_a_run_without_files_is_launched_at_once_under_its_own_row(desk: Desk) -> None:
     order = desk.start()
     launch = desk.outward[-1]
-    assert launch == Launch(key_of(order), order, 0, None, "k1")
+    assert launch == StartProcess(key_of(order), order, 0, None, "k1")
     assert desk.rows["order", str(key_of(order))] == order
     assert [u.state for u in desk.updates(order)] == [RunState.STARTING]
 
@@ -56,7 +56,7 @@ def test_a_run_without_files_is_launched_at_once_under_its_own_row(desk: Desk) -
 def test_a_repeated_order_starts_nothing_twice(desk: Desk) -> None:
     order = desk.start()
     desk.start()
-    assert desk.outward == [Launch(key_of(order), order, 0, None, "k1")]
+    assert desk.outward == [StartProcess(key_of(order), order, 0, None, "k1")]
     assert len([u for u in desk.updates(order) if u.state is RunState.STARTING]) == 2
 
 
@@ -64,7 +64,7 @@ def test_files_are_staged_before_a_run_is_launched(desk: Desk) -> None:
     order = desk.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
     assert desk.outward == [Stage(key_of(order), order, 0)]
     desk.tell(Staged(key=key_of(order), resumed_step=9))
-    assert isinstance(desk.outward[-1], Launch)
+    assert isinstance(desk.outward[-1], StartProcess)
     process = desk.runs(order)
     desk.exits(process)
     assert desk.end(order).resumed_step == 9
@@ -79,7 +79,7 @@ def test_a_failed_staging_ends_the_run_with_closed_books(desk: Desk) -> None:
 
 def test_a_stop_while_staging_abandons_it_and_ends_the_run(desk: Desk) -> None:
     order = desk.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
-    assert Abandon(key_of(order)) in desk.stop(order)
+    assert CancelStaging(key_of(order)) in desk.stop(order)
     assert desk.end(order).evidence == {"stopped": "asked"}
     assert desk.tell(Staged(key=key_of(order), resumed_step=0)) == []
 
@@ -87,7 +87,7 @@ def test_a_stop_while_staging_abandons_it_and_ends_the_run(desk: Desk) -> None:
 def test_a_stop_of_a_launched_run_goes_to_the_supervisor(desk: Desk) -> None:
     order = desk.start()
     desk.runs(order)
-    halt = next(e for e in desk.stop(order, notice_ms=700) if isinstance(e, Halt))
+    halt = next(e for e in desk.stop(order, notice_ms=700) if isinstance(e, StopProcess))
     assert (halt.n, halt.notice_ms, halt.reason) == (1, 700, "asked")
     assert desk.updates(order)[-1].state is RunState.STOPPING
 
@@ -95,14 +95,14 @@ def test_a_stop_of_a_launched_run_goes_to_the_supervisor(desk: Desk) -> None:
 def test_a_stop_between_launch_and_start_is_not_lost(desk: Desk) -> None:
     order = desk.start()
     desk.stop(order)
-    desk.tell(LaunchRefused(key=key_of(order), retry=True))
+    desk.tell(StartRejected(key=key_of(order), retry=True))
     assert desk.end(order).evidence == {"stopped": "asked"}
 
 
 def test_a_stop_that_finds_no_process_ends_the_run(desk: Desk) -> None:
     order = desk.start()
     desk.stop(order)
-    desk.tell(HaltMissed(key_of(order)))
+    desk.tell(StopTargetMissing(key_of(order)))
     assert desk.end(order).evidence == {"stopped": "asked"}
 
 
@@ -110,15 +110,15 @@ def test_a_second_stop_hastens_the_first(desk: Desk) -> None:
     order = desk.start()
     desk.runs(order)
     desk.stop(order, notice_ms=9_000)
-    halts = [e for e in desk.stop(order, Outcome.SUPERSEDED, 0) if isinstance(e, Halt)]
+    halts = [e for e in desk.stop(order, Outcome.SUPERSEDED, 0) if isinstance(e, StopProcess)]
     assert [halt.notice_ms for halt in halts] == [0]
 
 
 def test_a_refused_launch_is_tried_again_only_where_that_helps(desk: Desk) -> None:
     order = desk.start()
-    desk.tell(LaunchRefused(key=key_of(order), retry=True))
-    assert any(isinstance(e, Launch) for e in desk.tick(1.1))
-    desk.tell(LaunchRefused(key=key_of(order), retry=False, evidence={"errno": "E2BIG"}))
+    desk.tell(StartRejected(key=key_of(order), retry=True))
+    assert any(isinstance(e, StartProcess) for e in desk.tick(1.1))
+    desk.tell(StartRejected(key=key_of(order), retry=False, evidence={"errno": "E2BIG"}))
     assert desk.end(order).evidence == {"errno": "E2BIG"}
 
 
@@ -126,18 +126,18 @@ def test_an_older_order_is_refused_while_a_newer_run_is_here(desk: Desk) -> None
     desk.start(sub=3)
     old = desk.start(sub=2)
     assert "superseded" in desk.end(old).evidence
-    assert len([e for e in desk.outward if isinstance(e, Launch)]) == 1
+    assert len([e for e in desk.outward if isinstance(e, StartProcess)]) == 1
 
 
 def test_a_newer_order_stops_what_runs_under_the_older(desk: Desk) -> None:
     old = desk.start(sub=1)
     process = desk.runs(old)
     new = desk.start(sub=2)
-    halt = next(e for e in desk.outward if isinstance(e, Halt))
+    halt = next(e for e in desk.outward if isinstance(e, StopProcess))
     assert (halt.key, halt.notice_ms) == (key_of(old), 0)
     desk.exits(process, exit_code=None, signal=9, evidence={"superseded": "1"})
     assert "superseded" in desk.end(old).evidence
-    assert any(isinstance(e, Launch) and e.key == key_of(new) for e in desk.outward)
+    assert any(isinstance(e, StartProcess) and e.key == key_of(new) for e in desk.outward)
 
 
 def test_a_node_outside_of_the_bounds_refuses_with_the_rule(desk: Desk) -> None:
@@ -162,7 +162,7 @@ def test_a_full_node_refuses_and_a_forgotten_run_makes_room(bare_desk: Desk) -> 
     desk.exits(desk.runs(first))
     desk.ack_all(first)
     third = desk.start(task=first.task[:-1] + "5", sub=8)
-    assert any(isinstance(e, Launch) and e.key == key_of(third) for e in desk.outward)
+    assert any(isinstance(e, StartProcess) and e.key == key_of(third) for e in desk.outward)
 
 
 def test_an_end_is_told_after_collecting_and_forgotten_after_the_answer(desk: Desk) -> None:
@@ -176,14 +176,14 @@ def test_an_end_is_told_after_collecting_and_forgotten_after_the_answer(desk: De
     end = desk.end(order)
     assert (end.boot_ms, end.outputs, dict(end.evidence)) == (2_500, (FILE,), {})
     desk.ack_all(order)
-    assert desk.outward[-1] == Forget(key_of(order), 1)
+    assert desk.outward[-1] == PurgeRun(key_of(order), 1)
     assert desk.rows == {}
 
 
 def test_a_missing_output_is_the_fault_of_a_run_that_did_its_work(desk: Desk) -> None:
     order = desk.start(outputs=("out.txt",))
     desk.exits(desk.runs(order))
-    desk.tell(Collected(key=key_of(order), fault="not written"))
+    desk.tell(Collected(key=key_of(order), output_error="not written"))
     assert desk.end(order).evidence == {"output": "not written"}
 
 
@@ -240,14 +240,14 @@ def test_an_early_acknowledgement_forgets_nothing(desk: Desk) -> None:
     desk.runs(order)
     desk.hear(AckRun(task=order.task, token=order.token))
     assert desk.rows
-    assert not any(isinstance(e, Forget) for e in desk.outward)
+    assert not any(isinstance(e, PurgeRun) for e in desk.outward)
 
 
 def test_an_unkillable_run_is_told_while_it_stops(desk: Desk) -> None:
     order = desk.start()
     desk.runs(order)
     desk.stop(order)
-    desk.tell(ProcessSeen(desk.process(order, running=True, unkillable=True)))
+    desk.tell(ProcessUpdated(desk.process(order, running=True, unkillable=True)))
     assert desk.updates(order)[-1].evidence == {"unkillable": "1"}
 
 
@@ -265,7 +265,7 @@ def test_an_order_to_stop_what_cannot_be_killed_is_not_answered_for_ever(desk: D
     """A region that gave the run up answers each word of it by such an order."""
     order = desk.start()
     desk.runs(order)
-    seen = ProcessSeen(desk.process(order, running=True, unkillable=True))
+    seen = ProcessUpdated(desk.process(order, running=True, unkillable=True))
     desk.stop(order)
     desk.tell(seen)
     told = len(desk.updates(order))
@@ -293,7 +293,7 @@ def test_nothing_is_launched_before_a_supervisor_answers(bare_desk: Desk) -> Non
     order = bare_desk.start()
     assert bare_desk.outward == []
     bare_desk.supervisor()
-    assert bare_desk.outward == [Launch(key_of(order), order, 0, None, "k1")]
+    assert bare_desk.outward == [StartProcess(key_of(order), order, 0, None, "k1")]
 
 
 def test_a_restarted_link_adopts_what_its_supervisor_runs(desk: Desk) -> None:
@@ -316,7 +316,7 @@ def test_a_restarted_link_stops_again_what_it_was_told_to_stop(desk: Desk) -> No
     desk.restart()
     desk.outward.clear()
     desk.supervisor(process)
-    assert [type(e) for e in desk.outward] == [Halt]
+    assert [type(e) for e in desk.outward] == [StopProcess]
 
 
 def test_a_restarted_link_stages_and_collects_anew(desk: Desk) -> None:
@@ -372,9 +372,9 @@ def test_a_run_that_only_the_supervisor_knows_is_stopped_and_forgotten(desk: Des
     order = desk.order()
     process = desk.process(order, running=True)
     desk.supervisor(process)
-    assert [type(effect) for effect in desk.outward] == [Halt]
+    assert [type(effect) for effect in desk.outward] == [StopProcess]
     desk.exits(process)
-    assert desk.outward[-1] == Forget(key_of(order), 1)
+    assert desk.outward[-1] == PurgeRun(key_of(order), 1)
 
 
 @pytest.mark.parametrize("times", [1, 3])
@@ -418,7 +418,7 @@ def test_a_run_that_lives_though_the_journal_was_lost_goes_on_under_its_order(
 ) -> None:
     desk, order = _found(bare_desk)
     effects = desk.hear(order)
-    assert not any(isinstance(effect, Launch | Stage | Halt) for effect in effects)
+    assert not any(isinstance(effect, StartProcess | Stage | StopProcess) for effect in effects)
     assert desk.updates(order)[-1].state is RunState.RUNNING
     assert desk.core.runs[key_of(order)].slot == 3
     assert desk.core.processes.lacking_orders == ()
@@ -447,7 +447,7 @@ def test_a_run_without_order_that_the_region_replaced_is_stopped_and_its_death_t
     desk, order = _found(bare_desk)
     for _ in range(2):
         (halt,) = desk.stop(order, outcome=Outcome.SUPERSEDED)
-        assert isinstance(halt, Halt)
+        assert isinstance(halt, StopProcess)
     desk.exits(desk.process(order), exit_code=None, signal=9)
     assert desk.end(order).state is RunState.ENDED
     assert desk.core.processes.lacking_orders == ()

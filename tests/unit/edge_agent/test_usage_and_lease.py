@@ -9,22 +9,22 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from edge_agent.domain.events import (
-    Extend,
+    ExtendDeadline,
     HeartbeatSent,
-    Launch,
-    Measure,
-    Measured,
+    MeasureUsage,
     RegionDown,
     RunKey,
+    StartProcess,
+    UsageMeasured,
 )
-from edge_agent.domain.lease import Lease, Reserve
+from edge_agent.domain.lease import Lease, LeaseMargin
 from intertie.errors import IntertieError, Reason
 from intertie.metering.intervals import INTERVAL_MS
 from intertie.model.agentlink import AckUsage, UsageSample
 from tests.support.edge_agent import Desk
 
 MS = 1_000_000
-RESERVE = Reserve(kill_ms=2_000, delta_ms=1_000)
+RESERVE = LeaseMargin(kill_ms=2_000, delta_ms=1_000)
 
 
 def key_of(order: Any) -> RunKey:
@@ -33,7 +33,9 @@ def key_of(order: Any) -> RunKey:
 
 def measured(desk: Desk, order: Any, cpu_ms: int = 100) -> None:
     now = desk.clock.now()
-    desk.tell(Measured(key=key_of(order), at_ns=now.boot_ns, cpu_ms=cpu_ms, memory_peak=1 << 20))
+    desk.tell(
+        UsageMeasured(key=key_of(order), at_ns=now.boot_ns, cpu_ms=cpu_ms, memory_peak=1 << 20)
+    )
 
 
 def run_for(desk: Desk, order: Any, seconds: float) -> None:
@@ -44,7 +46,7 @@ def run_for(desk: Desk, order: Any, seconds: float) -> None:
         due = min(desk.core.deadline or end_ns, end_ns)
         desk.clock.advance_ns(max(0, due - desk.clock.now().boot_ns))
         for effect in desk.tick(0):
-            if isinstance(effect, Measure):
+            if isinstance(effect, MeasureUsage):
                 cpu_ms += 1_000
                 measured(desk, order, cpu_ms)
 
@@ -108,7 +110,7 @@ def _happen(desk: Desk, order: Any, process: Any, what: str, amount: int) -> Non
         case "step":
             desk.clock.step_utc(amount - 200_000)
         case "away" if desk.core.telling.link:
-            desk.tell(RegionDown(link=desk.link))
+            desk.tell(RegionDown(session=desk.link))
         case "back" if not desk.core.telling.link:
             desk.attach()
         case "restart":
@@ -145,93 +147,93 @@ def test_durable_samples_leave_the_rows(desk: Desk) -> None:
 
 def test_a_lease_counts_from_when_its_heartbeat_was_sent() -> None:
     lease = Lease(RESERVE)
-    lease.sent(1, 10_000 * MS)
-    assert lease.granted(1, 6_000)
+    lease.on_heartbeat_sent(1, 10_000 * MS)
+    assert lease.on_heartbeat_ack(1, 6_000)
     assert lease.stop_at_ns == 13_000 * MS
-    assert lease.holds(12_999 * MS)
-    assert not lease.holds(13_000 * MS)
+    assert lease.is_valid(12_999 * MS)
+    assert not lease.is_valid(13_000 * MS)
 
 
 def test_a_lease_keeps_back_what_the_region_counts_with() -> None:
     lease = Lease(RESERVE)
-    lease.agree(RESERVE.agreed(3_000, 500))
-    lease.sent(1, 10_000 * MS)
-    assert lease.granted(1, 6_000)
+    lease.set_margin(RESERVE.negotiate(3_000, 500))
+    lease.on_heartbeat_sent(1, 10_000 * MS)
+    assert lease.on_heartbeat_ack(1, 6_000)
     assert lease.stop_at_ns == 12_000 * MS
 
 
 def test_a_region_that_does_not_say_what_it_counts_with_changes_nothing() -> None:
-    assert RESERVE.agreed(0, 0) == RESERVE
+    assert RESERVE.negotiate(0, 0) == RESERVE
 
 
 def test_a_node_that_kills_slower_than_its_region_counts_on_refuses_by_name() -> None:
     with pytest.raises(IntertieError, match=r"timing\.kill") as refused:
-        RESERVE.agreed(1_999, 1_000)
+        RESERVE.negotiate(1_999, 1_000)
     assert refused.value.reason is Reason.CONFIG_INVALID
 
 
 def test_a_lease_of_nothing_extends_nothing() -> None:
     lease = Lease(RESERVE)
-    lease.sent(1, 10_000 * MS)
-    assert lease.granted(1, 6_000)
-    lease.sent(2, 11_000 * MS)
-    assert not lease.granted(2, 0)
+    lease.on_heartbeat_sent(1, 10_000 * MS)
+    assert lease.on_heartbeat_ack(1, 6_000)
+    lease.on_heartbeat_sent(2, 11_000 * MS)
+    assert not lease.on_heartbeat_ack(2, 0)
     assert lease.stop_at_ns == 13_000 * MS
 
 
 def test_a_shorter_lease_takes_nothing_back_that_was_granted() -> None:
     lease = Lease(RESERVE)
-    lease.sent(1, 10_000 * MS)
-    lease.granted(1, 6_000)
-    lease.sent(2, 10_500 * MS)
-    assert not lease.granted(2, 4_000)
+    lease.on_heartbeat_sent(1, 10_000 * MS)
+    lease.on_heartbeat_ack(1, 6_000)
+    lease.on_heartbeat_sent(2, 10_500 * MS)
+    assert not lease.on_heartbeat_ack(2, 4_000)
     assert lease.stop_at_ns == 13_000 * MS
 
 
 @pytest.mark.parametrize("seq", [2, 7])
 def test_an_answer_to_no_heartbeat_or_twice_grants_nothing(seq: int) -> None:
     lease = Lease(RESERVE)
-    lease.sent(1, 10_000 * MS)
-    assert not lease.granted(seq, 6_000)
-    assert lease.granted(1, 6_000)
-    assert not lease.granted(1, 60_000)
+    lease.on_heartbeat_sent(1, 10_000 * MS)
+    assert not lease.on_heartbeat_ack(seq, 6_000)
+    assert lease.on_heartbeat_ack(1, 6_000)
+    assert not lease.on_heartbeat_ack(1, 60_000)
 
 
 def test_a_start_counts_from_the_last_heartbeat_that_was_answered() -> None:
     lease = Lease(RESERVE)
-    lease.sent(1, 10_000 * MS)
-    assert not lease.started_with(60_000), "no heartbeat was answered yet"
-    lease.granted(1, 6_000)
-    lease.sent(2, 12_000 * MS)
-    assert lease.started_with(8_000)
+    lease.on_heartbeat_sent(1, 10_000 * MS)
+    assert not lease.on_start_command(60_000), "no heartbeat was answered yet"
+    lease.on_heartbeat_ack(1, 6_000)
+    lease.on_heartbeat_sent(2, 12_000 * MS)
+    assert lease.on_start_command(8_000)
     assert lease.stop_at_ns == 15_000 * MS
 
 
 def test_many_unanswered_heartbeats_are_not_kept_for_ever() -> None:
     lease = Lease(RESERVE)
     for seq in range(1, 1_000):
-        lease.sent(seq, seq * MS)
-    assert not lease.granted(1, 6_000)
-    assert lease.granted(999, 6_000)
+        lease.on_heartbeat_sent(seq, seq * MS)
+    assert not lease.on_heartbeat_ack(1, 6_000)
+    assert lease.on_heartbeat_ack(999, 6_000)
 
 
 def test_move_runs_wait_for_a_lease_and_live_by_it(desk: Desk) -> None:
     order = desk.start(is_move=True, lease_ms=0)
-    assert not any(isinstance(e, Launch) for e in desk.outward)
+    assert not any(isinstance(e, StartProcess) for e in desk.outward)
     sent_ns = desk.clock.now().boot_ns
     desk.tell(HeartbeatSent(seq=1, sent_ns=sent_ns))
     desk.clock.advance(0.4)
     effects = desk.lease(1, 6_000)
-    launch = next(e for e in effects if isinstance(e, Launch))
+    launch = next(e for e in effects if isinstance(e, StartProcess))
     assert launch.deadline_ns == sent_ns + 3_000 * MS
     desk.runs(order)
     desk.clock.advance(1)
     desk.tell(HeartbeatSent(seq=2, sent_ns=desk.clock.now().boot_ns))
-    assert desk.lease(2, 6_000) == [Extend(desk.clock.now().boot_ns + 3_000 * MS)]
+    assert desk.lease(2, 6_000) == [ExtendDeadline(desk.clock.now().boot_ns + 3_000 * MS)]
 
 
 def test_stay_runs_need_no_lease_and_move_nobodys_deadline(desk: Desk) -> None:
     order = desk.start()
-    assert desk.outward == [Launch(key_of(order), order, 0, None, "k1")]
+    assert desk.outward == [StartProcess(key_of(order), order, 0, None, "k1")]
     desk.tell(HeartbeatSent(seq=1, sent_ns=desk.clock.now().boot_ns))
     assert desk.lease(1, 6_000) == []

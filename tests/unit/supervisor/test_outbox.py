@@ -7,7 +7,7 @@ import pytest
 from edge_agent.supervisor import protocol
 from edge_agent.supervisor.disk.journal import Journal
 from edge_agent.supervisor.disk.outbox import LAZY_NS, RETRY_NS, Broadcast, Outbox, Release
-from edge_agent.supervisor.domain.events import Admission, Drop, Key, Refuse, Reply, Save, Spawn
+from edge_agent.supervisor.domain.events import Admission, Drop, Key, Reject, Reply, Save, Spawn
 from edge_agent.supervisor.domain.record import Run
 from edge_agent.supervisor.spec import Limits, Token
 
@@ -86,8 +86,8 @@ def test_a_failed_commit_refuses_replies_keeps_notes_back_and_tries_again(
     with monkeypatch.context() as patch:
         patch.setattr("os.write", lambda *_: (_ for _ in ()).throw(OSError(28, "No space")))
         (refused, spawn), error = box.commit(RUNS)
-    assert isinstance(refused, Refuse)
-    assert refused.fault.reason == protocol.STORE_UNAVAILABLE
+    assert isinstance(refused, Reject)
+    assert refused.error.reason == protocol.STORE_UNAVAILABLE
     assert spawn == Spawn(KEY)
     assert error is not None
     assert box.outbox.behind

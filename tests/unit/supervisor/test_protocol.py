@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from edge_agent.supervisor import protocol
-from edge_agent.supervisor.protocol import Framer, Hello, ProtocolFault
-from edge_agent.supervisor.report import Ended, RunView, StartFault
+from edge_agent.supervisor.protocol import Framer, Hello, ProtocolError
+from edge_agent.supervisor.report import Ended, RunView, StartFailure
 from edge_agent.supervisor.requests import change_of
 from edge_agent.supervisor.spec import Limits, StartSpec, Token, read_start, read_stop, task_of
 
@@ -67,7 +67,7 @@ def test_a_start_comes_out_of_the_wire_as_it_went_in() -> None:
     ],
 )
 def test_a_bad_field_of_a_start_is_named(field: str, value: Any, named: str) -> None:
-    with pytest.raises(ProtocolFault) as refused:
+    with pytest.raises(ProtocolError) as refused:
         read_start({**SPEC.to_body(), field: value})
     assert refused.value.reason == protocol.INVALID_ARGUMENT
     assert refused.value.field == named
@@ -77,7 +77,7 @@ def test_a_bad_field_of_a_start_is_named(field: str, value: Any, named: str) -> 
 def test_a_stop_without_a_field_names_it(field: str) -> None:
     body = {"run": SPEC.run, "token": [1, 1, 1], "reason": "x"}
     del body[field]
-    with pytest.raises(ProtocolFault) as refused:
+    with pytest.raises(ProtocolError) as refused:
         read_stop(body)
     assert refused.value.field == field
 
@@ -92,7 +92,7 @@ def test_a_stop_without_a_field_names_it(field: str) -> None:
     ],
 )
 def test_a_bad_extend_names_the_field(body: dict[str, Any], field: str) -> None:
-    with pytest.raises(ProtocolFault) as refused:
+    with pytest.raises(ProtocolError) as refused:
         change_of("extend", body, 1)
     assert refused.value.field == field
 
@@ -117,7 +117,7 @@ def test_frames_come_out_whole_however_the_stream_is_cut(
 def test_a_frame_above_the_bound_is_refused(data: bytes) -> None:
     framer = Framer(10)
     assert framer.feed(b"x" * 10 + b"\n") == [b"x" * 10]
-    with pytest.raises(ProtocolFault, match="10 bytes"):
+    with pytest.raises(ProtocolError, match="10 bytes"):
         framer.feed(data)
 
 
@@ -125,7 +125,7 @@ def test_a_frame_above_the_bound_is_refused(data: bytes) -> None:
     "line", [b"", b"{", b"[]", b"5", b"\xff", b'"' + b"[" * 50, b"[" * 100_000]
 )
 def test_anything_but_an_object_is_malformed(line: bytes) -> None:
-    with pytest.raises(ProtocolFault) as refused:
+    with pytest.raises(ProtocolError) as refused:
         protocol.decode(line)
     assert refused.value.reason == protocol.MALFORMED
 
@@ -139,20 +139,20 @@ def test_both_sides_speak_the_newest_version_that_both_know(
 
 @pytest.mark.parametrize("offered", [[2, 3], [0, 0], None, [1], ["1", "1"], [True, True]])
 def test_no_common_version_is_refused(offered: Any) -> None:
-    with pytest.raises(ProtocolFault):
+    with pytest.raises(ProtocolError):
         protocol.agree_version(offered)
 
 
 def test_reports_come_out_of_the_wire_as_they_went_in() -> None:
-    fault = StartFault("exec", "ENOENT", "no")
-    ended = Ended(by="SELF", boot_ns=5, start_fault=fault, oom="kernel")
+    fault = StartFailure("exec", "ENOENT", "no")
+    ended = Ended(by="SELF", boot_ns=5, start_failure=fault, oom="kernel")
     view = RunView(SPEC.run, SPEC.token, "ENDED", 7, "boot", 1, 2, None, None, False, ended)
     frame = protocol.notification("ended", view.to_body())
     assert RunView.from_body(protocol.decode(frame)["run"]) == view
     hello = Hello(1, 5, "boot", 6, 7, "rlimit", ("a", "b"))
     assert Hello.from_body({**hello.to_body(), "of a newer supervisor": 1}) == hello
-    given = ProtocolFault(protocol.STALE_TOKEN, "why", "token")
-    again = ProtocolFault.from_body(given.to_body())
+    given = ProtocolError(protocol.STALE_TOKEN, "why", "token")
+    again = ProtocolError.from_body(given.to_body())
     assert (again.reason, again.message, again.field) == (given.reason, "why", "token")
 
 

@@ -13,12 +13,12 @@ from edge_agent.supervisor.domain.events import (
     Executed,
     Exited,
     Extend,
-    Final,
-    Forget,
+    FinalStats,
     Key,
-    Note,
     Notice,
-    Refuse,
+    Notify,
+    Purge,
+    Reject,
     Reply,
     Save,
     Shutdown,
@@ -33,13 +33,13 @@ from edge_agent.supervisor.domain.events import (
     Tick,
 )
 from edge_agent.supervisor.domain.record import NEXT, Run
-from edge_agent.supervisor.domain.table import FENCES_KEPT, MAX_RUNS, Table
-from edge_agent.supervisor.report import ENDED, RUNNING, STARTING, STOPPING, StartFault, Usage
-from edge_agent.supervisor.spec import Limits, StopOrder, Token
+from edge_agent.supervisor.domain.table import MAX_IDLE_FENCES, MAX_RUNS, RunTable
+from edge_agent.supervisor.report import ENDED, RUNNING, STARTING, STOPPING, StartFailure, Usage
+from edge_agent.supervisor.spec import Limits, StopRequest, Token
 
 MS = 1_000_000
 BOOT = "boot-a"
-FINAL = Final(Usage(cpu_ns=5, memory_peak_bytes=7), 11, 13)
+FINAL = FinalStats(Usage(cpu_ns=5, memory_peak_bytes=7), 11, 13)
 
 
 def key_of(n: int = 1, token: Token | None = None, task: str = "t") -> Key:
@@ -51,15 +51,15 @@ def admission(key: Key, **changes: Any) -> Admission:
     return base._replace(**changes)
 
 
-def fresh() -> Table:
-    return Table(BOOT, t_kill_ms=10_000)
+def fresh() -> RunTable:
+    return RunTable(BOOT, t_kill_ms=10_000)
 
 
 def of(effects: list[Effect], kind: type) -> list[Any]:
     return [effect for effect in effects if isinstance(effect, kind)]
 
 
-def running(table: Table, key: Key, now: int = 0, **changes: Any) -> None:
+def running(table: RunTable, key: Key, now: int = 0, **changes: Any) -> None:
     table.handle(Start(admission(key, **changes), 1), now)
     table.handle(Spawned(key, 100, 5), now)
     table.handle(Executed(key), now)
@@ -67,8 +67,8 @@ def running(table: Table, key: Key, now: int = 0, **changes: Any) -> None:
 
 
 def refusal(effects: list[Effect]) -> str:
-    (refused,) = of(effects, Refuse)
-    return str(refused.fault.reason)
+    (refused,) = of(effects, Reject)
+    return str(refused.error.reason)
 
 
 def test_a_start_is_saved_then_acknowledged_then_spawned() -> None:
@@ -90,7 +90,7 @@ def test_an_end_is_reported_only_when_nothing_is_left() -> None:
     assert due is not None
     assert table.handle(Tick(), due) == [Sweep(key_of())]
     effects = table.handle(Swept(key_of(), 0, 0, FINAL), due)
-    assert Note("ended", key_of()) in effects
+    assert Notify("ended", key_of()) in effects
     ended = table.runs[key_of()].ended
     assert ended is not None
     assert (ended.by, ended.code, ended.leftovers, ended.stdout_bytes) == ("SELF", 0, 3, 11)
@@ -123,7 +123,7 @@ def test_a_higher_token_is_spawned_only_after_the_older_death_is_verified() -> N
     assert not of(effects, Spawn)
     assert not of(table.handle(Exited(old, None, 9, 0, 0), 11), Spawn)
     effects = table.handle(Swept(old, 0, 0, FINAL), 12)
-    assert effects.index(Note("ended", old)) < effects.index(Spawn(new))
+    assert effects.index(Notify("ended", old)) < effects.index(Spawn(new))
     ended = table.runs[old].ended
     assert ended is not None
     assert ended.by == "SUPERSEDED"
@@ -134,7 +134,7 @@ def test_a_third_token_ends_the_second_before_it_ever_ran() -> None:
     running(table, key_of(1))
     table.handle(Start(admission(key_of(2)), 2), 10)
     effects = table.handle(Start(admission(key_of(3)), 3), 11)
-    assert Note("ended", key_of(2)) in effects
+    assert Notify("ended", key_of(2)) in effects
     assert not of(effects, Spawn)
     table.handle(Exited(key_of(1), None, 9, 0, 0), 12)
     assert of(table.handle(Swept(key_of(1), 0, 0, FINAL), 13), Spawn) == [Spawn(key_of(3))]
@@ -147,11 +147,11 @@ def test_what_does_not_die_within_t_kill_is_reported_and_blocks_its_successor() 
     table.handle(Start(admission(new), 2), 0)
     table.handle(Swept(old, 1, 0, None), 0)
     effects = table.handle(Tick(), 10_000 * MS)
-    assert Note("unkillable", old) in effects
+    assert Notify("unkillable", old) in effects
     assert Sweep(old) in effects
     ended = table.runs[new].ended
     assert ended is not None
-    assert ended.start_fault == StartFault(
+    assert ended.start_failure == StartFailure(
         "predecessor", "EBUSY", "the run that this one replaces does not die"
     )
     table.handle(Exited(old, None, 9, 0, 0), 20_000 * MS)
@@ -164,7 +164,7 @@ def test_what_does_not_die_within_t_kill_is_reported_and_blocks_its_successor() 
 def test_a_stop_gives_notice_then_term_then_kills() -> None:
     table = fresh()
     running(table, key_of())
-    order = StopOrder(key_of().run, Token(1, 1, 1), "reclaim", notice_ms=100, grace_ms=50)
+    order = StopRequest(key_of().run, Token(1, 1, 1), "reclaim", notice_ms=100, grace_ms=50)
     effects = table.handle(Stop(order, 3), 0)
     assert of(effects, Notice) == [Notice(key_of(), "STOP", "reclaim", 100 * MS, 150 * MS)]
     assert not of(effects, Terminate)
@@ -178,7 +178,7 @@ def test_a_second_stop_can_only_hasten_the_first_and_does_not_change_its_cause()
     table = fresh()
     running(table, key_of())
     for grace_ms, expected in ((500, 500), (900, 500), (100, 100)):
-        order = StopOrder(key_of().run, Token(1, 1, 1), f"r{grace_ms}", 0, grace_ms)
+        order = StopRequest(key_of().run, Token(1, 1, 1), f"r{grace_ms}", 0, grace_ms)
         table.handle(Stop(order, 3), 0)
         assert table.runs[key_of()].kill_at == expected * MS
     assert table.runs[key_of()].reason == "r500"
@@ -187,7 +187,7 @@ def test_a_second_stop_can_only_hasten_the_first_and_does_not_change_its_cause()
 def test_a_deadline_outruns_the_grace_of_a_stop() -> None:
     table = fresh()
     running(table, key_of(), deadline_boot_ns=100 * MS)
-    order = StopOrder(key_of().run, Token(1, 1, 1), "slow", 50_000, 10_000)
+    order = StopRequest(key_of().run, Token(1, 1, 1), "slow", 50_000, 10_000)
     table.handle(Stop(order, 3), 0)
     assert table.next_due() == 100 * MS
     assert Terminate(key_of()) in table.handle(Tick(), 100 * MS)
@@ -209,7 +209,7 @@ def test_at_its_deadline_a_run_is_told_then_killed_with_half_of_t_kill_left() ->
     assert table.handle(Tick(), 5_100 * MS) == [Sweep(key_of())]
     table.handle(Swept(key_of(), 1, 0, None), 5_100 * MS)
     assert not table.runs[key_of()].unkillable
-    assert Note("unkillable", key_of()) in table.handle(Tick(), 10_100 * MS)
+    assert Notify("unkillable", key_of()) in table.handle(Tick(), 10_100 * MS)
 
 
 def test_a_grace_shorter_than_half_of_t_kill_is_kept_at_the_deadline() -> None:
@@ -234,23 +234,23 @@ def test_a_stop_of_a_newer_token_stops_and_of_an_older_one_is_refused() -> None:
     table = fresh()
     key = key_of(3, Token(1, 3, 2))
     running(table, key)
-    older = table.handle(Stop(StopOrder(key.run, Token(1, 3, 1), "x"), 1), 0)
+    older = table.handle(Stop(StopRequest(key.run, Token(1, 3, 1), "x"), 1), 0)
     assert refusal(older) == protocol.STALE_TOKEN
     assert table.runs[key].state == RUNNING
-    table.handle(Stop(StopOrder(key.run, Token(2, 0, 0), "x"), 2), 0)
+    table.handle(Stop(StopRequest(key.run, Token(2, 0, 0), "x"), 2), 0)
     assert table.runs[key].state == STOPPING
 
 
 def test_a_stop_of_nothing_is_not_found() -> None:
-    effects = fresh().handle(Stop(StopOrder(key_of().run, Token(1, 1, 1), "x"), 1), 0)
+    effects = fresh().handle(Stop(StopRequest(key_of().run, Token(1, 1, 1), "x"), 1), 0)
     assert refusal(effects) == protocol.NOT_FOUND
 
 
 def test_a_stop_between_decision_and_spawn_ends_the_run_without_a_process() -> None:
     table = fresh()
     table.handle(Start(admission(key_of()), 1), 0)
-    effects = table.handle(Stop(StopOrder(key_of().run, Token(1, 1, 1), "x"), 2), 0)
-    assert Note("ended", key_of()) in effects
+    effects = table.handle(Stop(StopRequest(key_of().run, Token(1, 1, 1), "x"), 2), 0)
+    assert Notify("ended", key_of()) in effects
     ended = table.runs[key_of()].ended
     assert ended is not None
     assert (ended.by, ended.code, ended.signal) == ("STOP", None, None)
@@ -287,19 +287,19 @@ def test_a_program_that_cannot_be_executed_is_a_start_failure_without_exit_code(
     table = fresh()
     table.handle(Start(admission(key_of()), 1), 0)
     table.handle(Spawned(key_of(), 100, 5), 0)
-    fault = StartFault("exec", "ENOENT", "No such file")
+    fault = StartFailure("exec", "ENOENT", "No such file")
     table.handle(ExecFailed(key_of(), fault), 1)
     table.handle(Exited(key_of(), 127, None, 0, 0), 1)
     table.handle(Swept(key_of(), 0, 0, FINAL), 1)
     ended = table.runs[key_of()].ended
     assert ended is not None
-    assert (ended.by, ended.start_fault, ended.code) == ("START_FAILURE", fault, None)
+    assert (ended.by, ended.start_failure, ended.code) == ("START_FAILURE", fault, None)
 
 
 def test_a_spawn_that_fails_ends_the_run_and_lets_the_next_token_in() -> None:
     table = fresh()
     table.handle(Start(admission(key_of()), 1), 0)
-    table.handle(SpawnFailed(key_of(), StartFault("fork", "EAGAIN", "")), 0)
+    table.handle(SpawnFailed(key_of(), StartFailure("fork", "EAGAIN", "")), 0)
     assert table.runs[key_of()].state == ENDED
     assert Spawn(key_of(2)) in table.handle(Start(admission(key_of(2)), 1), 0)
 
@@ -334,13 +334,13 @@ def test_a_start_whose_lease_is_over_already_is_refused_and_raises_no_fence() ->
 def test_only_an_ended_run_can_be_forgotten_and_its_fence_stays() -> None:
     table = fresh()
     running(table, key_of())
-    assert refusal(table.handle(Forget(key_of(), 1), 0)) == protocol.NOT_ENDED
+    assert refusal(table.handle(Purge(key_of(), 1), 0)) == protocol.NOT_ENDED
     table.handle(Exited(key_of(), 0, None, 0, 0), 0)
     table.handle(Swept(key_of(), 0, 0, FINAL), 0)
-    assert Reply(1, {"forgotten": True}) in table.handle(Forget(key_of(), 1), 0)
+    assert Reply(1, {"forgotten": True}) in table.handle(Purge(key_of(), 1), 0)
     assert table.runs == {}
     assert refusal(table.handle(Start(admission(key_of()), 1), 0)) == protocol.STALE_TOKEN
-    assert table.handle(Forget(key_of(), 1), 0) == [Reply(1, {"forgotten": False})]
+    assert table.handle(Purge(key_of(), 1), 0) == [Reply(1, {"forgotten": False})]
 
 
 def test_the_table_and_the_fences_are_bounded() -> None:
@@ -349,20 +349,20 @@ def test_the_table_and_the_fences_are_bounded() -> None:
         table.handle(Start(admission(key_of(task=f"t{number}")), 1), 0)
     full = table.handle(Start(admission(key_of(task="more")), 1), 0)
     assert refusal(full) == protocol.TABLE_FULL
-    fences = {f"projects/p/tasks/old{i}": Token(1, 1, 1) for i in range(FENCES_KEPT)}
-    table = Table(BOOT, t_kill_ms=1, fences=fences)
+    fences = {f"projects/p/tasks/old{i}": Token(1, 1, 1) for i in range(MAX_IDLE_FENCES)}
+    table = RunTable(BOOT, t_kill_ms=1, fences=fences)
     key = key_of(task="new")
     table.handle(Start(admission(key), 1), 0)
-    table.handle(SpawnFailed(key, StartFault("fork", "EAGAIN", "")), 0)
-    table.handle(Forget(key, 1), 0)
-    assert len(table.fences) == FENCES_KEPT
+    table.handle(SpawnFailed(key, StartFailure("fork", "EAGAIN", "")), 0)
+    table.handle(Purge(key, 1), 0)
+    assert len(table.fences) == MAX_IDLE_FENCES
     assert "projects/p/tasks/old0" not in table.fences
     assert "projects/p/tasks/new" in table.fences
 
 
 def test_fences_come_back_from_runs_and_from_what_was_forgotten() -> None:
     run = Run(admission(key_of(4, Token(2, 1, 1))), accepted_at=0)
-    table = Table(BOOT, t_kill_ms=1, runs=(run,), fences={"projects/p/tasks/u": Token(3, 0, 0)})
+    table = RunTable(BOOT, t_kill_ms=1, runs=(run,), fences={"projects/p/tasks/u": Token(3, 0, 0)})
     assert table.fences == {
         "projects/p/tasks/t": Token(2, 1, 1),
         "projects/p/tasks/u": Token(3, 0, 0),
@@ -392,7 +392,7 @@ def test_evidence_of_too_little_memory(
     running(table, key_of(), limits=Limits(memory_bytes=limit))
     signal = 9 if code is None else None
     table.handle(Exited(key_of(), code, signal, 0, rss), 0)
-    table.handle(Swept(key_of(), 0, 0, Final(usage, 0, 0)), 0)
+    table.handle(Swept(key_of(), 0, 0, FinalStats(usage, 0, 0)), 0)
     ended = table.runs[key_of()].ended
     assert ended is not None
     assert ended.oom == expected
@@ -402,7 +402,7 @@ def test_no_state_can_be_left_for_one_that_the_table_of_moves_lacks() -> None:
     assert NEXT[ENDED] == ()
     run = Run(admission(key_of()), accepted_at=0, state=ENDED)
     with pytest.raises(AssertionError):
-        run.moved(RUNNING)
+        run.transition(RUNNING)
 
 
 def test_a_run_survives_its_own_record() -> None:

@@ -14,12 +14,12 @@ from edge_agent.supervisor.domain.events import (
     Executed,
     Exited,
     Extend,
-    Final,
-    Forget,
+    FinalStats,
     Key,
-    Note,
+    Notify,
     Poll,
     Polled,
+    Purge,
     Reply,
     Shutdown,
     Spawn,
@@ -31,9 +31,9 @@ from edge_agent.supervisor.domain.events import (
     Swept,
     Tick,
 )
-from edge_agent.supervisor.domain.table import Table
-from edge_agent.supervisor.report import ENDED, RUNNING, STARTING, STOPPING, StartFault, Usage
-from edge_agent.supervisor.spec import Limits, StopOrder, Token, task_of
+from edge_agent.supervisor.domain.table import RunTable
+from edge_agent.supervisor.report import ENDED, RUNNING, STARTING, STOPPING, StartFailure, Usage
+from edge_agent.supervisor.spec import Limits, StopRequest, Token, task_of
 
 MS = 1_000_000
 GRACE_MS = 20
@@ -60,7 +60,7 @@ class Node(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.table = Table("boot", t_kill_ms=100)
+        self.table = RunTable("boot", t_kill_ms=100)
         self.now = 0
         self.processes: dict[Key, Process] = {}
         self.spawned: set[Key] = set()
@@ -89,7 +89,7 @@ class Node(RuleBasedStateMachine):
             self.sweep(effect.key)
         elif isinstance(effect, Poll):
             self.queue.append(Polled(effect.key, busy=self.processes[effect.key].alive > 0))
-        elif isinstance(effect, Note) and effect.note == "ended":
+        elif isinstance(effect, Notify) and effect.note == "ended":
             process = self.processes.get(effect.key)
             assert effect.key not in self.ended, "an end is told once"
             assert process is None or process.alive == 0, "an end is a verified death"
@@ -107,7 +107,7 @@ class Node(RuleBasedStateMachine):
         self.spawned.add(key)
         if self.fail_next_spawn:
             self.fail_next_spawn = False
-            self.queue.append(SpawnFailed(key, StartFault("fork", "EAGAIN", "")))
+            self.queue.append(SpawnFailed(key, StartFailure("fork", "EAGAIN", "")))
             return
         self.processes[key] = Process()
         self.queue.append(Spawned(key, len(self.spawned), 1))
@@ -119,7 +119,7 @@ class Node(RuleBasedStateMachine):
             process.stubborn -= 1
         else:
             process.first, process.children = False, 0
-        final = Final(Usage(), 0, 0) if seen == 0 and process.reaped else None
+        final = FinalStats(Usage(), 0, 0) if seen == 0 and process.reaped else None
         self.queue.append(Swept(key, seen, 0, final))
 
     def reapable(self) -> list[Key]:
@@ -151,7 +151,7 @@ class Node(RuleBasedStateMachine):
     @rule(run=runs, token=tokens, notice=st.integers(0, 30), grace=st.integers(0, 30))
     def stop(self, run: str, token: Token, notice: int, grace: int) -> None:
         before = dict(self.table.runs)
-        self.feed(Stop(StopOrder(run, token, "asked", notice, grace), 1))
+        self.feed(Stop(StopRequest(run, token, "asked", notice, grace), 1))
         for key, was in before.items():
             kill_at = self.table.runs[key].kill_at
             if was.kill_at is not None and kill_at is not None:
@@ -181,7 +181,7 @@ class Node(RuleBasedStateMachine):
         key = data.draw(st.sampled_from(self.living()))
         if self.table.runs[key].state == STARTING:
             self.processes[key].first = False
-            self.feed(ExecFailed(key, StartFault("exec", "ENOENT", "")))
+            self.feed(ExecFailed(key, StartFailure("exec", "ENOENT", "")))
 
     @precondition(lambda self: self.reapable())
     @rule(code=st.integers(0, 2))
@@ -203,7 +203,7 @@ class Node(RuleBasedStateMachine):
     @precondition(lambda self: self.ended)
     @rule(data=st.data())
     def forget(self, data: st.DataObject) -> None:
-        self.feed(Forget(data.draw(st.sampled_from(sorted(self.ended))), 1))
+        self.feed(Purge(data.draw(st.sampled_from(sorted(self.ended))), 1))
 
     @rule(sure=st.integers(0, 15))
     def shutdown(self, sure: int) -> None:
@@ -240,7 +240,7 @@ class Node(RuleBasedStateMachine):
             if self.table.runs[key].waiting:
                 task = task_of(key.run)
                 others = [each for each in self.table.live if task_of(each.run) == task]
-                assert any(self.table.runs[other].holds for other in others)
+                assert any(self.table.runs[other].may_have_processes for other in others)
 
     @invariant()
     def every_live_run_will_be_looked_at_again(self) -> None:
