@@ -21,7 +21,7 @@ from typing import Any
 from bench.harness import Figure, Replica, Report, replica, report
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
-from intertie.model.link import Assign, FromFederation, LeaseGrant, RunClosed
+from intertie.model.federation_session import Assign, FromFederation, LeaseGrant, RunClosed
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.wire.tasks import spec_to_pb
 from tests.support.fakes import region_client

@@ -25,7 +25,7 @@ from federation.domain.routing.demand import SchedulingClass
 from federation.domain.routing.draw import draw_cumulated
 from federation.domain.routing.router import Router
 from intertie.clock import SystemClock
-from intertie.model.link import RegionHello
+from intertie.model.federation_session import RegionHello
 from intertie.model.pool import NodeClass, Summary
 from intertie.model.spec import (
     Accelerators,

@@ -32,7 +32,7 @@ from edge_agent.staging.stager import Stager
 from edge_agent.staging.tree_pool import Trees
 from intertie.clock import SystemClock, SystemIds
 from intertie.drive.drive import Drive, Loaded, Logged
-from intertie.model.agentlink import AgentHello, AgentRun, StartRun, UsageSample
+from intertie.model.agent_session import AgentHello, AgentRun, StartRun, UsageSample
 from intertie.model.pool import NodeCapability
 from intertie.pki.load import IdentityDirectory
 from intertie.ports import Clock, IdSource, Now

@@ -12,8 +12,8 @@ from intertie.clock import SystemClock, SystemIds
 from intertie.drive.drive import Drive, Loaded, Logged
 from intertie.errors import Reason, error
 from intertie.metering.sequence import LogState
-from intertie.model.guard import GuardChanged
-from intertie.model.link import RegionHello
+from intertie.model.circuit_breaker import CircuitBreakerChanged
+from intertie.model.federation_session import RegionHello
 from intertie.pki.bans import Bans
 from intertie.pki.check import PeerCheck
 from intertie.pki.load import IdentityDirectory
@@ -66,7 +66,7 @@ from regional.adapters.uplink.hello import region_hello
 from regional.config import Config
 from regional.domain import events
 from regional.domain.core import RUN, SHARD, RegionCore
-from regional.server.agent_link import AgentLinkServicer
+from regional.server.agent_link import AgentSessionServicer
 from regional.server.enrollment import desk
 from regional.server.enrollment.serving import add_enrollment
 from regional.server.node_links import NodeLinks
@@ -315,7 +315,7 @@ class Application:
             home_region=config.region,
             trail=auditing.trail,
         )
-        agents = AgentLinkServicer(
+        agents = AgentSessionServicer(
             pump,
             self.nodes,
             jurisdiction=config.jurisdiction,
@@ -433,7 +433,7 @@ class Application:
                 case events.UsagePending():
                     assert self._sequencer is not None, "made before the pump starts"
                     self._sequencer.wake()
-                case GuardChanged():
+                case CircuitBreakerChanged():
                     tell_guard(self.metrics, effect)
                 case events.Alarm(kind=kind, message=message, node=node):
                     _log.error(f"ALARM: {kind}", problem=message, node=node)

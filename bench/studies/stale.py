@@ -33,7 +33,7 @@ import numpy as np
 from bench.harness import Figure, Report, report
 from federation.domain.routing import draw, weights
 from federation.domain.routing.expected import rank
-from intertie.model.decision import Lot
+from intertie.model.decision import OfferPart
 
 REGIONS, SLOTS, ROUTERS = 16, 16, 4
 LOAD = 0.9
@@ -214,7 +214,9 @@ class Study:
         lots = []
         for _, ahead in offers.values():
             wait_ms = round((1.0 + max(0, ahead) / SLOTS) * SERVICE_S * 1000)
-            lots.append(Lot(region="", units=1, wait_ms=wait_ms, expected_ms=wait_ms, success=1.0))
+            lots.append(
+                OfferPart(region="", units=1, wait_ms=wait_ms, expected_ms=wait_ms, success=1.0)
+            )
         return bool(rank.bearable(lots, len(offers)))
 
     def let_go(self, region: int) -> None:

@@ -19,7 +19,7 @@ from federation.domain.routing.known.latency import KnownLatencies, Measured
 from federation.domain.routing.known.prices import Prices
 from federation.domain.routing.router import Router
 from intertie.billing.prices import PriceList
-from intertie.model.link import Offer, RegionHello
+from intertie.model.federation_session import Offer, RegionHello
 from intertie.model.money import Money
 from intertie.model.pool import NodeClass, Summary
 from intertie.model.spec import (

@@ -41,7 +41,7 @@ from edge_agent.staging.tree_pool import Trees
 from edge_agent.supervisor.protocol import OWN_MOUNTS
 from edge_agent.supervisor.spec import Limits, StartSpec
 from intertie.errors import IntertieError
-from intertie.model.agentlink import StartRun
+from intertie.model.agent_session import StartRun
 from intertie.model.pool import Device
 
 

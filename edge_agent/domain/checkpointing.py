@@ -15,7 +15,7 @@ from edge_agent.domain.events import (
 )
 from edge_agent.domain.run import MS, NodeRun, Phase
 from edge_agent.domain.timers import TimerKind
-from intertie.model.agentlink import CheckpointVerdict
+from intertie.model.agent_session import CheckpointVerdict
 from intertie.values import changed
 
 if TYPE_CHECKING:

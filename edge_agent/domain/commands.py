@@ -26,7 +26,7 @@ from edge_agent.domain.run import (
     rejection_update,
     transition,
 )
-from intertie.model.agentlink import StartRun, StopRun, UsageSample
+from intertie.model.agent_session import StartRun, StopRun, UsageSample
 from intertie.model.states import Outcome
 from intertie.residency.paths import allowed
 

@@ -38,7 +38,7 @@ from edge_agent.domain.timers import TimerQueue
 from intertie.drive.drive import Loaded
 from intertie.drive.effects import Erase, Tick, Write
 from intertie.drive.timers import earliest
-from intertie.model.agentlink import (
+from intertie.model.agent_session import (
     AckRun,
     AckUsage,
     AgentLease,

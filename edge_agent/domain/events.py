@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from edge_agent.domain.lease import LeaseMargin
 from edge_agent.domain.snapshot import Exit
-from intertie.model.agentlink import CheckpointOffer, FromAgent, FromRegionToAgent, StartRun
+from intertie.model.agent_session import CheckpointOffer, FromAgent, FromRegionToAgent, StartRun
 from intertie.model.task import StoredFile
 from intertie.model.token import Token
 from intertie.values import Value, field

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from edge_agent.domain.events import RunKey, ToRegion
 from edge_agent.domain.run import NodeRun, Phase, run_update
-from intertie.model.agentlink import FromAgent, UsageSample
+from intertie.model.agent_session import FromAgent, UsageSample
 from intertie.model.states import RunState
 from intertie.values import changed
 

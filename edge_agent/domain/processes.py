@@ -27,7 +27,7 @@ from edge_agent.domain.run import MS, End, NodeRun, Phase, Stop, after_boot, tra
 from edge_agent.domain.snapshot import Exit
 from edge_agent.domain.timers import TimerKind
 from intertie.metering.intervals import INTERVAL_MS
-from intertie.model.agentlink import AgentRun
+from intertie.model.agent_session import AgentRun
 from intertie.model.states import Outcome, RunState
 from intertie.values import changed
 
@@ -153,7 +153,7 @@ class ProcessReconciler:
                 task=key.task,
                 token=key.token,
                 state=RunState.RUNNING if process.end is None else RunState.ENDED,
-                lacks_order=True,
+                needs_start_command=True,
             )
             for key, process in self.found.items()
         )

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 
 from edge_agent.domain.events import RunKey
-from intertie.model.agentlink import AgentRunUpdate, CheckpointOffer, StartRun
+from intertie.model.agent_session import AgentRunUpdate, CheckpointOffer, StartRun
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import StoredFile
 from intertie.model.token import Token

@@ -6,7 +6,7 @@ wall clock or the region meanwhile. Must not read a clock: instants are argument
 
 from edge_agent.domain.run import MS, NodeRun
 from intertie.metering.intervals import INTERVAL_MS, split_intervals, split_quantity
-from intertie.model.agentlink import UsageSample
+from intertie.model.agent_session import UsageSample
 from intertie.values import changed
 
 

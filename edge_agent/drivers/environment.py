@@ -8,7 +8,7 @@ import shutil
 from collections.abc import Mapping, Sequence
 
 from edge_agent.staging.directories import RunDirectories
-from intertie.model.agentlink import StartRun
+from intertie.model.agent_session import StartRun
 from intertie.model.inputs import VARIABLE
 from intertie.model.pool import Device
 

@@ -1,7 +1,7 @@
 """From probes to what a node advertises. Pure: the same probes give the same capability.
 
-A missing value becomes the neutral one (0, empty) and its reason goes into `found`, so that whoever
-asks why a node has no CUDA or no memory is told. Derives no tags.
+A missing value becomes the neutral one (0, empty) and its reason goes into `probe_details`, so that
+whoever asks why a node has no CUDA or no memory is told. Derives no tags.
 """
 
 from collections.abc import Iterator, Mapping
@@ -40,7 +40,7 @@ def node_capability(probes: NodeProbes) -> NodeCapability:
         deployment=str(_value(probes.deployment) or ""),
         kernel=host.kernel if host else "",
         hostname=host.hostname if host else "",
-        found=dict(_findings(probes)),
+        probe_details=dict(_findings(probes)),
     )
 
 

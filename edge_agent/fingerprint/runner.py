@@ -54,5 +54,8 @@ def bounded(
         memory=min(found.memory, memory) if memory else found.memory,
         disk=min(found.disk, disk) if disk else found.disk,
         isolation="user" if own_users else "none",
-        found={**found.found, **dict.fromkeys(given, "bounded by the configuration")},
+        probe_details={
+            **found.probe_details,
+            **dict.fromkeys(given, "bounded by the configuration"),
+        },
     )

@@ -17,7 +17,7 @@ from edge_agent.staging.sources import log_pieces
 from edge_agent.supervisor.logs import LogReader
 from intertie.errors import IntertieError
 from intertie.failure.signature import TAIL_BYTES, digest_of_tail
-from intertie.model.agentlink import StartRun
+from intertie.model.agent_session import StartRun
 from intertie.model.task import StoredFile
 from intertie.telemetry.logs import logger
 from intertie.tree.reader import RefusedError, TreeReader

@@ -9,7 +9,7 @@ from msgspec.structs import asdict
 
 from edge_agent.staging.blobs import CHUNK_BYTES, Source
 from edge_agent.staging.sources import hash_tree, task_files
-from intertie.model.agentlink import StartRun
+from intertie.model.agent_session import StartRun
 from intertie.model.manifest import MAX_BYTES, MAX_FILES, Manifest, encode_manifest
 from intertie.model.outputs import (
     BUNDLE_PREFIX,
@@ -20,7 +20,7 @@ from intertie.model.outputs import (
 )
 from intertie.model.spec import FileRef
 from intertie.model.task import StoredFile
-from intertie.model.texts import abbreviated, relative_path_fault
+from intertie.model.texts import abbreviated, relative_path_error
 from intertie.tree.reader import RefusedError, TreeReader, broken_links, link_destination
 from intertie.values import changed
 
@@ -117,7 +117,7 @@ def _link_content(tree: TreeReader, link: FileRef) -> list[FileRef]:
         for entry in listing.entries
         if entry.path.startswith(f"{target}/") or (entry.path == target and not entry.symlink)
     ]
-    return [] if any(relative_path_fault(entry.path) for entry in content) else content
+    return [] if any(relative_path_error(entry.path) for entry in content) else content
 
 
 class _Bundle:

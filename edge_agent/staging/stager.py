@@ -16,7 +16,7 @@ from edge_agent.staging.checkpoints import Restored
 from edge_agent.staging.directories import Directories
 from edge_agent.staging.tree_pool import Trees
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.agentlink import StartRun
+from intertie.model.agent_session import StartRun
 from intertie.model.checkpoint import merge_trees
 from intertie.model.manifest import MAX_BYTES, decode_manifest
 from intertie.model.spec import FileRef

@@ -11,7 +11,7 @@ from hashlib import sha256
 from federation.domain.events import SendAssignment
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.grant import SignedGrant, sign_grants
-from intertie.model.link import Assign, Assignment
+from intertie.model.federation_session import Assign, Assignment
 from intertie.model.names import shard_of_id
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Run, Task
@@ -80,7 +80,7 @@ def _assign(effect: SendAssignment, signed: SignedGrant, specs: SpecForms) -> As
         places=effect.places,
         relays=task.relays,
         deadline_ms=effect.deadline_ms,
-        last_heard=effect.last_heard,
+        last_seen=effect.last_heard,
     )
     return Assign(
         assignment=assignment,

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable
 
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.link import Bytes, FromFederation, ReadBytes
+from intertie.model.federation_session import ByteChunk, FromFederation, ReadBytes
 from intertie.values import changed
 
 ANSWER_WITHIN_S = 10.0
@@ -28,10 +28,10 @@ class Relay:
     ) -> None:
         self._send = send
         self._within_s = within_s
-        self._open: dict[int, tuple[str, asyncio.Future[Bytes]]] = {}
+        self._open: dict[int, tuple[str, asyncio.Future[ByteChunk]]] = {}
         self._count = 0
 
-    async def read(self, region: str, question: ReadBytes) -> Bytes:
+    async def read(self, region: str, question: ReadBytes) -> ByteChunk:
         """Ask a region and wait for its answer.
 
         Raises:
@@ -46,7 +46,7 @@ class Relay:
             )
         self._count += 1
         number = self._count
-        future: asyncio.Future[Bytes] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[ByteChunk] = asyncio.get_running_loop().create_future()
         self._open[number] = (region, future)
         try:
             if not self._send(region, changed(question, id=number)):
@@ -61,7 +61,7 @@ class Relay:
             raise _told(answer)
         return answer
 
-    def answered(self, region: str, chunk: Bytes) -> None:
+    def answered(self, region: str, chunk: ByteChunk) -> None:
         """A region answers; what nobody asked that region, or has given up, is dropped."""
         asked = self._open.get(chunk.id)
         if asked is not None and asked[0] == region and not asked[1].done():
@@ -78,7 +78,7 @@ def _unreachable(region: str) -> IntertieError:
     )
 
 
-def _told(answer: Bytes) -> IntertieError:
+def _told(answer: ByteChunk) -> IntertieError:
     known = answer.error in Reason.__members__
     reason = Reason(answer.error) if known else Reason.INTERNAL
     return error(reason, answer.error_message or answer.error)

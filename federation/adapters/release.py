@@ -10,8 +10,8 @@ from federation.domain.events import ReadGrant, Send, SendAssignment
 from federation.domain.recovery.generation import FederationAlarm, KeepMark
 from federation.domain.states import HangUp
 from intertie.metering.dsse import StatementSigner
-from intertie.model.guard import GuardChanged
-from intertie.model.link import FromFederation, HighWater
+from intertie.model.circuit_breaker import CircuitBreakerChanged
+from intertie.model.federation_session import FromFederation, HighWater
 from intertie.telemetry.guarding import tell_guard
 from intertie.telemetry.logs import logger
 from intertie.telemetry.metrics import ALARMS
@@ -76,7 +76,7 @@ class Release:
                     _log.error(f"ALARM: {kind}", problem=message, region=region)
                 case KeepMark(mark=mark):
                     self._keep_mark(mark)
-                case GuardChanged():
+                case CircuitBreakerChanged():
                     tell_guard(self._metrics, effect)
                 case _:
                     raise AssertionError(f"unknown effect {type(effect).__name__}")

@@ -30,7 +30,7 @@ def wait_of(core: "FederationCore", task: Task, now: Now) -> Wait | None:
     if task.state is TaskState.PENDING:
         return core.queue.wait_of(task.id)
     run = task.run
-    if run is not None and (task.other is not None or task.id in core.queue):
+    if run is not None and (task.duplicate_run is not None or task.id in core.queue):
         return _doubled(core, task, run)
     if run is not None and run.wait is not None and task.state in _UNDER_WAY:
         return run.wait
@@ -94,7 +94,7 @@ def _seconds(ms: int) -> str:
 
 
 def _not_started(run: Run) -> Wait:
-    reason, detail = WaitReason.STARTING, f"{run.where or run.region} is preparing the run"
+    reason, detail = WaitReason.STARTING, f"{run.node_names or run.region} is preparing the run"
     if run.state is RunState.ASSIGNED:
         reason, detail = WaitReason.QUEUED_IN_REGION, f"sent to {run.region}, not yet on a node"
     elif run.state is RunState.QUEUED:
@@ -120,13 +120,13 @@ def explain_decision(core: "FederationCore", task: Task, decision: Decision) -> 
         state=task.state,
         decision=decision,
         differences=differences(decision),
-        since_then=since_then(decision, core.fleet.members, core.router.inputs()),
+        changed_inputs=since_then(decision, core.fleet.members, core.router.inputs()),
     )
 
 
 def _doubled(core: "FederationCore", task: Task, run: Run) -> Wait | None:
     """What a task with two runs waits for, or one that looks for its second (`duplicate`)."""
-    other = task.other
+    other = task.duplicate_run
     if other is None:
         seeking = core.queue.wait_of(task.id)
         why = f" ({seeking.detail})" if seeking is not None and seeking.detail else ""

@@ -53,8 +53,8 @@ from intertie.drive.drive import Loaded
 from intertie.drive.effects import Erase, Fail, Record, Reply, Reserve, Tick, Write
 from intertie.drive.timers import earliest
 from intertie.errors import IntertieError, Reason, error
+from intertie.model.federation_session import RegionHello
 from intertie.model.inputs import FEDERATION, items_of
-from intertie.model.link import RegionHello
 from intertie.model.names import order_of_id, shard_of_id
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, TaskState, WaitReason

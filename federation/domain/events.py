@@ -1,19 +1,19 @@
 """What happens to the federation: events in, outward effects out.
 
 Events come from clients (with a `correlation_id` for the answer), from links, and from time.
-Messages of regions are the values of `intertie.model.link`, wrapped with the link that they came
-by.
+Messages of regions are the values of `intertie.model.federation_session`, wrapped with the link
+that they came by.
 """
 
 from collections.abc import Mapping
 
 from federation.domain.routing.supposing import NOTHING, WhatIf
-from intertie.model.link import (
+from intertie.model.federation_session import (
     FederationHello,
     FromFederation,
     FromRegion,
     HighWater,
-    LastHeard,
+    LastSeenRun,
     RegionHello,
 )
 from intertie.model.spec import TaskSpec
@@ -163,7 +163,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
     shard_epoch: int
     places: Mapping[str, str] = field(default_factory=dict)
     deadline_ms: int = 0
-    last_heard: LastHeard | None = None
+    last_heard: LastSeenRun | None = None
     link: int = 0
 
 

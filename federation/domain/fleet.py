@@ -5,7 +5,7 @@ lease, so it counts the longest one that it ever granted to a region (which is d
 `region_record`) as granted at its own start (safety.md: a restarted grantor waits L_max).
 """
 
-from intertie.model.link import RegionHello
+from intertie.model.federation_session import RegionHello
 from intertie.model.pool import Summary
 from intertie.model.states import Reachability, RegionState
 from intertie.ports import Now

@@ -3,7 +3,7 @@
 from intertie.drive.effects import Write
 from intertie.metering.grant import Grant, grant_sha256, resources_of
 from intertie.model.names import shard_of_id
-from intertie.model.pool import Shape
+from intertie.model.pool import ResourceRequest
 from intertie.model.task import Task
 from intertie.residency import NONE, Policy
 
@@ -13,7 +13,7 @@ _ACCEPT_WITHIN_MS = 7 * 24 * 3_600_000
 
 def grant_of(
     task: Task,
-    shape: Shape,
+    shape: ResourceRequest,
     spec_sha256: str,
     budget_ms: int,
     price_version: str,

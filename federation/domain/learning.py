@@ -39,7 +39,7 @@ class Learning:
     def changed(self, before: Task, after: Task) -> None:
         """A task has changed: if its run has ended, learn from it."""
         assert before.id == after.id, "a task keeps its id"
-        if before.other is not None and after.other is None and not after.is_final:
+        if before.duplicate_run is not None and after.duplicate_run is None and not after.is_final:
             after = changed(after, runs=after.runs[:-1])  # told by the run that ended
         run, was = after.run, before.run
         if run is None or run.outcome is None or (was is not None and was.outcome is not None):

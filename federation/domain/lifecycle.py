@@ -7,7 +7,7 @@ core turns the difference into writes, log entries and messages. The table of al
 
 from federation.domain.recovery import parking
 from intertie.model.failure import Attestation, Failure
-from intertie.model.link import RunUpdate
+from intertie.model.federation_session import RunUpdate
 from intertie.model.states import (
     FailureClass,
     OnDisconnect,
@@ -79,7 +79,7 @@ def assigned(
         assert wants_another(task), "one owner at a time: only a waiting task is assigned"
     elif task.run is not None:
         assert task.run.state is RunState.ENDED, "the run before has not ended"
-    assert task.other is None, "never a third run"
+    assert task.duplicate_run is None, "never a third run"
     epoch = task.epoch.next()
     if generation > epoch.generation:  # beyond all that was given before a restore
         epoch = Epoch(generation, epoch.n)
@@ -160,8 +160,8 @@ def reported(task: Task, update: RunUpdate, now_ms: int) -> Task:
 
 def reported_beside(task: Task, update: RunUpdate, now_ms: int) -> Task:
     """The same for the run beside it, which changes neither state nor region of the task."""
-    assert task.other is not None, "an update of a run that is over"
-    runs = (*task.runs[:-2], _merged(task.other, update), task.runs[-1])
+    assert task.duplicate_run is not None, "an update of a run that is over"
+    runs = (*task.runs[:-2], _merged(task.duplicate_run, update), task.runs[-1])
     return moved(task, task.state, now_ms, runs=runs, checkpoint=_best(task, update))
 
 
@@ -265,7 +265,7 @@ def wants_another(task: Task) -> bool:
     is_doubted = task.state is TaskState.UNKNOWN or (
         task.state is not TaskState.CANCELLING and is_node_silent
     )
-    return is_doubted and task.other is None and task.attempts < tolerance.max_attempts
+    return is_doubted and task.duplicate_run is None and task.attempts < tolerance.max_attempts
 
 
 def told_by(task: Task, run: Run) -> Task:
@@ -275,7 +275,7 @@ def told_by(task: Task, run: Run) -> Task:
 
 def turned(task: Task) -> Task:
     """The same task as told by its other run: either of the two may end it."""
-    other = task.other
+    other = task.duplicate_run
     assert other is not None, "a task with one run is told by that"
     is_ending = task.state is TaskState.CANCELLING
     return changed(
@@ -297,7 +297,7 @@ def _result(task: Task, state: TaskState, now_ms: int, changes: dict[str, object
     """The task with its result, which is the first: a run beside it is superseded."""
     after = moved(task, state, now_ms, **changes)
     assert after.is_final, "a result is the last word (I3)"
-    other = after.other
+    other = after.duplicate_run
     if other is None:
         return after
     ended = changed(
@@ -322,7 +322,7 @@ def _after_end(
     if outcome is Outcome.SUCCEEDED:
         return _result(task, TaskState.SUCCEEDED, now_ms, changes)
     if task.state is TaskState.CANCELLING:
-        if task.other is not None:
+        if task.duplicate_run is not None:
             return _goes_on(task, now_ms, changes)
         return moved(task, TaskState.CANCELLED, now_ms, **changes)
     assert task.spec is not None, "a live task holds its spec"
@@ -331,7 +331,7 @@ def _after_end(
     changes["attempts"] = attempts
     deadline = task.spec.tolerance.deadline
     is_late = bool(deadline) and now_ms >= task.created_ms + deadline
-    if outcome is Outcome.TIMED_OUT and is_late and task.other is not None:
+    if outcome is Outcome.TIMED_OUT and is_late and task.duplicate_run is not None:
         # The deadline is that of both runs: the other may have ended before it, unheard as yet.
         return _goes_on(task, now_ms, changes)
     if outcome is Outcome.TIMED_OUT:
@@ -340,7 +340,7 @@ def _after_end(
     if outcome is Outcome.FAILED and failure not in RETRIED:
         return _result(task, TaskState.FAILED, now_ms, changes)
     changes["backoff"] = task.backoff + 1
-    if task.other is not None:
+    if task.duplicate_run is not None:
         return _goes_on(task, now_ms, changes)
     changes["region"] = ""
     if outcome not in NOT_THE_TASK:

@@ -26,12 +26,12 @@ from federation.domain.routing.verdicts import why_waiting
 from intertie.drive.effects import Write
 from intertie.errors import IntertieError, Reason, error
 from intertie.metering.grant import Grant, resources_of
-from intertie.model.decision import Decision, Lot
-from intertie.model.link import LastHeard, Offer, OfferRelease, OfferRequest
+from intertie.model.decision import Decision, OfferPart
+from intertie.model.federation_session import LastSeenRun, Offer, OfferRelease, OfferRequest
 from intertie.model.names import order_of_id, shard_of_id
 from intertie.model.states import RegionState, TaskState, WaitReason
 from intertie.model.task import Run, Task, Wait
-from intertie.model.validate import shapes
+from intertie.model.validate import resource_requests
 from intertie.values import changed
 
 if TYPE_CHECKING:
@@ -157,7 +157,7 @@ class Offers:
         self._rounds[current.id] = waiting
         request = OfferRequest(
             id=current.id,
-            shapes=scheduling_class.shapes,
+            resource_requests=scheduling_class.shapes,
             count=min(len(waiting.tasks), MAX_UNITS),
             hold_ms=core.timing.hold_ms,
             within=scheduling_class.within,
@@ -218,10 +218,10 @@ class Offers:
 
     # --- the choice ------------------------------------------------------------------------------
 
-    def _ranked(self, waiting: Waiting, current: Round) -> list[Lot]:
+    def _ranked(self, waiting: Waiting, current: Round) -> list[OfferPart]:
         """The lots of all offers that still stand, the best first."""
         core, scheduling_class = self._core, waiting.scheduling_class
-        lots: list[Lot] = []
+        lots: list[OfferPart] = []
         for region, offer in current.offers.items():
             member = core.fleet.members.get(region)
             if member is None or not member.link or member.hello.incarnation != offer.incarnation:
@@ -246,7 +246,9 @@ class Offers:
         price = quote(shape, self._core.router.prices.of(region), 0).per_hour
         return price is not None and price.total_nanos <= scheduling_class.per_hour.total_nanos
 
-    def _choose(self, waiting: Waiting, current: Round, lots: Sequence[Lot]) -> dict[str, int]:
+    def _choose(
+        self, waiting: Waiting, current: Round, lots: Sequence[OfferPart]
+    ) -> dict[str, int]:
         """Hand out tasks lot by lot; how many each region got. The decision is kept."""
         if not lots:
             return {}
@@ -255,11 +257,11 @@ class Offers:
         if not first:
             return {}
         decision = f"{first}/{core.tasks[first].epoch.next().n}"
-        taken: list[Lot] = []
+        taken: list[OfferPart] = []
         given: dict[str, int] = {}
         for lot in lots:
             count = self._hand_out(waiting, lot, current.offers[lot.region], decision)
-            taken.append(changed(lot, taken=count))
+            taken.append(changed(lot, assigned_units=count))
             if count:
                 given[lot.region] = given.get(lot.region, 0) + count
         kept = Decision(
@@ -271,15 +273,15 @@ class Offers:
             work_ms=waiting.scheduling_class.work.ms,
             inputs=core.router.inputs(),
             candidates=current.drawn.candidates,
-            drawn=current.drawn.regions,
-            lots=tuple(taken),
+            sampled=current.drawn.regions,
+            offer_parts=tuple(taken),
             units=units,
         )
         shard = shard_of_id(first)
         core.emit(Write(shard, DECISION, decision, kept, "", order_of_id(first)))
         return given
 
-    def _hand_out(self, waiting: Waiting, lot: Lot, offer: Offer, decision: str) -> int:
+    def _hand_out(self, waiting: Waiting, lot: OfferPart, offer: Offer, decision: str) -> int:
         member = self._core.fleet.members[lot.region]
         ids = [id_ for id_, _ in zip(waiting.tasks, range(lot.units), strict=False)]
         count = sum(self._assign(self._core.tasks[id_], member, offer, decision) for id_ in ids)
@@ -295,7 +297,7 @@ class Offers:
         assert task.spec is not None, "a live task holds its spec"
         prices, hourly_nanos = core.router.prices.of(region), 0
         if task.spec.budget is not None:
-            shape = shapes(task.spec)[max(offer.variant, 0)]
+            shape = resource_requests(task.spec)[max(offer.variant, 0)]
             hourly_nanos = prices.hourly_nanos(resources_of(shape))
         if shortfall := core.ledger.shortfall(task, hourly_nanos, prices):
             self._hold_or_fail(task, shortfall)
@@ -361,7 +363,7 @@ class Offers:
         run = task.run
         assert run is not None, "an assigned task has a run"
         assert task.spec is not None, "a live task holds its spec"
-        shape = shapes(task.spec)[max(run.variant, 0)]
+        shape = resource_requests(task.spec)[max(run.variant, 0)]
         core = self._core
         digest = core.spec_digest(task.spec)
         prices = core.price_version_of(run.region)
@@ -373,7 +375,7 @@ class Offers:
         self._emit_assignment(task, offer, data)
 
     def _emit_assignment(
-        self, task: Task, offer: str, grant: bytes, heard: LastHeard | None = None
+        self, task: Task, offer: str, grant: bytes, heard: LastSeenRun | None = None
     ) -> None:
         core = self._core
         checkpoint = core.router.checkpoint_for(task, task.region, core.now)
@@ -413,7 +415,7 @@ class Offers:
 
 
 def _told(task: Task, region: str) -> str:
-    other = task.other
+    other = task.duplicate_run
     if other is None:
         return f"to {region}"
     return f"to {region}, beside run {other.n} at {other.region}: the first result counts"

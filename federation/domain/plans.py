@@ -20,8 +20,8 @@ from federation.domain.routing.supposing import WhatIf
 from federation.domain.routing.verdicts import verdict
 from intertie.drive.effects import Fail, Reply
 from intertie.errors import invalid
-from intertie.model.decision import Lot
-from intertie.model.link import Offer, OfferRequest
+from intertie.model.decision import OfferPart
+from intertie.model.federation_session import Offer, OfferRequest
 from intertie.model.states import WaitReason
 from intertie.model.task import Check, Plan, Verdict
 from intertie.values import changed
@@ -124,7 +124,7 @@ class Plans:
     def _chosen(self, asked: _Asked, verdicts: tuple[Verdict, ...]) -> str:
         """Who would get it: by the same order as offers are taken in."""
         core, scheduling_class = self._core, asked.scheduling_class
-        lots: list[Lot] = []
+        lots: list[OfferPart] = []
         for v in verdicts:
             if not v.feasible or not v.units_now:
                 continue
@@ -140,7 +140,11 @@ class Plans:
                 region: lost for region, lost in able.items() if region in scheduling_class.prefer
             }
         least = min(able.values(), default=0.0)
-        lots = [lot for lot in lots if not patience_ms(lot.lost - least, scheduling_class.work.ms)]
+        lots = [
+            lot
+            for lot in lots
+            if not patience_ms(lot.failure_probability - least, scheduling_class.work.ms)
+        ]
         order = ranked(lots, scheduling_class.objective, scheduling_class.work.ms)
         return order[0].region if order else ""
 
@@ -185,7 +189,7 @@ def _supposed(v: Verdict) -> Offer:
 def _question(id_: str, scheduling_class: SchedulingClass) -> OfferRequest:
     return OfferRequest(
         id=id_,
-        shapes=scheduling_class.shapes,
+        resource_requests=scheduling_class.shapes,
         count=1,
         hold_ms=0,
         within=scheduling_class.within,

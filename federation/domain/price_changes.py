@@ -7,7 +7,7 @@ from intertie.billing.prices import PriceList
 from intertie.metering.grant import resources_of
 from intertie.model.money import Money
 from intertie.model.spec import TaskSpec
-from intertie.model.validate import shapes
+from intertie.model.validate import resource_requests
 from intertie.values import Value, field
 
 ANNOUNCED = "announced_prices"
@@ -27,7 +27,7 @@ def describe_change(spec: TaskSpec, old: AnnouncedPrices, new: AnnouncedPrices) 
     changes: dict[str, None] = {}
     for region in ("", *sorted({*old.by_region, *new.by_region})):
         lists = old.by_region.get(region, old.common), new.by_region.get(region, new.common)
-        for resources in map(resources_of, shapes(spec)):
+        for resources in map(resources_of, resource_requests(spec)):
             before, after = (Money.of_nanos(p.currency, p.hourly_nanos(resources)) for p in lists)
             if before != after:
                 where = f"in {region}" if region else "by default"

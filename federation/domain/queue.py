@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from federation.domain.routing.demand import SchedulingClass
 from federation.domain.routing.router import Drawn
-from intertie.model.link import Offer
+from intertie.model.federation_session import Offer
 from intertie.model.states import WaitReason
 from intertie.model.task import Wait
 from intertie.values import Value, changed

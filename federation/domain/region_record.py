@@ -7,7 +7,7 @@ sent there because of it.
 from collections.abc import Iterable
 
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.link import RegionHello
+from intertie.model.federation_session import RegionHello
 from intertie.model.states import RegionState
 from intertie.model.tags import nearest
 from intertie.values import Value, changed

@@ -16,20 +16,20 @@ from federation.domain.payers import region_refusal
 from federation.domain.region_record import refusal
 from federation.domain.states import gone
 from intertie.drive.effects import Fail, Hold, Reply
-from intertie.model.link import (
+from intertie.model.federation_session import (
     AssignAck,
     CancelRun,
-    DigestEntry,
-    DigestRequest,
     FromFederation,
     GrantRenewal,
     GrantRequest,
+    InventoryEntry,
+    InventoryRequest,
     LeaseGrant,
     LeaseRenew,
     Offer,
-    Recalled,
+    ResyncPage,
     RunClosed,
-    RunDigest,
+    RunInventory,
     RunUpdate,
 )
 from intertie.model.names import TaskName
@@ -55,7 +55,7 @@ class Regions:
 
     def __init__(self, core: "FederationCore") -> None:
         self._core = core
-        self._digest: dict[str, dict[str, DigestEntry]] = {}
+        self._digest: dict[str, dict[str, InventoryEntry]] = {}
         self._digests = 0
         self._newest: dict[str, dict[str, tuple[Token, int]]] = {}
         self._silent: dict[str, int] = {}
@@ -151,9 +151,9 @@ class Regions:
                 self.updated(event.region, update)
             case GrantRequest() as request:
                 self._renew_grant(event.region, request)
-            case RunDigest() as digest:
+            case RunInventory() as digest:
                 self._digest_part(event.region, digest)
-            case Recalled() as told:
+            case ResyncPage() as told:
                 core.recovery.recall.heard(event.region, told)
             case _:
                 raise AssertionError(f"a {type(event.message).__name__} is not for the core")
@@ -227,7 +227,7 @@ class Regions:
         core.ledger.settle(reservation, core.now, run_ms=update.run_ms, retroactive=is_current)
         return reservation.hourly_nanos
 
-    def _reconcile_grants(self, region: str, entries: Mapping[str, DigestEntry]) -> None:
+    def _reconcile_grants(self, region: str, entries: Mapping[str, InventoryEntry]) -> None:
         """Renew the grants of live runs; settle those of runs that neither side has any more."""
         core = self._core
         listed = {(name.rpartition("/")[2], entry.token.epoch) for name, entry in entries.items()}
@@ -355,9 +355,9 @@ class Regions:
         member = core.fleet.members[region]
         core.fleet.update(member, digest=self._digests, digest_ns=core.now.boot_ns)
         if not core.recovery.recall.ask(region):
-            self._send(region, DigestRequest(id=self._digests))
+            self._send(region, InventoryRequest(id=self._digests))
 
-    def _digest_part(self, region: str, part: RunDigest) -> None:
+    def _digest_part(self, region: str, part: RunInventory) -> None:
         member = self._core.fleet.members[region]
         if part.id != member.digest:
             return
@@ -371,7 +371,9 @@ class Regions:
             if part.restored:
                 self._schedule()
 
-    def _reconcile(self, region: str, entries: dict[str, DigestEntry], *, is_restored: bool) -> int:
+    def _reconcile(
+        self, region: str, entries: dict[str, InventoryEntry], *, is_restored: bool
+    ) -> int:
         """Repair what was lost in either direction; returns how many runs the region lacks."""
         core, lacking = self._core, 0
         missed, self._missed[region] = self._missed.get(region, {}), {}
@@ -400,7 +402,7 @@ class Regions:
         """Whether its region has last said that it does not know the run of a task."""
         return task.state is TaskState.UNKNOWN and task.id in self._missed.get(task.region, ())
 
-    def _known_to_region(self, task: Task, run: Run, entry: DigestEntry) -> None:
+    def _known_to_region(self, task: Task, run: Run, entry: InventoryEntry) -> None:
         """Both have the run: repeat what may have been lost on the way."""
         core = self._core
         if task.state is TaskState.CANCELLING:

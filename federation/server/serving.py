@@ -17,7 +17,7 @@ from federation.server.policy.ingress import Ingress
 from federation.server.policy.service import PolicyServicer
 from federation.server.region.banning import BanNews
 from federation.server.region.distances import Distances
-from federation.server.region.link_service import LinkServicer
+from federation.server.region.link_service import FederationSessionServicer
 from federation.server.region.links import Links
 from federation.server.task.after_failure import AfterFailure
 from federation.server.task.changes import Changes
@@ -29,8 +29,10 @@ from federation.server.task.service import TaskServicer
 from federation.server.task.submit import Submissions
 from federation.server.task.watch import Watches
 from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
-from intertie.api.federation.v1.link_service_pb2_grpc import add_LinkServiceServicer_to_server
 from intertie.api.federation.v1.policy_service_pb2_grpc import add_PolicyServiceServicer_to_server
+from intertie.api.federation.v1.session_service_pb2_grpc import (
+    add_FederationSessionServiceServicer_to_server,
+)
 from intertie.api.federation.v1.task_service_pb2_grpc import add_TaskServiceServicer_to_server
 from intertie.api.metering.v1.metering_service_pb2_grpc import (
     add_MeteringServiceServicer_to_server,
@@ -38,7 +40,7 @@ from intertie.api.metering.v1.metering_service_pb2_grpc import (
 from intertie.billing.prices import SignedPrices
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.log.note import Key
-from intertie.model.link import Bytes
+from intertie.model.federation_session import ByteChunk
 from intertie.pki.identity import Identity
 from intertie.ports import Clock, IdSource
 from intertie.store.blobs import BlobStore
@@ -62,7 +64,7 @@ class Needs:
     changes: Changes
     links: Links
     relay: Relay
-    answered: Callable[[str, Bytes], None]
+    answered: Callable[[str, ByteChunk], None]
     blobs: BlobStore
     rights: Rights
     tokens: Tokens
@@ -96,8 +98,8 @@ def add_services(server: Server, needs: Needs) -> None:
     here = needs.egress.relay
     policies = PolicyServicer(needs.book, needs.pump, needs.tokens, needs.clock, here)
     add_PolicyServiceServicer_to_server(policies, server)
-    add_LinkServiceServicer_to_server(
-        LinkServicer(
+    add_FederationSessionServiceServicer_to_server(
+        FederationSessionServicer(
             needs.pump,
             needs.links,
             needs.answered,

@@ -63,7 +63,7 @@ def _shards(id_: str, pump: Pump) -> Source:
                 name="shards",
                 need="all are owned",
                 have=f"{len(pump.heads)} of {SHARDS}{taken}",
-                holds=pump.is_loaded and len(pump.heads) == SHARDS,
+                passed=pump.is_loaded and len(pump.heads) == SHARDS,
                 runbook="Store unavailable",
             )
         ]

@@ -7,7 +7,7 @@ way, so it does not count.
 from collections import deque
 
 from intertie.latency.stats import rank
-from intertie.model.link import BandwidthReport
+from intertie.model.federation_session import BandwidthReport
 
 LEAST_BYTES = 4 << 20
 MOST = 20

@@ -16,7 +16,7 @@ from intertie.metering import canonical
 from intertie.metering.dsse import StatementKey, StatementSigner, open_envelope
 from intertie.metering.log.merkle import inclusion_proofs, leaf_hash, verify_inclusion
 from intertie.model.meters import METERS
-from intertie.model.pool import Shape
+from intertie.model.pool import ResourceRequest
 
 TYPE = "intertie.grant/v2"
 PAYLOAD_TYPE = "application/vnd.intertie.grants+json"
@@ -111,7 +111,7 @@ class SignedGrant:
     envelope: bytes
 
 
-def resources_of(shape: Shape) -> dict[str, int]:
+def resources_of(shape: ResourceRequest) -> dict[str, int]:
     """Return what all ranks of a run hold, by billable meter, in base units per second."""
     per_node = {
         "cpu.held_core_ms": shape.cpu,

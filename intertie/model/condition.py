@@ -14,7 +14,7 @@ class Condition(Value, frozen=True, kw_only=True):
     name: str
     need: str
     have: str
-    holds: bool
+    passed: bool
     runbook: str = ""
 
 
@@ -28,6 +28,6 @@ class ServiceStatus(Value, frozen=True, kw_only=True):
     conditions: tuple[Condition, ...]
 
     @property
-    def is_well(self) -> bool:
+    def is_healthy(self) -> bool:
         """Whether everything holds."""
-        return all(condition.holds for condition in self.conditions)
+        return all(condition.passed for condition in self.conditions)

@@ -20,12 +20,13 @@ class Candidate(Value, frozen=True, kw_only=True):
     revision: int = 0
 
 
-class Lot(Value, frozen=True, kw_only=True):
+class OfferPart(Value, frozen=True, kw_only=True):
     """A part of an offer: units that start now, or units that would wait there first.
 
-    `expected_ms` is the expected time to success, `miss` the probability that a deadline is missed,
-    `lost` that the task uses up its attempts there, `success` the share of runs that is expected to
-    succeed, `cost_nanos` the quote. `taken` units were assigned.
+    `expected_ms` is the expected time to success, `deadline_miss_probability` the probability that
+    a deadline is missed, `failure_probability` that the task uses up its attempts there, `success`
+    the share of runs that is expected to succeed, `cost_nanos` the quote. `assigned_units` units
+    were assigned.
     """
 
     region: str
@@ -33,11 +34,11 @@ class Lot(Value, frozen=True, kw_only=True):
     wait_ms: int
     expected_ms: int
     success: float
-    miss: float = 0.0
-    lost: float = 0.0
+    deadline_miss_probability: float = 0.0
+    failure_probability: float = 0.0
     cost_nanos: int = 0
-    over_nanos: int = 0
-    taken: int = 0
+    over_budget_nanos: int = 0
+    assigned_units: int = 0
 
 
 class Decision(Value, frozen=True, kw_only=True):
@@ -54,6 +55,6 @@ class Decision(Value, frozen=True, kw_only=True):
     work_ms: int
     inputs: str
     candidates: tuple[Candidate, ...]
-    drawn: tuple[str, ...]
-    lots: tuple[Lot, ...] = ()
+    sampled: tuple[str, ...]
+    offer_parts: tuple[OfferPart, ...] = ()
     units: int = 0

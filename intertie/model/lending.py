@@ -10,9 +10,9 @@ from enum import StrEnum
 from intertie.model.spec import Bytes, Milli, Millis
 from intertie.values import Value
 
-WHOLE = 1_000
+FULL_SHARE = 1_000
 """A share of all, in thousandths."""
-MINUTES_A_DAY = 1_440
+MINUTES_PER_DAY = 1_440
 
 
 class Quantity(Value, frozen=True, kw_only=True):
@@ -30,7 +30,7 @@ class Quantity(Value, frozen=True, kw_only=True):
             devices=self.devices + other.devices,
         )
 
-    def less(self, other: "Quantity") -> "Quantity":
+    def minus(self, other: "Quantity") -> "Quantity":
         """What is left of it, nothing less than nothing."""
         return Quantity(
             cpu=max(0, self.cpu - other.cpu),
@@ -38,7 +38,7 @@ class Quantity(Value, frozen=True, kw_only=True):
             devices=max(0, self.devices - other.devices),
         )
 
-    def at_least(self, other: "Quantity") -> "Quantity":
+    def max_with(self, other: "Quantity") -> "Quantity":
         """The larger of both, in each."""
         return Quantity(
             cpu=max(self.cpu, other.cpu),
@@ -49,9 +49,9 @@ class Quantity(Value, frozen=True, kw_only=True):
     def share(self, thousandths: int) -> "Quantity":
         """A share of it, rounded down."""
         return Quantity(
-            cpu=self.cpu * thousandths // WHOLE,
-            memory=self.memory * thousandths // WHOLE,
-            devices=self.devices * thousandths // WHOLE,
+            cpu=self.cpu * thousandths // FULL_SHARE,
+            memory=self.memory * thousandths // FULL_SHARE,
+            devices=self.devices * thousandths // FULL_SHARE,
         )
 
     def covers(self, other: "Quantity") -> bool:
@@ -76,14 +76,14 @@ class Hours(Value, frozen=True, kw_only=True):
 
     days: tuple[int, ...] = (0, 1, 2, 3, 4, 5, 6)
     start_minute: int = 0
-    end_minute: int = MINUTES_A_DAY
+    end_minute: int = MINUTES_PER_DAY
 
 
 class ProjectCap(Value, frozen=True, kw_only=True):
     """The most that one project holds at a time."""
 
     project: str
-    most: Quantity
+    limit: Quantity
 
 
 class Lending(Value, frozen=True, kw_only=True):
@@ -94,7 +94,7 @@ class Lending(Value, frozen=True, kw_only=True):
     """
 
     lends: bool = True
-    share: Milli = WHOLE
+    share: Milli = FULL_SHARE
     floor: Quantity = Quantity()
     models: tuple[str, ...] = ()
     projects: tuple[str, ...] = ()
@@ -108,7 +108,7 @@ class Lending(Value, frozen=True, kw_only=True):
 
     def cap(self, project: str) -> Quantity | None:
         """The bound on a project, None if it has none of its own."""
-        return next((cap.most for cap in self.caps if cap.project == project), None)
+        return next((cap.limit for cap in self.caps if cap.project == project), None)
 
 
 class ReclaimState(StrEnum):

@@ -17,7 +17,7 @@ import msgspec
 
 from intertie.errors import invalid
 from intertie.model.spec import FileRef
-from intertie.model.texts import clashes, relative_path_fault, text_fault
+from intertie.model.texts import path_conflicts, relative_path_error, text_error
 from intertie.values import Value
 
 VERSION = 1
@@ -99,22 +99,22 @@ def tree_errors(entries: Sequence[FileRef]) -> Iterator[tuple[str, str]]:
     for i, ref in enumerate(entries):
         for field, problem in entry_errors(ref):
             yield f"[{i}].{field}", problem
-    for i, problem in clashes(ref.path for ref in entries):
+    for i, problem in path_conflicts(ref.path for ref in entries):
         yield f"[{i}].path", problem
 
 
 def entry_errors(ref: FileRef, *, hashed: bool = True) -> Iterator[tuple[str, str]]:
     """Yield a field and a problem for each defect of an entry. `hashed`: files need a digest."""
-    if problem := relative_path_fault(ref.path):
+    if problem := relative_path_error(ref.path):
         yield "path", problem
     if not ref.is_file:
         if ref.sha256 or ref.size or ref.hardlink or (ref.directory and ref.symlink):
             yield "path", "must be only one of a file, a directory and a symbolic link"
-        if text_fault(ref.symlink) or len(ref.symlink) > _MAX_LINK_BYTES:
+        if text_error(ref.symlink) or len(ref.symlink) > _MAX_LINK_BYTES:
             yield "symlink", "is not a valid link target"
     elif (hashed or ref.sha256) and not _SHA256.fullmatch(ref.sha256):
         yield "sha256", "is not 64 lower-case hexadecimal digits"
-    if ref.hardlink and (problem := relative_path_fault(ref.hardlink)):
+    if ref.hardlink and (problem := relative_path_error(ref.hardlink)):
         yield "hardlink", problem
     if not 0 <= ref.size < 2**63:
         yield "size", f"{ref.size} is out of range"

@@ -22,8 +22,8 @@ class Device(Value, frozen=True, kw_only=True):
 class NodeCapability(Value, frozen=True, kw_only=True):
     """What a node is and has, as its probes found it. Sizes in bytes, `cpu` in thousandths.
 
-    `software` maps a package (`python`, `cuda`, `driver`) to a version; `found` says how each value
-    was found or why it is missing.
+    `software` maps a package (`python`, `cuda`, `driver`) to a version; `probe_details` says how
+    each value was found or why it is missing.
     """
 
     cpu: int
@@ -37,10 +37,10 @@ class NodeCapability(Value, frozen=True, kw_only=True):
     hostname: str = ""
     isolation: str = ""
     deployment: str = ""
-    found: Mapping[str, str] = field(default_factory=dict)
+    probe_details: Mapping[str, str] = field(default_factory=dict)
 
 
-class Shape(Value, frozen=True, kw_only=True):
+class ResourceRequest(Value, frozen=True, kw_only=True):
     """What one unit of a task takes: what offers and placement count in.
 
     So much on each of `nodes` different nodes, all at once or none (a gang).

@@ -144,7 +144,7 @@ class Run(Value, frozen=True, kw_only=True):
         return max(0, self.ended_ms - self.started_ms) if self.started_ms else 0
 
     @property
-    def where(self) -> str:
+    def node_names(self) -> str:
         """Its node, or those of a gang, for people."""
         return ", ".join(filter(None, self.nodes)) or self.node
 
@@ -205,7 +205,7 @@ class Task(Value, frozen=True, kw_only=True):
         return self.runs[-1] if self.runs else None
 
     @property
-    def other(self) -> Run | None:
+    def duplicate_run(self) -> Run | None:
         """The run beside it that may still live and end the task (`duplicate`)."""
         before = self.runs[-2] if len(self.runs) > 1 else None
         return before if before is not None and before.state is not RunState.ENDED else None
@@ -215,7 +215,7 @@ class Task(Value, frozen=True, kw_only=True):
         """Where runs of it may live."""
         if not self.region:
             return ()
-        other = self.other
+        other = self.duplicate_run
         return (self.region,) if other is None else (self.region, other.region)
 
     @property
@@ -233,7 +233,7 @@ class Task(Value, frozen=True, kw_only=True):
         """The run of it that may live at a region."""
         if region == self.region:
             return self.run
-        other = self.other
+        other = self.duplicate_run
         return other if other is not None and other.region == region else None
 
 
@@ -283,7 +283,7 @@ class Check(Value, frozen=True):
     name: str
     need: str
     have: str
-    holds: bool
+    passed: bool
 
 
 class Weight(Value, frozen=True):
@@ -298,7 +298,7 @@ class Plan(Value, frozen=True, kw_only=True):
     """The answer of plan and explain: a verdict per region, the choice, what would change it.
 
     With a past `decision`: that one as it was kept, and in `differences` what is not the same when
-    it is made again; empty = the same. `since_then` tells which inputs have changed.
+    it is made again; empty = the same. `changed_inputs` tells which inputs have changed.
     `refusal` says why the task could not be submitted, whatever the verdicts are.
     `progress` compares a running task with its estimate, or says how a task ended.
     """
@@ -310,7 +310,7 @@ class Plan(Value, frozen=True, kw_only=True):
     wait: Wait | None = None
     decision: Decision | None = None
     differences: tuple[str, ...] = ()
-    since_then: tuple[str, ...] = ()
+    changed_inputs: tuple[str, ...] = ()
     refusal: str = ""
     progress: str = ""
     warnings: tuple[str, ...] = ()

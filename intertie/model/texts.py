@@ -17,7 +17,7 @@ _PLAIN_PATH = re.compile(
 """Nearly all paths: safe without a closer look."""
 
 
-def text_fault(text: str) -> str:
+def text_error(text: str) -> str:
     """What is wrong with a text; empty if nothing is."""
     if "\0" in text:
         return "must not have NUL bytes"
@@ -26,13 +26,13 @@ def text_fault(text: str) -> str:
     return ""
 
 
-def relative_path_fault(path: str) -> str:
+def relative_path_error(path: str) -> str:
     """What is wrong with a relative path; empty if nothing is."""
     if len(path) <= MAX_PATH_BYTES and _is_plain(path):
         return ""
     if not path:
         return "must not be empty"
-    unreadable = text_fault(path)
+    unreadable = text_error(path)
     if unreadable:
         return unreadable
     if path.startswith("/"):
@@ -53,7 +53,7 @@ def abbreviated(items: Sequence[str], limit: int = 8) -> str:
     return ", ".join(items[:limit]) + more
 
 
-def clashes(paths: Iterable[str]) -> Sequence[tuple[int, str]]:
+def path_conflicts(paths: Iterable[str]) -> Sequence[tuple[int, str]]:
     """The index of each path that is given before, or lies below one that is given, and why."""
     listed = tuple(paths)
     is_usual = len(listed) <= _FEW and max(map(len, listed), default=0) <= MAX_NAME_BYTES

@@ -9,8 +9,8 @@ from typing import Any
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.api.regional.v1.pool_service_pb2_grpc import PoolServiceStub
 from intertie.errors import Reason, error
+from intertie.model.circuit_breaker import CircuitBreakerStatus
 from intertie.model.condition import ServiceStatus
-from intertie.model.guard import GuardStatus
 from intertie.model.lending import Lending, Quantity, Reclaim
 from intertie.model.names import full_name
 from intertie.model.spec import TaskSpec
@@ -86,14 +86,14 @@ class PoolClient(ServiceClient):
         )
         return POOL_RUN.from_pb(await self._unary("FenceRun", request))
 
-    async def get_guard(self) -> GuardStatus:
+    async def get_guard(self) -> CircuitBreakerStatus:
         """Whether the guard against mass expiry holds runs of silent nodes."""
-        return guard_from_pb(await self._unary("GetGuard", pb.GetGuardRequest()))
+        return guard_from_pb(await self._unary("GetCircuitBreaker", pb.GetCircuitBreakerRequest()))
 
-    async def acknowledge_guard(self, reason: str) -> GuardStatus:
+    async def acknowledge_guard(self, reason: str) -> CircuitBreakerStatus:
         """Let what the guard holds move: the silent nodes are dead indeed."""
-        request = pb.AcknowledgeGuardRequest(reason=reason, request_id=self._ids.uuid7())
-        return guard_from_pb(await self._unary("AcknowledgeGuard", request))
+        request = pb.AcknowledgeCircuitBreakerRequest(reason=reason, request_id=self._ids.uuid7())
+        return guard_from_pb(await self._unary("AcknowledgeCircuitBreaker", request))
 
     async def list_runs(self, *, live_only: bool = False) -> AsyncGenerator[PoolRun]:
         """Runs of the pool, native and guest, newest first."""
@@ -197,7 +197,7 @@ class PoolClient(ServiceClient):
         )
         request.deadline.FromMilliseconds(deadline_ms)
         if lasts_ms:
-            request.lasts.FromMilliseconds(lasts_ms)
+            request.duration.FromMilliseconds(lasts_ms)
         return RECLAIM.from_pb(await self._unary("CreateReclaim", request))
 
     async def get_reclaim(self, name: str) -> Reclaim:

@@ -1,6 +1,6 @@
 """Tells people that the guard against mass expiry froze reassignments, or let them go on."""
 
-from intertie.model.guard import GuardChanged
+from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.telemetry.logs import logger
 from intertie.telemetry.metrics import ALARMS, GUARD_FROZEN
 from intertie.telemetry.registry import Metrics
@@ -8,7 +8,7 @@ from intertie.telemetry.registry import Metrics
 _log = logger(__name__)
 
 
-def tell_guard(metrics: Metrics, change: GuardChanged) -> None:
+def tell_guard(metrics: Metrics, change: CircuitBreakerChanged) -> None:
     """Log it, count the alarm, and set the gauge."""
     metrics.gauge(GUARD_FROZEN).set(change.frozen)
     if change.frozen:

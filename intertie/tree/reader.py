@@ -9,7 +9,7 @@ from pathlib import Path, PurePosixPath
 
 from intertie.model.manifest import MAX_FILES
 from intertie.model.spec import FileRef
-from intertie.model.texts import relative_path_fault
+from intertie.model.texts import relative_path_error
 from intertie.tree.paths import open_parent, portable_name
 from intertie.values import changed
 
@@ -131,7 +131,7 @@ class TreeReader:
             return f"{path!r} is a {_SPECIAL.get(kind, 'device')}"
         if kind == stat.S_IFREG and self.uid not in (None, status.st_uid):
             return f"{path!r} is not the task's own file"
-        return relative_path_fault(path)
+        return relative_path_error(path)
 
 
 def link_destination(link: FileRef) -> str:

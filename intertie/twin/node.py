@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from intertie.model.agentlink import AgentHello, AgentRun, StartRun
+from intertie.model.agent_session import AgentHello, AgentRun, StartRun
 from intertie.model.pool import NodeCapability
 from intertie.model.states import RunState
 from intertie.model.token import Token

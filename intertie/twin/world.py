@@ -23,7 +23,7 @@ from federation.domain.fleet import Timing as FederationTiming
 from intertie.drive.drive import Drive, Loaded
 from intertie.drive.effects import Fail, Reply, Request, Tick
 from intertie.metering.grant import parse_grant
-from intertie.model.agentlink import (
+from intertie.model.agent_session import (
     AckRun,
     AgentRunUpdate,
     CheckpointOffer,
@@ -33,7 +33,13 @@ from intertie.model.agentlink import (
     StopRun,
     UsageSample,
 )
-from intertie.model.link import Assignment, FederationHello, LeaseGrant, LeaseRenew, RegionHello
+from intertie.model.federation_session import (
+    Assignment,
+    FederationHello,
+    LeaseGrant,
+    LeaseRenew,
+    RegionHello,
+)
 from intertie.model.states import RunState
 from intertie.model.task import Run, Task, Wait
 from intertie.ports import Delete, Now, Put, ShardHead
@@ -298,7 +304,7 @@ class World:
             principal="p",
             payer=effect.task.project,
             checkpoint=effect.task.checkpoint,
-            last_heard=effect.last_heard,
+            last_seen=effect.last_heard,
         )
         grant = parse_grant(effect.grant)
         self.region.push(

@@ -1,10 +1,10 @@
-"""Messages between an agent and its region on the wire (agent.v1, AgentLinkService)."""
+"""Messages between an agent and its region on the wire (agent.v1, AgentSessionService)."""
 
-from intertie.api.agent.v1 import link_pb2
-from intertie.model.agentlink import (
+from intertie.api.agent.v1 import session_pb2
+from intertie.model.agent_session import (
     AckRun,
     AckUsage,
-    AgentBytes,
+    AgentByteChunk,
     AgentHello,
     AgentLease,
     AgentRead,
@@ -21,19 +21,19 @@ from intertie.model.agentlink import (
 )
 from intertie.wire.oneof import OneOf
 
-FROM_AGENT: OneOf[FromAgent, link_pb2.AgentMessage] = OneOf(
-    link_pb2.AgentMessage,
+FROM_AGENT: OneOf[FromAgent, session_pb2.AgentMessage] = OneOf(
+    session_pb2.AgentMessage,
     {
         "hello": AgentHello,
         "heartbeat": Heartbeat,
         "run_update": AgentRunUpdate,
         "usage_sample": UsageSample,
         "checkpoint_offer": CheckpointOffer,
-        "byte_chunk": AgentBytes,
+        "byte_chunk": AgentByteChunk,
     },
 )
-FROM_SCHEDULER: OneOf[FromRegionToAgent, link_pb2.SchedulerMessage] = OneOf(
-    link_pb2.SchedulerMessage,
+FROM_SCHEDULER: OneOf[FromRegionToAgent, session_pb2.SchedulerMessage] = OneOf(
+    session_pb2.SchedulerMessage,
     {
         "welcome": AgentWelcome,
         "lease": AgentLease,

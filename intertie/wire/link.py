@@ -1,20 +1,22 @@
-"""Messages between a region and the federation on the wire (federation.v1, LinkService)."""
+"""Messages between a region and the federation on the wire (federation.v1,
+FederationSessionService).
+"""
 
-from intertie.api.federation.v1 import link_pb2
-from intertie.model.link import (
+from intertie.api.federation.v1 import session_pb2
+from intertie.model.federation_session import (
     Assign,
     AssignAck,
     BandwidthReport,
-    Banned,
+    BanList,
     Beacons,
-    Bytes,
+    ByteChunk,
     CancelRun,
-    DigestRequest,
     FederationHello,
     FromFederation,
     FromRegion,
     GrantRenewal,
     GrantRequest,
+    InventoryRequest,
     LeaseGrant,
     LeaseRenew,
     Offer,
@@ -22,20 +24,20 @@ from intertie.model.link import (
     OfferRequest,
     PolicyUpdate,
     ReadBytes,
-    Recall,
-    Recalled,
     RegionHello,
-    Reminded,
+    ResyncDone,
+    ResyncPage,
+    ResyncRequest,
     RttReport,
     RunClosed,
-    RunDigest,
+    RunInventory,
     RunUpdate,
 )
 from intertie.model.pool import Summary
 from intertie.wire.oneof import OneOf
 
-FROM_REGION: OneOf[FromRegion, link_pb2.RegionMessage] = OneOf(
-    link_pb2.RegionMessage,
+FROM_REGION: OneOf[FromRegion, session_pb2.RegionMessage] = OneOf(
+    session_pb2.RegionMessage,
     {
         "hello": RegionHello,
         "lease_renew": LeaseRenew,
@@ -43,16 +45,16 @@ FROM_REGION: OneOf[FromRegion, link_pb2.RegionMessage] = OneOf(
         "offer": Offer,
         "assign_ack": AssignAck,
         "run_update": RunUpdate,
-        "run_digest": RunDigest,
-        "byte_chunk": Bytes,
+        "run_inventory": RunInventory,
+        "byte_chunk": ByteChunk,
         "rtt_report": RttReport,
         "bandwidth_report": BandwidthReport,
-        "recalled": Recalled,
+        "resync_page": ResyncPage,
         "grant_request": GrantRequest,
     },
 )
-FROM_FEDERATION: OneOf[FromFederation, link_pb2.FederationMessage] = OneOf(
-    link_pb2.FederationMessage,
+FROM_FEDERATION: OneOf[FromFederation, session_pb2.FederationMessage] = OneOf(
+    session_pb2.FederationMessage,
     {
         "hello": FederationHello,
         "lease_grant": LeaseGrant,
@@ -61,13 +63,13 @@ FROM_FEDERATION: OneOf[FromFederation, link_pb2.FederationMessage] = OneOf(
         "assign": Assign,
         "cancel_run": CancelRun,
         "run_closed": RunClosed,
-        "digest_request": DigestRequest,
+        "inventory_request": InventoryRequest,
         "read_bytes": ReadBytes,
         "policy_update": PolicyUpdate,
         "beacons": Beacons,
-        "banned": Banned,
-        "recall": Recall,
-        "reminded": Reminded,
+        "ban_list": BanList,
+        "resync_request": ResyncRequest,
+        "resync_done": ResyncDone,
         "grant_renewal": GrantRenewal,
     },
 )

@@ -16,7 +16,7 @@ from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescript
 from msgspec.structs import FieldInfo
 
 from intertie.model import spec as spec_model
-from intertie.model.pool import Shape
+from intertie.model.pool import ResourceRequest
 from intertie.values import fallback, fields, is_value
 
 
@@ -102,8 +102,6 @@ _ALIASES: Mapping[str, str] = {
 """Names in messages where they differ: units are spoken out there, instants end in `_time`."""
 
 MESSAGE_NAMES: Mapping[str, str] = {
-    "Bytes": "ByteChunk",
-    "AgentBytes": "AgentByteChunk",
     "When": "VariantCondition",
     "PolicyVersion": "Policy",
     "WhoAmI": "WhoAmIResponse",
@@ -148,7 +146,7 @@ def unset_is_default(model: type[Any]) -> bool:
     It does in a spec, which people write by hand in any language, and in a shape, which is made of
     one; in all other messages both sides are ours and a zero is a zero.
     """
-    return model.__module__ == spec_model.__name__ or model is Shape
+    return model.__module__ == spec_model.__name__ or model is ResourceRequest
 
 
 def pb_name(name: str, message: Descriptor) -> str:

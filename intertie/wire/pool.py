@@ -1,14 +1,14 @@
 """What nodes have and regions advertise on the wire (federation.v1), and tokens."""
 
 from intertie.api.federation.v1 import files_pb2, pool_pb2, token_pb2
-from intertie.model.pool import NodeCapability, Shape, Summary
+from intertie.model.pool import NodeCapability, ResourceRequest, Summary
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Epoch, Token
 from intertie.wire.mapping import mapper
 
 CAPABILITY = mapper(NodeCapability, pool_pb2.NodeCapability)
 SUMMARY = mapper(Summary, pool_pb2.Summary)
-SHAPE = mapper(Shape, pool_pb2.Shape)
+SHAPE = mapper(ResourceRequest, pool_pb2.ResourceRequest)
 TOKEN = mapper(Token, token_pb2.Token)
 EPOCH = mapper(Epoch, token_pb2.Epoch)
 CHECKPOINT = mapper(CheckpointRef, files_pb2.CheckpointRef)

@@ -12,10 +12,10 @@ from intertie.errors import IntertieError, PeerError, Reason
 from intertie.metering.dsse import StatementKey
 from intertie.metering.grant import Grant, SignedGrant, verify_grant
 from intertie.metering.rids import ID
-from intertie.model.link import Assign, Assignment
+from intertie.model.federation_session import Assign, Assignment
 from intertie.model.names import TaskName
 from intertie.model.spec import TaskSpec
-from intertie.model.validate import limits, shapes, validate
+from intertie.model.validate import limits, resource_requests, validate
 from intertie.wire.canonical import decode_spec
 from regional.domain.events import Assigned, AssignRefused
 
@@ -73,7 +73,7 @@ class Assignments:
                 raise _invalid(f"grant.{field}: is for {granted!r}, not {meant!r}")
         if self._region in (grant.payer, grant.project):  # usage would count as our own work
             raise _invalid(f"grant.payer: {self._region} is this region, which pays nobody")
-        was_accepted = assignment.last_heard is not None and assignment.last_heard.accepted
+        was_accepted = assignment.last_seen is not None and assignment.last_seen.accepted
         if utc_ms >= grant.not_after_ms and not was_accepted:
             raise _invalid(f"grant.not_after_ms: is over since {utc_ms - grant.not_after_ms} ms")
         if ID.fullmatch(assignment.principal) is None:
@@ -88,13 +88,13 @@ def _signed(assign: Assign) -> SignedGrant:
 def _spec(assignment: Assignment) -> TaskSpec:
     spec = decode_spec(assignment.spec)
     validate(spec)
-    if not -1 <= assignment.variant < len(shapes(spec)):
+    if not -1 <= assignment.variant < len(resource_requests(spec)):
         raise _invalid(f"assign.variant: the spec has no variant {assignment.variant}")
     if not 0 <= assignment.local_retries <= MAX_RETRIES:
         raise _invalid(f"assign.local_retries: is not between 0 and {MAX_RETRIES}")
     if not 0 <= assignment.deadline_ms <= limits.MAX_DURATION_MS:
         raise _invalid(f"assign.deadline_ms: {assignment.deadline_ms} is out of range")
-    heard = assignment.last_heard
+    heard = assignment.last_seen
     if heard is not None and heard.token.epoch != assignment.epoch:
         raise _invalid(f"assign.last_heard: {heard.token} is of another run")
     return spec

@@ -7,7 +7,7 @@ restricted run. Must not read any bytes.
 from hashlib import sha256
 
 from intertie.errors import Reason, error, invalid
-from intertie.model.link import PolicyUpdate, ReadBytes
+from intertie.model.federation_session import PolicyUpdate, ReadBytes
 from intertie.ports import Clock
 from intertie.residency import NO_POLICY, NONE, Policy, Stop, day_of, may_leave, want_of
 from intertie.residency.reading import decode_policy

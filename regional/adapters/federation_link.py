@@ -15,14 +15,14 @@ from typing import Protocol
 
 import grpc.aio
 
-from intertie.api.federation.v1 import link_pb2
-from intertie.api.federation.v1 import link_service_pb2 as pb
-from intertie.api.federation.v1.link_service_pb2_grpc import LinkServiceStub
+from intertie.api.federation.v1 import session_pb2
+from intertie.api.federation.v1 import session_service_pb2 as pb
+from intertie.api.federation.v1.session_service_pb2_grpc import FederationSessionServiceStub
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.link import (
+from intertie.model.federation_session import (
     RESTORES,
     Assign,
-    Banned,
+    BanList,
     Beacons,
     FederationHello,
     FromFederation,
@@ -31,8 +31,8 @@ from intertie.model.link import (
     LeaseRenew,
     PolicyUpdate,
     ReadBytes,
-    Recall,
     RegionHello,
+    ResyncRequest,
 )
 from intertie.model.pool import Summary
 from intertie.ports import Clock, Store, StoreUnavailableError
@@ -91,7 +91,7 @@ class Peers:
     clock: Clock
     rng: random.Random
     beacons: Callable[[Beacons], None]
-    banned: Callable[[Banned], None]
+    banned: Callable[[BanList], None]
 
 
 def jittered_s(backoff_s: float, rng: random.Random) -> float:
@@ -115,7 +115,7 @@ class FederationLink:
         self._peers = peers
         self._hello_s = hello_s
         self._number = 0
-        self._outbox: Outbox[link_pb2.RegionMessage] | None = None
+        self._outbox: Outbox[session_pb2.RegionMessage] | None = None
         self._has_told = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._renew_s = FIRST_RENEWAL_S
@@ -191,7 +191,7 @@ class FederationLink:
         """One stream, from hello to its end. Raises why it ended, if the peer said so."""
         channel = self._peers.channels.get(self._target, self._server_name)
         metadata = clock_metadata(self._peers.clock)
-        call = told_why(LinkServiceStub(channel).Attach(metadata=metadata))
+        call = told_why(FederationSessionServiceStub(channel).Attach(metadata=metadata))
         try:
             await call.write(pb.AttachRequest(messages=[region_message_to_pb(self._peers.hello())]))
             async with asyncio.timeout(self._hello_s):
@@ -223,7 +223,7 @@ class FederationLink:
         first: pb.AttachResponse,
     ) -> None:
         self._number = number = next(_numbers)
-        outbox: Outbox[link_pb2.RegionMessage] = Outbox()
+        outbox: Outbox[session_pb2.RegionMessage] = Outbox()
         self._outbox = outbox
         self._has_told = asyncio.Event()
         core = self._peers.core
@@ -256,14 +256,14 @@ class FederationLink:
     async def _write(
         self,
         call: grpc.aio.StreamStreamCall[pb.AttachRequest, pb.AttachResponse],
-        outbox: Outbox[link_pb2.RegionMessage],
+        outbox: Outbox[session_pb2.RegionMessage],
     ) -> None:
         async for batch in outbox.batches():
             await call.write(pb.AttachRequest(messages=batch))
         if outbox.fault is not None:
             raise outbox.fault
 
-    async def _renew(self, outbox: Outbox[link_pb2.RegionMessage]) -> None:
+    async def _renew(self, outbox: Outbox[session_pb2.RegionMessage]) -> None:
         """Renew the lease, once the core has told of its runs, and then its summary.
 
         The federation then stops what it gave to another region before it grants anything: else a
@@ -290,7 +290,7 @@ class FederationLink:
                 message = federation_message_from_pb(envelope)
                 if isinstance(message, ReadBytes):
                     group.create_task(self._answer(message, number))
-                elif isinstance(message, Recall):
+                elif isinstance(message, ResyncRequest):
                     group.create_task(self._recall(message, number))
                 else:
                     self._dispatch(number, message)
@@ -305,7 +305,7 @@ class FederationLink:
                 peers.core.tell(peers.assignments.read(number, message, utc_ms))
             case Beacons():
                 peers.beacons(message)
-            case Banned():
+            case BanList():
                 peers.banned(message)
             case PolicyUpdate():
                 peers.core.tell(policy_heard(message))
@@ -319,7 +319,7 @@ class FederationLink:
     async def _answer(self, request: ReadBytes, number: int) -> None:
         self.send(number, await self._peers.reader.read(request))
 
-    async def _recall(self, asked: Recall, number: int) -> None:
+    async def _recall(self, asked: ResyncRequest, number: int) -> None:
         with suppress(StoreUnavailableError):  # it is asked for again when a digest is due
             self.send(number, await recall(self._peers.store, asked))
 

@@ -6,7 +6,7 @@ for nobody to see. That a run runs, and how it ends, is always told. Must not re
 
 from collections.abc import Sequence
 
-from intertie.model.link import RunUpdate
+from intertie.model.federation_session import RunUpdate
 from intertie.model.states import RunState
 from regional.domain.events import ToFederation
 

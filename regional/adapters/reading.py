@@ -10,8 +10,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.agentlink import AgentBytes, AgentRead
-from intertie.model.link import Bytes, ReadBytes
+from intertie.model.agent_session import AgentByteChunk, AgentRead
+from intertie.model.federation_session import ByteChunk, ReadBytes
 from intertie.model.names import TaskName, order_of_id
 from intertie.model.states import RunState
 from intertie.model.task import StoredFile
@@ -32,7 +32,7 @@ MAX_READS = 512
 STREAMS = ("stdout", "stderr")
 _ON_NODE = frozenset({RunState.STARTING, RunState.RUNNING, RunState.STOPPING, RunState.STAGING})
 
-AskNode = Callable[[str, AgentRead], Awaitable[AgentBytes]]
+AskNode = Callable[[str, AgentRead], Awaitable[AgentByteChunk]]
 
 _decode = decoder(RegionRun)
 
@@ -63,7 +63,7 @@ class RunReader:
         self._checkpoints = checkpoints
         self._reading = 0
 
-    async def read(self, request: ReadBytes) -> Bytes:
+    async def read(self, request: ReadBytes) -> ByteChunk:
         """The chunk, or the error, as the message that answers."""
         self._reading += 1
         try:
@@ -77,7 +77,7 @@ class RunReader:
         finally:
             self._reading -= 1
 
-    async def _read(self, request: ReadBytes) -> Bytes:
+    async def _read(self, request: ReadBytes) -> ByteChunk:
         if request.checkpoint_blob:
             return await self._checkpoint(request)
         if request.limit < 1:
@@ -119,7 +119,7 @@ class RunReader:
             remedy="List the runs of the task.",
         )
 
-    async def _checkpoint(self, request: ReadBytes) -> Bytes:
+    async def _checkpoint(self, request: ReadBytes) -> ByteChunk:
         run, digest = await self._run(request), request.checkpoint_blob
         size = self._checkpoints.cached_size(run.task, digest)
         if size is None or request.limit < 1:
@@ -133,7 +133,7 @@ class RunReader:
             raise error(Reason.NOT_FOUND, f"The checkpoint of {run.task} has no blob {digest}.")
         return await self._kept([StoredFile(path="", sha256=digest, size=size)], request)
 
-    async def _live(self, run: RegionRun, request: ReadBytes) -> Bytes:
+    async def _live(self, run: RegionRun, request: ReadBytes) -> ByteChunk:
         answer = await self._ask_node(
             run.node,
             AgentRead(
@@ -148,7 +148,7 @@ class RunReader:
         )
         if answer.error:
             return _refused(request, _reason(answer.error), answer.error_message)
-        return Bytes(
+        return ByteChunk(
             id=request.id,
             data=answer.data,
             offset=answer.offset,
@@ -156,7 +156,7 @@ class RunReader:
             final=False,  # only the run's end says that nothing follows
         )
 
-    async def _output(self, run: RegionRun, request: ReadBytes) -> Bytes:
+    async def _output(self, run: RegionRun, request: ReadBytes) -> ByteChunk:
         if run.state is not RunState.ENDED:
             raise error(
                 Reason.WRONG_STATE,
@@ -172,7 +172,7 @@ class RunReader:
             )
         return await self._kept(files, request)
 
-    async def _kept(self, pieces: Sequence[StoredFile], request: ReadBytes) -> Bytes:
+    async def _kept(self, pieces: Sequence[StoredFile], request: ReadBytes) -> ByteChunk:
         """A chunk of the first piece that has bytes from the offset on: between them is a gap."""
         end = _end(pieces[-1]) if pieces else 0
         wanted = request.offset if request.offset >= 0 else max(0, end + request.offset)
@@ -195,14 +195,14 @@ def _end(piece: StoredFile) -> int:
     return piece.start + piece.size
 
 
-def _chunk(request: ReadBytes, data: bytes, offset: int, *, final: bool) -> Bytes:
-    return Bytes(
+def _chunk(request: ReadBytes, data: bytes, offset: int, *, final: bool) -> ByteChunk:
+    return ByteChunk(
         id=request.id, data=data, offset=offset, next_offset=offset + len(data), final=final
     )
 
 
-def _refused(request: ReadBytes, reason: Reason, message: str) -> Bytes:
-    return Bytes(
+def _refused(request: ReadBytes, reason: Reason, message: str) -> ByteChunk:
+    return ByteChunk(
         id=request.id,
         data=b"",
         offset=request.offset,

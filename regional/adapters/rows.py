@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Mapping
 
+from intertie.model.federation_session import HighWater
 from intertie.model.lending import Lending, Quantity, Reclaim
-from intertie.model.link import HighWater
 from intertie.store.codec import decoder
 from intertie.store.pump import Pump
 from regional.domain.core import DONE, GRANT, PENDING, RUN, RegionCore

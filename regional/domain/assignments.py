@@ -6,11 +6,17 @@ before ack: an AssignAck leaves only after the commit that it tells of. Must not
 
 from typing import TYPE_CHECKING
 
-from intertie.model.link import AssignAck, Assignment, CancelRun, GrantRenewal, RunClosed
+from intertie.model.federation_session import (
+    AssignAck,
+    Assignment,
+    CancelRun,
+    GrantRenewal,
+    RunClosed,
+)
 from intertie.model.names import TaskName
 from intertie.model.states import Outcome, RunState
 from intertie.model.token import Token
-from intertie.model.validate import shapes
+from intertie.model.validate import resource_requests
 from regional.domain.events import Assigned, AssignRefused
 from regional.domain.lending import rules
 from regional.domain.runs import usage
@@ -53,7 +59,7 @@ class Assignments:
             self._repeat(standing, assignment)
             return
         run = self._new(event)
-        if core.restored.takes_back(run, assignment.last_heard):
+        if core.restored.takes_back(run, assignment.last_seen):
             core.keep_grant(run, event.signed)
             self._ack(assignment)
             return
@@ -76,7 +82,7 @@ class Assignments:
 
     def _new(self, event: Assigned) -> RegionRun:
         assignment = event.assignment
-        options = shapes(event.spec)
+        options = resource_requests(event.spec)
         assert -1 <= assignment.variant < len(options), "the shell has checked the variant"
         return RegionRun(
             task=assignment.task,
@@ -110,7 +116,7 @@ class Assignments:
     def _refusal(self, event: Assigned) -> tuple[str, str] | None:
         """Why the region does not accept: it re-checks residency and its own bounds."""
         core, spec = self._core, event.spec
-        places, heard = event.assignment.places, event.assignment.last_heard
+        places, heard = event.assignment.places, event.assignment.last_seen
         if heard is not None and heard.accepted:
             return "WRONG_STATE", "it was accepted before, and does not begin a second time"
         answer = core.residence.ruling(spec, core.site.jurisdiction, places)

@@ -6,7 +6,7 @@ The federation decides whether a stopped task continues or has exhausted its bud
 import heapq
 from collections.abc import Iterator, Mapping
 
-from intertie.model.link import GrantRequest
+from intertie.model.federation_session import GrantRequest
 from intertie.model.states import FailureClass, Outcome
 from intertie.model.units import format_millis
 from intertie.ports import Now

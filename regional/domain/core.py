@@ -13,8 +13,8 @@ from intertie.drive.timers import earliest
 from intertie.metering import records
 from intertie.metering.grant import SignedGrant
 from intertie.metering.records import Body
+from intertie.model.federation_session import HighWater
 from intertie.model.lending import Lending, Quantity, Reclaim
-from intertie.model.link import HighWater
 from intertie.model.states import RunState
 from intertie.ports import Now
 from regional.domain.assignments import Assignments

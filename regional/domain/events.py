@@ -1,15 +1,16 @@
 """What happens to a region: events in, outward effects out.
 
-Messages are the values of `intertie.model.link` and `intertie.model.agentlink`, wrapped with the
-link that they came by. The shell has verified grants before the core hears of an assignment.
+Messages are the values of `intertie.model.federation_session` and `intertie.model.agent_session`,
+wrapped with the link that they came by. The shell has verified grants before the core hears of an
+assignment.
 """
 
 from collections.abc import Mapping
 
 from intertie.metering.grant import SignedGrant
-from intertie.model.agentlink import AgentHello, FromAgent, FromRegionToAgent
+from intertie.model.agent_session import AgentHello, FromAgent, FromRegionToAgent
+from intertie.model.federation_session import Assignment, FromFederation, FromRegion
 from intertie.model.lending import Lending, Quantity
-from intertie.model.link import Assignment, FromFederation, FromRegion
 from intertie.model.spec import TaskSpec
 from intertie.residency import Policy
 from intertie.values import Value, field
@@ -231,7 +232,7 @@ class FenceRun(Value, frozen=True, kw_only=True):
     request_digest: str
 
 
-class AcknowledgeGuard(Value, frozen=True, kw_only=True):
+class AcknowledgeCircuitBreaker(Value, frozen=True, kw_only=True):
     """The operator has looked: the silent nodes are dead indeed, what is held may move."""
 
     correlation_id: int
@@ -249,7 +250,7 @@ Order = (
     | QuarantineNode
     | ReleaseNode
     | FenceRun
-    | AcknowledgeGuard
+    | AcknowledgeCircuitBreaker
     | SetLending
     | CreateReclaim
     | ReturnReclaim

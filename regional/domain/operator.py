@@ -10,9 +10,9 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.metering import records
 from intertie.model.states import Outcome
 from intertie.model.token import Epoch, Token
-from intertie.model.validate import shapes
+from intertie.model.validate import resource_requests
 from regional.domain.events import (
-    AcknowledgeGuard,
+    AcknowledgeCircuitBreaker,
     Adjust,
     CreateNative,
     CreateReclaim,
@@ -54,7 +54,7 @@ class Operator:
                 self._core.quarantine.ordered(event)
             case FenceRun():
                 fence(self._core, event)
-            case AcknowledgeGuard():
+            case AcknowledgeCircuitBreaker():
                 self._core.guard.acknowledge(event)
             case SetLending() | CreateReclaim() | ReturnReclaim():
                 self._core.lender.ordered(event)
@@ -67,7 +67,7 @@ class Operator:
             token=Token(Epoch(1, 1), 0),
             native=True,
             spec=event.spec,
-            shape=shapes(event.spec)[0],
+            shape=resource_requests(event.spec)[0],
             principal=event.principal,
             payer=self._core.site.region,
             request_id=event.request_id,

@@ -9,7 +9,7 @@ import bisect
 import heapq
 from collections.abc import Iterator
 
-from intertie.model.pool import Shape
+from intertie.model.pool import ResourceRequest
 from intertie.model.states import RunState
 from intertie.values import Value
 from regional.domain.runs.run import RegionRun
@@ -22,7 +22,7 @@ class Demand(Value, frozen=True):
     """What all runs of one line ask for."""
 
     precedence: int
-    shape: Shape
+    shape: ResourceRequest
     excluded: tuple[str, ...]
     is_move: bool
     project: str

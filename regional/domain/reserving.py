@@ -8,7 +8,7 @@ runs on its nodes ends within that time, and what is kept free in vain idles hal
 
 from collections.abc import Sequence
 
-from intertie.model.pool import Shape
+from intertie.model.pool import ResourceRequest
 from regional.domain.nodes.rooms import Room
 
 MS = 1_000_000
@@ -39,7 +39,7 @@ class Reserving:
         self._key, self.due_ns = "", None
 
 
-def kept_free(able: Sequence[Room], shape: Shape) -> frozenset[str]:
+def kept_free(able: Sequence[Room], shape: ResourceRequest) -> frozenset[str]:
     """The nodes that a gang needs and that have the most of it free: they fill up the least.
 
     Args:
@@ -52,7 +52,7 @@ def kept_free(able: Sequence[Room], shape: Shape) -> frozenset[str]:
     return frozenset(room.node for room in nearest[: shape.nodes])
 
 
-def _part(room: Room, shape: Shape) -> float:
+def _part(room: Room, shape: ResourceRequest) -> float:
     """How much of what a node has to give is free: 1 = all of it."""
     needs = [
         (room.cpu, shape.cpu),

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from intertie.drive.effects import Record, Write
-from intertie.model.link import OfferRequest
+from intertie.model.federation_session import OfferRequest
 from intertie.model.spec import Residency, TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.residency import NONE, OnDeny, Policy, Ruling, day_of, decide, want, want_of

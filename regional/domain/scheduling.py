@@ -9,8 +9,8 @@ seconds, and the federation asks again.
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from intertie.model.link import Offer, OfferRequest
-from intertie.model.pool import Shape
+from intertie.model.federation_session import Offer, OfferRequest
+from intertie.model.pool import ResourceRequest
 from intertie.model.states import RunState, WaitReason
 from intertie.model.task import Wait
 from intertie.values import changed
@@ -34,7 +34,7 @@ _SLACK_UNITS = 256
 
 @dataclass(slots=True)
 class _Hold:
-    shape: Shape
+    shape: ResourceRequest
     units: int
     until_ns: int
 
@@ -159,7 +159,7 @@ class Scheduling:
             return kept_free(able, shape)
         return frozenset()
 
-    def _lent(self, run: RegionRun, quota: Quota | None) -> Shape | None:
+    def _lent(self, run: RegionRun, quota: Quota | None) -> ResourceRequest | None:
         """What to look for for a run; None if it may not begin, or the owner lends nothing now."""
         if self._core.restored.holds(run) or not self._core.upward.may_begin(run):
             return None
@@ -186,7 +186,7 @@ class Scheduling:
             return self._answer(request, 0, 0, 0, "its store was restored a moment ago")
         whole = [Room.whole(node) for node in core.nodes.values() if node.takes_work]
         quota = core.lender.quota()
-        for variant, asked in enumerate(request.shapes):
+        for variant, asked in enumerate(request.resource_requests):
             shape = core.lender.shape(asked)
             if shape is not None and could(whole, shape):
                 lent = quota.units("", shape, request.count) if quota else request.count
@@ -195,7 +195,9 @@ class Scheduling:
                 return self._offer(changed(request, count=lent), variant, shape, whole)
         return self._answer(request, -1, 0, 0, "no node could ever run it")
 
-    def _offer(self, request: OfferRequest, variant: int, shape: Shape, whole: list[Room]) -> Offer:
+    def _offer(
+        self, request: OfferRequest, variant: int, shape: ResourceRequest, whole: list[Room]
+    ) -> Offer:
         core = self._core
         now, ahead = 0, self._ahead(whole)
         if not ahead:

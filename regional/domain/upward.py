@@ -8,18 +8,18 @@ import zlib
 from typing import TYPE_CHECKING
 
 from intertie.drive.effects import Write
-from intertie.model.link import (
+from intertie.model.federation_session import (
     CancelRun,
-    DigestRequest,
     FromRegion,
     GrantRenewal,
     HighWater,
+    InventoryRequest,
     LeaseGrant,
     OfferRelease,
     OfferRequest,
-    Reminded,
+    ResyncDone,
     RunClosed,
-    RunDigest,
+    RunInventory,
 )
 from intertie.model.pool import Summary
 from intertie.model.states import Outcome
@@ -136,9 +136,9 @@ class Upward:
                 self._core.assignments.renewed(renewal)
             case RunClosed() as closed:
                 self._core.assignments.closed(closed)
-            case DigestRequest(id=id_):
+            case InventoryRequest(id=id_):
                 self._digest(id_)
-            case Reminded():
+            case ResyncDone():
                 self._core.restored.judged()
             case _:
                 raise AssertionError(f"a {type(event.message).__name__} is not for the core")
@@ -173,7 +173,7 @@ class Upward:
 
     def _keep(self, mark: HighWater | None) -> None:
         """Keep how far the federation's store is, to show it when we attach again."""
-        if mark is not None and (self.high_water is None or mark.is_beyond(self.high_water)):
+        if mark is not None and (self.high_water is None or mark.is_newer_than(self.high_water)):
             self.high_water = mark
             self._core.emit(Write(0, HIGH_WATER, "only", mark))
 
@@ -232,7 +232,7 @@ class Upward:
         restored = self._core.restored.is_read
         for index, part in enumerate(parts or [[]]):
             last = index >= len(parts) - 1
-            self.send(RunDigest(id=id_, entries=tuple(part), last=last, restored=restored))
+            self.send(RunInventory(id=id_, entries=tuple(part), last=last, restored=restored))
 
     def send(self, message: FromRegion) -> None:
         """Send upward; lost if there is no link, repaired by digests."""

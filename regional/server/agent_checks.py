@@ -7,13 +7,13 @@ breaks the form is told so here and loses its link. Who the node is comes from i
 import re
 
 from intertie.errors import IntertieError, PeerError, Reason, error
-from intertie.model.agentlink import (
+from intertie.model.agent_session import (
     AgentHello,
     AgentRunUpdate,
     CheckpointOffer,
     FromAgent,
     UsageSample,
-    listing_fault,
+    output_list_error,
 )
 from intertie.model.jurisdiction import covers, path_fault
 from intertie.model.names import TaskName
@@ -111,7 +111,7 @@ def _check_update(update: AgentRunUpdate) -> None:
     if not all(0 <= value < MAX_INSTANT_MS for value in instants):
         raise _broken("run_update: an instant or step is out of range")
     # Both go upward in one message, which must not be too large for the region's own link.
-    if fault := listing_fault([f.path + f.symlink + f.hardlink for f in update.outputs]):
+    if fault := output_list_error([f.path + f.symlink + f.hardlink for f in update.outputs]):
         raise _broken(f"run_update.outputs: {fault}")
     streams = {piece.path for piece in update.logs}
     if len(update.logs) > MAX_LOG_PIECES or not streams <= {"stdout", "stderr"}:

@@ -1,4 +1,4 @@
-"""AgentLinkService: one stream per node, hello first, then messages both ways until a side ends.
+"""AgentSessionService: one stream per node, hello first, then messages both ways until a side ends.
 
 What an agent can rely on:
 - the first message is the welcome; then StartRun and StopRun until they are answered by updates;
@@ -15,10 +15,10 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import Protocol
 
-from intertie.api.agent.v1 import link_service_pb2 as pb
-from intertie.api.agent.v1 import link_service_pb2_grpc as pb_grpc
+from intertie.api.agent.v1 import session_service_pb2 as pb
+from intertie.api.agent.v1 import session_service_pb2_grpc as pb_grpc
 from intertie.errors import Reason, error, invalid
-from intertie.model.agentlink import AgentBytes, AgentHello
+from intertie.model.agent_session import AgentByteChunk, AgentHello
 from intertie.telemetry.logs import logger
 from intertie.transport.call import Context, caller
 from intertie.transport.joining.peers import peer_address
@@ -47,7 +47,7 @@ class Core(Protocol):
         ...
 
 
-class AgentLinkServicer(pb_grpc.AgentLinkServiceServicer):
+class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
     """See the module's text.
 
     Args:
@@ -134,7 +134,7 @@ class AgentLinkServicer(pb_grpc.AgentLinkServiceServicer):
         for envelope in request.messages[start:]:
             message = agent_message_from_pb(envelope)
             check_message(message)
-            if isinstance(message, AgentBytes):
+            if isinstance(message, AgentByteChunk):
                 self._links.answered(link.hello.node, message)
             else:
                 self._core.tell(NodeSaid(link=link.number, node=link.hello.node, message=message))

@@ -9,7 +9,7 @@ from intertie.api.federation.v1 import failure_pb2
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.drive.effects import Replayed
 from intertie.errors import invalid
-from intertie.model.guard import GuardStatus
+from intertie.model.circuit_breaker import CircuitBreakerStatus
 from intertie.model.names import TaskName
 from intertie.store.pump import Pump
 from intertie.transport.call import Context, caller
@@ -89,24 +89,24 @@ class FailureMethods:
 
         return await self._run(self._pump.ask(make, (REQUESTS, request.request_id, digest)))
 
-    async def GetGuard(
-        self, request: pb.GetGuardRequest, context: Context
-    ) -> failure_pb2.GuardStatus:
+    async def GetCircuitBreaker(
+        self, request: pb.GetCircuitBreakerRequest, context: Context
+    ) -> failure_pb2.CircuitBreakerStatus:
         """Whether the guard holds runs of silent nodes."""
         del request, context
         return guard_to_pb(self._core().guard.status())
 
-    async def AcknowledgeGuard(
-        self, request: pb.AcknowledgeGuardRequest, context: Context
-    ) -> failure_pb2.GuardStatus:
+    async def AcknowledgeCircuitBreaker(
+        self, request: pb.AcknowledgeCircuitBreakerRequest, context: Context
+    ) -> failure_pb2.CircuitBreakerStatus:
         """Let what it holds move."""
         del context
         check_request_id(request.request_id)
         check_reason(request.reason)
         digest, actor = request_digest(request), str(caller())
 
-        def make(correlation_id: int) -> events.AcknowledgeGuard:
-            return events.AcknowledgeGuard(
+        def make(correlation_id: int) -> events.AcknowledgeCircuitBreaker:
+            return events.AcknowledgeCircuitBreaker(
                 correlation_id=correlation_id,
                 reason=request.reason,
                 actor=actor,
@@ -116,7 +116,7 @@ class FailureMethods:
 
         answer = await self._pump.ask(make, (REQUESTS, request.request_id, digest))
         status = self._core().guard.status() if isinstance(answer, Replayed) else answer
-        assert isinstance(status, GuardStatus), f"a {type(status).__name__} as answer"
+        assert isinstance(status, CircuitBreakerStatus), f"a {type(status).__name__} as answer"
         return guard_to_pb(status)
 
     def _core(self) -> RegionCore:

@@ -12,8 +12,8 @@ from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.drive.effects import Replayed
 from intertie.errors import Reason, error, invalid
 from intertie.model.lending import (
-    MINUTES_A_DAY,
-    WHOLE,
+    FULL_SHARE,
+    MINUTES_PER_DAY,
     Hours,
     Lending,
     ProjectCap,
@@ -130,9 +130,9 @@ class LendingMethods:
                 "deadline",
                 f"{deadline_ms} ms is too short: ending a task may take {self._kill_ms} ms",
             )
-        lasts_ms = request.lasts.ToMilliseconds()
+        lasts_ms = request.duration.ToMilliseconds()
         if not 0 <= lasts_ms <= _MAX_LASTS_MS:
-            raise invalid("lasts", "is not between 0 and 366 days")
+            raise invalid("duration", "is not between 0 and 366 days")
         name = f"reclaims/{self._ids.uuid7()}"
 
         def make(correlation_id: int, digest: str) -> CreateReclaim:
@@ -219,8 +219,10 @@ class LendingMethods:
 
 def check_policy(policy: Lending) -> None:
     """Refuse a policy that cannot be meant, naming the field."""
-    if not 0 <= policy.share <= WHOLE:
-        raise invalid("policy.share", f"{policy.share} is not between 0 and {WHOLE} thousandths")
+    if not 0 <= policy.share <= FULL_SHARE:
+        raise invalid(
+            "policy.share", f"{policy.share} is not between 0 and {FULL_SHARE} thousandths"
+        )
     _check_quantity("policy.floor", policy.floor)
     for name in ("models", "projects", "kinds", "data_classes"):
         words: tuple[str, ...] = getattr(policy, name)
@@ -245,7 +247,7 @@ def _check_caps(caps: tuple[ProjectCap, ...]) -> None:
         if cap.project in seen:
             raise invalid(f"policy.caps[{i}].project", f"{cap.project} has a cap already")
         seen.add(cap.project)
-        _check_quantity(f"policy.caps[{i}].most", cap.most)
+        _check_quantity(f"policy.caps[{i}].limit", cap.limit)
 
 
 def _check_quantity(field: str, quantity: Quantity) -> None:
@@ -258,5 +260,5 @@ def _check_hours(field: str, hours: Hours) -> None:
     if not hours.days or any(not 0 <= day < _WEEK for day in hours.days):
         raise invalid(f"{field}.days", "must have days from 0 (Monday) to 6")
     for name in ("start_minute", "end_minute"):
-        if not 0 <= getattr(hours, name) <= MINUTES_A_DAY:
-            raise invalid(f"{field}.{name}", f"is not between 0 and {MINUTES_A_DAY}")
+        if not 0 <= getattr(hours, name) <= MINUTES_PER_DAY:
+            raise invalid(f"{field}.{name}", f"is not between 0 and {MINUTES_PER_DAY}")

@@ -9,9 +9,9 @@ import itertools
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from intertie.api.agent.v1 import link_pb2
+from intertie.api.agent.v1 import session_pb2
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.agentlink import AgentBytes, AgentHello, AgentRead, FromRegionToAgent
+from intertie.model.agent_session import AgentByteChunk, AgentHello, AgentRead, FromRegionToAgent
 from intertie.ports import Clock
 from intertie.telemetry.logs import logger
 from intertie.transport.outbox import Outbox
@@ -31,7 +31,7 @@ class NodeLink:
     number: int
     hello: AgentHello
     heard_ns: int
-    outbox: Outbox[link_pb2.SchedulerMessage] = field(default_factory=Outbox)
+    outbox: Outbox[session_pb2.SchedulerMessage] = field(default_factory=Outbox)
 
 
 class NodeLinks:
@@ -53,7 +53,7 @@ class NodeLinks:
         self._alarm = alarm
         self._by_node: dict[str, NodeLink] = {}
         self._numbers = itertools.count(1)
-        self._reads: dict[tuple[str, int], asyncio.Future[AgentBytes]] = {}
+        self._reads: dict[tuple[str, int], asyncio.Future[AgentByteChunk]] = {}
         self._read_ids = itertools.count(1)
 
     def __len__(self) -> int:
@@ -124,7 +124,7 @@ class NodeLinks:
 
     # --- reading live logs -----------------------------------------------------------------------
 
-    async def read(self, node: str, request: AgentRead) -> AgentBytes:
+    async def read(self, node: str, request: AgentRead) -> AgentByteChunk:
         """Ask a node for a chunk of a live log; the request's `id` is ours to choose.
 
         Raises:
@@ -134,7 +134,7 @@ class NodeLinks:
         if link is None:
             raise _unreachable(node)
         id_ = next(self._read_ids)
-        future: asyncio.Future[AgentBytes] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[AgentByteChunk] = asyncio.get_running_loop().create_future()
         self._reads[node, id_] = future
         link.outbox.put(
             scheduler_message_to_pb(
@@ -157,7 +157,7 @@ class NodeLinks:
         finally:
             del self._reads[node, id_]
 
-    def answered(self, node: str, chunk: AgentBytes) -> None:
+    def answered(self, node: str, chunk: AgentByteChunk) -> None:
         """Deliver a reply, unless the request has timed out or was sent to another node."""
         future = self._reads.get((node, chunk.id))
         if future is not None and not future.done():

@@ -6,14 +6,14 @@ federation these have no business, so this table is the region's own.
 
 from collections.abc import Mapping
 
-from intertie.api.agent.v1.link_service_pb2_grpc import add_AgentLinkServiceServicer_to_server
+from intertie.api.agent.v1.session_service_pb2_grpc import add_AgentSessionServiceServicer_to_server
 from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
 from intertie.api.regional.v1.pool_service_pb2_grpc import add_PoolServiceServicer_to_server
 from intertie.pki.spiffe import Role
 from intertie.transport.blobs import BlobServicer
 from intertie.transport.methods import METHODS
 from intertie.transport.server import Server
-from regional.server.agent_link import AgentLinkServicer
+from regional.server.agent_link import AgentSessionServicer
 from regional.server.pool_service import PoolServicer
 
 _BLOBS = "/intertie.api.federation.v1.BlobService/"
@@ -33,9 +33,9 @@ REGION_METHODS: Mapping[str, frozenset[Role]] = {
 
 
 def add_services(
-    server: Server, agents: AgentLinkServicer, blobs: BlobServicer, pool: PoolServicer
+    server: Server, agents: AgentSessionServicer, blobs: BlobServicer, pool: PoolServicer
 ) -> None:
     """Add everything that a region serves."""
-    add_AgentLinkServiceServicer_to_server(agents, server)
+    add_AgentSessionServiceServicer_to_server(agents, server)
     add_BlobServiceServicer_to_server(blobs, server)
     add_PoolServiceServicer_to_server(pool, server)

@@ -114,7 +114,7 @@ def _restored(id_: str, copy: OlderCopy | None, nodes: Sequence[str]) -> Conditi
         name="runs",
         need="what became of all of them is known",
         have=f"restored from an older copy; guests wait for {awaited}" if awaited else "known",
-        holds=not awaited,
+        passed=not awaited,
         runbook="A restored region",
     )
 
@@ -125,7 +125,7 @@ def _missing(node: str) -> Condition:
         name="node",
         need=Reachability.REACHABLE.value,
         have="has runs, and has not connected since the scheduler started",
-        holds=False,
+        passed=False,
         runbook="A node that never comes back",
     )
 
@@ -139,7 +139,7 @@ def _links(id_: str, links: Sequence[FederationLink]) -> Iterable[Condition]:
         name="federation",
         need="a link to a replica",
         have=f"{stand} of {len(links)} stand",
-        holds=stand > 0,
+        passed=stand > 0,
         runbook="A region is unreachable",
     )
 
@@ -154,7 +154,7 @@ def _log(id_: str, publisher: Publisher | None) -> Iterable[Condition]:
         name="metering log",
         need="all records are cosigned",
         have="it shows two histories" if publisher.is_forked else have,
-        holds=not publisher.is_forked and not waiting,
+        passed=not publisher.is_forked and not waiting,
         runbook="Log fork" if publisher.is_forked else "Log not cosigned",
     )
 
@@ -168,7 +168,7 @@ def _node(node: Node, now: Now) -> Condition:
         name="node",
         need="REACHABLE, and takes work",
         have=f"{reach.value}{aside}{owes}, heard {own.ago(heard_ms)} ago",
-        holds=reach is Reachability.REACHABLE and node.takes_work,
+        passed=reach is Reachability.REACHABLE and node.takes_work,
         runbook=_node_runbook(node),
     )
 

@@ -31,7 +31,7 @@ from intertie.metering.log.checkpoint import Checkpoint, sign
 from intertie.metering.log.merkle import CompactRange, consistency_proof, leaf_hash, nodes_of
 from intertie.metering.log.note import Signer
 from intertie.metering.log.witness import build_request
-from intertie.model.link import LeaseRenew
+from intertie.model.federation_session import LeaseRenew
 from intertie.model.meters import HOUR_MS
 from intertie.model.names import TaskName
 from intertie.model.states import Outcome, RunState

@@ -19,7 +19,7 @@ from edge_agent.domain.events import (
 from edge_agent.domain.lease import LeaseMargin
 from intertie.drive.drive import Loaded
 from intertie.drive.effects import Erase, Tick, Write
-from intertie.model.agentlink import (
+from intertie.model.agent_session import (
     AckRun,
     AckUsage,
     AgentLease,

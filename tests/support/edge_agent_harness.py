@@ -20,7 +20,7 @@ from edge_agent.domain.events import RunKey
 from edge_agent.domain.settings import Settings
 from intertie.clock import SystemIds
 from intertie.config import load
-from intertie.model.agentlink import StartRun
+from intertie.model.agent_session import StartRun
 from intertie.model.names import task_id
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import FileRef

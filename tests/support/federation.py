@@ -26,16 +26,16 @@ from federation.domain.routing.known.prices import NO_PRICES, Prices
 from intertie.billing.prices import PriceList
 from intertie.drive.drive import Loaded
 from intertie.drive.effects import Erase, Fail, Record, Reply, Tick, Write
-from intertie.model.link import (
+from intertie.model.federation_session import (
     AssignAck,
-    DigestEntry,
-    DigestRequest,
     FederationHello,
+    InventoryEntry,
+    InventoryRequest,
     LeaseRenew,
     Offer,
     OfferRequest,
     RegionHello,
-    RunDigest,
+    RunInventory,
     RunUpdate,
 )
 from intertie.model.names import task_id
@@ -317,11 +317,11 @@ class Room:
         return self.update(task, RunState.ENDED, outcome=outcome, failure_class=failure, **changes)
 
     def digest(
-        self, effects: Iterable[object], runs: Sequence[DigestEntry] = (), region: str = "eu"
+        self, effects: Iterable[object], runs: Sequence[InventoryEntry] = (), region: str = "eu"
     ) -> list[object]:
         """Answer the digest that was asked for in these effects."""
-        asked = [r for to, r in sends(effects, DigestRequest) if to == region]
-        return self.hear(RunDigest(id=asked[-1].id, entries=tuple(runs), last=True), region)
+        asked = [r for to, r in sends(effects, InventoryRequest) if to == region]
+        return self.hear(RunInventory(id=asked[-1].id, entries=tuple(runs), last=True), region)
 
     # --- what stands -----------------------------------------------------------------------------
 

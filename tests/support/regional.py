@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from intertie.drive.drive import Loaded
 from intertie.drive.effects import Erase, Record, Reserve, Tick, Write
-from intertie.model.agentlink import (
+from intertie.model.agent_session import (
     AgentHello,
     AgentRun,
     AgentRunUpdate,
@@ -17,7 +17,7 @@ from intertie.model.agentlink import (
     StartRun,
     UsageSample,
 )
-from intertie.model.link import Assignment, FromFederation, LeaseGrant
+from intertie.model.federation_session import Assignment, FromFederation, LeaseGrant
 from intertie.model.pool import Device, NodeCapability, Summary
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, RunState
@@ -201,7 +201,7 @@ class Region:
             protocol_max=1,
             capability=capability,
             runs=tuple(
-                AgentRun(task=o.task, token=o.token, state=state, lacks_order=lacks_order)
+                AgentRun(task=o.task, token=o.token, state=state, needs_start_command=lacks_order)
                 for o in runs
             ),
             supervisor_incarnation=supervisor,

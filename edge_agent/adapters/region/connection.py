@@ -7,7 +7,7 @@ from typing import TypeVar
 import grpc.aio
 
 from edge_agent.staging.blobs import RegionBlobs
-from intertie.api.agent.v1.link_service_pb2_grpc import AgentLinkServiceStub
+from intertie.api.agent.v1.session_service_pb2_grpc import AgentSessionServiceStub
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.api.regional.v1 import enrollment_service_pb2 as enrollment_pb
 from intertie.api.regional.v1.enrollment_service_pb2_grpc import EnrollmentServiceStub
@@ -38,9 +38,9 @@ class Connection:
         domain = region_trust_domain(region, trust_domain)
         self._name = parse(f"spiffe://{domain}/scheduler", trust_domain).dns_name
 
-    def link(self) -> AgentLinkServiceStub:
+    def link(self) -> AgentSessionServiceStub:
         """The service of links; asked for again for each stream."""
-        return self._stub(AgentLinkServiceStub)
+        return self._stub(AgentSessionServiceStub)
 
     def blobs(self, rng: random.Random) -> RegionBlobs:
         """Its blob root."""

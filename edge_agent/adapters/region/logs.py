@@ -10,7 +10,7 @@ from collections.abc import Callable
 from edge_agent.staging.directories import RunDirectories
 from edge_agent.supervisor.logs import Chunk, LogReader
 from intertie.errors import Reason
-from intertie.model.agentlink import AgentBytes, AgentRead
+from intertie.model.agent_session import AgentByteChunk, AgentRead
 
 MAX_CHUNK_BYTES = 64 << 10
 MAX_WAIT_MS = 30_000
@@ -30,7 +30,7 @@ class LogReads:
         answer: takes each chunk.
     """
 
-    def __init__(self, find: Find, answer: Callable[[AgentBytes], None]) -> None:
+    def __init__(self, find: Find, answer: Callable[[AgentByteChunk], None]) -> None:
         self._find = find
         self._answer = answer
         self._reading: set[asyncio.Task[None]] = set()
@@ -55,7 +55,7 @@ class LogReads:
         except OSError as fault:
             self._answer(refused(request, Reason.STORE_UNAVAILABLE, f"cannot be read: {fault}"))
 
-    async def _wait(self, request: AgentRead) -> AgentBytes:
+    async def _wait(self, request: AgentRead) -> AgentByteChunk:
         if request.stream not in STREAMS or request.limit < 1:
             return refused(request, Reason.INVALID_FIELD, "stream, offset or limit is no such")
         left_s = min(request.wait_ms, MAX_WAIT_MS) / 1000
@@ -74,8 +74,8 @@ class LogReads:
             left_s -= LOOK_EVERY_S
 
 
-def _answer(request: AgentRead, chunk: Chunk, *, final: bool) -> AgentBytes:
-    return AgentBytes(
+def _answer(request: AgentRead, chunk: Chunk, *, final: bool) -> AgentByteChunk:
+    return AgentByteChunk(
         id=request.id,
         data=chunk.data,
         offset=chunk.offset,
@@ -84,9 +84,9 @@ def _answer(request: AgentRead, chunk: Chunk, *, final: bool) -> AgentBytes:
     )
 
 
-def refused(request: AgentRead, reason: Reason, message: str) -> AgentBytes:
+def refused(request: AgentRead, reason: Reason, message: str) -> AgentByteChunk:
     """The answer to a read that cannot be served."""
-    return AgentBytes(
+    return AgentByteChunk(
         id=request.id,
         data=b"",
         offset=request.offset,

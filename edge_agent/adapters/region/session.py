@@ -15,11 +15,11 @@ import grpc.aio
 from edge_agent.adapters.region.logs import LogReads
 from edge_agent.domain.events import HeartbeatSent, RegionDown, RegionMessage, RegionUp
 from edge_agent.domain.lease import LeaseMargin
-from intertie.api.agent.v1 import link_pb2
-from intertie.api.agent.v1 import link_service_pb2 as pb
-from intertie.api.agent.v1.link_service_pb2_grpc import AgentLinkServiceStub
+from intertie.api.agent.v1 import session_pb2
+from intertie.api.agent.v1 import session_service_pb2 as pb
+from intertie.api.agent.v1.session_service_pb2_grpc import AgentSessionServiceStub
 from intertie.errors import IntertieError, PeerError, Reason, error
-from intertie.model.agentlink import (
+from intertie.model.agent_session import (
     AgentHello,
     AgentRead,
     AgentWelcome,
@@ -72,7 +72,7 @@ class RegionLink:
 
     def __init__(
         self,
-        stub: Callable[[], AgentLinkServiceStub],
+        stub: Callable[[], AgentSessionServiceStub],
         told: Callable[[grpc.aio.AioRpcError], IntertieError],
         hello: Callable[[], AgentHello],
         tell: Callable[[object], None],
@@ -96,7 +96,7 @@ class RegionLink:
         self._number = 0
         self._seq = 0
         self._unanswered = 0
-        self._outbox: Outbox[link_pb2.AgentMessage] | None = None
+        self._outbox: Outbox[session_pb2.AgentMessage] | None = None
         self._reads: LogReads | None = None
         self._task: asyncio.Task[None] | None = None
         self.is_up = asyncio.Event()
@@ -195,7 +195,7 @@ class RegionLink:
     ) -> None:
         self._number += 1
         self._unanswered = 0
-        outbox: Outbox[link_pb2.AgentMessage] = Outbox()
+        outbox: Outbox[session_pb2.AgentMessage] = Outbox()
         self._outbox = outbox
         self._was_up = True
         place = welcome.jurisdiction
@@ -249,13 +249,13 @@ class RegionLink:
             else:
                 self._tell(RegionMessage(session=self._number, message=message))
 
-    async def _send_all(self, stream: Stream, outbox: Outbox[link_pb2.AgentMessage]) -> None:
+    async def _send_all(self, stream: Stream, outbox: Outbox[session_pb2.AgentMessage]) -> None:
         async for batch in outbox.batches():
             await stream.write(pb.AttachRequest(messages=batch))
         if outbox.fault is not None:
             raise outbox.fault
 
-    async def _heartbeat(self, outbox: Outbox[link_pb2.AgentMessage], every_s: float) -> None:
+    async def _heartbeat(self, outbox: Outbox[session_pb2.AgentMessage], every_s: float) -> None:
         while True:
             if self._unanswered >= SILENT_HEARTBEATS:
                 raise error(Reason.REGION_UNREACHABLE, "The region answers no heartbeat.")

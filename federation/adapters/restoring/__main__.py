@@ -21,7 +21,7 @@ from intertie.audit.entry import AuditEntry, Kind
 from intertie.clock import SystemClock
 from intertie.config import load
 from intertie.errors import IntertieError
-from intertie.model.link import HighWater
+from intertie.model.federation_session import HighWater
 from intertie.model.states import RegionState
 from intertie.pki.join.requests import JoinRequest, JoinState
 from intertie.ports import Clock, Put, ShardCommit, Store

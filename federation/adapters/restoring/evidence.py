@@ -13,7 +13,7 @@ from contextlib import suppress
 from federation.domain.events import EtcdSeen
 from federation.domain.recovery.generation import is_given
 from intertie.errors import WorldError
-from intertie.model.link import HighWater
+from intertie.model.federation_session import HighWater
 from intertie.store.codec import decoder, encode
 from intertie.store.enrollment.ledger import Ledger
 from intertie.store.etcd.claims import swap
@@ -104,7 +104,7 @@ class EtcdEvidence:
         newest = self._newest
         if newest is None or newest == kept:
             return
-        if kept is None or newest.is_beyond(kept) or not is_given(kept, self._key):
+        if kept is None or newest.is_newer_than(kept) or not is_given(kept, self._key):
             with suppress(LookupError):  # it vanished meanwhile: the next heartbeat writes it
                 await swap(etcd, KEY, encode(newest), seen=entry)
 

@@ -18,7 +18,7 @@ from federation.domain.events import LinkDown
 from federation.domain.states import HangUp
 from intertie.drive.effects import Fail, Hold, Write
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.link import HighWater, RegionHello
+from intertie.model.federation_session import HighWater, RegionHello
 from intertie.model.task import FIRST_EPOCH
 from intertie.model.token import Epoch
 from intertie.values import Value, changed

@@ -11,7 +11,7 @@ from federation.domain.regions import is_move
 from intertie.drive.effects import Fail, Reply
 from intertie.errors import Reason, error
 from intertie.failure.guard import Guard
-from intertie.model.guard import GuardChanged, GuardStatus
+from intertie.model.circuit_breaker import CircuitBreakerChanged, CircuitBreakerStatus
 from intertie.ports import Now
 from intertie.values import Value
 
@@ -24,7 +24,7 @@ HEARTBEAT_MS = 2_000
 """A pause of our own beyond it is a fault."""
 
 
-class AcknowledgeGuard(Value, frozen=True, kw_only=True):
+class AcknowledgeCircuitBreaker(Value, frozen=True, kw_only=True):
     """An administrator has looked: the silent regions are dead indeed, what is held may move."""
 
     correlation_id: int
@@ -89,7 +89,7 @@ class RegionGuard:
             return "our session in etcd is lost"
         return ""
 
-    def acknowledge(self, event: AcknowledgeGuard) -> None:
+    def acknowledge(self, event: AcknowledgeCircuitBreaker) -> None:
         """Let what is held move."""
         core = self._core
         if not self._guard.acknowledge():
@@ -104,17 +104,17 @@ class RegionGuard:
         core.regions.look_again()
         core.emit(Reply(event.correlation_id, self.status()))
 
-    def status(self) -> GuardStatus:
+    def status(self) -> CircuitBreakerStatus:
         """What people are told."""
         frozen, core = self._guard.frozen, self._core
         if frozen is None:
-            return GuardStatus()
+            return CircuitBreakerStatus()
         drains_ns = self._guard.deadline
-        return GuardStatus(
+        return CircuitBreakerStatus(
             frozen=True,
             reason=frozen.reason,
             since_ms=core.now.utc_ms - (core.now.boot_ns - frozen.since_ns) // MS,
-            silent=tuple(sorted(self._silent())),
+            unreachable=tuple(sorted(self._silent())),
             held=self._held(),
             next_ms=core.now.utc_ms + (drains_ns - core.now.boot_ns) // MS if drains_ns else 0,
         )
@@ -141,4 +141,4 @@ class RegionGuard:
         if (frozen is not None) is was_frozen:
             return
         reason = frozen.reason if frozen is not None else why
-        core.emit(GuardChanged(frozen=frozen is not None, reason=reason))
+        core.emit(CircuitBreakerChanged(frozen=frozen is not None, reason=reason))

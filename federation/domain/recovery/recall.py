@@ -18,12 +18,19 @@ from federation.domain.region_record import RegionRecord
 from federation.domain.routing.demand import SchedulingClass
 from federation.domain.states import gone
 from intertie.metering.grant import grant_sha256, parse_grant
-from intertie.model.link import RESTORES, Recall, Recalled, RecalledRun, RegionHello, RunUpdate
+from intertie.model.federation_session import (
+    RESTORES,
+    RegionHello,
+    ResyncPage,
+    ResyncRequest,
+    ResyncRun,
+    RunUpdate,
+)
 from intertie.model.names import TaskName, order_of_id
 from intertie.model.states import OnDisconnect, Outcome, RegionState, TaskState, WaitReason
 from intertie.model.task import Run, Task, Wait
 from intertie.model.token import Epoch, Token
-from intertie.model.validate import shapes
+from intertie.model.validate import resource_requests
 from intertie.values import changed
 
 if TYPE_CHECKING:
@@ -63,10 +70,10 @@ class Recalling:
     def ask(self, region: str) -> bool:
         """Ask for the next page, or for it again; False if the region has told all."""
         if region in self._pages:
-            self._core.emit(Send(region=region, message=Recall(page=self._pages[region])))
+            self._core.emit(Send(region=region, message=ResyncRequest(page=self._pages[region])))
         return region in self._pages
 
-    def heard(self, region: str, told: Recalled) -> None:
+    def heard(self, region: str, told: ResyncPage) -> None:
         """A page has come."""
         if self._pages.get(region) != told.page:
             return
@@ -108,7 +115,7 @@ class Recalling:
         reason = task.cancel_reason or end.message
         return changed(task, state=TaskState.CANCELLING, cancel_reason=reason)
 
-    def _take(self, region: str, told: RecalledRun) -> None:
+    def _take(self, region: str, told: ResyncRun) -> None:
         core, update = self._core, told.update
         id_ = TaskName.parse(update.task).id
         if told.grant:
@@ -125,11 +132,11 @@ class Recalling:
             self._adopt(task, region, told)
         core.regions.updated(region, update)
 
-    def _adopt(self, task: Task, region: str, told: RecalledRun) -> None:
+    def _adopt(self, task: Task, region: str, told: ResyncRun) -> None:
         core, epoch, grant = self._core, told.update.token.epoch, parse_grant(told.grant)
         assert (grant.task, grant.region) == (task.id, region), "the shell has checked the grant"
         assert task.spec is not None, "a live task holds its spec"
-        is_variant = -1 <= told.variant < len(shapes(task.spec))
+        is_variant = -1 <= told.variant < len(resource_requests(task.spec))
         if told.update.outcome is Outcome.SUPERSEDED or not is_variant:
             return
         run = Run(

@@ -6,7 +6,7 @@ from federation.domain.events import EtcdSeen
 from federation.domain.recovery.duplicates import Duplicates
 from federation.domain.recovery.fence import FenceRun, fence
 from federation.domain.recovery.generation import Generations
-from federation.domain.recovery.guard import AcknowledgeGuard, RegionGuard
+from federation.domain.recovery.guard import AcknowledgeCircuitBreaker, RegionGuard
 from federation.domain.recovery.recall import Recalling
 from federation.domain.recovery.reminders import Reminders
 from federation.domain.recovery.retries import RetryTask, retry
@@ -46,7 +46,7 @@ class Recovery:
                 self.guard.heard(event)
                 if event.mark is not None:
                     self.generations.shown(event.mark, "etcd")
-            case AcknowledgeGuard():
+            case AcknowledgeCircuitBreaker():
                 self.guard.acknowledge(event)
             case _:
                 return False

@@ -1,6 +1,6 @@
 """A region whose store was restored is sent the runs that it lacks, with what we last heard.
 
-Its digest says that it is one. It begins nothing and disowns nothing until `Reminded`, which
+Its digest says that it is one. It begins nothing and disowns nothing until `ResyncDone`, which
 follows the first digest that lacks no run (ADR 10). Must not judge what became of a run.
 """
 
@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from federation.domain.events import Send
 from federation.domain.fleet import MS
-from intertie.model.link import LastHeard, Reminded, RunDigest
+from intertie.model.federation_session import LastSeenRun, ResyncDone, RunInventory
 from intertie.model.states import RunState
 from intertie.model.task import Run
 
@@ -29,7 +29,7 @@ class Reminders:
         self._lacking: dict[str, tuple[int, int]] = {}
         """By region: how many runs, and in how many digests in a row."""
 
-    def compared(self, region: str, digest: RunDigest, lacking: int) -> None:
+    def compared(self, region: str, digest: RunInventory, lacking: int) -> None:
         """A digest was answered; it lacked so many runs."""
         assert digest.last, "a digest counts when it is whole"
         core = self._core
@@ -38,7 +38,7 @@ class Reminders:
             return
         rounds = rounds + 1 if lacking == before else 1
         if not lacking or rounds > ROUNDS:
-            core.emit(Send(region=region, message=Reminded(digest=digest.id)))
+            core.emit(Send(region=region, message=ResyncDone(inventory_id=digest.id)))
             return
         self._lacking[region] = (lacking, rounds)
         asked_ns = core.now.boot_ns - max(0, core.timing.digest_every_ms - AGAIN_MS) * MS
@@ -49,10 +49,10 @@ class Reminders:
         return region in self._lacking
 
 
-def last_heard(run: Run) -> LastHeard:
+def last_heard(run: Run) -> LastSeenRun:
     """What a region is told of a run that it may have forgotten."""
     assert run.state is not RunState.ENDED, "nobody is reminded of what is over"
-    return LastHeard(
+    return LastSeenRun(
         token=run.token,
         accepted=run.state is not RunState.ASSIGNED,
         nodes=run.nodes or ((run.node,) if run.node else ()),

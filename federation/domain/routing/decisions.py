@@ -23,18 +23,18 @@ def differences(decision: Decision) -> tuple[str, ...]:
     weights = [candidate.weight for candidate in decision.candidates]
     drawn = draw(weights, decision.seed, decision.count)
     again = tuple(decision.candidates[index].region for index in drawn)
-    if again != decision.drawn:
-        found.append(f"drawn: {_list(decision.drawn)} then, {_list(again)} now")
-    order = ranked(decision.lots, Objective(decision.objective), decision.work_ms)
-    if tuple(order) != decision.lots:
-        then, now = (_list(lot.region for lot in lots) for lots in (decision.lots, order))
+    if again != decision.sampled:
+        found.append(f"drawn: {_list(decision.sampled)} then, {_list(again)} now")
+    order = ranked(decision.offer_parts, Objective(decision.objective), decision.work_ms)
+    if tuple(order) != decision.offer_parts:
+        then, now = (_list(lot.region for lot in lots) for lots in (decision.offer_parts, order))
         found.append(f"order of offers: {then} then, {now} now")
     left = decision.units
     assert left >= 0, "tasks are counted"
     for lot in order:
-        if lot.taken > min(lot.units, left):
-            found.append(f"{lot.region}: {lot.taken} were taken of {min(lot.units, left)}")
-        left -= lot.taken
+        if lot.assigned_units > min(lot.units, left):
+            found.append(f"{lot.region}: {lot.assigned_units} were taken of {min(lot.units, left)}")
+        left -= lot.assigned_units
     return tuple(found)
 
 

@@ -11,7 +11,7 @@ from functools import lru_cache
 
 from federation.domain.routing.known.history import History
 from intertie.model.money import Money
-from intertie.model.pool import Shape
+from intertie.model.pool import ResourceRequest
 from intertie.model.spec import (
     CheckpointSpec,
     Gang,
@@ -25,7 +25,7 @@ from intertie.model.spec import (
     Variant,
 )
 from intertie.model.task import Task
-from intertie.model.validate import shapes
+from intertie.model.validate import resource_requests
 from intertie.residency import Want, want_of
 from intertie.values import Value, changed
 
@@ -74,7 +74,7 @@ class SchedulingClass:
     0 = none. `checkpoint_ms` is the interval, `write_ms` what writing one takes.
     """
 
-    shapes: tuple[Shape, ...]
+    shapes: tuple[ResourceRequest, ...]
     want: Want = _NO_WANT
     only: tuple[str, ...] = ()
     never: tuple[str, ...] = ()
@@ -240,10 +240,10 @@ def _shapes(
     variants: tuple[Variant, ...],
     requires: tuple[str, ...],
     gang: Gang | None,
-) -> tuple[Shape, ...]:
+) -> tuple[ResourceRequest, ...]:
     """The shapes of all specs with these; most tasks are like others."""
     run = RunSpec(variants=variants)
-    return shapes(TaskSpec(resources=resources, run=run, requires=requires, gang=gang))
+    return resource_requests(TaskSpec(resources=resources, run=run, requires=requires, gang=gang))
 
 
 def _work(spec: TaskSpec, history: History, project: str) -> Work:

@@ -8,12 +8,12 @@ the region knows.
 from collections.abc import Iterable, Sequence
 
 from intertie.capability import software
-from intertie.model.pool import NodeClass, Shape
+from intertie.model.pool import NodeClass, ResourceRequest
 from intertie.model.requires import all_hold
 from intertie.model.units import format_bytes
 
 
-def suits(shape: Shape, c: NodeClass) -> bool:
+def suits(shape: ResourceRequest, c: NodeClass) -> bool:
     """Whether the nodes are of a kind that can run the shape, whatever their size."""
     return (
         (not shape.device_models or not shape.devices or c.model in shape.device_models)
@@ -24,7 +24,7 @@ def suits(shape: Shape, c: NodeClass) -> bool:
     )
 
 
-def fits(shape: Shape, c: NodeClass) -> bool:
+def fits(shape: ResourceRequest, c: NodeClass) -> bool:
     """Whether one node's part of a unit fits on an empty node of the class."""
     return (
         shape.cpu <= c.max_cpu
@@ -36,12 +36,12 @@ def fits(shape: Shape, c: NodeClass) -> bool:
     )
 
 
-def free_units(shape: Shape, classes: Iterable[NodeClass]) -> float:
+def free_units(shape: ResourceRequest, classes: Iterable[NodeClass]) -> float:
     """Units that fit into the free blocks now."""
     return float(sum(_free(shape, c) for c in classes if fits(shape, c)) // shape.nodes)
 
 
-def _free(shape: Shape, c: NodeClass) -> int:
+def _free(shape: ResourceRequest, c: NodeClass) -> int:
     assert shape.cpu > 0 < shape.memory, "a unit takes something"
     bounds = [c.free_cpu // shape.cpu, c.free_memory // shape.memory]
     if shape.devices:
@@ -49,14 +49,14 @@ def _free(shape: Shape, c: NodeClass) -> int:
     return min(bounds)
 
 
-def capacity_units(shape: Shape, classes: Iterable[NodeClass]) -> float:
+def capacity_units(shape: ResourceRequest, classes: Iterable[NodeClass]) -> float:
     """Units that would fit if nothing ran, were all nodes of a class as large as its largest."""
     assert shape.nodes > 0, "a unit has a part for each of its nodes"
     parts = sum(c.nodes * _most(shape, c) for c in classes if fits(shape, c))
     return float(parts // shape.nodes)
 
 
-def _most(shape: Shape, c: NodeClass) -> int:
+def _most(shape: ResourceRequest, c: NodeClass) -> int:
     """Units on an empty node: what is scarce bounds them, on nodes with devices mostly those."""
     bounds = [c.max_cpu // shape.cpu, c.max_memory // shape.memory]
     if shape.devices:
@@ -65,7 +65,9 @@ def _most(shape: Shape, c: NodeClass) -> int:
     return min(bounds)
 
 
-def chosen(shapes: Sequence[Shape], classes: Sequence[NodeClass]) -> tuple[int, NodeClass | None]:
+def chosen(
+    shapes: Sequence[ResourceRequest], classes: Sequence[NodeClass]
+) -> tuple[int, NodeClass | None]:
     """The first variant that enough nodes could ever run, and the first class of nodes that can."""
     for index, shape in enumerate(shapes):
         able = [c for c in classes if fits(shape, c)]
@@ -79,7 +81,7 @@ def counted(number: int, what: str) -> str:
     return f"{number or 'no'} {what}{'' if number == 1 else 's'}"
 
 
-def show_shape(shape: Shape) -> str:
+def show_shape(shape: ResourceRequest) -> str:
     """A shape for people."""
     text = (
         f"{shape.cpu / 1000:g} cpu, {format_bytes(shape.memory)} memory,"

@@ -4,14 +4,16 @@ from collections.abc import Iterator, Sequence
 
 from federation.domain.routing.fitting import counted, fits
 from intertie.capability import software
-from intertie.model.pool import NodeClass, Shape
+from intertie.model.pool import NodeClass, ResourceRequest
 from intertie.model.requires import all_hold
 from intertie.model.units import format_bytes, format_milli
 
 _MIB = 1 << 20
 
 
-def capability_remedy(shapes: Sequence[Shape], classes: Sequence[NodeClass], region: str) -> str:
+def capability_remedy(
+    shapes: Sequence[ResourceRequest], classes: Sequence[NodeClass], region: str
+) -> str:
     """Describe the fewest changes after which one of the variants fits, given that none does."""
     if not classes:
         return f"{region} has no node that takes work: its operator can check `intertie node list`."
@@ -28,7 +30,7 @@ def capability_remedy(shapes: Sequence[Shape], classes: Sequence[NodeClass], reg
     return variant + " ".join(sentences)
 
 
-def _kind(shape: Shape, c: NodeClass) -> Iterator[str]:
+def _kind(shape: ResourceRequest, c: NodeClass) -> Iterator[str]:
     names = [("architecture", shape.architectures, c.architecture)]
     if shape.devices and c.max_devices:
         names.append(("accelerators.vendor", shape.device_vendors, c.vendor))
@@ -45,7 +47,7 @@ def _kind(shape: Shape, c: NodeClass) -> Iterator[str]:
             yield f"The closest node does not satisfy `{condition}`: change `requires`."
 
 
-def _size(shape: Shape, c: NodeClass) -> Iterator[str]:
+def _size(shape: ResourceRequest, c: NodeClass) -> Iterator[str]:
     limits = [
         (shape.cpu, c.max_cpu, f"cpu: {format_milli(c.max_cpu)}"),
         (shape.memory, c.max_memory, f"memory: {_whole_mib(c.max_memory)}"),
@@ -60,7 +62,9 @@ def _size(shape: Shape, c: NodeClass) -> Iterator[str]:
     yield from (f"Ask for `{text}` or less." for need, limit, text in limits if need > limit)
 
 
-def _gang(shape: Shape, c: NodeClass, classes: Sequence[NodeClass], region: str) -> Iterator[str]:
+def _gang(
+    shape: ResourceRequest, c: NodeClass, classes: Sequence[NodeClass], region: str
+) -> Iterator[str]:
     able = sum(each.nodes for each in classes if fits(shape, each)) if fits(shape, c) else c.nodes
     if able < shape.nodes:
         which = "" if able == sum(each.nodes for each in classes) else " of that kind"

@@ -14,7 +14,7 @@ from federation.domain.routing.demand import SchedulingClass
 from federation.domain.routing.filters import NOT_ADMITTED, SUPPOSED_DOWN, UNMEASURED
 from federation.domain.routing.known.lent import left_units
 from federation.domain.routing.mismatch import capability_remedy
-from intertie.model.pool import NodeClass, Shape
+from intertie.model.pool import NodeClass, ResourceRequest
 from intertie.model.position import position
 from intertie.model.spec import Latency
 from intertie.model.states import RegionState
@@ -59,7 +59,7 @@ def remedy_for(
                 return f"{owner} a guest there ends, or more is lent."
             return f"{owner} more is lent, or if it asks for less."
         return _when_full(scheduling_class, best, classes)
-    failed = {check.name: check for check in best.checks if not check.holds}
+    failed = {check.name: check for check in best.checks if not check.passed}
     if "residency" in failed:  # of the nearest, so of all
         return _residency(scheduling_class, failed["residency"])
     member = members[best.region]
@@ -75,7 +75,7 @@ def remedy_for(
 
 def _hardness(v: Verdict, member: Member) -> tuple[int, ...]:
     """Sort key of a region: lower if it is easier to make it take the task."""
-    failed = [check.name for check in v.checks if not check.holds]
+    failed = [check.name for check in v.checks if not check.passed]
     return "residency" in failed, member.state in _GONE, "placement" in failed, len(failed)
 
 
@@ -110,7 +110,7 @@ def _when_full(scheduling_class: SchedulingClass, v: Verdict, classes: Sequence[
     return f"{need}; {v.region} has {free}: ask for `count: {free}`, or wait."
 
 
-def _largest_block(shape: Shape, classes: Sequence[NodeClass]) -> int:
+def _largest_block(shape: ResourceRequest, classes: Sequence[NodeClass]) -> int:
     blocks = [
         block
         for c in classes
@@ -121,7 +121,7 @@ def _largest_block(shape: Shape, classes: Sequence[NodeClass]) -> int:
     return max(blocks, default=0)
 
 
-def _device(shape: Shape) -> str:
+def _device(shape: ResourceRequest) -> str:
     model = "/".join(shape.device_models) or "/".join(shape.device_vendors) or "device(s)"
     return f"{model} of {format_bytes(shape.device_memory)}" if shape.device_memory else model
 
@@ -177,7 +177,7 @@ def _lending(check: Check, scheduling_class: SchedulingClass, member: Member) ->
 
 def _sentence(check: Check, v: Verdict, scheduling_class: SchedulingClass, member: Member) -> str:
     """What to change, or whom to ask, about one filter that fails."""
-    assert not check.holds, "nothing is to be changed about what holds"
+    assert not check.passed, "nothing is to be changed about what holds"
     region = v.region
     match check.name:
         case "placement":

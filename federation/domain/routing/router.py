@@ -25,9 +25,9 @@ from federation.domain.routing.table.candidates import Candidates, CandidateSet
 from federation.domain.routing.table.columns import Columns
 from federation.domain.routing.table.slices import BIT, Rows
 from federation.domain.routing.verdicts import verdict
-from intertie.model.decision import Candidate, Lot
+from intertie.model.decision import Candidate, OfferPart
+from intertie.model.federation_session import Offer
 from intertie.model.inputs import FEDERATION, items_of
-from intertie.model.link import Offer
 from intertie.model.spec import Objective
 from intertie.model.task import CheckpointRef, Task, Verdict
 from intertie.ports import Now
@@ -263,7 +263,7 @@ class Router:
 
     def lots(
         self, scheduling_class: SchedulingClass, member: Member, offer: Offer, now: Now
-    ) -> list[Lot]:
+    ) -> list[OfferPart]:
         """An offer in its two lots: what starts now, and what would wait there.
 
         A region that starts some at once tells no wait for the others: theirs is a whole run.
@@ -281,16 +281,16 @@ class Router:
         queued_ms = offer.expected_wait_ms or round(ahead.run_ms)
         parts = ((min(offer.units_now, offer.units), 0), (offer.units - offer.units_now, queued_ms))
         return [
-            Lot(
+            OfferPart(
                 region=region,
                 units=units,
                 wait_ms=wait_ms,
                 expected_ms=round(ahead.total_ms(wait_ms)),
                 success=keeps.share,
-                lost=lost_at(keeps, scheduling_class),
-                miss=ahead.miss(wait_ms, scheduling_class.deadline_ms),
+                failure_probability=lost_at(keeps, scheduling_class),
+                deadline_miss_probability=ahead.miss(wait_ms, scheduling_class.deadline_ms),
                 cost_nanos=price.nanos,
-                over_nanos=over,
+                over_budget_nanos=over,
             )
             for units, wait_ms in parts
             if units > 0

@@ -58,7 +58,7 @@ def _without(summary: Summary, taken: Quantity) -> Summary:
     classes, wanted = list(summary.classes), taken
     for at, c in sorted(enumerate(summary.classes), key=lambda item: item[1].max_devices):
         free = Quantity(cpu=c.free_cpu, memory=c.free_memory, devices=_devices(c.free_blocks))
-        left, wanted = free.less(wanted), wanted.less(free)
+        left, wanted = free.minus(wanted), wanted.minus(free)
         classes[at] = changed(
             c,
             free_cpu=left.cpu,
@@ -71,7 +71,7 @@ def _without(summary: Summary, taken: Quantity) -> Summary:
 
 def _lending_less(terms: LendingTerms, taken: Quantity) -> LendingTerms:
     lent = Quantity(cpu=terms.left_cpu, memory=terms.left_memory, devices=terms.left_devices)
-    left = lent.less(taken)
+    left = lent.minus(taken)
     return changed(terms, left_cpu=left.cpu, left_memory=left.memory, left_devices=left.devices)
 
 

@@ -26,7 +26,7 @@ def verdict(scheduling_class: SchedulingClass, member: Member, facts: Facts) -> 
     variant, node = fitting.chosen(scheduling_class.shapes, classes)
     subject = Subject(scheduling_class, member, facts, variant, node)
     checks = tuple(row.check(subject) for row in FILTERS)
-    failed = {check.name for check in checks if not check.holds}
+    failed = {check.name for check in checks if not check.passed}
     factors = _factors(subject)
     ahead = expected(scheduling_class, subject.region, node, facts, closes_ms(summary))
     price = _quote(subject, ahead)
@@ -126,10 +126,10 @@ _NEAREST_FIRST = (
 def _distance(v: Verdict) -> tuple[int, int, str]:
     """How far a region is from taking a task: by how many filters keep it out, then by which."""
     assert v.reason is not None, "a region that cannot has a reason"
-    failed = sum(not check.holds for check in v.checks)
+    failed = sum(not check.passed for check in v.checks)
     return failed, _NEAREST_FIRST.index(v.reason), v.region
 
 
 def describe(v: Verdict) -> str:
     """The checks that fail, for people."""
-    return ", ".join(f"{c.name}: needs {c.need}, has {c.have}" for c in v.checks if not c.holds)
+    return ", ".join(f"{c.name}: needs {c.need}, has {c.have}" for c in v.checks if not c.passed)

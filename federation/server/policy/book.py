@@ -11,7 +11,7 @@ from contextlib import aclosing
 from dataclasses import dataclass
 
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.link import PolicyUpdate
+from intertie.model.federation_session import PolicyUpdate
 from intertie.ports import Clock, FencedError, Put, ShardCommit, Store, StoreUnavailableError
 from intertie.residency import NONE, Policy
 from intertie.residency.reading import decode_policy

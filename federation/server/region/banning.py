@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from federation.server.region.checks import BANS
 from federation.server.region.links import Link, Links
-from intertie.model.link import Banned
+from intertie.model.federation_session import BanList
 from intertie.pki.bans import Bans
 from intertie.pki.spiffe import region_trust_domain
 
@@ -42,9 +42,9 @@ class BanNews:
         if BANS in link.hello.features and self._is_known():
             link.send(self._of(link.hello.region))
 
-    def _of(self, region: str) -> Banned:
+    def _of(self, region: str) -> BanList:
         own = f"spiffe://{region_trust_domain(region, self._trust_domain)}/"
-        return Banned(
+        return BanList(
             ids=tuple(sorted(id_ for id_ in self._bans.ids if id_.startswith(own))),
             serials=tuple(sorted(self._bans.serials)),
         )

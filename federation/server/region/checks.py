@@ -11,21 +11,21 @@ from intertie.latency import MAX_RTT_US
 from intertie.metering.dsse import StatementKey
 from intertie.metering.grant import SignedGrant, verify_grant
 from intertie.metering.log.note import ED25519_NOTE, Key
-from intertie.model.jurisdiction import Jurisdiction
-from intertie.model.link import (
+from intertie.model.federation_session import (
     RESTORES,
     AssignAck,
     BandwidthReport,
     FromRegion,
     GrantRequest,
     Offer,
-    Recalled,
-    RecalledRun,
     RegionHello,
+    ResyncPage,
+    ResyncRun,
     RttReport,
-    RunDigest,
+    RunInventory,
     RunUpdate,
 )
+from intertie.model.jurisdiction import Jurisdiction
 from intertie.model.names import REGION, TaskName
 from intertie.model.pool import Summary
 from intertie.model.position import position
@@ -101,15 +101,15 @@ def check_message(message: FromRegion, hello: RegionHello) -> None:
     match message:
         case RunUpdate():
             _check_update(message)
-        case Recalled():
+        case ResyncPage():
             for run in message.runs:
                 _check_update(run.update)
         case AssignAck() | GrantRequest():
             kind = "assign_ack" if isinstance(message, AssignAck) else "grant_request"
             TaskName.parse(message.task, f"{kind}.task")
-        case RunDigest():
+        case RunInventory():
             for entry in message.entries:
-                TaskName.parse(entry.task, "run_digest.entries.task")
+                TaskName.parse(entry.task, "run_inventory.entries.task")
                 _check_token(entry.token)
         case Summary():
             _check_place(message, hello)
@@ -126,7 +126,7 @@ def check_message(message: FromRegion, hello: RegionHello) -> None:
             pass
 
 
-def is_granted(run: RecalledRun, region: str, key: StatementKey) -> bool:
+def is_granted(run: ResyncRun, region: str, key: StatementKey) -> bool:
     """Whether a run comes with a grant that we signed, for this very run at this region."""
     signed = SignedGrant(run.grant, run.grant_index, run.proof, run.envelope)
     try:

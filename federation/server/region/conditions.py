@@ -68,7 +68,7 @@ class RegionConditions:
             name="metering log",
             need="all that is mirrored is cosigned",
             have=f"{head.published_size} cosigned" + (f", {waiting} wait" if waiting else ""),
-            holds=waiting <= 0,
+            passed=waiting <= 0,
             runbook="Log not cosigned",
         )
 
@@ -83,7 +83,7 @@ def _reach(subject: str, member: Member | None, now: Now) -> Condition:
         name="link",
         need=Reachability.REACHABLE.value,
         have=have,
-        holds=reach is Reachability.REACHABLE,
+        passed=reach is Reachability.REACHABLE,
         runbook="A region is unreachable",
     )
 
@@ -94,6 +94,6 @@ def _clock(subject: str, ahead_ms: int) -> Condition:
         name="clock",
         need=f"within {SKEW_MS // 1000} s of ours",
         have=f"{abs(ahead_ms)} ms {'ahead of' if ahead_ms > 0 else 'behind'} ours",
-        holds=abs(ahead_ms) <= SKEW_MS,
+        passed=abs(ahead_ms) <= SKEW_MS,
         runbook="Clock skew",
     )

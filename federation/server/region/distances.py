@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from federation.domain.routing.known.latency import Estimated, Latencies, Measured
 from intertie.latency import Matrix, Measurement, Stats, estimated_ms
 from intertie.latency.coordinates import LEAST_NEIGHBOURS, NOWHERE, fit
-from intertie.model.link import BandwidthReport, RttReport
+from intertie.model.federation_session import BandwidthReport, RttReport
 from intertie.model.position import Position, position
 from intertie.ports import Clock
 

@@ -5,12 +5,12 @@ repeated word after a restart is told that nothing is frozen.
 """
 
 from federation.domain.core import FederationCore
-from federation.domain.recovery.guard import AcknowledgeGuard
+from federation.domain.recovery.guard import AcknowledgeCircuitBreaker
 from federation.server.task.submit import MAX_REASON, check_request_id
 from intertie.api.federation.v1 import failure_pb2
 from intertie.api.federation.v1 import region_service_pb2 as pb
 from intertie.errors import Reason, error, invalid
-from intertie.model.guard import GuardStatus
+from intertie.model.circuit_breaker import CircuitBreakerStatus
 from intertie.store.pump import Pump
 from intertie.transport.call import Context, caller
 from intertie.wire.failures import guard_to_pb
@@ -21,9 +21,9 @@ class GuardMethods:
 
     _pump: Pump
 
-    async def GetGuard(
-        self, request: pb.GetGuardRequest, context: Context
-    ) -> failure_pb2.GuardStatus:
+    async def GetCircuitBreaker(
+        self, request: pb.GetCircuitBreakerRequest, context: Context
+    ) -> failure_pb2.CircuitBreakerStatus:
         """Whether it holds reassignments."""
         core = self._pump.drive.core
         if core is None:
@@ -31,18 +31,18 @@ class GuardMethods:
         assert isinstance(core, FederationCore), "the core of a federation"
         return guard_to_pb(core.recovery.guard.status())
 
-    async def AcknowledgeGuard(
-        self, request: pb.AcknowledgeGuardRequest, context: Context
-    ) -> failure_pb2.GuardStatus:
+    async def AcknowledgeCircuitBreaker(
+        self, request: pb.AcknowledgeCircuitBreakerRequest, context: Context
+    ) -> failure_pb2.CircuitBreakerStatus:
         """Let what it holds move."""
         check_request_id(request.request_id)
         if not 0 < len(request.reason) <= MAX_REASON:
             raise invalid("reason", f"must say how it is known, in 1 to {MAX_REASON} characters")
         actor = str(caller())
         answer = await self._pump.ask(
-            lambda correlation_id: AcknowledgeGuard(
+            lambda correlation_id: AcknowledgeCircuitBreaker(
                 correlation_id=correlation_id, reason=request.reason, actor=actor
             )
         )
-        assert isinstance(answer, GuardStatus), f"a {type(answer).__name__} as answer"
+        assert isinstance(answer, CircuitBreakerStatus), f"a {type(answer).__name__} as answer"
         return guard_to_pb(answer)

@@ -1,4 +1,5 @@
-"""LinkService: one stream per region, hello first, then messages both ways until either side ends.
+"""FederationSessionService: one stream per region, hello first, then messages both ways until
+either side ends.
 
 Messages reach the core one by one, in order; answers leave in batches. Must not judge what the
 messages ask for; form and identity are checked in `checks`.
@@ -19,18 +20,18 @@ from federation.server.region.checks import (
 )
 from federation.server.region.distances import Distances
 from federation.server.region.links import Link, Links
-from intertie.api.federation.v1 import link_service_pb2 as pb
-from intertie.api.federation.v1 import link_service_pb2_grpc as pb_grpc
+from intertie.api.federation.v1 import session_service_pb2 as pb
+from intertie.api.federation.v1 import session_service_pb2_grpc as pb_grpc
 from intertie.errors import Reason, error, invalid
 from intertie.metering.dsse import StatementKey
-from intertie.model.link import (
+from intertie.model.federation_session import (
     BandwidthReport,
-    Bytes,
+    ByteChunk,
     FederationHello,
     PolicyUpdate,
-    Recalled,
-    RecalledRun,
     RegionHello,
+    ResyncPage,
+    ResyncRun,
     RttReport,
 )
 from intertie.store.pump import Pump
@@ -48,7 +49,7 @@ MAX_BACKLOG = 20_000
 _log = logger(__name__)
 
 
-class LinkServicer(pb_grpc.LinkServiceServicer):
+class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
     """See the module's text.
 
     Args:
@@ -69,7 +70,7 @@ class LinkServicer(pb_grpc.LinkServiceServicer):
         self,
         pump: Pump,
         links: Links,
-        chunks: Callable[[str, Bytes], None],
+        chunks: Callable[[str, ByteChunk], None],
         *,
         replica: str,
         generation: int,
@@ -185,19 +186,19 @@ class LinkServicer(pb_grpc.LinkServiceServicer):
         for envelope in request.messages[start:]:
             message = region_message_from_pb(envelope)
             check_message(message, link.hello)
-            if isinstance(message, Recalled):
+            if isinstance(message, ResyncPage):
                 runs = tuple(self._believed(run, region) for run in message.runs)
                 message = changed(message, runs=runs)
-            if isinstance(message, Bytes):
+            if isinstance(message, ByteChunk):
                 self._chunks(region, message)
             elif isinstance(message, (RttReport, BandwidthReport)):
                 self._distances.heard(region, message)
             else:
                 self._pump.tell(Heard(link=link.number, region=region, message=message))
 
-    def _believed(self, run: RecalledRun, region: str) -> RecalledRun:
+    def _believed(self, run: ResyncRun, region: str) -> ResyncRun:
         """A run without its grant, unless that is ours: one bad row must not cost all others."""
         if not run.grant or is_granted(run, region, self._grant_key):
             return run
         _log.error("a region shows a grant that is not ours", region=region, task=run.update.task)
-        return RecalledRun(update=run.update)
+        return ResyncRun(update=run.update)

@@ -8,9 +8,15 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Iterator
 
-from intertie.api.federation.v1 import link_pb2
+from intertie.api.federation.v1 import session_pb2
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.link import Beacon, Beacons, FederationHello, FromFederation, RegionHello
+from intertie.model.federation_session import (
+    Beacon,
+    Beacons,
+    FederationHello,
+    FromFederation,
+    RegionHello,
+)
 from intertie.pki.identity import ANONYMOUS, Identity
 from intertie.telemetry.logs import logger
 from intertie.transport.outbox import Outbox
@@ -42,7 +48,7 @@ class Link:
         self.passed_by = passed_by
         self.is_welcomed = False
         self.rival = ""
-        self.outbox: Outbox[link_pb2.FederationMessage] = Outbox()
+        self.outbox: Outbox[session_pb2.FederationMessage] = Outbox()
 
     def send(self, message: FromFederation) -> bool:
         """Queue a message; lost if the link is closed. False before the welcome: it comes first."""

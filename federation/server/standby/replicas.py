@@ -39,7 +39,7 @@ def replicas(id_: str, client: Membership, address: str) -> Source:
                 name="replicas",
                 need="another one stands by",
                 have=", ".join(told) or "none has a session",
-                holds=len(told) > 1,
+                passed=len(told) > 1,
                 runbook="Several replicas",
             )
         ]

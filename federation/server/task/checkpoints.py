@@ -8,7 +8,7 @@ from federation.server.task.files import CHUNK, Relay
 from federation.server.task.reads import Tasks, not_found
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import Reason, error, invalid
-from intertie.model.link import ReadBytes
+from intertie.model.federation_session import ReadBytes
 from intertie.model.names import TaskName
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task

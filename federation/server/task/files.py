@@ -13,7 +13,7 @@ from federation.server.task.lists import outputs_of, run_of
 from federation.server.task.reads import Tasks, not_found
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import invalid
-from intertie.model.link import Bytes, ReadBytes
+from intertie.model.federation_session import ByteChunk, ReadBytes
 from intertie.model.names import TaskName
 from intertie.model.states import RunState
 from intertie.model.task import Run, StoredFile, Task
@@ -30,7 +30,7 @@ STREAMS = ("stdout", "stderr")
 class Relay(Protocol):
     """Asks a region for bytes; the id of the question is the relay's to choose."""
 
-    async def read(self, region: str, question: ReadBytes) -> Bytes:
+    async def read(self, region: str, question: ReadBytes) -> ByteChunk:
         """The region's answer, or the error that it tells; REGION_UNREACHABLE without a link."""
         ...
 

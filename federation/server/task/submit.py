@@ -91,8 +91,8 @@ class Submissions:
     async def create(self, request: pb.CreateTaskRequest, caller: Identity, principal: str) -> Task:
         """Create one task or array; durable when it returns. The first task of an array."""
         project = parse_project(request.parent)
-        if request.order:
-            raise invalid("order", _UNSUPPORTED_ORDER, remedy="Leave it out.")
+        if request.submitter_signature:
+            raise invalid("submitter_signature", _UNSUPPORTED_ORDER, remedy="Leave it out.")
         asked = self._allowed(_valid(_read(request)), project)
         if request.pending_uploads and not request.validate_only:
             raise invalid("pending_uploads", "needs validate_only", remedy="Upload them first.")
@@ -124,8 +124,8 @@ class Submissions:
     ) -> pb.BatchCreateTasksResponse:
         """Create many; each item succeeds or fails by itself."""
         project = parse_project(request.parent)
-        if request.order:
-            raise invalid("order", _UNSUPPORTED_ORDER, remedy="Leave it out.")
+        if request.submitter_signature:
+            raise invalid("submitter_signature", _UNSUPPORTED_ORDER, remedy="Leave it out.")
         if not 1 <= len(request.requests) <= MAX_BATCH:
             raise error(
                 Reason.TOO_LARGE if request.requests else Reason.INVALID_FIELD,

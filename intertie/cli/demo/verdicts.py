@@ -11,7 +11,7 @@ CHECKS = ("REGION", "CHECK", "NEED", "HAVE", "HOLDS")
 
 def fails(verdict: Verdict) -> list[str]:
     """The names of the checks that a region fails."""
-    return [check.name for check in verdict.checks if not check.holds]
+    return [check.name for check in verdict.checks if not check.passed]
 
 
 def show_verdicts(tell: Telling, plan: Plan) -> None:
@@ -31,6 +31,6 @@ def show_plan(tell: Telling, plan: Plan) -> None:
 def _checks(plan: Plan) -> Iterator[Sequence[object]]:
     for verdict in plan.verdicts:
         for check in verdict.checks:
-            if verdict.region == plan.chosen or not check.holds:
-                holds = "yes" if check.holds else "NO"
+            if verdict.region == plan.chosen or not check.passed:
+                holds = "yes" if check.passed else "NO"
                 yield (verdict.region, check.name, check.need, check.have, holds)

@@ -14,7 +14,7 @@ from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, View, notice, progress_is_shown
 from intertie.cli.shown import age, cores, duration, instant, size
 from intertie.errors import invalid
-from intertie.model.lending import WHOLE, Hours, Lending, Quantity, Reclaim, ReclaimState
+from intertie.model.lending import FULL_SHARE, Hours, Lending, Quantity, Reclaim, ReclaimState
 from intertie.model.tags import nearest
 from intertie.model.units import format_milli, parse_bytes, parse_milli, parse_millis
 from intertie.sdk.pool import PoolClient
@@ -59,7 +59,7 @@ LENDING: View[Lending] = View(
         Column("DEVICES", lambda policy: ", ".join(policy.models) or "all"),
         Column("PROJECTS", lambda policy: ", ".join(policy.projects) or "all"),
         Column(
-            "CAPS", lambda policy: "; ".join(f"{c.project}: {amount(c.most)}" for c in policy.caps)
+            "CAPS", lambda policy: "; ".join(f"{c.project}: {amount(c.limit)}" for c in policy.caps)
         ),
         Column("KINDS", lambda policy: ", ".join(policy.kinds) or "all"),
         Column("DATA", lambda policy: ", ".join(policy.data_classes) or "all"),
@@ -128,7 +128,7 @@ def lend(
     docs/operators.md describes the file.
     """
     policy = load_value(file, Lending)
-    if not 0 <= policy.share <= WHOLE:
+    if not 0 <= policy.share <= FULL_SHARE:
         raise invalid(
             "share",
             f"{format_milli(policy.share)} is not between 0 and 1",

@@ -37,7 +37,7 @@ def status(
 
     found = run(ask())
     _show(found, output)
-    if check and not found.is_well:
+    if check and not found.is_healthy:
         raise typer.Exit(Exit.ERROR)
 
 
@@ -47,14 +47,14 @@ def _show(found: ServiceStatus, output: Format) -> None:
             structured(json_of(found), output)
             return
         case Format.NAME:
-            lines(f"{c.subject} {c.name}" for c in found.conditions if not c.holds)
+            lines(f"{c.subject} {c.name}" for c in found.conditions if not c.passed)
             return
-    wrong = [condition for condition in found.conditions if not condition.holds]
+    wrong = [condition for condition in found.conditions if not condition.passed]
     told = f"{len(wrong)} of {len(found.conditions)} conditions do not hold" if wrong else "well"
     lines(
         [f"{found.service} {found.id}: {told} ({found.software}, up {age(found.started_ms)})", ""]
     )
-    right = [condition for condition in found.conditions if condition.holds]
+    right = [condition for condition in found.conditions if condition.passed]
     table(["SUBJECT", "CONDITION", "HOLDS", "HAVE", "NEED"], [_row(c) for c in (*wrong, *right)])
     pages = dict.fromkeys(condition.runbook for condition in wrong if condition.runbook)
     if pages:
@@ -62,5 +62,5 @@ def _show(found: ServiceStatus, output: Format) -> None:
 
 
 def _row(condition: Condition) -> list[str]:
-    holds = "yes" if condition.holds else "no"
+    holds = "yes" if condition.passed else "no"
     return [condition.subject, condition.name, holds, condition.have, condition.need]

@@ -54,7 +54,7 @@ class StateLines:
     def __call__(self, task: Task) -> None:
         """Take in the present state of a task."""
         run = task.run
-        told = (task.state, run.n if run else 0, run.state if run else None, run and run.where)
+        told = (task.state, run.n if run else 0, run.state if run else None, run and run.node_names)
         if self._quiet or self._told.get(task.id) == told or (task.is_final and not self._ends):
             return
         self._told[task.id] = told
@@ -67,7 +67,7 @@ def state_line(task: Task) -> str:
     where = ""
     if run is not None and not task.is_final:
         where = f" run {run.n} {run.state.lower()} at {run.region}"
-        where += f" on {run.where}" if run.where else ""
+        where += f" on {run.node_names}" if run.node_names else ""
     name = display_name(task) or task.id
     reason = why(task)
     return f"{name}: {task.state}{where}{f' ({reason})' if reason else ''}"

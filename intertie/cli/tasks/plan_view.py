@@ -136,11 +136,11 @@ def _weight(verdict: Verdict) -> float:
 
 
 def _failed(verdict: Verdict) -> int:
-    return sum(not check.holds for check in verdict.checks)
+    return sum(not check.passed for check in verdict.checks)
 
 
 def _why(verdict: Verdict) -> str:
-    failed = [check for check in verdict.checks if not check.holds]
+    failed = [check for check in verdict.checks if not check.passed]
     return "; ".join(f"{check.name}: needs {check.need}, has {check.have}" for check in failed)
 
 
@@ -212,7 +212,7 @@ def _checks(plan: Plan) -> Iterator[list[str]]:
 
 
 def _holds(check: Check) -> str:
-    return "yes" if check.holds else "no"
+    return "yes" if check.passed else "no"
 
 
 def _weights(plan: Plan) -> Iterator[list[str]]:
@@ -247,7 +247,7 @@ def _show_decision(plan: Plan, decision: Decision) -> None:
         ]
     )
     lines(["", *(f"differs: {text}" for text in plan.differences)])
-    drawn = frozenset(decision.drawn)
+    drawn = frozenset(decision.sampled)
     table(
         ["REGION", "WEIGHT", "SUMMARY", "DRAWN"],
         [
@@ -265,14 +265,14 @@ def _show_decision(plan: Plan, decision: Decision) -> None:
                 f"in about {coarse(lot.wait_ms)}" if lot.wait_ms else "now",
                 f"in {coarse(lot.expected_ms)}",
                 percent(lot.success),
-                percent(lot.lost),
-                str(lot.taken),
+                percent(lot.failure_probability),
+                str(lot.assigned_units),
             ]
-            for lot in decision.lots
+            for lot in decision.offer_parts
         ],
     )
-    if plan.since_then:
-        lines(["", *(f"since then: {text}" for text in plan.since_then)])
+    if plan.changed_inputs:
+        lines(["", *(f"since then: {text}" for text in plan.changed_inputs)])
 
 
 def _mark(is_drawn: bool) -> str:

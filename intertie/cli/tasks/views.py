@@ -37,7 +37,7 @@ def _next(task: Task) -> str:
 
 
 def _node(task: Task) -> str:
-    return task.run.where if task.run else ""
+    return task.run.node_names if task.run else ""
 
 
 def _failed(task: Task) -> str:
@@ -118,7 +118,7 @@ RUNS: View[Run] = View(
         Column("STATE", lambda run: run.state),
         Column("OUTCOME", _ended),
         Column("REGION", lambda run: run.region),
-        Column("NODE", lambda run: run.where),
+        Column("NODE", lambda run: run.node_names),
         Column("EXIT", lambda run: number(run.exit_code)),
         Column("USEFUL", lambda run: duration(run.useful_ms)),
         Column("LOST", lambda run: duration(run.lost_ms)),

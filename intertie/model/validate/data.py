@@ -5,7 +5,7 @@ import re
 from intertie.model.inputs import BLOB, LOCAL, digest_of, items_of, path_of, variable_of
 from intertie.model.names import REGION
 from intertie.model.spec import DataItem, TaskSpec
-from intertie.model.texts import clashes, relative_path_fault, text_fault
+from intertie.model.texts import path_conflicts, relative_path_error, text_error
 from intertie.model.validate import limits
 from intertie.model.validate.violations import Violations
 
@@ -41,7 +41,7 @@ def _item(field: str, item: DataItem, found: Violations, *, packed: bool) -> Non
         told = f"{item.name[:80]!r} is no name: up to 63 letters, digits and _.-, a letter first"
         found.add(f"{field}.name", told)
     _uri(field, item, found, packed=packed)
-    if item.path and (fault := relative_path_fault(item.path)):
+    if item.path and (fault := relative_path_error(item.path)):
         found.add(f"{field}.path", fault)
     if item.data_class and not _CLASS.fullmatch(item.data_class):
         told = f"{item.data_class[:80]!r} is no name (a-z, 0-9, - and _)"
@@ -55,7 +55,7 @@ def _item(field: str, item: DataItem, found: Violations, *, packed: bool) -> Non
 
 def _uri(field: str, item: DataItem, found: Violations, *, packed: bool) -> None:
     if not packed and item.uri.startswith(LOCAL):
-        if fault := relative_path_fault(item.uri.removeprefix(LOCAL)):
+        if fault := relative_path_error(item.uri.removeprefix(LOCAL)):
             found.add(f"{field}.uri", fault)
         return
     if fault := _unfetchable(item.uri):
@@ -69,7 +69,7 @@ def _unfetchable(uri: str) -> str:
     """Why no region can bring it; empty if each can."""
     if not uri:
         return "must be given"
-    if fault := text_fault(uri):
+    if fault := text_error(uri):
         return fault
     if uri.startswith(LOCAL):
         return f"{uri[:120]!r} is on the client's machine; clients pack it"
@@ -85,7 +85,7 @@ def _unfetchable(uri: str) -> str:
 def _beside_files(spec: TaskSpec, found: Violations) -> None:
     items = items_of(spec)
     files = [ref.path for ref in spec.run.files]
-    for i, why in clashes([*files, *(path_of(item) for _, item in items)]):
+    for i, why in path_conflicts([*files, *(path_of(item) for _, item in items)]):
         if i >= len(files):
             found.contradiction(f"{items[i - len(files)][0]}.path", why)
     size = sum(item.size for _, item in items) + sum(ref.size for ref in spec.run.files)

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from intertie.model.manifest import entry_errors
 from intertie.model.spec import FileRef, RunSpec, TaskSpec
-from intertie.model.texts import clashes, relative_path_fault, text_fault
+from intertie.model.texts import path_conflicts, relative_path_error, text_error
 from intertie.model.validate import limits
 from intertie.model.validate.task import check_duration
 from intertie.model.validate.violations import Violations
@@ -39,10 +39,10 @@ def check_run(spec: TaskSpec, found: Violations, *, packed: bool) -> None:
         found.too_large("outputs", f"{len(spec.outputs)}; the limit is {limits.MAX_OUTPUTS}")
         return
     for i, output in enumerate(spec.outputs):
-        fault = relative_path_fault(output.path)
+        fault = relative_path_error(output.path)
         if fault and (output.path or not output.uri):
             found.add(f"outputs[{i}].path", fault)
-    for i, why in clashes([output.path for output in spec.outputs if output.path]):
+    for i, why in path_conflicts([output.path for output in spec.outputs if output.path]):
         found.contradiction(f"outputs[{i}].path", why.replace("which is a file", "also an output"))
 
 
@@ -71,9 +71,9 @@ def _command(field: str, command: Sequence[str], run: RunSpec, found: Violations
     if len(command) > limits.MAX_ARGUMENTS:
         found.too_large(field, f"{len(command)} arguments; the limit is {limits.MAX_ARGUMENTS}")
     joined = "".join(command)
-    if text_fault(joined):
+    if text_error(joined):
         for i, argument in enumerate(command):
-            if fault := text_fault(argument):
+            if fault := text_error(argument):
                 found.add(f"{field}[{i}]", fault)
         return
     size = (len(joined) if joined.isascii() else len(joined.encode())) + len(command)
@@ -104,7 +104,7 @@ def _env(run: RunSpec, found: Violations) -> None:
                 "is set by the agent to the devices allocated to the task; remove it and use "
                 "resources.accelerators",
             )
-        elif fault := text_fault(value):
+        elif fault := text_error(value):
             found.add(f"run.env.{name[:80]}", fault)
         else:
             size = len(name) + (len(value) if value.isascii() else len(value.encode())) + 2
@@ -135,5 +135,5 @@ def _files(files: Sequence[FileRef], found: Violations, *, packed: bool) -> None
             found.add(f"run.files[{i}].{field}", problem)
         if ref.size > limits.MAX_FILES_BYTES:
             found.add(f"run.files[{i}].size", f"{ref.size} is not between 0 and 64 GiB")
-    for i, why in clashes([ref.path for ref in files]):
+    for i, why in path_conflicts([ref.path for ref in files]):
         found.contradiction(f"run.files[{i}].path", why)

@@ -6,7 +6,7 @@ from functools import lru_cache
 from intertie.model.names import DISPLAY_NAME, LABEL_KEY, PROJECT
 from intertie.model.spec import Estimate, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect
-from intertie.model.texts import text_fault
+from intertie.model.texts import text_error
 from intertie.model.units import format_millis
 from intertie.model.validate import limits
 from intertie.model.validate.violations import Violations
@@ -55,7 +55,7 @@ def _estimate(estimate: Estimate, timeout: int, found: Violations) -> None:
             f"{lasts} is longer than run.timeout, {stopped}: it would be stopped before it is done",
             remedy=f"Set run.timeout to more than {lasts}, or estimate.duration to less.",
         )
-    fault = text_fault(estimate.on)
+    fault = text_error(estimate.on)
     if fault or len(estimate.on) > limits.MAX_LABEL_BYTES:
         found.add("estimate.on", fault or f"is over {limits.MAX_LABEL_BYTES} characters")
 
@@ -68,7 +68,7 @@ def _labels(spec: TaskSpec, found: Violations) -> None:
             found.add("labels", f"{key[:80]!r} is no label: a-z, 0-9, _.-, a letter first")
         elif value.isascii() and value.isprintable() and len(value) <= limits.MAX_LABEL_BYTES:
             continue  # nearly all values
-        elif _CONTROL.search(value) or text_fault(value):
+        elif _CONTROL.search(value) or text_error(value):
             found.add(f"labels.{key[:80]}", "must be text without control characters")
         elif len(value.encode()) > limits.MAX_LABEL_BYTES:
             found.too_large(f"labels.{key[:80]}", f"is over {limits.MAX_LABEL_BYTES} bytes")

@@ -11,7 +11,7 @@ from pathlib import Path, PurePosixPath
 from intertie.errors import invalid
 from intertie.model.inputs import BLOB, LOCAL, items_of, path_of
 from intertie.model.spec import DataItem, FileRef, RunSpec, TaskSpec
-from intertie.model.texts import relative_path_fault
+from intertie.model.texts import relative_path_error
 from intertie.model.validate import validate
 from intertie.sdk.workdir import file_ref, pack_workdir
 from intertie.values import changed
@@ -88,7 +88,7 @@ def _listed(i: int, ref: FileRef, base: Path) -> tuple[FileRef, Path | None]:
 
 
 def _read(field: str, path: str, base: Path) -> FileRef:
-    if fault := relative_path_fault(path):
+    if fault := relative_path_error(path):
         raise invalid(field, fault)
     file = base / path
     if not file.is_file():

@@ -7,7 +7,7 @@ from intertie.api.federation.v1 import enrollment_service_pb2 as pb
 from intertie.api.federation.v1 import region_service_pb2 as region_pb
 from intertie.api.federation.v1.enrollment_service_pb2_grpc import EnrollmentServiceStub
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
-from intertie.model.guard import GuardStatus
+from intertie.model.circuit_breaker import CircuitBreakerStatus
 from intertie.model.names import full_name
 from intertie.pki.join.strings import Purpose
 from intertie.pki.spiffe import Role
@@ -117,17 +117,21 @@ class AdminClient(ServiceClient):
         )
         return JOIN.from_pb(await self._region("RejectJoinRequest", request))
 
-    async def get_guard(self) -> GuardStatus:
+    async def get_guard(self) -> CircuitBreakerStatus:
         """Whether the guard against mass expiry holds reassignments between regions."""
         return guard_from_pb(
-            await self.connection.unary(RegionServiceStub, "GetGuard", region_pb.GetGuardRequest())
+            await self.connection.unary(
+                RegionServiceStub, "GetCircuitBreaker", region_pb.GetCircuitBreakerRequest()
+            )
         )
 
-    async def acknowledge_guard(self, reason: str) -> GuardStatus:
+    async def acknowledge_guard(self, reason: str) -> CircuitBreakerStatus:
         """Let what the guard holds move: the silent regions are dead indeed."""
-        request = region_pb.AcknowledgeGuardRequest(reason=reason, request_id=self._ids.uuid7())
+        request = region_pb.AcknowledgeCircuitBreakerRequest(
+            reason=reason, request_id=self._ids.uuid7()
+        )
         return guard_from_pb(
-            await self.connection.unary(RegionServiceStub, "AcknowledgeGuard", request)
+            await self.connection.unary(RegionServiceStub, "AcknowledgeCircuitBreaker", request)
         )
 
     async def cordon(self, region: str, reason: str, *, for_ms: int = 0) -> Region:

@@ -21,7 +21,7 @@ from intertie.metering.faults import MeteringError
 from intertie.metering.log import strict
 from intertie.metering.log.tiles import WIDTH, Tile, bundle, parse_bundle
 from intertie.metering.verify import Hidden, Leaf
-from intertie.model.texts import relative_path_fault
+from intertie.model.texts import relative_path_error
 from intertie.pki.files import write_private
 
 CHECKPOINT, CURSOR, GRANTED = "checkpoint", "cursor.json", "granted"
@@ -33,7 +33,7 @@ class LogDirectory:
     """The files of one log below a directory; a sink of `pull`."""
 
     def __init__(self, directory: Path, origin: str) -> None:
-        if fault := relative_path_fault(origin):
+        if fault := relative_path_error(origin):
             raise invalid("origin", fault)
         self.origin = origin
         self.path = directory / origin

@@ -48,7 +48,7 @@ ACTS: Mapping[str, Act] = {
     _FEDERATION + "RegionService/CreateDrain": Act("parent", details=("deadline", "leave")),
     _FEDERATION + "RegionService/CancelDrain": _NAMED,
     _FEDERATION + "RegionService/RemoveRegion": _NAMED,
-    _FEDERATION + "RegionService/AcknowledgeGuard": _NAMED,
+    _FEDERATION + "RegionService/AcknowledgeCircuitBreaker": _NAMED,
     _FEDERATION + "EnrollmentService/CreateJoinToken": Act(
         details=("purpose", "region", "project", "member", "ttl", "pre_approved")
     ),
@@ -62,12 +62,12 @@ ACTS: Mapping[str, Act] = {
     _REGIONAL + "PoolService/QuarantineNode": _NAMED,
     _REGIONAL + "PoolService/ReleaseNode": _NAMED,
     _REGIONAL + "PoolService/FenceRun": Act("task", reason="attestation"),
-    _REGIONAL + "PoolService/AcknowledgeGuard": _NAMED,
+    _REGIONAL + "PoolService/AcknowledgeCircuitBreaker": _NAMED,
     _REGIONAL + "PoolService/CreateNativeTask": Act("task"),
     _REGIONAL + "PoolService/EvictRun": Act("task"),
     _REGIONAL + "PoolService/CreateAdjustment": Act("rid", details=("seq", "quantity")),
     _REGIONAL + "PoolService/SetLendingPolicy": Act(details=("policy",)),
-    _REGIONAL + "PoolService/CreateReclaim": Act(details=("quantity", "deadline", "lasts")),
+    _REGIONAL + "PoolService/CreateReclaim": Act(details=("quantity", "deadline", "duration")),
     _REGIONAL + "PoolService/CancelReclaim": _NAMED,
     _REGIONAL + "EnrollmentService/CreateNodeToken": Act(
         details=("max_uses", "networks", "ttl", "node")

@@ -31,7 +31,7 @@ def session(id_: str, held: Callable[[], Session | None]) -> Source:
                 name="etcd",
                 need="our session is held",
                 have="held" if ours.is_held else "not held",
-                holds=ours.is_held,
+                passed=ours.is_held,
                 runbook=_RUNBOOK,
             )
         ]
@@ -65,7 +65,7 @@ def members(id_: str, where: Where) -> Source:
                 name="etcd members",
                 need="all answer",
                 have=f"{have}; not {', '.join(silent)}" if silent else have,
-                holds=not silent,
+                passed=not silent,
                 runbook=_RUNBOOK,
             )
         ]

@@ -8,8 +8,8 @@ import json
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
+from intertie.model.circuit_breaker import CircuitBreakerStatus
 from intertie.model.condition import Condition
-from intertie.model.guard import GuardStatus
 from intertie.model.units import format_millis
 from intertie.pki.agreement import Agreement
 from intertie.pki.identity import Identity
@@ -48,7 +48,7 @@ def store(id_: str, pump: Pump) -> Source:
                 name="store",
                 need="commits",
                 have="commits" if holds else "does not answer; it is tried again",
-                holds=holds,
+                passed=holds,
                 runbook="Store unavailable",
             )
         ]
@@ -80,7 +80,7 @@ def clock(id_: str, agreement: Agreement) -> Source:
                 name="clock",
                 need="that of those who call",
                 have=", ".join(found[:_SHOWN]) + more if found else "the same",
-                holds=not found,
+                passed=not found,
                 runbook="Clock skew",
             )
         ]
@@ -106,7 +106,7 @@ def backup(id_: str, state: Path, store: Store) -> Source:
                 name="backup",
                 need=f"one of the last {format_millis(BACKUP_EVERY_MS)}",
                 have=f"{ago(age_ms)} old" if made_ms else "none was made",
-                holds=made_ms > 0 and age_ms <= BACKUP_EVERY_MS,
+                passed=made_ms > 0 and age_ms <= BACKUP_EVERY_MS,
                 runbook="Backup",
             )
         ]
@@ -123,7 +123,7 @@ def _archived(id_: str, found: Archiving, now: Now) -> Condition:
         name="backup",
         need="PostgreSQL archives its log",
         have=have if found.is_on else "archive_mode is off",
-        holds=found.is_on and not found.is_failing,
+        passed=found.is_on and not found.is_failing,
         runbook="Backup",
     )
 
@@ -146,7 +146,7 @@ def alarms(id_: str, metrics: Metrics) -> Source:
                 name="alarms",
                 need="none since the start",
                 have=have,
-                holds=not counts,
+                passed=not counts,
                 runbook=runbook,
             )
             for have, runbook in raised or [("none", ALL)]
@@ -155,7 +155,7 @@ def alarms(id_: str, metrics: Metrics) -> Source:
     return ask
 
 
-def guard(id_: str, ask_core: Callable[[], GuardStatus]) -> Source:
+def guard(id_: str, ask_core: Callable[[], CircuitBreakerStatus]) -> Source:
     """Whether the guard against mass expiry lets runs move."""
 
     async def ask(_: Now) -> Iterable[Condition]:
@@ -166,7 +166,7 @@ def guard(id_: str, ask_core: Callable[[], GuardStatus]) -> Source:
                 name="guard",
                 need="moves are not frozen",
                 have=f"frozen: {found.reason}; {found.held} held" if found.frozen else "open",
-                holds=not found.frozen,
+                passed=not found.frozen,
                 runbook=RUNBOOKS["guard_frozen"],
             )
         ]
@@ -192,6 +192,6 @@ def expiry(subject: str, identity: Identity, now: Now) -> Condition:
         name="certificate",
         need="more than a quarter of its life is left",
         have=f"{ago(left_ms)} of {ago(life_ms)}" if left_ms > 0 else "it has ended",
-        holds=left_ms * 4 > life_ms,
+        passed=left_ms * 4 > life_ms,
         runbook="Certificate expired",
     )

@@ -67,7 +67,7 @@ class Door:
                 name="joining",
                 need=f"served at {self.address}",
                 have=self._refused or "served",
-                holds=not self._refused,
+                passed=not self._refused,
                 runbook="Nobody can join",
             )
         ]

@@ -8,8 +8,8 @@ from collections.abc import Callable, Mapping
 from types import NoneType
 from typing import Any
 
-from intertie.model.agentlink import AgentLease
-from intertie.model.link import LeaseGrant, LeaseRenew
+from intertie.model.agent_session import AgentLease
+from intertie.model.federation_session import LeaseGrant, LeaseRenew
 from intertie.twin.checkers.base import Checker
 from intertie.twin.engine.history import Committed, Lived, Owned, PutBack, Sent
 from regional.domain.runs.run import RegionRun

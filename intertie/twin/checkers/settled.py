@@ -16,7 +16,7 @@ from intertie.model.spec import TaskSpec
 from intertie.model.states import OnDisconnect, RegionState, RunState, TaskState
 from intertie.model.task import Task
 from intertie.model.token import Epoch, Token
-from intertie.model.validate import shapes
+from intertie.model.validate import resource_requests
 from intertie.model.validate.limits import MAX_GANG
 from intertie.residency.paths import allowed
 from intertie.twin.checkers.base import Checker
@@ -162,7 +162,7 @@ class Settled(Checker):
                 continue
             may = allowed(joined.site, bound.within, bound.not_within).allowed
             able += may and _fits(spec, joined.capability)
-        return able >= shapes(spec)[0].nodes
+        return able >= resource_requests(spec)[0].nodes
 
     def _is_bound(self, region: str, run: RegionRun, healed: Healed) -> bool:
         """Whether a run that is to stop waits for a node that never came back: all ranks do."""
@@ -196,5 +196,5 @@ class Settled(Checker):
 
 
 def _fits(spec: TaskSpec, has: NodeCapability) -> bool:
-    shape = shapes(spec)[0]
+    shape = resource_requests(spec)[0]
     return shape.cpu <= has.cpu and shape.memory <= has.memory and shape.devices <= len(has.devices)

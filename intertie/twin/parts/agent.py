@@ -32,7 +32,7 @@ from edge_agent.domain.events import (
 from edge_agent.domain.lease import LeaseMargin
 from edge_agent.domain.run import REPORTED_STATE, NodeRun
 from intertie.drive.drive import Core, Loaded
-from intertie.model.agentlink import AgentHello, AgentRun, AgentWelcome, FromAgent, Heartbeat
+from intertie.model.agent_session import AgentHello, AgentRun, AgentWelcome, FromAgent, Heartbeat
 from intertie.model.pool import NodeCapability
 from intertie.ports import Now
 from intertie.twin.engine.history import Sent

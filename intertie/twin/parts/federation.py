@@ -29,8 +29,13 @@ from federation.domain.states import HangUp
 from intertie.drive.drive import Core, Loaded
 from intertie.errors import IntertieError
 from intertie.metering.grant import parse_grant
-from intertie.model.guard import GuardChanged
-from intertie.model.link import Assignment, FederationHello, FromFederation, RegionHello
+from intertie.model.circuit_breaker import CircuitBreakerChanged
+from intertie.model.federation_session import (
+    Assignment,
+    FederationHello,
+    FromFederation,
+    RegionHello,
+)
 from intertie.model.names import SHARDS, shard_of_id
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Run, Task
@@ -180,7 +185,7 @@ class FederationPart:
                 link = self._links.get(region)
                 if link is not None:
                     link.stream.close(1)
-            case GuardChanged(frozen=frozen):
+            case CircuitBreakerChanged(frozen=frozen):
                 self._guarded(is_frozen=frozen)
             case FederationAlarm() | KeepMark():
                 pass
@@ -217,7 +222,7 @@ class FederationPart:
             checkpoint=task.checkpoint,
             places=effect.places,
             deadline_ms=effect.deadline_ms,
-            last_heard=effect.last_heard,
+            last_seen=effect.last_heard,
         )
         grant = parse_grant(effect.grant)
         handed = Handed(assignment, task.spec, grant.budget_ms, grant.sha256, effect.grant)

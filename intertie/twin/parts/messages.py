@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from intertie.model.link import Assignment
+from intertie.model.federation_session import Assignment
 from intertie.model.spec import TaskSpec
 
 

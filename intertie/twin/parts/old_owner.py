@@ -5,15 +5,15 @@ answers a region as a federation does that knows none of its runs: what runs is 
 ended is closed. It wakes only where its successor was heard: nobody else can tell them apart.
 """
 
-from intertie.model.link import (
+from intertie.model.federation_session import (
     CancelRun,
-    DigestRequest,
     FederationHello,
+    InventoryRequest,
     LeaseGrant,
     LeaseRenew,
     RegionHello,
     RunClosed,
-    RunDigest,
+    RunInventory,
     RunUpdate,
 )
 from intertie.model.states import RunState
@@ -44,7 +44,7 @@ class OldOwner:
             shard_epoch=OLD.shard_epoch,
         )
         stream.send(1, welcome)
-        stream.send(1, DigestRequest(id=1))
+        stream.send(1, InventoryRequest(id=1))
 
     def closed(self, stream: Stream) -> None:
         """Nothing is lost with a stream of it."""
@@ -56,7 +56,7 @@ class OldOwner:
                 stream.send(1, LeaseGrant(seq=seq, lease_ms=LEASE_MS))
             case RunUpdate(task=task, token=token, state=state):
                 self._unknown(stream, task, token, state)
-            case RunDigest(entries=entries):
+            case RunInventory(entries=entries):
                 for entry in entries:
                     self._unknown(stream, entry.task, entry.token, entry.state)
 

@@ -12,18 +12,18 @@ from typing import Protocol
 
 from intertie.drive.drive import Core, Loaded
 from intertie.metering.grant import SignedGrant
-from intertie.model.agentlink import AgentHello, FromRegionToAgent
-from intertie.model.guard import GuardChanged
-from intertie.model.link import (
+from intertie.model.agent_session import AgentHello, FromRegionToAgent
+from intertie.model.circuit_breaker import CircuitBreakerChanged
+from intertie.model.federation_session import (
     RESTORES,
     FederationHello,
     FromRegion,
     LeaseGrant,
     LeaseRenew,
-    Recall,
-    Recalled,
-    RecalledRun,
     RegionHello,
+    ResyncPage,
+    ResyncRequest,
+    ResyncRun,
 )
 from intertie.model.pool import Summary
 from intertie.ports import Now
@@ -281,7 +281,7 @@ class RegionPart:
                         signed=SignedGrant(message.grant, 0, (), b""),
                     )
                 )
-            case Recall():
+            case ResyncRequest():
                 self._send_up(self._recalled(message.page))
             case _:
                 if isinstance(message, LeaseGrant) and message.lease_ms > 0:
@@ -304,7 +304,7 @@ class RegionPart:
             found.take(json.loads(body))
         self.host.push(LogRead(correlation_id=0, since=found.since(), others=found.others()))
 
-    def _recalled(self, page: str) -> Recalled:
+    def _recalled(self, page: str) -> ResyncPage:
         """A page of the guests' runs that are kept, open or closed; named by the key before it."""
         disk = self.host.disk
         kept = {r.key: r.value for r in disk.load((DONE, RUN)) if isinstance(r.value, RegionRun)}
@@ -315,9 +315,9 @@ class RegionPart:
             head = kept[row.key]
             ranks = [kept[key_of(head.task, head.token.epoch, n)] for n in range(head.shape.nodes)]
             runs.append(
-                RecalledRun(update=update_of(ranks), variant=head.variant, grant=row.value.grant)
+                ResyncRun(update=update_of(ranks), variant=head.variant, grant=row.value.grant)
             )
-        return Recalled(page=page, runs=tuple(runs), next=grants[-1].key if grants else "")
+        return ResyncPage(page=page, runs=tuple(runs), next=grants[-1].key if grants else "")
 
     def _renew(self, number: int) -> None:
         if number != self._number or self._stream is None:
@@ -387,7 +387,7 @@ class RegionPart:
                 self._close_nodes()
             case UsagePending() | Alarm():
                 pass
-            case GuardChanged(frozen=frozen):
+            case CircuitBreakerChanged(frozen=frozen):
                 entry = Guarded(self._recorder.now_ms, self.region, is_frozen=frozen)
                 self._recorder.add(entry)
             case _:

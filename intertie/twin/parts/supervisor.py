@@ -23,7 +23,7 @@ from edge_agent.domain.events import (
     SupervisorUp,
     UsageMeasured,
 )
-from intertie.model.agentlink import StartRun
+from intertie.model.agent_session import StartRun
 from intertie.model.token import Token
 from intertie.twin.engine.history import Lived
 from intertie.twin.engine.host import Host

@@ -26,7 +26,7 @@ from federation.domain.recovery.election import (
 )
 from federation.domain.recovery.stopping import PlannedStop
 from intertie.errors import IntertieError, Reason, WorldError, error
-from intertie.model.link import RegionHello
+from intertie.model.federation_session import RegionHello
 from intertie.ports import FencedError, ShardCommit
 from intertie.store.etcd.claims import body_of
 from intertie.twin.engine.host import Answered, Host, Make, Named

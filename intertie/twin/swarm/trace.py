@@ -1,7 +1,7 @@
 """A history as text for people: one line an entry, only what moves."""
 
-from intertie.model.agentlink import AgentLease, Heartbeat
-from intertie.model.link import LeaseGrant, LeaseRenew, OfferRelease, RunDigest
+from intertie.model.agent_session import AgentLease, Heartbeat
+from intertie.model.federation_session import LeaseGrant, LeaseRenew, OfferRelease, RunInventory
 from intertie.model.pool import Summary
 from intertie.twin.engine.history import (
     Broke,
@@ -18,7 +18,7 @@ from intertie.twin.engine.history import (
     Sent,
 )
 
-_ROUTINE = (AgentLease, Heartbeat, LeaseGrant, LeaseRenew, OfferRelease, Summary, RunDigest)
+_ROUTINE = (AgentLease, Heartbeat, LeaseGrant, LeaseRenew, OfferRelease, Summary, RunInventory)
 _SHOWN = ("state", "outcome", "phase", "token", "epoch", "region", "node", "accepted", "reason")
 
 

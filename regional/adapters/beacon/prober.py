@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from intertie.latency import Window
-from intertie.model.link import Beacons, RoundTrip, RttReport
+from intertie.model.federation_session import Beacons, RoundTrip, RttReport
 from intertie.ports import Clock, IdSource
 from intertie.transport.beacons.asking import ask
 

@@ -7,7 +7,7 @@ import random
 from collections.abc import Callable, Sequence
 
 from intertie.latency import Transfers
-from intertie.model.link import BandwidthReport, Beacons, RttReport
+from intertie.model.federation_session import BandwidthReport, Beacons, RttReport
 from intertie.ports import Clock, IdSource
 from intertie.transport.beacons.echo import Beacon
 from regional.adapters.beacon.prober import Prober, Rhythm

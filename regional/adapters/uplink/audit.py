@@ -12,7 +12,7 @@ import grpc.aio
 
 from intertie.api.federation.v1 import audit_service_pb2 as pb
 from intertie.audit.entry import AUDIT, AuditEntry, Kind
-from intertie.model.link import Banned
+from intertie.model.federation_session import BanList
 from intertie.ports import Clock
 from intertie.store.auditing.heads import heads_of
 from intertie.store.auditing.log import AuditLog
@@ -44,16 +44,16 @@ def exchange(stubs: FederationStubs, clock: Clock) -> Callable[[AuditLog], Await
     return tell
 
 
-def noted(bans: FederationBans, trail: Trail, clock: Clock) -> Callable[[Banned], None]:
+def noted(bans: FederationBans, trail: Trail, clock: Clock) -> Callable[[BanList], None]:
     """Makes what hears of the federation's bans: each new list is an act of the federation."""
 
-    def heard(message: Banned) -> None:
+    def heard(message: BanList) -> None:
         if bans.heard(message):
             entry = AuditEntry(
                 kind=Kind.ACT,
                 at_ms=clock.now().utc_ms,
                 actor="federation",
-                act="LinkService/Banned",
+                act="FederationSessionService/Banned",
                 details=json.dumps({"ids": message.ids, "serials": message.serials}),
                 outcome=OK,
             )

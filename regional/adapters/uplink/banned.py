@@ -7,12 +7,12 @@ was banned.
 import json
 from pathlib import Path
 
-from intertie.model.link import Banned
+from intertie.model.federation_session import BanList
 from intertie.pki.bans import LINK, Bans
 from intertie.pki.files import read_private, write_private
 
 FEATURE = "bans"
-"""That both sides of a link understand `Banned`."""
+"""That both sides of a link understand `BanList`."""
 
 
 class FederationBans:
@@ -26,15 +26,15 @@ class FederationBans:
     def __init__(self, directory: Path, bans: Bans) -> None:
         self._path = directory / "federation-bans.json"
         self._bans = bans
-        self._last = Banned()
+        self._last = BanList()
 
     def load(self) -> None:
         """Take over what was said to an earlier process."""
         if self._path.exists():
             kept = json.loads(read_private(self._path))
-            self._take(Banned(ids=tuple(kept["ids"]), serials=tuple(kept["serials"])))
+            self._take(BanList(ids=tuple(kept["ids"]), serials=tuple(kept["serials"])))
 
-    def heard(self, message: Banned) -> bool:
+    def heard(self, message: BanList) -> bool:
         """The federation says who is banned now. Refused here at once, then kept.
 
         Returns whether that is news.
@@ -46,6 +46,6 @@ class FederationBans:
         write_private(self._path, json.dumps(kept).encode())
         return True
 
-    def _take(self, message: Banned) -> None:
+    def _take(self, message: BanList) -> None:
         self._last = message
         self._bans.replace(message.serials, message.ids, LINK)

@@ -1,6 +1,6 @@
 """What a region says first on each link: who it is, since when, and what it understands."""
 
-from intertie.model.link import RESTORES, RegionHello
+from intertie.model.federation_session import RESTORES, RegionHello
 from intertie.store.pump import Pump
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
 from regional.adapters.beacon.ranging import BEACONS

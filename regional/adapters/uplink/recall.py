@@ -5,7 +5,7 @@ missed. A page is named by a kind of rows and the last one read. Must not change
 """
 
 from intertie.metering.grant import SignedGrant
-from intertie.model.link import Recall, Recalled, RecalledRun
+from intertie.model.federation_session import ResyncPage, ResyncRequest, ResyncRun
 from intertie.ports import Store
 from intertie.store.codec import decoder
 from regional.domain.core import DONE, GRANT, LISTED, RUN, SHARD
@@ -20,11 +20,11 @@ _run, _grant = decoder(RegionRun), decoder(SignedGrant)
 _NO_GRANT = SignedGrant(b"", 0, (), b"")
 
 
-async def recall(store: Store, asked: Recall) -> Recalled:
+async def recall(store: Store, asked: ResyncRequest) -> ResyncPage:
     """One page. Raises StoreUnavailableError."""
     named, _, after = asked.page.partition("/")
     kind = DONE if named == DONE else RUN
-    runs: list[RecalledRun] = []
+    runs: list[ResyncRun] = []
     size, next_ = 0, f"{DONE}/" if kind == RUN else ""
     for row in await store.list_rows(kind, LISTED, after=after, limit=PAGE_ROWS):
         run = _run(row.body)
@@ -33,10 +33,10 @@ async def recall(store: Store, asked: Recall) -> Recalled:
         size, next_ = size + len(row.body), f"{kind}/{row.ord}"
         if size >= PAGE_BYTES:
             break
-    return Recalled(page=asked.page, runs=tuple(runs), next=next_)
+    return ResyncPage(page=asked.page, runs=tuple(runs), next=next_)
 
 
-async def _told(store: Store, head: RegionRun) -> RecalledRun | None:
+async def _told(store: Store, head: RegionRun) -> ResyncRun | None:
     """A run by its first rank; None if it is being forgotten."""
     ranks = [head]
     for rank in range(1, head.shape.nodes):
@@ -47,7 +47,7 @@ async def _told(store: Store, head: RegionRun) -> RecalledRun | None:
         ranks.append(_run(body))
     kept = await store.get(SHARD, GRANT, head.key)
     signed = _grant(kept) if kept is not None else _NO_GRANT
-    return RecalledRun(
+    return ResyncRun(
         update=update_of(ranks),
         variant=head.variant,
         grant=signed.grant,

@@ -10,7 +10,7 @@ of those nodes. Runs that come later do not wait (ADR 10).
 from typing import TYPE_CHECKING
 
 from intertie.drive.effects import Erase, Write
-from intertie.model.agentlink import AgentRun, AgentRunUpdate
+from intertie.model.agent_session import AgentRun, AgentRunUpdate
 from intertie.model.states import RunState
 from intertie.values import Value, changed
 from regional.domain.events import AttachAnew

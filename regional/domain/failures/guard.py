@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 from intertie.drive.effects import Fail, Reply
 from intertie.errors import Reason, error
 from intertie.failure.guard import Guard
-from intertie.model.guard import GuardChanged, GuardStatus
+from intertie.model.circuit_breaker import CircuitBreakerChanged, CircuitBreakerStatus
 from intertie.ports import Now
-from regional.domain.events import AcknowledgeGuard
+from regional.domain.events import AcknowledgeCircuitBreaker
 
 if TYPE_CHECKING:
     from regional.domain.core import RegionCore
@@ -60,7 +60,7 @@ class NodeGuard:
             self._guard.holds(self._held(), now_ns)
         self._tell(was is not None, "enough are back, or nothing is held any longer")
 
-    def acknowledge(self, event: AcknowledgeGuard) -> None:
+    def acknowledge(self, event: AcknowledgeCircuitBreaker) -> None:
         """Let what is held move."""
         core = self._core
         if not self._guard.acknowledge():
@@ -75,17 +75,17 @@ class NodeGuard:
         core.reserve(event.request_id, event.request_digest, "guard")
         core.emit(Reply(event.correlation_id, self.status()))
 
-    def status(self) -> GuardStatus:
+    def status(self) -> CircuitBreakerStatus:
         """What people are told."""
         frozen, core = self._guard.frozen, self._core
         if frozen is None:
-            return GuardStatus()
+            return CircuitBreakerStatus()
         drains_ns = self._guard.deadline
-        return GuardStatus(
+        return CircuitBreakerStatus(
             frozen=True,
             reason=frozen.reason,
             since_ms=core.now.utc_ms - (core.now.boot_ns - frozen.since_ns) // MS,
-            silent=tuple(sorted(self._silent())),
+            unreachable=tuple(sorted(self._silent())),
             held=self._held(),
             next_ms=core.now.utc_ms + (drains_ns - core.now.boot_ns) // MS if drains_ns else 0,
         )
@@ -109,4 +109,4 @@ class NodeGuard:
         if (frozen is not None) is was_frozen:
             return
         reason = frozen.reason if frozen is not None else why
-        core.emit(GuardChanged(frozen=frozen is not None, reason=reason))
+        core.emit(CircuitBreakerChanged(frozen=frozen is not None, reason=reason))

@@ -4,7 +4,7 @@ Only the signature of its last words travels, never the words (`intertie.failure
 """
 
 from intertie.failure.signature import signature
-from intertie.model.agentlink import AgentRunUpdate
+from intertie.model.agent_session import AgentRunUpdate
 from intertie.model.failure import Failure
 from intertie.model.states import Outcome
 from intertie.values import changed

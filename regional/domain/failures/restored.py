@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from intertie.drive.effects import Erase, Reply, Write
-from intertie.model.link import LastHeard
+from intertie.model.federation_session import LastSeenRun
 from intertie.model.token import Token
 from intertie.values import Value, changed, field
 from regional.domain.events import AttachAnew, HangUp, LogBehind, LogRead, NobodyToAsk
@@ -102,7 +102,7 @@ class Restored:
             self._ask(node)
             self._core.doubts.attached(node)
 
-    def takes_back(self, run: RegionRun, heard: LastHeard | None) -> bool:
+    def takes_back(self, run: RegionRun, heard: LastSeenRun | None) -> bool:
         """Have a run again that was accepted after the copy was made; False if it is a new one."""
         core, copy = self._core, self.copy
         if copy is None or heard is None or not copy.is_read:
@@ -122,7 +122,7 @@ class Restored:
             self._core.know(after.node)
         self._core.change(before, after)
 
-    def _as_last_known(self, rank: RegionRun, since: Since | None, heard: LastHeard) -> RegionRun:
+    def _as_last_known(self, rank: RegionRun, since: Since | None, heard: LastSeenRun) -> RegionRun:
         if since is not None:
             rank = relearned(rank, since, self._core.now.utc_ms)
         if heard.token <= rank.token:

@@ -11,7 +11,7 @@ started is nowhere, so nothing needs proof of death. Native runs wait.
 
 from typing import TYPE_CHECKING
 
-from intertie.model.pool import Shape
+from intertie.model.pool import ResourceRequest
 from intertie.model.states import Outcome
 from regional.domain.nodes.rooms import Room
 from regional.domain.queue import Demand
@@ -76,7 +76,7 @@ class Stranded:
         core = self._core
         return core.now.boot_ns - core.started_ns < self._patience_ns
 
-    def _able(self, shape: Shape) -> set[str]:
+    def _able(self, shape: ResourceRequest) -> set[str]:
         """Attached nodes that could run it if nothing else ran there."""
         nodes = self._core.nodes.values()
         return {node.id for node in nodes if node.takes_work and Room.whole(node).fits(shape)}

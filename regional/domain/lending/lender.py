@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from intertie.drive.effects import Fail, Reply, Write
 from intertie.errors import Reason, error, invalid
 from intertie.model.lending import Lending, Quantity, Reclaim, ReclaimState
-from intertie.model.pool import LendingTerms, Shape
+from intertie.model.pool import LendingTerms, ResourceRequest
 from intertie.model.states import Outcome
 from intertie.model.units import format_bytes
 from intertie.values import changed
@@ -87,7 +87,7 @@ class Lender:
         if quota is None:
             return None
         policy, now_ms = self.policy, self._core.now.utc_ms
-        left = quota.amount.less(quota.held)
+        left = quota.amount.minus(quota.held)
         assert policy.notice >= 0, "the form of a policy is checked when it is set"
         return LendingTerms(
             open=policy.lends and rules.is_open(policy.hours, now_ms),
@@ -103,7 +103,7 @@ class Lender:
             notice_ms=policy.notice,
         )
 
-    def shape(self, shape: Shape) -> Shape | None:
+    def shape(self, shape: ResourceRequest) -> ResourceRequest | None:
         """The shape of a guest with the devices that are lent; None if none of them is."""
         models = self.policy.models
         if not models or not shape.devices:
@@ -120,13 +120,13 @@ class Lender:
         """
         pool = self._attached()
         if not self._is_settled:
-            pool = pool.at_least(self._known)
+            pool = pool.max_with(self._known)
         if pool != self._known:
             self._known = pool
             self._core.emit(Write(_SHARD, POOL, ONLY, pool))
 
     def _pool(self) -> Quantity:
-        return self._attached() if self._is_settled else self._attached().at_least(self._known)
+        return self._attached() if self._is_settled else self._attached().max_with(self._known)
 
     def _attached(self) -> Quantity:
         pool = Quantity()

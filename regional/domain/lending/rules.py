@@ -9,14 +9,14 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from intertie.model.inputs import items_of
-from intertie.model.lending import MINUTES_A_DAY, Hours, Lending, Quantity
-from intertie.model.pool import Shape
+from intertie.model.lending import MINUTES_PER_DAY, Hours, Lending, Quantity
+from intertie.model.pool import ResourceRequest
 from intertie.model.spec import TaskSpec
 from intertie.model.units import format_millis
 from intertie.values import Value
 
 _MINUTE_MS = 60_000
-_DAY_MS = MINUTES_A_DAY * _MINUTE_MS
+_DAY_MS = MINUTES_PER_DAY * _MINUTE_MS
 _FIRST_DAY = 3
 """1970-01-01 was a Thursday."""
 _WEEK_DAYS = 7
@@ -32,7 +32,7 @@ class Guest(Value, frozen=True):
     interruptible: bool = False
 
 
-def holds(shape: Shape) -> Quantity:
+def holds(shape: ResourceRequest) -> Quantity:
     """What a run of this shape holds."""
     nodes = shape.nodes
     return Quantity(
@@ -71,7 +71,7 @@ def lent(policy: Lending, pool: Quantity, taken: Iterable[Quantity], utc_ms: int
     """What guests may hold together now: the share, less the floor, less what was taken back."""
     if not policy.lends or not is_open(policy.hours, utc_ms):
         return Quantity()
-    left = pool.less(policy.floor)
+    left = pool.minus(policy.floor)
     shared = pool.share(policy.share)
     amount = Quantity(
         cpu=min(left.cpu, shared.cpu),
@@ -79,7 +79,7 @@ def lent(policy: Lending, pool: Quantity, taken: Iterable[Quantity], utc_ms: int
         devices=min(left.devices, shared.devices),
     )
     for quantity in taken:
-        amount = amount.less(quantity)
+        amount = amount.minus(quantity)
     return amount
 
 
@@ -114,11 +114,11 @@ class Quota:
     held: Quantity
     by_project: dict[str, Quantity]
 
-    def units(self, project: str, shape: Shape, most: int) -> int:
+    def units(self, project: str, shape: ResourceRequest, most: int) -> int:
         """How many runs of a shape a project may take in addition, `most` at most."""
-        left, takes = self.amount.less(self.held), holds(shape)
+        left, takes = self.amount.minus(self.held), holds(shape)
         cap = self.policy.cap(project)
-        own = cap.less(self.by_project.get(project, Quantity())) if cap is not None else left
+        own = cap.minus(self.by_project.get(project, Quantity())) if cap is not None else left
         bounds = [
             min(left_, own_) // taken
             for left_, own_, taken in (
@@ -130,7 +130,7 @@ class Quota:
         ]
         return min(most, *bounds)
 
-    def take(self, project: str, shape: Shape) -> None:
+    def take(self, project: str, shape: ResourceRequest) -> None:
         """One run of the project is placed."""
         assert self.units(project, shape, 1) == 1, "guests hold no more than is lent"
         self.held = self.held.plus(holds(shape))
@@ -154,8 +154,8 @@ def victims(guests: Sequence[Guest], amount: Quantity) -> Sequence[str]:
         same.sort(key=lambda guest: (guest.unsaved_ms, guest.key), reverse=True)
     gone: list[str] = []
     while alike and not amount.covers(held):
-        chosen = _cheapest(alike, held.less(amount))
-        held = held.less(chosen.holds)
+        chosen = _cheapest(alike, held.minus(amount))
+        held = held.minus(chosen.holds)
         gone.append(chosen.key)
     assert amount.covers(held), "those who stay hold no more than the amount"
     return gone

@@ -10,7 +10,7 @@ from collections.abc import Set as AbstractSet
 from typing import TYPE_CHECKING
 
 from intertie.capability.derive import History, tags
-from intertie.model.agentlink import (
+from intertie.model.agent_session import (
     AckRun,
     AgentLease,
     AgentRunUpdate,
@@ -249,7 +249,7 @@ class Downward:
     def _adopt(self, node: Node) -> None:
         """Compare what the node holds with what it should hold (restart re-adopts)."""
         listed = {(r.task, r.token): r.state for r in node.hello.runs}
-        lacking = {(r.task, r.token) for r in node.hello.runs if r.lacks_order}
+        lacking = {(r.task, r.token) for r in node.hello.runs if r.needs_start_command}
         for run in list(node.held.runs.values()):
             if (state := listed.pop((run.task, run.token), None)) is not None:
                 self._core.fencing.locate(run, node.hello, state)

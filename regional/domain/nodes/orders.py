@@ -4,7 +4,7 @@ more.
 
 from collections.abc import Callable
 
-from intertie.model.agentlink import StartRun, StopRun
+from intertie.model.agent_session import StartRun, StopRun
 from intertie.model.inputs import items_of, path_of, staged_files, variable_of
 from intertie.model.spec import CheckpointSpec
 from intertie.model.states import Outcome

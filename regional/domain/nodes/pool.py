@@ -7,7 +7,7 @@ is rebuilt from them at each start.
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from intertie.model.agentlink import AgentHello
+from intertie.model.agent_session import AgentHello
 from intertie.model.pool import Device, NodeCapability, NodeClass
 from intertie.model.states import Reachability
 from intertie.model.token import Token

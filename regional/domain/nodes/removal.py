@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from intertie.drive.effects import Erase, Fail, Record, Reply, Write
 from intertie.errors import Reason, error
-from intertie.model.agentlink import AgentRunUpdate
+from intertie.model.agent_session import AgentRunUpdate
 from intertie.model.states import RunState
 from intertie.values import Value
 from regional.domain.events import RemoveNode

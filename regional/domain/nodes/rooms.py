@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from intertie.capability import software
-from intertie.model.pool import Device, Shape
+from intertie.model.pool import Device, ResourceRequest
 from intertie.model.requires import all_hold
 from regional.domain.nodes.pool import Node
 
@@ -58,7 +58,7 @@ class Room:
             node.tags,
         )
 
-    def matching(self, shape: Shape) -> list[Device]:
+    def matching(self, shape: ResourceRequest) -> list[Device]:
         """Free devices that suit the shape."""
         return [
             d
@@ -68,7 +68,7 @@ class Room:
             and (not shape.device_vendors or d.vendor in shape.device_vendors)
         ]
 
-    def fits(self, shape: Shape) -> bool:
+    def fits(self, shape: ResourceRequest) -> bool:
         """Whether one node's part of a unit fits."""
         return (
             shape.cpu <= self.cpu
@@ -78,7 +78,7 @@ class Room:
             and (not shape.devices or len(self.matching(shape)) >= shape.devices)
         )
 
-    def suits(self, shape: Shape) -> bool:
+    def suits(self, shape: ResourceRequest) -> bool:
         """Whether the node is of a kind that can run the shape, whatever is free."""
         return (
             (not shape.architectures or self.architecture in shape.architectures)
@@ -86,7 +86,7 @@ class Room:
             and (not shape.requires or all_hold(shape.requires, self.tags))
         )
 
-    def units(self, shape: Shape) -> int:
+    def units(self, shape: ResourceRequest) -> int:
         """How many such parts fit, where one does."""
         bounds = [
             left // taken
@@ -102,7 +102,7 @@ class Room:
         assert bounds, "a shape takes something"
         return min(bounds)
 
-    def take(self, shape: Shape, units: int = 1) -> tuple[int, ...]:
+    def take(self, shape: ResourceRequest, units: int = 1) -> tuple[int, ...]:
         """Take units; returns the indices of their devices."""
         assert units >= 0, "units are counted"
         devices = self.matching(shape)[: shape.devices * units] if shape.devices else []
@@ -117,7 +117,7 @@ class Room:
             self.devices = [d for d in self.devices if d not in devices]
         return tuple(d.index for d in devices)
 
-    def leftover(self, shape: Shape) -> tuple[int, int, int]:
+    def leftover(self, shape: ResourceRequest) -> tuple[int, int, int]:
         """What would be left: devices first, then cpu, then memory; best fit takes the least."""
         return (len(self.devices) - shape.devices, self.cpu - shape.cpu, self.memory - shape.memory)
 
@@ -127,13 +127,13 @@ def rooms(nodes: Iterable[Node]) -> list[Room]:
     return [Room.of(node) for node in nodes if node.takes_work]
 
 
-def could(rooms_: Iterable[Room], shape: Shape) -> bool:
+def could(rooms_: Iterable[Room], shape: ResourceRequest) -> bool:
     """Whether there is a room for each node of a unit."""
     able = (True for room in rooms_ if room.fits(shape))
     return sum(islice(able, shape.nodes)) == shape.nodes
 
 
-def best(rooms_: Iterable[Room], shape: Shape, excluded: Iterable[str]) -> list[Room]:
+def best(rooms_: Iterable[Room], shape: ResourceRequest, excluded: Iterable[str]) -> list[Room]:
     """A room for each node of a unit, those with the least left over (best fit); empty if one
     is missing.
     """
@@ -144,7 +144,7 @@ def best(rooms_: Iterable[Room], shape: Shape, excluded: Iterable[str]) -> list[
     return heapq.nsmallest(shape.nodes, able, key=lambda r: (r.leftover(shape), r.node))
 
 
-def count(rooms_: Iterable[Room], shape: Shape, most: int) -> int:
+def count(rooms_: Iterable[Room], shape: ResourceRequest, most: int) -> int:
     """How many units fit; takes them out of the rooms, the fullest first as best fit does.
 
     So many gangs fit as give no room more than one part of each: k of them, if the rooms have k *

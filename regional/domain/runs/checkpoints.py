@@ -7,7 +7,7 @@ takes no further snapshot before it gets the verdict, which keeps the ranks in s
 
 from collections.abc import Sequence
 
-from intertie.model.agentlink import CheckpointOffer
+from intertie.model.agent_session import CheckpointOffer
 from intertie.model.manifest import EMPTY_MANIFEST
 from intertie.model.states import Outcome
 from intertie.model.task import CheckpointRef

@@ -6,7 +6,7 @@ signal. Pure table work, so that each row is one test.
 
 from collections.abc import Mapping
 
-from intertie.model.agentlink import AgentRunUpdate
+from intertie.model.agent_session import AgentRunUpdate
 from intertie.model.states import FailureClass, Outcome
 from intertie.values import Value, changed
 from regional.domain.runs.run import StopOrder

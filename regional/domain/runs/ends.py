@@ -8,7 +8,7 @@ it is known to be dead.
 from typing import TYPE_CHECKING
 
 from intertie.failure.blame import repeated
-from intertie.model.agentlink import AckRun, AgentRunUpdate
+from intertie.model.agent_session import AckRun, AgentRunUpdate
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.values import changed
 from regional.domain.failures.recorded import recorded

@@ -9,7 +9,7 @@ this does anything. To the federation a run is one, whatever its ranks.
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from intertie.model.link import DigestEntry, RunUpdate
+from intertie.model.federation_session import InventoryEntry, RunUpdate
 from intertie.model.outputs import BUNDLE_PREFIX, missing_outputs
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.values import changed
@@ -85,9 +85,9 @@ def revision_of(ranks: Sequence[RegionRun]) -> int:
     return sum(run.revision for run in ranks)
 
 
-def entry_of(ranks: Sequence[RegionRun]) -> DigestEntry:
+def entry_of(ranks: Sequence[RegionRun]) -> InventoryEntry:
     """The run in a digest."""
-    return DigestEntry(
+    return InventoryEntry(
         task=ranks[0].task,
         token=max(run.token for run in ranks),
         state=state_of(ranks),

@@ -9,10 +9,10 @@ node that was given up cannot act any longer.
 from collections.abc import Iterator, Mapping
 
 from intertie.metering.intervals import split_run_time
-from intertie.model.agentlink import CheckpointOffer
+from intertie.model.agent_session import CheckpointOffer
 from intertie.model.failure import Attestation, Failure
 from intertie.model.names import order_of_id
-from intertie.model.pool import Shape
+from intertie.model.pool import ResourceRequest
 from intertie.model.spec import Priority, TaskSpec
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, check_run
 from intertie.model.task import CheckpointRef, StoredFile, Wait
@@ -71,7 +71,7 @@ class RegionRun(Value, frozen=True, kw_only=True):
     token: Token
     native: bool
     spec: TaskSpec
-    shape: Shape
+    shape: ResourceRequest
     variant: int = -1
     index: int = 0
     principal: str = ""

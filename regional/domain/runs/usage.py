@@ -12,7 +12,7 @@ from intertie.metering.grant import resources_of
 from intertie.metering.intervals import INTERVAL_MS, RunTime
 from intertie.metering.observation import timeout_limit_ms, with_tolerance
 from intertie.metering.records import Body, RunKey, Span
-from intertie.model.agentlink import UsageSample
+from intertie.model.agent_session import UsageSample
 from intertie.model.meters import HOUR_MS
 from intertie.model.names import TaskName
 from intertie.model.pool import NodeCapability

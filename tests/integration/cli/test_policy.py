@@ -74,14 +74,14 @@ def test_a_plan_tells_what_another_policy_would_say_and_nothing_changes(
 ) -> None:
     place.ok("policy", "set", files["eu"], "--reason", "before", identity=ADMIN)
     before = place.ok("policy", "get", "-o", "name")
-    assert residency(plan(place)).get("holds")
+    assert residency(plan(place)).get("passed")
     supposed = plan(place, "--what-if", f"policy={files['fr']}")
     assert not supposed.get("feasible")
     assert residency(supposed)["need"] == "within EU"
     told = place.ok("plan", place.task_file("w", BOUND), "--what-if", f"policy={files['fr']}")
     assert "residency" in told.lower()
     assert place.ok("policy", "get", "-o", "name") == before
-    assert residency(plan(place)).get("holds")
+    assert residency(plan(place)).get("passed")
 
 
 def test_a_rehearsal_and_a_change_say_what_becomes_of_what_runs(

@@ -18,12 +18,12 @@ def conditions(place: Place) -> dict[tuple[str, str], dict[str, Any]]:
 
 def test_a_status_tells_each_condition_of_the_replica_and_its_region(place: Place) -> None:
     found = conditions(place)
-    assert found["r1", "store"]["holds"]
-    assert found["r1", "certificate"]["holds"]
+    assert found["r1", "store"]["passed"]
+    assert found["r1", "certificate"]["passed"]
     assert found["r1", "guard"]["have"] == "open"
     assert found["regions/eu", "link"]["have"].startswith("REACHABLE")
-    assert found["regions/eu", "certificate"]["holds"]
-    assert found["regions/eu", "clock"]["holds"]
+    assert found["regions/eu", "certificate"]["passed"]
+    assert found["regions/eu", "clock"]["passed"]
     assert ("r1", "etcd") not in found, "there is none here"
 
 
@@ -38,13 +38,13 @@ def test_what_does_not_hold_comes_first_with_the_page_that_says_what_to_do(place
 
 def test_a_backup_makes_the_status_well_again(place: Place, tmp_path: Any) -> None:
     place.ok("backup", "save", str(tmp_path / "b.tar"), "--state", str(place.path / "state"))
-    assert conditions(place)["r1", "backup"]["holds"]
+    assert conditions(place)["r1", "backup"]["passed"]
 
 
 def test_a_region_that_is_unreachable_does_not_hold(place: Place) -> None:
     place.background.run(_detach(place))
     try:
-        eventually_sync(lambda: not conditions(place)["regions/eu", "link"].get("holds"))
+        eventually_sync(lambda: not conditions(place)["regions/eu", "link"].get("passed"))
         assert "A region is unreachable" in place.ok("status")
     finally:
         place.attach()

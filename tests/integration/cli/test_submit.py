@@ -33,7 +33,7 @@ def test_a_plan_of_what_fits_nowhere_names_each_check_that_fails(place: Place) -
 def test_a_plan_supposes_that_a_region_is_down_and_refuses_one_that_is_none(place: Place) -> None:
     plan = place.json("plan", place.task_file("planned"), "--what-if", "region-down=eu")
     assert not plan.get("chosen")
-    failed = [c["name"] for c in plan["verdicts"][0]["checks"] if not c.get("holds")]
+    failed = [c["name"] for c in plan["verdicts"][0]["checks"] if not c.get("passed")]
     assert failed == ["state"]
     assert place.json("plan", place.task_file("planned"))["chosen"] == "eu"
     fewer = place.json("plan", place.task_file("planned"), "--what-if", "reclaim=eu:cpu=9999")

@@ -70,11 +70,11 @@ async def test_every_process_says_that_it_is_healthy(cluster: RealCluster) -> No
 SERVED = {
     "federation": {
         "intertie.api.federation.v1.TaskService",
-        "intertie.api.federation.v1.LinkService",
+        "intertie.api.federation.v1.FederationSessionService",
         "intertie.api.metering.v1.MeteringService",
     },
     "region": {
-        "intertie.api.agent.v1.AgentLinkService",
+        "intertie.api.agent.v1.AgentSessionService",
         "intertie.api.regional.v1.PoolService",
     },
 }

@@ -18,7 +18,7 @@ from intertie.cli.app import app
 from intertie.clock import SystemClock, SystemIds
 from intertie.config import load
 from intertie.errors import Exit, Reason
-from intertie.model.link import Bytes, ReadBytes
+from intertie.model.federation_session import ByteChunk, ReadBytes
 from intertie.model.spec import OutputSpec, Resources, RunSpec, TaskSpec
 from intertie.sdk.contexts import Context, Contexts, RegionAccess
 from intertie.store.blobs import BlobStore
@@ -108,7 +108,7 @@ class Pool:
         request = pb.CreateNativeTaskRequest(spec=spec_to_pb(spec), request_id=SystemIds().uuid7())
         return str((await self.stub.CreateNativeTask(request)).task)
 
-    async def read(self, task: str, offset: int) -> Bytes:
+    async def read(self, task: str, offset: int) -> ByteChunk:
         """A chunk of stdout, as the federation asks for it."""
         assert self.region is not None
         assert self.region._store is not None
@@ -129,7 +129,7 @@ class Pool:
         index = CheckpointIndex(blobs, self.region._clock)
         reader = RunReader(self.region._store, blobs, self.region.nodes.read, egress, index)
         answer = await reader.read(question)
-        assert isinstance(answer, Bytes)
+        assert isinstance(answer, ByteChunk)
         return answer
 
     async def run(self, task: str) -> Any:

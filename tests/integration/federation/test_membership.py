@@ -201,7 +201,7 @@ async def test_while_etcd_is_away_the_guard_holds_back_what_would_move(
     regions = RegionServiceStub(place.channel(replica.address, "admin/root"))
 
     async def is_frozen() -> bool:
-        status = await regions.GetGuard(region_pb.GetGuardRequest())
+        status = await regions.GetCircuitBreaker(region_pb.GetCircuitBreakerRequest())
         assert not status.frozen or status.reason == "etcd does not answer us"
         return bool(status.frozen)
 

@@ -12,7 +12,14 @@ from intertie.api.federation.v1 import region_service_pb2, states_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.errors import IntertieError, Reason
-from intertie.model.link import Assign, CancelRun, LeaseGrant, RegionHello, RunClosed, RunUpdate
+from intertie.model.federation_session import (
+    Assign,
+    CancelRun,
+    LeaseGrant,
+    RegionHello,
+    RunClosed,
+    RunUpdate,
+)
 from intertie.model.spec import Residency, Tolerance
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState
 from intertie.model.token import Epoch, Token
@@ -181,7 +188,7 @@ async def test_a_plan_shows_every_region_with_its_checks(
     plan = await eventually(both)
     assert plan.chosen == "eu"
     (us_verdict,) = [v for v in plan.verdicts if v.region == "us"]
-    failed = [check.name for check in us_verdict.checks if not check.holds]
+    failed = [check.name for check in us_verdict.checks if not check.passed]
     assert failed == ["residency"]
 
 

@@ -9,7 +9,7 @@ from federation.app import Application
 from intertie.api.federation.v1 import region_service_pb2 as regions_pb
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
-from intertie.model.link import Beacons, RoundTrip, RttReport
+from intertie.model.federation_session import Beacons, RoundTrip, RttReport
 from intertie.model.spec import Latency, TaskSpec
 from intertie.wire.tasks import spec_to_pb
 from tests.support.fakes.region_client import FakeRegion
@@ -49,7 +49,7 @@ async def test_what_a_region_measured_is_listed_and_held_against_a_bound(
         plan = await tasks.PlanTask(pb.PlanTaskRequest(spec=asked, parent="projects/demo"))
         (found,) = [r for r in plan.verdicts if r.region == "eu"]
         (check,) = [c for c in found.checks if c.name == "latency"]
-        return check.have, check.holds
+        return check.have, check.passed
 
     assert await verdict() == ("no measurement", False)
     await us.send(report("eu", 40_000))

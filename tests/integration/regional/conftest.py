@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from intertie.api.federation.v1 import blob_service_pb2_grpc, link_service_pb2_grpc
+from intertie.api.federation.v1 import blob_service_pb2_grpc, session_service_pb2_grpc
 from intertie.api.metering.v1 import metering_service_pb2_grpc
 from intertie.clock import SystemClock, SystemIds
 from intertie.model.spec import RunSpec, TaskSpec, Tolerance
@@ -30,7 +30,7 @@ async def place(tmp_path: Path) -> AsyncIterator[Place]:
     blobs = BlobStore(str(tmp_path / "federation-blobs"))
     identity = IdentityDirectory(pki.directory("federation/r1"), pki.trust_domain)
     server = Server(identity, pki.check(), clock=clock, ids=SystemIds(), metrics=Metrics())
-    link_service_pb2_grpc.add_LinkServiceServicer_to_server(federation, server)
+    session_service_pb2_grpc.add_FederationSessionServiceServicer_to_server(federation, server)
     metering_service_pb2_grpc.add_MeteringServiceServicer_to_server(witness, server)
     served = BlobServicer(blobs, SharedBlobs(blobs, clock))
     blob_service_pb2_grpc.add_BlobServiceServicer_to_server(served, server)

@@ -10,8 +10,8 @@ import pytest
 from intertie.clock import SystemClock, SystemIds
 from intertie.errors import IntertieError, Reason
 from intertie.latency import echo, probe
-from intertie.model.link import Beacon as Named
-from intertie.model.link import Beacons, RttReport
+from intertie.model.federation_session import Beacon as Named
+from intertie.model.federation_session import Beacons, RttReport
 from intertie.transport.beacons.asking import ask
 from intertie.transport.beacons.echo import Beacon, Rate
 from regional.adapters.beacon.prober import Prober, Rhythm

@@ -11,7 +11,7 @@ from intertie.api.regional.v1 import lending_pb2
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.api.regional.v1.pool_service_pb2_grpc import PoolServiceStub
 from intertie.errors import IntertieError, Reason
-from intertie.model.agentlink import StopRun
+from intertie.model.agent_session import StopRun
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome
 from intertie.transport.failure import error_from_rpc
@@ -81,7 +81,7 @@ async def test_a_policy_is_replaced_once_for_a_repeated_request_and_not_over_ano
         (setting(hours=[lending_pb2.Hours(days=[7])]), "policy.hours[0].days"),
         (setting(hours=[lending_pb2.Hours()]), "policy.hours[0].days"),
         (
-            setting(caps=[lending_pb2.ProjectCap(project="!", most=lending_pb2.Quantity())]),
+            setting(caps=[lending_pb2.ProjectCap(project="!", limit=lending_pb2.Quantity())]),
             "policy.caps[0].project",
         ),
         (setting(notice=Duration(seconds=-1)), "policy.notice"),

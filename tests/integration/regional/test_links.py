@@ -6,10 +6,10 @@ import grpc.aio
 import pytest
 from structlog.testing import capture_logs
 
-from intertie.api.agent.v1 import link_service_pb2 as pb
-from intertie.api.agent.v1.link_service_pb2_grpc import AgentLinkServiceStub
+from intertie.api.agent.v1 import session_service_pb2 as pb
+from intertie.api.agent.v1.session_service_pb2_grpc import AgentSessionServiceStub
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.agentlink import AgentHello, Heartbeat, UsageSample
+from intertie.model.agent_session import AgentHello, Heartbeat, UsageSample
 from intertie.model.token import Epoch, Token
 from intertie.telemetry.metrics import ALARMS
 from intertie.transport.failure import error_from_rpc, told_why
@@ -35,7 +35,7 @@ TASK = "projects/vision/tasks/03-01890000-0000-7000-8000-000000000001"
 async def _attach(place: Place, identity: str, *messages: Any) -> IntertieError:
     """Say these messages; how the region ends the stream."""
     channels = place.identity_channels(identity)
-    stub = AgentLinkServiceStub(channels.get(place.address, place.server_name))
+    stub = AgentSessionServiceStub(channels.get(place.address, place.server_name))
     call = told_why(stub.Attach())
     try:
         await call.write(pb.AttachRequest(messages=[agent_message_to_pb(m) for m in messages]))

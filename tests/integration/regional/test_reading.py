@@ -10,8 +10,8 @@ import pytest
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.errors import Reason
-from intertie.model.agentlink import AgentBytes, AgentRead
-from intertie.model.link import ReadBytes
+from intertie.model.agent_session import AgentByteChunk, AgentRead
+from intertie.model.federation_session import ReadBytes
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome
 from intertie.model.task import StoredFile
@@ -114,11 +114,11 @@ async def test_a_run_that_ends_while_its_node_is_asked_is_read_from_the_region(
     reader = region._federation[0]._peers.reader
     ask_node = reader._ask_node
 
-    async def ask_too_late(node: str, read: AgentRead) -> AgentBytes:
+    async def ask_too_late(node: str, read: AgentRead) -> AgentByteChunk:
         agent.end(task, logs=(StoredFile(path="stdout", sha256=log, size=9),))
         ended = place.federation.updates
         await eventually(lambda: ended[task].outcome is Outcome.SUCCEEDED, what="end")
-        gone: AgentBytes = await ask_node(node, read)
+        gone: AgentByteChunk = await ask_node(node, read)
         return changed(gone, error=Reason.NOT_FOUND.value, error_message="not on this node")
 
     reader._ask_node = ask_too_late
@@ -137,8 +137,8 @@ async def test_a_run_that_its_node_has_not_heard_of_yet_has_no_log_yet(
     await eventually(lambda: place.federation.ack(task), what="the answer")
     reader = region._federation[0]._peers.reader
 
-    async def not_here(_node: str, read: AgentRead) -> AgentBytes:
-        return AgentBytes(
+    async def not_here(_node: str, read: AgentRead) -> AgentByteChunk:
+        return AgentByteChunk(
             id=read.id,
             data=b"",
             offset=0,

@@ -9,7 +9,7 @@ import pytest
 
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.grant import parse_grant, sign_grants
-from intertie.model.link import Assign
+from intertie.model.federation_session import Assign
 from intertie.model.spec import Residency, TaskSpec, Tolerance
 from intertie.model.token import Epoch
 from intertie.values import changed

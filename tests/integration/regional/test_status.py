@@ -24,17 +24,17 @@ async def test_a_scheduler_tells_its_way_up_its_log_and_its_nodes(
     agent = await place.agent()
     await place.attached()
     found = await conditions(place)
-    assert found["eu", "store"].holds
+    assert found["eu", "store"].passed
     assert found["eu", "federation"].have == "1 of 1 stand"
     assert found["nodes/n1", "node"].have.startswith("REACHABLE")
-    assert not found["eu", "backup"].holds
+    assert not found["eu", "backup"].passed
     task = place.federation.assign("eu", spec).task
     await eventually(lambda: agent.runs and agent.run_of(task), what="the start")
     agent.end(task)
 
     async def is_cosigned() -> bool:
         log = (await conditions(place))["eu", "metering log"]
-        return bool(log.holds) and log.have != "0 cosigned"
+        return bool(log.passed) and log.have != "0 cosigned"
 
     await eventually(is_cosigned, what="the run's records are cosigned")
 
@@ -50,7 +50,7 @@ async def test_what_waits_for_a_cosignature_and_a_node_that_is_away_do_not_hold(
 
     async def is_told() -> bool:
         found = await conditions(place)
-        return not found["nodes/n1", "node"].holds
+        return not found["nodes/n1", "node"].passed
 
     await eventually(is_told, what="the node is told to be away")
 
@@ -63,11 +63,11 @@ async def test_a_restored_region_says_so_until_it_knows_what_became_of_its_runs(
     place.witness.is_away = True
     await place.start()
     waits = (await conditions(place))["eu", "runs"]
-    assert (waits.holds, waits.runbook) == (False, "A restored region")
+    assert (waits.passed, waits.runbook) == (False, "A restored region")
     assert "guests wait for the metering log" in waits.have
     place.witness.is_away = False
 
     async def is_known() -> bool:
-        return bool((await conditions(place))["eu", "runs"].holds)
+        return bool((await conditions(place))["eu", "runs"].passed)
 
     await eventually(is_known, what="the federation has judged its runs")

@@ -26,20 +26,20 @@ async def test_a_status_tells_of_all_replicas_their_shards_and_what_they_stand_o
     owner, other = pair
     found = await conditions(replicas, other)
     have = found["replicas"].have
-    assert found["replicas"].holds
+    assert found["replicas"].passed
     assert f"{owner} owns the shards (" in have
     assert f"{other} stands by (" in have
-    assert found["shards"].holds
+    assert found["shards"].passed
     assert found["shards"].have.startswith("64 of 64")
-    assert found["etcd"].holds
+    assert found["etcd"].passed
     assert found["etcd members"].have == "1 of 1"
     assert found["backup"].have == "archive_mode is off"
-    assert not found["backup"].holds
+    assert not found["backup"].passed
 
     await replicas.kill(other)
 
     async def is_alone() -> bool:
-        return not (await conditions(replicas, owner))["replicas"].holds
+        return not (await conditions(replicas, owner))["replicas"].passed
 
     await eventually(is_alone, every_s=0.2, what="the owner alone")
 
@@ -83,6 +83,6 @@ async def test_who_follows_a_frozen_owner_serves_although_its_port_for_joining_i
     await replicas.kill(owner)
 
     async def is_served() -> bool:
-        return (await conditions(replicas, other))["joining"].holds
+        return (await conditions(replicas, other))["joining"].passed
 
     await eventually(is_served, every_s=0.5, what="the port for joining")

@@ -7,7 +7,7 @@ import pytest
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.states_pb2 import TASK_STATE_SUCCEEDED
-from intertie.model.link import Assign
+from intertie.model.federation_session import Assign
 from intertie.model.states import Outcome
 from tests.support.replicas_harness import Replicas
 from tests.support.waiting import eventually

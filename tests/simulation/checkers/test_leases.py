@@ -1,6 +1,6 @@
 """What is no lease: one beyond its region's, and one of a replica that was followed."""
 
-from intertie.model.link import LeaseGrant, LeaseRenew
+from intertie.model.federation_session import LeaseGrant, LeaseRenew
 from intertie.model.token import Epoch, Token
 from intertie.twin.checkers.base import Judge
 from intertie.twin.checkers.leases import Leases

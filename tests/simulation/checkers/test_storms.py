@@ -1,6 +1,6 @@
 """Words that two hosts say to each other without end."""
 
-from intertie.model.agentlink import AckRun
+from intertie.model.agent_session import AckRun
 from intertie.model.token import Epoch, Token
 from intertie.twin.checkers.base import Judge
 from intertie.twin.checkers.storms import MOST, Storms

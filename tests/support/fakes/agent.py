@@ -11,13 +11,13 @@ from dataclasses import dataclass, field
 
 import grpc.aio
 
-from intertie.api.agent.v1 import link_service_pb2 as pb
-from intertie.api.agent.v1.link_service_pb2_grpc import AgentLinkServiceStub
+from intertie.api.agent.v1 import session_service_pb2 as pb
+from intertie.api.agent.v1.session_service_pb2_grpc import AgentSessionServiceStub
 from intertie.errors import IntertieError
-from intertie.model.agentlink import (
+from intertie.model.agent_session import (
     AckRun,
     AckUsage,
-    AgentBytes,
+    AgentByteChunk,
     AgentHello,
     AgentRead,
     AgentRun,
@@ -213,7 +213,7 @@ class FakeAgent:
     async def _attach(self) -> None:
         channel = self._channels.get(self._target(), self._server_name)
         metadata = clock_metadata(self._clock)
-        call: Call = told_why(AgentLinkServiceStub(channel).Attach(metadata=metadata))
+        call: Call = told_why(AgentSessionServiceStub(channel).Attach(metadata=metadata))
         writer: asyncio.Task[None] | None = None
         heartbeats: asyncio.Task[None] | None = None
         try:
@@ -325,11 +325,11 @@ class FakeAgent:
             started_ms=held.started_ms,
         )
 
-    def _chunk(self, read: AgentRead) -> AgentBytes:
+    def _chunk(self, read: AgentRead) -> AgentByteChunk:
         log = self.logs.get(read.stream, b"")
         start = read.offset if read.offset >= 0 else max(0, len(log) + read.offset)
         data = log[start : start + read.limit]
-        return AgentBytes(
+        return AgentByteChunk(
             id=read.id,
             data=data,
             offset=start,

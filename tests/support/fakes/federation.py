@@ -9,16 +9,16 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from typing import TypeVar
 
-from intertie.api.federation.v1 import link_service_pb2 as pb
-from intertie.api.federation.v1 import link_service_pb2_grpc as pb_grpc
+from intertie.api.federation.v1 import session_service_pb2 as pb
+from intertie.api.federation.v1 import session_service_pb2_grpc as pb_grpc
 from intertie.errors import IntertieError
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.grant import Grant, resources_of, sign_grants
-from intertie.model.link import (
+from intertie.model.federation_session import (
     Assign,
     AssignAck,
     Assignment,
-    Bytes,
+    ByteChunk,
     FederationHello,
     FromFederation,
     FromRegion,
@@ -36,7 +36,7 @@ from intertie.model.spec import TaskSpec
 from intertie.model.states import RunState
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Epoch
-from intertie.model.validate import shapes
+from intertie.model.validate import resource_requests
 from intertie.ports import Clock
 from intertie.transport.call import Context, caller
 from intertie.values import changed
@@ -58,7 +58,7 @@ class Submitted:
     assign: Assign
 
 
-class FakeFederation(pb_grpc.LinkServiceServicer):
+class FakeFederation(pb_grpc.FederationSessionServiceServicer):
     """See the module's text.
 
     Args:
@@ -78,7 +78,7 @@ class FakeFederation(pb_grpc.LinkServiceServicer):
         self.updates: dict[str, RunUpdate] = {}
         self._clock = clock
         self._out: dict[str, asyncio.Queue[FromFederation | None]] = {}
-        self._reads: dict[int, asyncio.Future[Bytes]] = {}
+        self._reads: dict[int, asyncio.Future[ByteChunk]] = {}
         self._count = 0
 
     # --- what tests make it do -------------------------------------------------------------------
@@ -123,7 +123,7 @@ class FakeFederation(pb_grpc.LinkServiceServicer):
             project=PROJECT,
             payer=PROJECT,
             spec_sha256=spec_sha256(spec),
-            resources=resources_of(shapes(spec)[0]),
+            resources=resources_of(resource_requests(spec)[0]),
             assigned_ms=self._clock.now().utc_ms,
             price_version="p1",
             policy_sha256="0" * 64,
@@ -157,10 +157,10 @@ class FakeFederation(pb_grpc.LinkServiceServicer):
         self.send(region, assign)
         return Submitted(task, assign)
 
-    async def read(self, region: str, question: ReadBytes) -> Bytes:
+    async def read(self, region: str, question: ReadBytes) -> ByteChunk:
         """Read a chunk through the link."""
         self._count += 1
-        future: asyncio.Future[Bytes] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[ByteChunk] = asyncio.get_running_loop().create_future()
         self._reads[self._count] = future
         self.send(region, changed(question, id=self._count))
         async with asyncio.timeout(20):
@@ -247,7 +247,7 @@ class FakeFederation(pb_grpc.LinkServiceServicer):
                 self.updates[message.task] = message
                 if message.state is RunState.ENDED and self.closes_runs:
                     queue.put_nowait(RunClosed(task=message.task, token=message.token))
-            case Bytes() as chunk:
+            case ByteChunk() as chunk:
                 future = self._reads.pop(chunk.id, None)
                 if future is not None and not future.done():
                     future.set_result(chunk)

@@ -1,4 +1,4 @@
-"""A scripted region: speaks LinkService to a real federation and runs nothing.
+"""A scripted region: speaks FederationSessionService to a real federation and runs nothing.
 
     region = FakeRegion(channel, "eu", "DE/DE-HE/fra1")
     await region.attach()                      hello, lease, summary; then it answers by itself
@@ -16,22 +16,22 @@ from dataclasses import dataclass, field, replace
 
 import grpc.aio
 
-from intertie.api.federation.v1 import link_service_pb2 as pb
-from intertie.api.federation.v1.link_service_pb2_grpc import LinkServiceStub
+from intertie.api.federation.v1 import session_service_pb2 as pb
+from intertie.api.federation.v1.session_service_pb2_grpc import FederationSessionServiceStub
 from intertie.clock import SystemClock
 from intertie.metering.dsse import StatementKey
 from intertie.metering.grant import SignedGrant, verify_grant
-from intertie.model.link import (
+from intertie.model.federation_session import (
     Assign,
     AssignAck,
-    Bytes,
+    ByteChunk,
     CancelRun,
-    DigestEntry,
-    DigestRequest,
     FederationHello,
     FromFederation,
     FromRegion,
     HighWater,
+    InventoryEntry,
+    InventoryRequest,
     LeaseGrant,
     LeaseRenew,
     Offer,
@@ -39,7 +39,7 @@ from intertie.model.link import (
     ReadBytes,
     RegionHello,
     RunClosed,
-    RunDigest,
+    RunInventory,
     RunUpdate,
 )
 from intertie.model.names import TaskName
@@ -131,7 +131,7 @@ class FakeRegion:
     async def attach(self) -> None:
         """Dial, say hello, ask for a lease, say what there is. Raises what the federation says."""
         metadata = clock_metadata(SystemClock())
-        call = told_why(LinkServiceStub(self.channel).Attach(metadata=metadata))
+        call = told_why(FederationSessionServiceStub(self.channel).Attach(metadata=metadata))
         self._call = call
         await self._write(self._hello())
         async with asyncio.timeout(WAIT_TIMEOUT_S):
@@ -296,7 +296,7 @@ class FakeRegion:
                 await self._assigned(message)
             case CancelRun():
                 await self._cancel(message)
-            case DigestRequest():
+            case InventoryRequest():
                 await self._digest(message)
             case RunClosed():
                 self.closed.add(message.task)
@@ -370,12 +370,12 @@ class FakeRegion:
             outcome = Outcome.SUPERSEDED if cancel.superseded else outcome
             await self.end(cancel.task, outcome)
 
-    async def _digest(self, request: DigestRequest) -> None:
+    async def _digest(self, request: InventoryRequest) -> None:
         entries = tuple(
-            DigestEntry(task=run.task, token=run.token, state=run.state, revision=1)
+            InventoryEntry(task=run.task, token=run.token, state=run.state, revision=1)
             for run in self.runs.values()
         )
-        await self.send(RunDigest(id=request.id, entries=entries, last=True))
+        await self.send(RunInventory(id=request.id, entries=entries, last=True))
 
     async def _tell(self, run: FakeRun, failure: FailureClass | None = None) -> None:
         self._revision += 1
@@ -395,7 +395,7 @@ class FakeRegion:
             )
         )
 
-    def _chunk(self, request: ReadBytes) -> Bytes:
+    def _chunk(self, request: ReadBytes) -> ByteChunk:
         data = self.logs.get((request.task, request.path or request.stream))
         if data is None:
             return _no_bytes(request)
@@ -403,7 +403,7 @@ class FakeRegion:
         chunk = data[start : start + request.limit]
         run = self.runs.get(request.task)
         over = run is None or run.state is RunState.ENDED
-        return Bytes(
+        return ByteChunk(
             id=request.id,
             data=chunk,
             offset=start,
@@ -412,8 +412,8 @@ class FakeRegion:
         )
 
 
-def _no_bytes(request: ReadBytes) -> Bytes:
-    return Bytes(
+def _no_bytes(request: ReadBytes) -> ByteChunk:
+    return ByteChunk(
         id=request.id,
         data=b"",
         offset=0,

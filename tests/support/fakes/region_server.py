@@ -1,4 +1,4 @@
-"""A scripted region: speaks AgentLinkService and BlobService to real agents over real mTLS.
+"""A scripted region: speaks AgentSessionService and BlobService to real agents over real mTLS.
 
     region = ScriptedRegion(pki, tmp_path / "blobs")
     await region.up()
@@ -19,16 +19,16 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from intertie.api.agent.v1 import link_pb2
-from intertie.api.agent.v1 import link_service_pb2 as pb
-from intertie.api.agent.v1 import link_service_pb2_grpc as pb_grpc
+from intertie.api.agent.v1 import session_pb2
+from intertie.api.agent.v1 import session_service_pb2 as pb
+from intertie.api.agent.v1 import session_service_pb2_grpc as pb_grpc
 from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
 from intertie.clock import SystemClock, SystemIds
 from intertie.errors import Reason, error
-from intertie.model.agentlink import (
+from intertie.model.agent_session import (
     AckRun,
     AckUsage,
-    AgentBytes,
+    AgentByteChunk,
     AgentHello,
     AgentLease,
     AgentRead,
@@ -88,10 +88,10 @@ class Books:
 @dataclass(slots=True)
 class _Link:
     hello: AgentHello
-    outbox: Outbox[link_pb2.SchedulerMessage]
+    outbox: Outbox[session_pb2.SchedulerMessage]
 
 
-class ScriptedRegion(pb_grpc.AgentLinkServiceServicer):
+class ScriptedRegion(pb_grpc.AgentSessionServiceServicer):
     """See the module's text.
 
     Args:
@@ -127,7 +127,7 @@ class ScriptedRegion(pb_grpc.AgentLinkServiceServicer):
         self._jurisdiction = jurisdiction
         self._heartbeat_ms = heartbeat_ms
         self._links: dict[str, _Link] = {}
-        self._reads: dict[int, asyncio.Future[AgentBytes]] = {}
+        self._reads: dict[int, asyncio.Future[AgentByteChunk]] = {}
         self._ids = itertools.count(1)
         self._lives = itertools.count(1)
         self._server: Server | None = None
@@ -156,7 +156,7 @@ class ScriptedRegion(pb_grpc.AgentLinkServiceServicer):
             },
             home_region=self._region,
         )
-        pb_grpc.add_AgentLinkServiceServicer_to_server(self, server)
+        pb_grpc.add_AgentSessionServiceServicer_to_server(self, server)
         blobs = BlobServicer(self.blobs, SharedBlobs(self.blobs, SystemClock()))
         add_BlobServiceServicer_to_server(blobs, server)
         self.port = server.listen(f"127.0.0.1:{self.port}")
@@ -196,10 +196,10 @@ class ScriptedRegion(pb_grpc.AgentLinkServiceServicer):
         )
         self.send(node, stop)
 
-    async def read(self, node: str, order: StartRun, stream: str, **changes: int) -> AgentBytes:
+    async def read(self, node: str, order: StartRun, stream: str, **changes: int) -> AgentByteChunk:
         """Read a chunk of a live log."""
         number = next(self._ids)
-        future: asyncio.Future[AgentBytes] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[AgentByteChunk] = asyncio.get_running_loop().create_future()
         self._reads[number] = future
         bounds = {"offset": 0, "limit": 65_536, "wait_ms": 0, **changes}
         self.send(
@@ -328,7 +328,7 @@ class ScriptedRegion(pb_grpc.AgentLinkServiceServicer):
                 self._sampled(link, message)
             case CheckpointOffer():
                 self._offered(link, message)
-            case AgentBytes(id=number):
+            case AgentByteChunk(id=number):
                 future = self._reads.pop(number, None)
                 if future is not None and not future.done():
                     future.set_result(message)

@@ -60,9 +60,9 @@ def test_the_baseline_protects_every_service_of_the_protocol() -> None:
     baseline = FileDescriptorSet.FromString((ROOT / BASELINE).read_bytes())
     protected = {f"{file.package}.{s.name}" for file in baseline.file for s in file.service}
     assert protected >= {
-        "intertie.api.agent.v1.AgentLinkService",
+        "intertie.api.agent.v1.AgentSessionService",
         "intertie.api.federation.v1.BlobService",
-        "intertie.api.federation.v1.LinkService",
+        "intertie.api.federation.v1.FederationSessionService",
         "intertie.api.federation.v1.TaskService",
         "intertie.api.metering.v1.MeteringService",
         "intertie.api.regional.v1.PoolService",

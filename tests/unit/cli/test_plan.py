@@ -6,7 +6,7 @@ import pytest
 
 from intertie.cli.options import Format
 from intertie.cli.tasks.plan_view import plan_table, show_plan
-from intertie.model.decision import Decision, Lot
+from intertie.model.decision import Decision, OfferPart
 from intertie.model.money import Money
 from intertie.model.states import TaskState
 from intertie.model.task import Check, Plan, Verdict, Weight
@@ -37,7 +37,7 @@ def test_a_plan_says_what_speaks_for_the_region_that_it_names(
 
 
 def test_a_region_that_has_the_task_is_not_said_to_be_unable_to_run_it() -> None:
-    state = Check("state", "an active region", "one that is draining", holds=False)
+    state = Check("state", "an active region", "one that is draining", passed=False)
     verdicts = tuple(Verdict(region=r, feasible=False, checks=(state,)) for r in ("eu", "us"))
     _, (here, there) = plan_table(Plan(verdicts=verdicts, chosen="eu", state=TaskState.RUNNING))
     why = "state: needs an active region, has one that is draining"
@@ -68,7 +68,9 @@ def test_chances_are_told_in_percent_and_given_to_programs_as_numbers(
 
 
 def test_a_decision_made_again_tells_chances_in_percent(capsys: pytest.CaptureFixture[str]) -> None:
-    lot = Lot(region="eu", units=1, wait_ms=0, expected_ms=60_000, success=0.9, lost=0.134)
+    lot = OfferPart(
+        region="eu", units=1, wait_ms=0, expected_ms=60_000, success=0.9, failure_probability=0.134
+    )
     decision = Decision(
         id="d",
         at_ms=1,
@@ -78,8 +80,8 @@ def test_a_decision_made_again_tells_chances_in_percent(capsys: pytest.CaptureFi
         work_ms=60_000,
         inputs="",
         candidates=(),
-        drawn=(),
-        lots=(lot,),
+        sampled=(),
+        offer_parts=(lot,),
     )
     show_plan(Plan(verdicts=(), decision=decision), Format.TABLE)
     assert "90%       13.4%" in capsys.readouterr().out

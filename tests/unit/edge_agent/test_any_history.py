@@ -28,7 +28,7 @@ from edge_agent.domain.events import (
     StopTargetMissing,
     SupervisorDown,
 )
-from intertie.model.agentlink import AckRun, AckUsage, StartRun, UsageSample
+from intertie.model.agent_session import AckRun, AckUsage, StartRun, UsageSample
 from intertie.model.spec import FileRef
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import StoredFile

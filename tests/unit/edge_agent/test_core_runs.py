@@ -24,7 +24,7 @@ from edge_agent.domain.events import (
 )
 from edge_agent.domain.run import REPORTED_STATE, TRANSITIONS
 from intertie.drive.effects import Tick
-from intertie.model.agentlink import AckRun, CheckpointOffer, StartRun, UsageSample
+from intertie.model.agent_session import AckRun, CheckpointOffer, StartRun, UsageSample
 from intertie.model.spec import FileRef
 from intertie.model.states import RUN_TRANSITIONS, Outcome, RunState
 from intertie.model.task import StoredFile
@@ -408,7 +408,11 @@ def _found(bare_desk: Desk, **end: Any) -> tuple[Any, StartRun]:
         process = changed(process, end=ProcessEnd(at_ns=desk.clock.now().boot_ns, **end))
     assert desk.supervisor(process) == [], "nothing is stopped, nothing forgotten"
     (listed,) = desk.core.processes.lacking_orders
-    assert (listed.task, listed.token, listed.lacks_order) == (order.task, order.token, True)
+    assert (listed.task, listed.token, listed.needs_start_command) == (
+        order.task,
+        order.token,
+        True,
+    )
     desk.attach()
     return desk, order
 

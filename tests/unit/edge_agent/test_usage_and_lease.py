@@ -20,7 +20,7 @@ from edge_agent.domain.events import (
 from edge_agent.domain.lease import Lease, LeaseMargin
 from intertie.errors import IntertieError, Reason
 from intertie.metering.intervals import INTERVAL_MS
-from intertie.model.agentlink import AckUsage, UsageSample
+from intertie.model.agent_session import AckUsage, UsageSample
 from tests.support.edge_agent import Desk
 
 MS = 1_000_000

@@ -18,7 +18,13 @@ from federation.domain.core import GRANT
 from federation.domain.events import SendAssignment
 from intertie.drive.effects import Write
 from intertie.metering.grant import parse_grant
-from intertie.model.link import AssignAck, DigestEntry, DigestRequest, OfferRequest, RunDigest
+from intertie.model.federation_session import (
+    AssignAck,
+    InventoryEntry,
+    InventoryRequest,
+    OfferRequest,
+    RunInventory,
+)
 from intertie.model.spec import FileRef, RunSpec, TaskSpec
 from intertie.model.states import (
     TASK_FINAL,
@@ -150,15 +156,15 @@ class AnyHistory(RuleBasedStateMachine):
         asked = [
             s.message
             for s in self.room.said
-            if isinstance(getattr(s, "message", None), DigestRequest) and s.region == region
+            if isinstance(getattr(s, "message", None), InventoryRequest) and s.region == region
         ]
         mine = [(task, token) for at, task, token in self.runs if at == region]
         chosen = data.draw(st.lists(st.sampled_from(mine), unique=True)) if mine else []
         entries = tuple(
-            DigestEntry(task=str(self._named(task).name), token=token, state=state, revision=1)
+            InventoryEntry(task=str(self._named(task).name), token=token, state=state, revision=1)
             for task, token in chosen
         )
-        self.room.hear(RunDigest(id=asked[-1].id, entries=entries, last=True), region)
+        self.room.hear(RunInventory(id=asked[-1].id, entries=entries, last=True), region)
 
     @precondition(lambda self: self.known)
     @rule(data=st.data())

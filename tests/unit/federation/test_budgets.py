@@ -7,7 +7,7 @@ from federation.domain.recovery.retries import RetryTask
 from intertie.billing.prices import PriceList
 from intertie.metering.grant import parse_grant
 from intertie.metering.observation import Observation
-from intertie.model.link import DigestEntry, GrantRenewal, GrantRequest
+from intertie.model.federation_session import GrantRenewal, GrantRequest, InventoryEntry
 from intertie.model.money import Money
 from intertie.model.retry import RetryLimits
 from intertie.model.spec import Budget, RunSpec
@@ -59,7 +59,7 @@ def test_a_run_without_a_budget_is_granted_retroactively_after_an_outage(room: R
     room.clock.advance_ns(30 * DAY_MS * 1_000_000)
     room.restart()
     assert observed(room, run).billable_ms == DAY_MS
-    entry = DigestEntry(task=str(task.name), token=run.token, state=run.state, revision=1)
+    entry = InventoryEntry(task=str(task.name), token=run.token, state=run.state, revision=1)
     room.digest(room.attach(), [entry])
     assert 30 * DAY_MS < observed(room, run).billable_ms < 31 * DAY_MS
     assert room.state(task) is TaskState.RUNNING

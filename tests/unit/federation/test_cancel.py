@@ -5,7 +5,7 @@ from typing import Any
 
 from intertie.drive.effects import Erase, Fail, Reply, Reserve, Write
 from intertie.errors import Reason
-from intertie.model.link import CancelRun, OfferRelease, OfferRequest
+from intertie.model.federation_session import CancelRun, OfferRelease, OfferRequest
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState, TaskState
 from tests.support.federation import Room

@@ -4,22 +4,30 @@ from typing import Any
 
 from federation.domain.events import ReadGrant, SendAssignment
 from intertie.drive.effects import Write
-from intertie.model.link import CancelRun, DigestEntry, DigestRequest, RunClosed, RunDigest
+from intertie.model.federation_session import (
+    CancelRun,
+    InventoryEntry,
+    InventoryRequest,
+    RunClosed,
+    RunInventory,
+)
 from intertie.model.names import TaskName
 from intertie.model.states import Outcome, RunState, TaskState
 from intertie.model.token import Epoch, Token
 from tests.support.federation import Room
 
 
-def entry_of(task: Any, state: RunState, sub: int = 1) -> DigestEntry:
-    return DigestEntry(task=str(task.name), token=Token(task.epoch, sub), state=state, revision=1)
+def entry_of(task: Any, state: RunState, sub: int = 1) -> InventoryEntry:
+    return InventoryEntry(
+        task=str(task.name), token=Token(task.epoch, sub), state=state, revision=1
+    )
 
 
 def test_a_digest_is_asked_for_when_a_region_attaches_and_then_regularly(
     room: Room, pick: Any
 ) -> None:
-    assert len(pick.sends(room.attach(), DigestRequest)) == 1
-    assert len(pick.sends(room.wait(61), DigestRequest)) == 1
+    assert len(pick.sends(room.attach(), InventoryRequest)) == 1
+    assert len(pick.sends(room.wait(61), InventoryRequest)) == 1
 
 
 def test_an_assignment_that_was_lost_is_sent_again_unchanged(room: Room, pick: Any) -> None:
@@ -122,7 +130,7 @@ def test_an_ended_run_of_a_task_that_is_over_is_closed(room: Room, pick: Any) ->
 
 def test_a_run_of_a_task_that_never_was_is_stopped(room: Room, pick: Any) -> None:
     stranger = TaskName("demo", "01-00000000-0000-7000-8000-000000000000")
-    entry = DigestEntry(
+    entry = InventoryEntry(
         task=str(stranger), token=Token(Epoch(1, 1), 1), state=RunState.RUNNING, revision=1
     )
     effects = room.digest(room.attach(), [entry])
@@ -133,17 +141,17 @@ def test_parts_of_a_digest_count_together_and_only_when_the_last_has_come(
     room: Room, pick: Any
 ) -> None:
     first, second = room.running(), room.running()
-    ((_, asked),) = pick.sends(room.attach(), DigestRequest)
-    part = RunDigest(id=asked.id, entries=(entry_of(first, RunState.RUNNING),), last=False)
+    ((_, asked),) = pick.sends(room.attach(), InventoryRequest)
+    part = RunInventory(id=asked.id, entries=(entry_of(first, RunState.RUNNING),), last=False)
     assert not pick.some(room.hear(part), Write)
-    last = RunDigest(id=asked.id, entries=(entry_of(second, RunState.RUNNING),), last=True)
+    last = RunInventory(id=asked.id, entries=(entry_of(second, RunState.RUNNING),), last=True)
     assert not pick.some(room.hear(last), Write)
     assert room.state(first) is TaskState.RUNNING
 
 
 def test_a_digest_that_was_not_asked_for_is_passed_over(room: Room, pick: Any) -> None:
     task = room.running()
-    effects = room.hear(RunDigest(id=999, entries=(), last=True))
+    effects = room.hear(RunInventory(id=999, entries=(), last=True))
     assert not effects
     assert room.state(task) is TaskState.RUNNING
 
@@ -152,7 +160,7 @@ def test_an_older_run_of_a_task_that_is_at_the_region_again_is_stopped(
     room: Room, pick: Any
 ) -> None:
     task = room.running()
-    old = DigestEntry(
+    old = InventoryEntry(
         task=str(task.name), token=Token(task.epoch, 1), state=RunState.RUNNING, revision=1
     )
     room.end(task, Outcome.EVICTED)

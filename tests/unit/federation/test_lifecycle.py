@@ -9,7 +9,7 @@ from federation.domain.events import SendAssignment
 from intertie.drive.effects import Erase, Fail, Record, Reply, Reserve, Write
 from intertie.errors import Reason
 from intertie.metering.grant import grant_sha256, parse_grant
-from intertie.model.link import CancelRun, RunClosed
+from intertie.model.federation_session import CancelRun, RunClosed
 from intertie.model.pool import NodeClass
 from intertie.model.spec import Residency, TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState, WaitReason

@@ -75,7 +75,7 @@ def test_limits_and_not_the_machine_are_what_a_node_advertises() -> None:
 
 
 def test_what_is_missing_is_told_with_its_reason() -> None:
-    found = node_capability(PROBES).found
+    found = node_capability(PROBES).probe_details
     assert found["cpu"] == "sched_getaffinity(2)"
     assert found["nvidia"] == "ABSENT: libnvidia-ml.so.1 is not installed (nvmlInit)"
     assert found["cann"] == "ABSENT: not installed (/opt)"
@@ -88,7 +88,7 @@ def test_a_node_whose_probes_all_failed_advertises_nothing_and_says_why() -> Non
     )
     capability = node_capability(nothing)
     assert (capability.cpu, capability.memory, capability.disk) == (0, 0, 0)
-    assert capability.found["memory"] == "FAILED: broken (somewhere)"
+    assert capability.probe_details["memory"] == "FAILED: broken (somewhere)"
 
 
 def test_a_device_is_advertised_with_its_place_and_cuda_is_what_the_driver_serves() -> None:
@@ -133,14 +133,14 @@ def test_a_lost_device_is_not_advertised_and_is_named_among_the_findings() -> No
     lost = DeviceFault("GPU-b", DeviceCondition.LOST, "GPU is lost", "nvmlDeviceGetName")
     capability = node_capability(with_devices(GPU, faults=(lost,)))
     assert [device.uuid for device in capability.devices] == ["GPU-a"]
-    assert capability.found["nvidia/GPU-b"] == "LOST: GPU is lost (nvmlDeviceGetName)"
+    assert capability.probe_details["nvidia/GPU-b"] == "LOST: GPU is lost (nvmlDeviceGetName)"
 
 
 def test_this_machine_is_probed_whole_and_repeatably(tmp_path: Path) -> None:
     first, second = (node_capability(probe_node(tmp_path)) for _ in range(2))
     assert first.cpu > 0
     assert first.memory > 0
-    assert first.found.keys() == second.found.keys()
+    assert first.probe_details.keys() == second.probe_details.keys()
     assert first.cpu == second.cpu
 
 

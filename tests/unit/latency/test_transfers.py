@@ -1,7 +1,7 @@
 """Bandwidth is the median of transfers that were long enough to tell."""
 
 from intertie.latency import Transfers
-from intertie.model.link import BandwidthReport
+from intertie.model.federation_session import BandwidthReport
 
 MIB, S = 1 << 20, 1_000_000_000
 

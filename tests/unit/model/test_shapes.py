@@ -1,6 +1,6 @@
 """Shapes of demand per variant, and what a kind of task implies."""
 
-from intertie.model.pool import Shape
+from intertie.model.pool import ResourceRequest
 from intertie.model.spec import (
     Accelerators,
     CheckpointSpec,
@@ -11,7 +11,7 @@ from intertie.model.spec import (
     Variant,
     When,
 )
-from intertie.model.validate import shape, shapes, with_defaults
+from intertie.model.validate import resource_request, resource_requests, with_defaults
 from intertie.model.validate.defaults import CHECKPOINT_INTERVAL_MS
 from intertie.values import changed
 
@@ -26,8 +26,8 @@ SPEC = TaskSpec(run=RunSpec(command=("a",)), resources=RESOURCES)
 
 
 def test_the_shape_of_a_spec_is_what_it_takes_from_one_node() -> None:
-    assert shapes(SPEC) == (
-        Shape(
+    assert resource_requests(SPEC) == (
+        ResourceRequest(
             cpu=4000,
             memory=1 << 30,
             disk=1 << 31,
@@ -47,18 +47,18 @@ def test_with_variants_there_is_a_shape_for_each_in_their_order_and_none_for_the
         Variant(when=When(), resources=small),
     )
     spec = changed(SPEC, run=changed(SPEC.run, variants=variants))
-    first, second = shapes(spec)
-    assert first == changed(shape(spec), device_vendors=("amd",), software=("rocm>=6",))
-    assert second == shape(TaskSpec(run=SPEC.run, resources=small))
-    assert (first, second) == (shape(spec, 0), shape(spec, 1))
+    first, second = resource_requests(spec)
+    assert first == changed(resource_request(spec), device_vendors=("amd",), software=("rocm>=6",))
+    assert second == resource_request(TaskSpec(run=SPEC.run, resources=small))
+    assert (first, second) == (resource_request(spec, 0), resource_request(spec, 1))
 
 
 def test_conditions_of_a_variant_narrow_what_its_resources_allow() -> None:
     variant = Variant(when=When(architecture=("arm64",)))
     spec = changed(SPEC, run=changed(SPEC.run, variants=(variant,)))
-    assert shapes(spec)[0].architectures == ("arm64",)
+    assert resource_requests(spec)[0].architectures == ("arm64",)
     anywhere = changed(spec, resources=changed(RESOURCES, architecture=()))
-    assert shapes(anywhere)[0].architectures == ("arm64",)
+    assert resource_requests(anywhere)[0].architectures == ("arm64",)
 
 
 def test_training_saves_its_state_every_ten_minutes_unless_it_says_otherwise() -> None:

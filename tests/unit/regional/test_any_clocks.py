@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from intertie.metering import records
 from intertie.metering.audit.auditor import Auditor
 from intertie.metering.intervals import split_intervals
-from intertie.model.agentlink import StartRun, UsageSample
+from intertie.model.agent_session import StartRun, UsageSample
 from intertie.model.meters import HOUR_MS
 from intertie.model.pool import NodeCapability
 from tests.support.regional import Ask, Region

@@ -8,8 +8,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from intertie.drive.effects import Tick
-from intertie.model.agentlink import AckRun, StartRun, StopRun
-from intertie.model.link import CancelRun, RunClosed
+from intertie.model.agent_session import AckRun, StartRun, StopRun
+from intertie.model.federation_session import CancelRun, RunClosed
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, RunState

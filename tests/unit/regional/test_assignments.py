@@ -3,14 +3,14 @@
 from typing import Any
 
 from intertie.drive.effects import Write
-from intertie.model.agentlink import StartRun, StopRun
-from intertie.model.link import (
+from intertie.model.agent_session import StartRun, StopRun
+from intertie.model.federation_session import (
     AssignAck,
     Assignment,
     CancelRun,
-    DigestRequest,
+    InventoryRequest,
     RunClosed,
-    RunDigest,
+    RunInventory,
     RunUpdate,
 )
 from intertie.model.spec import Residency, TaskSpec
@@ -225,13 +225,13 @@ def test_a_digest_lists_guests_that_are_not_closed_in_parts(
 ) -> None:
     region.attach_upward()
     names = {region.assign(spec)[0] for _ in range(5)}
-    (digest,) = ask.sent(region.said(DigestRequest(id=7)), RunDigest)
+    (digest,) = ask.sent(region.said(InventoryRequest(id=7)), RunInventory)
     assert (digest.id, digest.last) == (7, True)
     assert {entry.task for entry in digest.entries} == names
 
 
 def test_an_empty_region_answers_a_digest_too(linked: Region, ask: Ask) -> None:
-    (digest,) = ask.sent(linked.said(DigestRequest(id=1)), RunDigest)
+    (digest,) = ask.sent(linked.said(InventoryRequest(id=1)), RunInventory)
     assert (digest.entries, digest.last) == ((), True)
 
 

@@ -3,8 +3,8 @@
 import pytest
 
 from intertie.drive.effects import Tick
-from intertie.model.agentlink import StartRun, StopRun
-from intertie.model.link import GrantRenewal, GrantRequest
+from intertie.model.agent_session import StartRun, StopRun
+from intertie.model.federation_session import GrantRenewal, GrantRequest
 from intertie.model.spec import CheckpointSpec, TaskSpec
 from intertie.values import changed
 from tests.unit.regional.conftest import Ask, Region

@@ -2,7 +2,7 @@
 
 import pytest
 
-from intertie.model.agentlink import AgentRunUpdate
+from intertie.model.agent_session import AgentRunUpdate
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.token import Epoch, Token
 from regional.domain.runs.classify import classify

@@ -1,9 +1,9 @@
 """A region and a task's data and deadline: staged by digest, judged by place, never beyond time."""
 
 from intertie.drive.effects import Tick
-from intertie.model.agentlink import StartRun
+from intertie.model.agent_session import StartRun
+from intertie.model.federation_session import AssignAck, RunUpdate
 from intertie.model.inputs import FEDERATION
-from intertie.model.link import AssignAck, RunUpdate
 from intertie.model.spec import DataItem, FileRef, Resources, RunSpec, TaskSpec
 from intertie.model.states import Outcome
 from intertie.residency import Policy, TransferRule

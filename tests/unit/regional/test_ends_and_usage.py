@@ -8,7 +8,7 @@ from intertie.drive.effects import Fail, Reply
 from intertie.errors import Reason
 from intertie.metering import records
 from intertie.metering.observation import with_tolerance
-from intertie.model.agentlink import (
+from intertie.model.agent_session import (
     AckRun,
     AckUsage,
     AgentRunUpdate,
@@ -16,7 +16,7 @@ from intertie.model.agentlink import (
     StartRun,
     StopRun,
 )
-from intertie.model.link import CancelRun, RunUpdate
+from intertie.model.federation_session import CancelRun, RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.token import Epoch, Token

@@ -1,7 +1,7 @@
 """An assignment that is sent again and no longer verifies: what stands is what is answered."""
 
-from intertie.model.agentlink import StartRun
-from intertie.model.link import AssignAck, Assignment
+from intertie.model.agent_session import StartRun
+from intertie.model.federation_session import AssignAck, Assignment
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.token import Epoch
 from regional.domain.events import AssignRefused

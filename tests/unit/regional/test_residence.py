@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from intertie.model.agentlink import StartRun, StopRun
-from intertie.model.link import AssignAck, Offer, OfferRequest, RunUpdate
-from intertie.model.pool import Shape
+from intertie.model.agent_session import StartRun, StopRun
+from intertie.model.federation_session import AssignAck, Offer, OfferRequest, RunUpdate
+from intertie.model.pool import ResourceRequest
 from intertie.model.spec import DataItem, Residency, TaskSpec
 from intertie.model.states import Outcome
 from intertie.residency import NO_POLICY, OnDeny, Policy, TransferRule, Zone
@@ -134,8 +134,8 @@ def test_data_comes_only_by_a_transfer_rule(linked: Region, ask: Ask, spec: Task
 
 def test_an_offer_is_judged_by_zones_too(linked: Region, ask: Ask) -> None:
     linked.do(PolicyHeard(revision=1, policy=WITHOUT_DE))
-    shape = Shape(cpu=1_000, memory=1 << 30, disk=1 << 30)
-    request = OfferRequest(id="o1", shapes=(shape,), count=1, hold_ms=0, within=("EU",))
+    shape = ResourceRequest(cpu=1_000, memory=1 << 30, disk=1 << 30)
+    request = OfferRequest(id="o1", resource_requests=(shape,), count=1, hold_ms=0, within=("EU",))
     (offer,) = ask.sent(linked.said(request), Offer)
     assert offer.refusal.startswith("residency")
 

@@ -3,7 +3,7 @@
 import json
 
 from intertie.metering.rids import parse_rid
-from intertie.model.agentlink import StartRun
+from intertie.model.agent_session import StartRun
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome
 from intertie.model.token import Epoch

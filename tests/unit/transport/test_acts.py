@@ -16,7 +16,7 @@ NO_ACTS = {
     "MeteringService/PushEntries": "likewise",
     "AuditService/ExchangeHeads": "writes an entry of its own",
 }
-SECRETS = ("token", "csr_pem", "log_key_proof", "order", "body", "spec")
+SECRETS = ("token", "csr_pem", "log_key_proof", "submitter_signature", "body", "spec")
 
 
 def methods() -> dict[str, MethodDescriptor]:

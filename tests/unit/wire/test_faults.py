@@ -3,7 +3,7 @@
 import pytest
 from google.protobuf.duration_pb2 import Duration
 
-from intertie.api.federation.v1 import link_pb2, states_pb2, task_pb2, task_spec_pb2
+from intertie.api.federation.v1 import session_pb2, states_pb2, task_pb2, task_spec_pb2
 from intertie.errors import CallerError, Reason
 from intertie.model.pool import Device, NodeCapability
 from intertie.model.spec import FileRef, Gang, Kind, Resources, RunSpec, TaskSpec, Tolerance
@@ -153,7 +153,7 @@ def test_the_name_and_the_etag_of_a_task_are_checked(name: str, etag: str) -> No
 
 def test_an_envelope_without_a_known_message_is_refused() -> None:
     with pytest.raises(CallerError, match="does not know"):
-        region_message_from_pb(link_pb2.RegionMessage())
+        region_message_from_pb(session_pb2.RegionMessage())
 
 
 def test_the_path_of_a_fault_begins_where_the_caller_says() -> None:

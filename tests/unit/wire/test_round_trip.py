@@ -8,8 +8,8 @@ from google.protobuf.message import Message
 from hypothesis import given
 from hypothesis import strategies as st
 
-from intertie.model.agentlink import FromAgent, FromRegionToAgent
-from intertie.model.link import FromFederation, FromRegion
+from intertie.model.agent_session import FromAgent, FromRegionToAgent
+from intertie.model.federation_session import FromFederation, FromRegion
 from intertie.wire import agent, failures, link, pool, tasks
 from intertie.wire.mapping import Mapper
 from intertie.wire.oneof import OneOf

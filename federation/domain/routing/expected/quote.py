@@ -6,7 +6,7 @@ expected. The bill prices what it held.
 
 from intertie.billing.prices import PriceList
 from intertie.model.money import Money
-from intertie.model.pool import Shape
+from intertie.model.pool import ResourceRequest
 from intertie.values import Value
 
 HOUR_MS = 3_600_000
@@ -28,7 +28,7 @@ class Quote(Value, frozen=True):
 NO_QUOTE = Quote(None, None)
 
 
-def quote(shape: Shape, prices: PriceList, run_ms: float) -> Quote:
+def quote(shape: ResourceRequest, prices: PriceList, run_ms: float) -> Quote:
     """Price a shape that is held for so long."""
     assert run_ms >= 0, "nothing is held for less than no time"
     assert shape.nodes > 0, "a task holds something somewhere"

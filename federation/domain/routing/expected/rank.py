@@ -12,7 +12,7 @@ percent of each other are a tie.
 import math
 from collections.abc import Iterable
 
-from intertie.model.decision import Lot
+from intertie.model.decision import OfferPart
 from intertie.model.spec import Objective
 
 LAMBDA = 0.5
@@ -26,7 +26,7 @@ PATIENCE_MS = 10_000
 """
 
 
-def bearable(lots: Iterable[Lot], asked: int) -> list[Lot]:
+def bearable(lots: Iterable[OfferPart], asked: int) -> list[OfferPart]:
     """The lots worth taking, of so many regions that were asked.
 
     A task that is bound to a long queue cannot take the room that comes free elsewhere first; one
@@ -36,12 +36,12 @@ def bearable(lots: Iterable[Lot], asked: int) -> list[Lot]:
     return [lot for lot in lots if asked < 2 or lot.wait_ms <= PATIENCE_MS]
 
 
-def ranked(lots: Iterable[Lot], objective: Objective, work_ms: int) -> list[Lot]:
+def ranked(lots: Iterable[OfferPart], objective: Objective, work_ms: int) -> list[OfferPart]:
     """The lots, the best first."""
     return sorted(lots, key=lambda lot: key_of(lot, objective, work_ms))
 
 
-def key_of(lot: Lot, objective: Objective, work_ms: int) -> tuple[float, ...]:
+def key_of(lot: OfferPart, objective: Objective, work_ms: int) -> tuple[float, ...]:
     """What a lot is compared by; less is better. The last part makes the order total."""
     score = score_ms(lot, objective, work_ms)
     name = float(int.from_bytes(lot.region.encode()[:6].ljust(6, b"\0")))
@@ -50,16 +50,18 @@ def key_of(lot: Lot, objective: Objective, work_ms: int) -> tuple[float, ...]:
     return (_step(score), float(lot.cost_nanos), -float(lot.units), name)
 
 
-def score_ms(lot: Lot, objective: Objective, work_ms: int) -> float:
+def score_ms(lot: OfferPart, objective: Objective, work_ms: int) -> float:
     """What a lot costs in time, with what is feared of it."""
     assert work_ms > 0, "work takes time"
     assert 0.0 <= lot.success <= 1.0, "a share of runs"
-    assert 0.0 <= lot.miss <= 1.0, "a probability"
+    assert 0.0 <= lot.deadline_miss_probability <= 1.0, "a probability"
     ahead = float(max(lot.expected_ms, 1))
     if objective is Objective.SUCCESS:
         ahead /= max(lot.success, 1e-3)
-    over = LAMBDA * work_ms * (lot.over_nanos / lot.cost_nanos) if lot.cost_nanos > 0 else 0.0
-    return ahead + over + MU * work_ms * (lot.miss + lot.lost)
+    over = (
+        LAMBDA * work_ms * (lot.over_budget_nanos / lot.cost_nanos) if lot.cost_nanos > 0 else 0.0
+    )
+    return ahead + over + MU * work_ms * (lot.deadline_miss_probability + lot.failure_probability)
 
 
 def _step(value: float) -> float:

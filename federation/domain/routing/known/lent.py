@@ -6,7 +6,7 @@ The region decides by its own policy on every offer and admission; this only spa
 from collections.abc import Sequence
 
 from federation.domain.routing.demand import SchedulingClass
-from intertie.model.pool import LendingTerms, Shape
+from intertie.model.pool import LendingTerms, ResourceRequest
 from intertie.model.units import format_millis
 
 
@@ -40,7 +40,7 @@ def refusal(scheduling_class: SchedulingClass, terms: LendingTerms) -> str:
     return ""
 
 
-def _has(shape: Shape, models: Sequence[str]) -> bool:
+def _has(shape: ResourceRequest, models: Sequence[str]) -> bool:
     """Whether a variant takes no devices, or can take some of these."""
     return not shape.devices or not shape.device_models or bool({*models} & {*shape.device_models})
 
@@ -49,7 +49,7 @@ def _known_ms(scheduling_class: SchedulingClass) -> int:
     return scheduling_class.work.ms if scheduling_class.work.source != "assumed" else 0
 
 
-def left_units(shape: Shape, terms: LendingTerms) -> float:
+def left_units(shape: ResourceRequest, terms: LendingTerms) -> float:
     """How many units guests may still take."""
     assert shape.cpu > 0 < shape.memory, "a unit takes something"
     nodes = shape.nodes

@@ -12,7 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from federation.domain.fleet import MS, Member
-from intertie.model.pool import LendingTerms, NodeClass, Shape
+from intertie.model.pool import LendingTerms, NodeClass, ResourceRequest
 from intertie.model.states import RegionState
 from intertie.ports import Now
 
@@ -41,7 +41,7 @@ class Columns:
         self._kind_of: dict[object, int] = {}
         self._place_of: dict[str, int] = {}
         self.lending: dict[int, LendingTerms] = {}
-        self.suited: dict[Shape, NDArray[np.bool_]] = {}
+        self.suited: dict[ResourceRequest, NDArray[np.bool_]] = {}
         self.loads = 0
         self._journal: list[int] = []
         self._dropped = 0

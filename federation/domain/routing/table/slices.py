@@ -14,7 +14,7 @@ from federation.domain.routing.fitting import suits
 from federation.domain.routing.known.lent import left_units
 from federation.domain.routing.table.columns import NO_KIND, Columns, Ints
 from federation.domain.routing.weights import Floats
-from intertie.model.pool import Shape
+from intertie.model.pool import ResourceRequest
 from intertie.values import Value
 
 Bits = NDArray[np.uint16]
@@ -49,20 +49,20 @@ class Slice:
         self._kind = columns.kind[rows]
         self._slots = {name: column[rows] for name, column in columns.slots.items()}
         self._devices: dict[int, Rows] = {}
-        self._rooms: dict[tuple[Shape, ...], Room] = {}
+        self._rooms: dict[tuple[ResourceRequest, ...], Room] = {}
         age = facts.now.boot_ns - columns.summary_ns[rows]
         fresh = columns.reachable[rows] & (age <= facts.timing.summary_max_age_ms * MS)
         self._fails: Bits = np.where(columns.active[rows], HOLDS, BIT["state"])
         self._fails |= np.where(fresh, HOLDS, BIT["reachable"])
 
-    def room(self, shapes: tuple[Shape, ...]) -> Room:
+    def room(self, shapes: tuple[ResourceRequest, ...]) -> Room:
         """Room for a task that may run in any of these shapes, the first before the others."""
         found = self._rooms.get(shapes)
         if found is None:
             found = self._rooms[shapes] = self._count(shapes)
         return found
 
-    def _count(self, shapes: tuple[Shape, ...]) -> Room:
+    def _count(self, shapes: tuple[ResourceRequest, ...]) -> Room:
         room = self._of_shape(shapes[0])
         for number, shape in enumerate(shapes[1:], start=1):
             room = _first(room, self._of_shape(shape), number)
@@ -73,7 +73,7 @@ class Slice:
                 room.free[at] = min(room.free[at], left_units(shape, terms))
         return room
 
-    def _of_shape(self, shape: Shape) -> Room:
+    def _of_shape(self, shape: ResourceRequest) -> Room:
         slots, nodes = self._slots, self._slots["nodes"]
         able_kind = kinds_that_suit(self._columns, shape)[self._kind]
         able_kind &= slots["max_disk"] >= shape.disk
@@ -119,7 +119,7 @@ def _first(room: Room, other: Room, number: int) -> Room:
     )
 
 
-def kinds_that_suit(columns: Columns, shape: Shape) -> Flags:
+def kinds_that_suit(columns: Columns, shape: ResourceRequest) -> Flags:
     """Which kinds of nodes can run a shape, whatever their size; kept with the columns."""
     known = columns.suited.get(shape)
     if known is None or len(known) < len(columns.kinds):

@@ -26,7 +26,7 @@ from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__
 from intertie.api.federation.v1 import states_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_states__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n(intertie/api/federation/v1/failure.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\'intertie/api/federation/v1/states.proto\"\xcf\x01\n\x07\x46\x61ilure\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x34\n\x07outcome\x18\x02 \x01(\x0e\x32#.intertie.api.federation.v1.Outcome\x12?\n\rfailure_class\x18\x03 \x01(\x0e\x32(.intertie.api.federation.v1.FailureClass\x12\x11\n\tsignature\x18\x04 \x01(\t\x12\x0f\n\x07message\x18\x05 \x01(\t\x12\x0e\n\x06region\x18\x06 \x01(\t\x12\x0b\n\x03run\x18\x07 \x01(\x05\"\x8d\x01\n\x04Held\x12\x0e\n\x06reason\x18\x01 \x01(\t\x12\x0e\n\x06remedy\x18\x02 \x01(\t\x12.\n\nsince_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x35\n\x08\x66\x61ilures\x18\x04 \x03(\x0b\x32#.intertie.api.federation.v1.Failure\"Y\n\x0b\x41ttestation\x12\n\n\x02\x62y\x18\x01 \x01(\t\x12.\n\nevent_time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06reason\x18\x03 \x01(\t\"\xaa\x01\n\x0bGuardStatus\x12\x0e\n\x06\x66rozen\x18\x01 \x01(\x08\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12.\n\nsince_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06silent\x18\x04 \x03(\t\x12\x0c\n\x04held\x18\x05 \x01(\x05\x12-\n\tnext_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestampb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n(intertie/api/federation/v1/failure.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\'intertie/api/federation/v1/states.proto\"\xcf\x01\n\x07\x46\x61ilure\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x34\n\x07outcome\x18\x02 \x01(\x0e\x32#.intertie.api.federation.v1.Outcome\x12?\n\rfailure_class\x18\x03 \x01(\x0e\x32(.intertie.api.federation.v1.FailureClass\x12\x11\n\tsignature\x18\x04 \x01(\t\x12\x0f\n\x07message\x18\x05 \x01(\t\x12\x0e\n\x06region\x18\x06 \x01(\t\x12\x0b\n\x03run\x18\x07 \x01(\x05\"\x8d\x01\n\x04Held\x12\x0e\n\x06reason\x18\x01 \x01(\t\x12\x0e\n\x06remedy\x18\x02 \x01(\t\x12.\n\nsince_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x35\n\x08\x66\x61ilures\x18\x04 \x03(\x0b\x32#.intertie.api.federation.v1.Failure\"Y\n\x0b\x41ttestation\x12\n\n\x02\x62y\x18\x01 \x01(\t\x12.\n\nevent_time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06reason\x18\x03 \x01(\t\"\xb8\x01\n\x14\x43ircuitBreakerStatus\x12\x0e\n\x06\x66rozen\x18\x01 \x01(\x08\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12.\n\nsince_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x13\n\x0bunreachable\x18\x04 \x03(\t\x12\x0c\n\x04held\x18\x05 \x01(\x05\x12-\n\tnext_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestampb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -39,6 +39,6 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_HELD']._serialized_end=498
   _globals['_ATTESTATION']._serialized_start=500
   _globals['_ATTESTATION']._serialized_end=589
-  _globals['_GUARDSTATUS']._serialized_start=592
-  _globals['_GUARDSTATUS']._serialized_end=762
+  _globals['_CIRCUITBREAKERSTATUS']._serialized_start=592
+  _globals['_CIRCUITBREAKERSTATUS']._serialized_end=776
 # @@protoc_insertion_point(module_scope)

@@ -32,7 +32,7 @@ class Device(_message.Message):
     def __init__(self, index: _Optional[int] = ..., uuid: _Optional[str] = ..., vendor: _Optional[str] = ..., model: _Optional[str] = ..., architecture: _Optional[str] = ..., memory_bytes: _Optional[int] = ..., numa: _Optional[int] = ..., healthy: bool = ..., link: _Optional[str] = ...) -> None: ...
 
 class NodeCapability(_message.Message):
-    __slots__ = ("cpu_millis", "memory_bytes", "disk_bytes", "architecture", "devices", "software", "numa_nodes", "kernel", "hostname", "isolation", "found", "deployment")
+    __slots__ = ("cpu_millis", "memory_bytes", "disk_bytes", "architecture", "devices", "software", "numa_nodes", "kernel", "hostname", "isolation", "probe_details", "deployment")
     class SoftwareEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -40,7 +40,7 @@ class NodeCapability(_message.Message):
         key: str
         value: str
         def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
-    class FoundEntry(_message.Message):
+    class ProbeDetailsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
         VALUE_FIELD_NUMBER: _ClassVar[int]
@@ -57,7 +57,7 @@ class NodeCapability(_message.Message):
     KERNEL_FIELD_NUMBER: _ClassVar[int]
     HOSTNAME_FIELD_NUMBER: _ClassVar[int]
     ISOLATION_FIELD_NUMBER: _ClassVar[int]
-    FOUND_FIELD_NUMBER: _ClassVar[int]
+    PROBE_DETAILS_FIELD_NUMBER: _ClassVar[int]
     DEPLOYMENT_FIELD_NUMBER: _ClassVar[int]
     cpu_millis: int
     memory_bytes: int
@@ -69,11 +69,11 @@ class NodeCapability(_message.Message):
     kernel: str
     hostname: str
     isolation: str
-    found: _containers.ScalarMap[str, str]
+    probe_details: _containers.ScalarMap[str, str]
     deployment: str
-    def __init__(self, cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., architecture: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[Device, _Mapping]]] = ..., software: _Optional[_Mapping[str, str]] = ..., numa_nodes: _Optional[int] = ..., kernel: _Optional[str] = ..., hostname: _Optional[str] = ..., isolation: _Optional[str] = ..., found: _Optional[_Mapping[str, str]] = ..., deployment: _Optional[str] = ...) -> None: ...
+    def __init__(self, cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., architecture: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[Device, _Mapping]]] = ..., software: _Optional[_Mapping[str, str]] = ..., numa_nodes: _Optional[int] = ..., kernel: _Optional[str] = ..., hostname: _Optional[str] = ..., isolation: _Optional[str] = ..., probe_details: _Optional[_Mapping[str, str]] = ..., deployment: _Optional[str] = ...) -> None: ...
 
-class Shape(_message.Message):
+class ResourceRequest(_message.Message):
     __slots__ = ("cpu_millis", "memory_bytes", "disk_bytes", "devices", "device_memory_bytes", "device_models", "device_vendors", "architectures", "software", "requires", "nodes")
     CPU_MILLIS_FIELD_NUMBER: _ClassVar[int]
     MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]

@@ -262,11 +262,11 @@ class CancelDrainRequest(_message.Message):
     request_id: str
     def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
 
-class GetGuardRequest(_message.Message):
+class GetCircuitBreakerRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
-class AcknowledgeGuardRequest(_message.Message):
+class AcknowledgeCircuitBreakerRequest(_message.Message):
     __slots__ = ("reason", "request_id")
     REASON_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]

@@ -102,15 +102,15 @@ class RegionServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.RemoveRegionRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.Region.FromString,
                 _registered_method=True)
-        self.GetGuard = channel.unary_unary(
-                '/intertie.api.federation.v1.RegionService/GetGuard',
-                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.GetGuardRequest.SerializeToString,
-                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.GuardStatus.FromString,
+        self.GetCircuitBreaker = channel.unary_unary(
+                '/intertie.api.federation.v1.RegionService/GetCircuitBreaker',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.GetCircuitBreakerRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.CircuitBreakerStatus.FromString,
                 _registered_method=True)
-        self.AcknowledgeGuard = channel.unary_unary(
-                '/intertie.api.federation.v1.RegionService/AcknowledgeGuard',
-                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.AcknowledgeGuardRequest.SerializeToString,
-                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.GuardStatus.FromString,
+        self.AcknowledgeCircuitBreaker = channel.unary_unary(
+                '/intertie.api.federation.v1.RegionService/AcknowledgeCircuitBreaker',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.AcknowledgeCircuitBreakerRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.CircuitBreakerStatus.FromString,
                 _registered_method=True)
 
 
@@ -210,14 +210,14 @@ class RegionServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def GetGuard(self, request, context):
+    def GetCircuitBreaker(self, request, context):
         """Says whether the guard against mass expiry holds reassignments between regions.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def AcknowledgeGuard(self, request, context):
+    def AcknowledgeCircuitBreaker(self, request, context):
         """Lets what the guard holds move: the silent regions are dead indeed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -292,15 +292,15 @@ def add_RegionServiceServicer_to_server(servicer, server):
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.RemoveRegionRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.Region.SerializeToString,
             ),
-            'GetGuard': grpc.unary_unary_rpc_method_handler(
-                    servicer.GetGuard,
-                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.GetGuardRequest.FromString,
-                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.GuardStatus.SerializeToString,
+            'GetCircuitBreaker': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetCircuitBreaker,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.GetCircuitBreakerRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.CircuitBreakerStatus.SerializeToString,
             ),
-            'AcknowledgeGuard': grpc.unary_unary_rpc_method_handler(
-                    servicer.AcknowledgeGuard,
-                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.AcknowledgeGuardRequest.FromString,
-                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.GuardStatus.SerializeToString,
+            'AcknowledgeCircuitBreaker': grpc.unary_unary_rpc_method_handler(
+                    servicer.AcknowledgeCircuitBreaker,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.AcknowledgeCircuitBreakerRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.CircuitBreakerStatus.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -666,7 +666,7 @@ class RegionService(object):
             _registered_method=True)
 
     @staticmethod
-    def GetGuard(request,
+    def GetCircuitBreaker(request,
             target,
             options=(),
             channel_credentials=None,
@@ -679,9 +679,9 @@ class RegionService(object):
         return grpc.experimental.unary_unary(
             request,
             target,
-            '/intertie.api.federation.v1.RegionService/GetGuard',
-            intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.GetGuardRequest.SerializeToString,
-            intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.GuardStatus.FromString,
+            '/intertie.api.federation.v1.RegionService/GetCircuitBreaker',
+            intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.GetCircuitBreakerRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.CircuitBreakerStatus.FromString,
             options,
             channel_credentials,
             insecure,
@@ -693,7 +693,7 @@ class RegionService(object):
             _registered_method=True)
 
     @staticmethod
-    def AcknowledgeGuard(request,
+    def AcknowledgeCircuitBreaker(request,
             target,
             options=(),
             channel_credentials=None,
@@ -706,9 +706,9 @@ class RegionService(object):
         return grpc.experimental.unary_unary(
             request,
             target,
-            '/intertie.api.federation.v1.RegionService/AcknowledgeGuard',
-            intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.AcknowledgeGuardRequest.SerializeToString,
-            intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.GuardStatus.FromString,
+            '/intertie.api.federation.v1.RegionService/AcknowledgeCircuitBreaker',
+            intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.AcknowledgeCircuitBreakerRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.CircuitBreakerStatus.FromString,
             options,
             channel_credentials,
             insecure,

@@ -28,17 +28,17 @@ class ServiceStatus(_message.Message):
     def __init__(self, service: _Optional[str] = ..., id: _Optional[str] = ..., software: _Optional[str] = ..., start_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., conditions: _Optional[_Iterable[_Union[Condition, _Mapping]]] = ...) -> None: ...
 
 class Condition(_message.Message):
-    __slots__ = ("subject", "name", "need", "have", "holds", "runbook")
+    __slots__ = ("subject", "name", "need", "have", "passed", "runbook")
     SUBJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     NEED_FIELD_NUMBER: _ClassVar[int]
     HAVE_FIELD_NUMBER: _ClassVar[int]
-    HOLDS_FIELD_NUMBER: _ClassVar[int]
+    PASSED_FIELD_NUMBER: _ClassVar[int]
     RUNBOOK_FIELD_NUMBER: _ClassVar[int]
     subject: str
     name: str
     need: str
     have: str
-    holds: bool
+    passed: bool
     runbook: str
-    def __init__(self, subject: _Optional[str] = ..., name: _Optional[str] = ..., need: _Optional[str] = ..., have: _Optional[str] = ..., holds: bool = ..., runbook: _Optional[str] = ...) -> None: ...
+    def __init__(self, subject: _Optional[str] = ..., name: _Optional[str] = ..., need: _Optional[str] = ..., have: _Optional[str] = ..., passed: bool = ..., runbook: _Optional[str] = ...) -> None: ...

@@ -179,7 +179,7 @@ class TaskEvent(_message.Message):
     def __init__(self, task: _Optional[str] = ..., event_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., before: _Optional[_Union[_states_pb2.TaskState, str]] = ..., after: _Optional[_Union[_states_pb2.TaskState, str]] = ..., reason: _Optional[str] = ..., actor: _Optional[str] = ..., run: _Optional[int] = ..., message: _Optional[str] = ..., run_state: _Optional[_Union[_states_pb2.RunState, str]] = ...) -> None: ...
 
 class Plan(_message.Message):
-    __slots__ = ("verdicts", "chosen", "remedy", "state", "wait", "decision", "differences", "since_then", "refusal", "progress", "warnings")
+    __slots__ = ("verdicts", "chosen", "remedy", "state", "wait", "decision", "differences", "changed_inputs", "refusal", "progress", "warnings")
     VERDICTS_FIELD_NUMBER: _ClassVar[int]
     CHOSEN_FIELD_NUMBER: _ClassVar[int]
     REMEDY_FIELD_NUMBER: _ClassVar[int]
@@ -187,7 +187,7 @@ class Plan(_message.Message):
     WAIT_FIELD_NUMBER: _ClassVar[int]
     DECISION_FIELD_NUMBER: _ClassVar[int]
     DIFFERENCES_FIELD_NUMBER: _ClassVar[int]
-    SINCE_THEN_FIELD_NUMBER: _ClassVar[int]
+    CHANGED_INPUTS_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
@@ -198,14 +198,14 @@ class Plan(_message.Message):
     wait: Wait
     decision: Decision
     differences: _containers.RepeatedScalarFieldContainer[str]
-    since_then: _containers.RepeatedScalarFieldContainer[str]
+    changed_inputs: _containers.RepeatedScalarFieldContainer[str]
     refusal: str
     progress: str
     warnings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, verdicts: _Optional[_Iterable[_Union[Verdict, _Mapping]]] = ..., chosen: _Optional[str] = ..., remedy: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., decision: _Optional[_Union[Decision, _Mapping]] = ..., differences: _Optional[_Iterable[str]] = ..., since_then: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., progress: _Optional[str] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, verdicts: _Optional[_Iterable[_Union[Verdict, _Mapping]]] = ..., chosen: _Optional[str] = ..., remedy: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., decision: _Optional[_Union[Decision, _Mapping]] = ..., differences: _Optional[_Iterable[str]] = ..., changed_inputs: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., progress: _Optional[str] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Decision(_message.Message):
-    __slots__ = ("id", "event_time", "seed", "count", "objective", "work", "inputs", "candidates", "drawn", "lots", "units")
+    __slots__ = ("id", "event_time", "seed", "count", "objective", "work", "inputs", "candidates", "sampled", "offer_parts", "units")
     ID_FIELD_NUMBER: _ClassVar[int]
     EVENT_TIME_FIELD_NUMBER: _ClassVar[int]
     SEED_FIELD_NUMBER: _ClassVar[int]
@@ -214,8 +214,8 @@ class Decision(_message.Message):
     WORK_FIELD_NUMBER: _ClassVar[int]
     INPUTS_FIELD_NUMBER: _ClassVar[int]
     CANDIDATES_FIELD_NUMBER: _ClassVar[int]
-    DRAWN_FIELD_NUMBER: _ClassVar[int]
-    LOTS_FIELD_NUMBER: _ClassVar[int]
+    SAMPLED_FIELD_NUMBER: _ClassVar[int]
+    OFFER_PARTS_FIELD_NUMBER: _ClassVar[int]
     UNITS_FIELD_NUMBER: _ClassVar[int]
     id: str
     event_time: _timestamp_pb2.Timestamp
@@ -225,10 +225,10 @@ class Decision(_message.Message):
     work: _duration_pb2.Duration
     inputs: str
     candidates: _containers.RepeatedCompositeFieldContainer[Candidate]
-    drawn: _containers.RepeatedScalarFieldContainer[str]
-    lots: _containers.RepeatedCompositeFieldContainer[Lot]
+    sampled: _containers.RepeatedScalarFieldContainer[str]
+    offer_parts: _containers.RepeatedCompositeFieldContainer[OfferPart]
     units: int
-    def __init__(self, id: _Optional[str] = ..., event_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., seed: _Optional[int] = ..., count: _Optional[int] = ..., objective: _Optional[str] = ..., work: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., inputs: _Optional[str] = ..., candidates: _Optional[_Iterable[_Union[Candidate, _Mapping]]] = ..., drawn: _Optional[_Iterable[str]] = ..., lots: _Optional[_Iterable[_Union[Lot, _Mapping]]] = ..., units: _Optional[int] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., event_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., seed: _Optional[int] = ..., count: _Optional[int] = ..., objective: _Optional[str] = ..., work: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., inputs: _Optional[str] = ..., candidates: _Optional[_Iterable[_Union[Candidate, _Mapping]]] = ..., sampled: _Optional[_Iterable[str]] = ..., offer_parts: _Optional[_Iterable[_Union[OfferPart, _Mapping]]] = ..., units: _Optional[int] = ...) -> None: ...
 
 class Candidate(_message.Message):
     __slots__ = ("region", "weight", "incarnation", "revision")
@@ -242,29 +242,29 @@ class Candidate(_message.Message):
     revision: int
     def __init__(self, region: _Optional[str] = ..., weight: _Optional[float] = ..., incarnation: _Optional[str] = ..., revision: _Optional[int] = ...) -> None: ...
 
-class Lot(_message.Message):
-    __slots__ = ("region", "units", "wait", "expected", "success", "miss", "cost_nanos", "over_nanos", "taken", "lost")
+class OfferPart(_message.Message):
+    __slots__ = ("region", "units", "wait", "expected", "success", "deadline_miss_probability", "cost_nanos", "over_budget_nanos", "assigned_units", "failure_probability")
     REGION_FIELD_NUMBER: _ClassVar[int]
     UNITS_FIELD_NUMBER: _ClassVar[int]
     WAIT_FIELD_NUMBER: _ClassVar[int]
     EXPECTED_FIELD_NUMBER: _ClassVar[int]
     SUCCESS_FIELD_NUMBER: _ClassVar[int]
-    MISS_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_MISS_PROBABILITY_FIELD_NUMBER: _ClassVar[int]
     COST_NANOS_FIELD_NUMBER: _ClassVar[int]
-    OVER_NANOS_FIELD_NUMBER: _ClassVar[int]
-    TAKEN_FIELD_NUMBER: _ClassVar[int]
-    LOST_FIELD_NUMBER: _ClassVar[int]
+    OVER_BUDGET_NANOS_FIELD_NUMBER: _ClassVar[int]
+    ASSIGNED_UNITS_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_PROBABILITY_FIELD_NUMBER: _ClassVar[int]
     region: str
     units: int
     wait: _duration_pb2.Duration
     expected: _duration_pb2.Duration
     success: float
-    miss: float
+    deadline_miss_probability: float
     cost_nanos: int
-    over_nanos: int
-    taken: int
-    lost: float
-    def __init__(self, region: _Optional[str] = ..., units: _Optional[int] = ..., wait: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expected: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., success: _Optional[float] = ..., miss: _Optional[float] = ..., cost_nanos: _Optional[int] = ..., over_nanos: _Optional[int] = ..., taken: _Optional[int] = ..., lost: _Optional[float] = ...) -> None: ...
+    over_budget_nanos: int
+    assigned_units: int
+    failure_probability: float
+    def __init__(self, region: _Optional[str] = ..., units: _Optional[int] = ..., wait: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expected: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., success: _Optional[float] = ..., deadline_miss_probability: _Optional[float] = ..., cost_nanos: _Optional[int] = ..., over_budget_nanos: _Optional[int] = ..., assigned_units: _Optional[int] = ..., failure_probability: _Optional[float] = ...) -> None: ...
 
 class Verdict(_message.Message):
     __slots__ = ("region", "feasible", "checks", "weights", "expected_wait_ms", "rtt_p95_ms", "units_now", "variant", "reason", "assumed", "per_hour", "cost", "success")
@@ -297,16 +297,16 @@ class Verdict(_message.Message):
     def __init__(self, region: _Optional[str] = ..., feasible: bool = ..., checks: _Optional[_Iterable[_Union[Check, _Mapping]]] = ..., weights: _Optional[_Iterable[_Union[Weight, _Mapping]]] = ..., expected_wait_ms: _Optional[int] = ..., rtt_p95_ms: _Optional[float] = ..., units_now: _Optional[int] = ..., variant: _Optional[int] = ..., reason: _Optional[_Union[_states_pb2.WaitReason, str]] = ..., assumed: _Optional[_Iterable[str]] = ..., per_hour: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., cost: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., success: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class Check(_message.Message):
-    __slots__ = ("name", "need", "have", "holds")
+    __slots__ = ("name", "need", "have", "passed")
     NAME_FIELD_NUMBER: _ClassVar[int]
     NEED_FIELD_NUMBER: _ClassVar[int]
     HAVE_FIELD_NUMBER: _ClassVar[int]
-    HOLDS_FIELD_NUMBER: _ClassVar[int]
+    PASSED_FIELD_NUMBER: _ClassVar[int]
     name: str
     need: str
     have: str
-    holds: bool
-    def __init__(self, name: _Optional[str] = ..., need: _Optional[str] = ..., have: _Optional[str] = ..., holds: bool = ...) -> None: ...
+    passed: bool
+    def __init__(self, name: _Optional[str] = ..., need: _Optional[str] = ..., have: _Optional[str] = ..., passed: bool = ...) -> None: ...
 
 class Weight(_message.Message):
     __slots__ = ("name", "value", "assumed")

@@ -43,12 +43,12 @@ class Hours(_message.Message):
     def __init__(self, days: _Optional[_Iterable[int]] = ..., start_minute: _Optional[int] = ..., end_minute: _Optional[int] = ...) -> None: ...
 
 class ProjectCap(_message.Message):
-    __slots__ = ("project", "most")
+    __slots__ = ("project", "limit")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
-    MOST_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
     project: str
-    most: Quantity
-    def __init__(self, project: _Optional[str] = ..., most: _Optional[_Union[Quantity, _Mapping]] = ...) -> None: ...
+    limit: Quantity
+    def __init__(self, project: _Optional[str] = ..., limit: _Optional[_Union[Quantity, _Mapping]] = ...) -> None: ...
 
 class Lending(_message.Message):
     __slots__ = ("lends", "share_millis", "floor", "models", "projects", "caps", "kinds", "data_classes", "hours", "longest_run", "notice", "revision")

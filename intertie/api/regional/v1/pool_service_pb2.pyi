@@ -191,18 +191,18 @@ class SetLendingPolicyRequest(_message.Message):
     def __init__(self, policy: _Optional[_Union[_lending_pb2.Lending, _Mapping]] = ..., etag: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
 
 class CreateReclaimRequest(_message.Message):
-    __slots__ = ("quantity", "deadline", "lasts", "reason", "request_id")
+    __slots__ = ("quantity", "deadline", "duration", "reason", "request_id")
     QUANTITY_FIELD_NUMBER: _ClassVar[int]
     DEADLINE_FIELD_NUMBER: _ClassVar[int]
-    LASTS_FIELD_NUMBER: _ClassVar[int]
+    DURATION_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     quantity: _lending_pb2.Quantity
     deadline: _duration_pb2.Duration
-    lasts: _duration_pb2.Duration
+    duration: _duration_pb2.Duration
     reason: str
     request_id: str
-    def __init__(self, quantity: _Optional[_Union[_lending_pb2.Quantity, _Mapping]] = ..., deadline: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., lasts: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
+    def __init__(self, quantity: _Optional[_Union[_lending_pb2.Quantity, _Mapping]] = ..., deadline: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., duration: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
 
 class GetReclaimRequest(_message.Message):
     __slots__ = ("name",)
@@ -282,11 +282,11 @@ class FenceRunRequest(_message.Message):
     request_id: str
     def __init__(self, task: _Optional[str] = ..., attestation: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
 
-class GetGuardRequest(_message.Message):
+class GetCircuitBreakerRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
-class AcknowledgeGuardRequest(_message.Message):
+class AcknowledgeCircuitBreakerRequest(_message.Message):
     __slots__ = ("reason", "request_id")
     REASON_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]

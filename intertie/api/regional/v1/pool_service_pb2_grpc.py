@@ -117,15 +117,15 @@ class PoolServiceStub(object):
                 request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.CancelReclaimRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_lending__pb2.Reclaim.FromString,
                 _registered_method=True)
-        self.GetGuard = channel.unary_unary(
-                '/intertie.api.regional.v1.PoolService/GetGuard',
-                request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.GetGuardRequest.SerializeToString,
-                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.GuardStatus.FromString,
+        self.GetCircuitBreaker = channel.unary_unary(
+                '/intertie.api.regional.v1.PoolService/GetCircuitBreaker',
+                request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.GetCircuitBreakerRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.CircuitBreakerStatus.FromString,
                 _registered_method=True)
-        self.AcknowledgeGuard = channel.unary_unary(
-                '/intertie.api.regional.v1.PoolService/AcknowledgeGuard',
-                request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.AcknowledgeGuardRequest.SerializeToString,
-                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.GuardStatus.FromString,
+        self.AcknowledgeCircuitBreaker = channel.unary_unary(
+                '/intertie.api.regional.v1.PoolService/AcknowledgeCircuitBreaker',
+                request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.AcknowledgeCircuitBreakerRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.CircuitBreakerStatus.FromString,
                 _registered_method=True)
 
 
@@ -246,14 +246,14 @@ class PoolServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def GetGuard(self, request, context):
+    def GetCircuitBreaker(self, request, context):
         """Says whether the guard against mass expiry holds runs of silent nodes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def AcknowledgeGuard(self, request, context):
+    def AcknowledgeCircuitBreaker(self, request, context):
         """Lets what the guard holds move: the silent nodes are dead indeed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -343,15 +343,15 @@ def add_PoolServiceServicer_to_server(servicer, server):
                     request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.CancelReclaimRequest.FromString,
                     response_serializer=intertie_dot_api_dot_regional_dot_v1_dot_lending__pb2.Reclaim.SerializeToString,
             ),
-            'GetGuard': grpc.unary_unary_rpc_method_handler(
-                    servicer.GetGuard,
-                    request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.GetGuardRequest.FromString,
-                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.GuardStatus.SerializeToString,
+            'GetCircuitBreaker': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetCircuitBreaker,
+                    request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.GetCircuitBreakerRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.CircuitBreakerStatus.SerializeToString,
             ),
-            'AcknowledgeGuard': grpc.unary_unary_rpc_method_handler(
-                    servicer.AcknowledgeGuard,
-                    request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.AcknowledgeGuardRequest.FromString,
-                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.GuardStatus.SerializeToString,
+            'AcknowledgeCircuitBreaker': grpc.unary_unary_rpc_method_handler(
+                    servicer.AcknowledgeCircuitBreaker,
+                    request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.AcknowledgeCircuitBreakerRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.CircuitBreakerStatus.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -798,7 +798,7 @@ class PoolService(object):
             _registered_method=True)
 
     @staticmethod
-    def GetGuard(request,
+    def GetCircuitBreaker(request,
             target,
             options=(),
             channel_credentials=None,
@@ -811,9 +811,9 @@ class PoolService(object):
         return grpc.experimental.unary_unary(
             request,
             target,
-            '/intertie.api.regional.v1.PoolService/GetGuard',
-            intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.GetGuardRequest.SerializeToString,
-            intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.GuardStatus.FromString,
+            '/intertie.api.regional.v1.PoolService/GetCircuitBreaker',
+            intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.GetCircuitBreakerRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.CircuitBreakerStatus.FromString,
             options,
             channel_credentials,
             insecure,
@@ -825,7 +825,7 @@ class PoolService(object):
             _registered_method=True)
 
     @staticmethod
-    def AcknowledgeGuard(request,
+    def AcknowledgeCircuitBreaker(request,
             target,
             options=(),
             channel_credentials=None,
@@ -838,9 +838,9 @@ class PoolService(object):
         return grpc.experimental.unary_unary(
             request,
             target,
-            '/intertie.api.regional.v1.PoolService/AcknowledgeGuard',
-            intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.AcknowledgeGuardRequest.SerializeToString,
-            intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.GuardStatus.FromString,
+            '/intertie.api.regional.v1.PoolService/AcknowledgeCircuitBreaker',
+            intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.AcknowledgeCircuitBreakerRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.CircuitBreakerStatus.FromString,
             options,
             channel_credentials,
             insecure,

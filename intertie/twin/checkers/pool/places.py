@@ -5,7 +5,7 @@ its spec and names its data and its checkpoint.
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from intertie.model.agentlink import StartRun
+from intertie.model.agent_session import StartRun
 from intertie.model.spec import Residency, TaskSpec
 from intertie.model.task import Task
 from intertie.residency.paths import allowed

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from intertie.model.agentlink import (
+from intertie.model.agent_session import (
     AckRun,
     AckUsage,
     AgentRunUpdate,
@@ -11,7 +11,7 @@ from intertie.model.agentlink import (
     StartRun,
     UsageSample,
 )
-from intertie.model.link import AssignAck, LeaseGrant, RunClosed, RunUpdate
+from intertie.model.federation_session import AssignAck, LeaseGrant, RunClosed, RunUpdate
 from intertie.model.states import RunState
 from intertie.model.task import Task
 from intertie.model.token import Epoch
@@ -77,7 +77,7 @@ class Durable(Checker):
 
     def _closed(self, _: Sent, message: RunClosed) -> str:
         task = self._task(message.task)
-        live = (task.run, task.other) if task is not None else ()
+        live = (task.run, task.duplicate_run) if task is not None else ()
         epochs = [r.token.epoch for r in live if r and r.state is not RunState.ENDED]
         return f"the end of {message.task}" if message.token.epoch in epochs else ""
 

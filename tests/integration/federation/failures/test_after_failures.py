@@ -16,7 +16,7 @@ from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.audit.entry import AuditEntry, settled
 from intertie.clock import SystemClock
 from intertie.errors import IntertieError, Reason
-from intertie.model.link import LeaseGrant
+from intertie.model.federation_session import LeaseGrant
 from intertie.model.spec import Tolerance
 from intertie.model.states import FailureClass, Outcome
 from intertie.store.auditing.log import AuditLog
@@ -103,10 +103,10 @@ async def test_the_guard_is_shown_and_has_nothing_to_let_go(
     place: Place, replica: Application, request_id: Callable[[int], str], refusal: Refusal
 ) -> None:
     regions = RegionServiceStub(place.channel(replica.address, ADMIN))
-    status = await regions.GetGuard(region_pb.GetGuardRequest())
+    status = await regions.GetCircuitBreaker(region_pb.GetCircuitBreakerRequest())
     assert not status.frozen
-    word = region_pb.AcknowledgeGuardRequest(reason="I looked", request_id=request_id(1))
-    assert (await refusal(regions.AcknowledgeGuard(word))).reason is Reason.WRONG_STATE
+    word = region_pb.AcknowledgeCircuitBreakerRequest(reason="I looked", request_id=request_id(1))
+    assert (await refusal(regions.AcknowledgeCircuitBreaker(word))).reason is Reason.WRONG_STATE
 
 
 async def test_a_region_is_told_marks_and_a_false_one_halts_nothing(

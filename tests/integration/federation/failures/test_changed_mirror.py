@@ -93,5 +93,5 @@ async def test_a_changed_record_gets_no_receipt_and_the_status_says_what_to_do(
     admin = StatusServiceStub(place.channel(replica.address, "admin/eve"))
     told = await admin.GetStatus(status_service_pb2.GetStatusRequest())
     (alarm,) = [each for each in told.conditions if each.name == "alarms"]
-    assert (alarm.have, alarm.holds) == ("log_changed 1", False)
+    assert (alarm.have, alarm.passed) == ("log_changed 1", False)
     assert alarm.runbook == "A mirrored log was changed"

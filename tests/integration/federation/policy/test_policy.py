@@ -15,7 +15,7 @@ from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.api.federation.v1.policy_service_pb2_grpc import PolicyServiceStub
 from intertie.errors import Reason
 from intertie.metering.grant import parse_grant
-from intertie.model.link import Assign, PolicyUpdate
+from intertie.model.federation_session import Assign, PolicyUpdate
 from intertie.model.spec import DataItem, Residency
 from intertie.residency import NO_POLICY, Policy, Zone
 from intertie.sdk.policy.file import load_policy

@@ -87,6 +87,6 @@ async def test_a_run_of_a_silent_node_is_fenced_by_an_operators_word(
 async def test_the_guard_is_shown_and_has_nothing_to_let_go(place: Place) -> None:
     await place.start()
     pool = _pool_of(place)
-    assert not (await pool.GetGuard(pb.GetGuardRequest())).frozen
-    word = pb.AcknowledgeGuardRequest(reason="I looked", request_id=_id(1))
-    assert (await _refused(pool.AcknowledgeGuard(word))).reason is Reason.WRONG_STATE
+    assert not (await pool.GetCircuitBreaker(pb.GetCircuitBreakerRequest())).frozen
+    word = pb.AcknowledgeCircuitBreakerRequest(reason="I looked", request_id=_id(1))
+    assert (await _refused(pool.AcknowledgeCircuitBreaker(word))).reason is Reason.WRONG_STATE

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from intertie.devcluster.postgres import PostgresServer, postgres_programs, running_postgres
-from intertie.model.agentlink import AgentLease
+from intertie.model.agent_session import AgentLease
 from tests.support.cut_proxy import CutProxy
 from tests.support.regional_harness import Place
 from tests.support.waiting import consistently, eventually

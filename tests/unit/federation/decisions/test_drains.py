@@ -9,7 +9,7 @@ from federation.domain.drains import CancelDrain, CreateDrain, Drain, DrainState
 from federation.domain.states import ChangeRegion
 from intertie.drive.effects import Fail, Reply
 from intertie.errors import Reason
-from intertie.model.link import CancelRun
+from intertie.model.federation_session import CancelRun
 from intertie.model.spec import TaskSpec
 from intertie.model.states import OnDisconnect, Outcome, RegionState, RunState, TaskState
 from tests.support.federation import Room

@@ -9,7 +9,7 @@ from federation.domain.answers import wait_of
 from federation.domain.events import SendAssignment
 from federation.domain.routing.known.prices import Prices
 from intertie.billing.prices import PriceList
-from intertie.model.link import CancelRun, DigestEntry, RunClosed
+from intertie.model.federation_session import CancelRun, InventoryEntry, RunClosed
 from intertie.model.money import Money
 from intertie.model.spec import Budget, Resources, TaskSpec
 from intertie.model.states import (
@@ -112,7 +112,7 @@ def test_a_run_that_ends_without_a_result_leaves_the_task_to_the_other(
     room.attach("eu")
     room.end(doubled, Outcome.FAILED, FailureClass.HARDWARE, region="eu", token=FIRST)
     after = room.task(doubled)
-    assert (after.state, after.region, after.other) == (TaskState.RUNNING, "us", None)
+    assert (after.state, after.region, after.duplicate_run) == (TaskState.RUNNING, "us", None)
     room.end(doubled, region="us", token=SECOND)
     assert room.state(doubled) is TaskState.SUCCEEDED
 
@@ -164,7 +164,7 @@ def test_a_digest_stops_neither_and_finds_what_was_lost_on_the_way(
     room: Room, pick: Any, doubled: Task
 ) -> None:
     effects = room.attach("eu")
-    entry = DigestEntry(task=str(doubled.name), token=FIRST, state=RunState.STOPPING, revision=9)
+    entry = InventoryEntry(task=str(doubled.name), token=FIRST, state=RunState.STOPPING, revision=9)
     effects = room.digest(effects, [entry], "eu")
     assert not pick.sends(effects, CancelRun)
     (again,) = pick.some(effects, SendAssignment)
@@ -213,7 +213,7 @@ def test_after_a_refusal_another_region_is_sought_for_the_second_run(
     room.summarise("us")
     assert room.place("us")
     room.reject(task, "QUOTA_EXCEEDED", "us")
-    entry = DigestEntry(task=str(task.name), token=FIRST, state=RunState.RUNNING, revision=9)
+    entry = InventoryEntry(task=str(task.name), token=FIRST, state=RunState.RUNNING, revision=9)
     room.digest(room.attach("eu"), [entry], "eu")
     room.wait(61)
     room.attach("jp")

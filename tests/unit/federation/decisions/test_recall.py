@@ -11,15 +11,15 @@ from federation.domain.recovery.reminders import ROUNDS
 from federation.server.region.checks import is_granted
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.grant import grant_sha256, sign_grants
-from intertie.model.link import (
+from intertie.model.federation_session import (
     RESTORES,
     CancelRun,
-    DigestRequest,
-    Recall,
-    Recalled,
-    RecalledRun,
-    Reminded,
-    RunDigest,
+    InventoryRequest,
+    ResyncDone,
+    ResyncPage,
+    ResyncRequest,
+    ResyncRun,
+    RunInventory,
     RunUpdate,
 )
 from intertie.model.spec import RunSpec, TaskSpec, Tolerance
@@ -42,11 +42,11 @@ def _restore(room: Room, copy: dict[Any, Any]) -> None:
     room.restart()
 
 
-def _run(sent: SendAssignment, outcome: Outcome | None = None, **more: Any) -> RecalledRun:
+def _run(sent: SendAssignment, outcome: Outcome | None = None, **more: Any) -> ResyncRun:
     state = RunState.ENDED if outcome else RunState.RUNNING
     name, token = str(sent.task.name), Token(sent.task.epoch, 1)
     update = RunUpdate(task=name, token=token, revision=0, state=state, outcome=outcome, **more)
-    return RecalledRun(update=update, grant=sent.grant)
+    return ResyncRun(update=update, grant=sent.grant)
 
 
 def _assigned_since(room: Room, spec: TaskSpec | None = None) -> SendAssignment:
@@ -58,7 +58,7 @@ def _assigned_since(room: Room, spec: TaskSpec | None = None) -> SendAssignment:
     sent: SendAssignment = room.place()[0]
     _restore(room, copy)
     room.attach("us")
-    room.hear(Recalled(), "us")
+    room.hear(ResyncPage(), "us")
     return sent
 
 
@@ -79,7 +79,7 @@ def test_a_task_that_waits_in_the_copy_becomes_what_its_region_tells(
     run = _run(sent, outcome, cause="submitter")
     room.attach()
     room.hear(run.update)
-    room.hear(Recalled(runs=(run, run)))
+    room.hear(ResyncPage(runs=(run, run)))
     assert room.state(sent.task) is state
     assert not pick.sends(room.said, CancelRun)
     assert room.rows["grant", grant_sha256(sent.grant)] == sent.grant
@@ -101,7 +101,7 @@ def test_a_task_of_the_copy_waits_until_each_region_has_told_or_is_gone(
         room.core.write_region(changed(room.core.records["eu"], state=RegionState.REMOVED))
     else:
         room.hello("eu")
-        room.hear(Recalled())
+        room.hear(ResyncPage())
     assert [str(sent.task.epoch) for sent in room.place("us")] == ["2-1"]
 
 
@@ -128,7 +128,7 @@ def test_a_deadline_does_not_fail_a_task_that_has_ended_in_time(room: Room) -> N
     sent = _assigned_since(room, _spec(deadline=7_200_000))
     room.wait(7_300)
     room.attach()
-    room.hear(Recalled(runs=(_run(sent, Outcome.SUCCEEDED),)))
+    room.hear(ResyncPage(runs=(_run(sent, Outcome.SUCCEEDED),)))
     assert room.state(sent.task) is TaskState.SUCCEEDED
 
 
@@ -145,9 +145,9 @@ def test_an_assignment_that_was_refused_since_is_not_repeated_beside_the_next(
     (sent,) = room.place_again("us")
     _restore(room, copy)
     room.attach()
-    assert not pick.some(room.digest(room.hear(Recalled())), SendAssignment)
+    assert not pick.some(room.digest(room.hear(ResyncPage())), SendAssignment)
     room.attach("us")
-    room.hear(Recalled(runs=(_run(sent),)), "us")
+    room.hear(ResyncPage(runs=(_run(sent),)), "us")
     assert (room.state(task), room.task(task).regions) == (TaskState.RUNNING, ("us",))
 
 
@@ -155,13 +155,13 @@ def test_pages_are_asked_for_until_they_come_and_once_in_a_generation(
     room: Room, pick: Any
 ) -> None:
     _assigned_since(room)
-    assert not pick.sends(room.attach(), DigestRequest)
-    room.hear(Recalled(next="2"))
-    assert not room.hear(Recalled(next="2"))
-    assert pick.sends(room.wait(61), Recall) == [("eu", Recall(page="2"))]
-    assert pick.sends(room.hear(Recalled(page="2")), DigestRequest)
+    assert not pick.sends(room.attach(), InventoryRequest)
+    room.hear(ResyncPage(next="2"))
+    assert not room.hear(ResyncPage(next="2"))
+    assert pick.sends(room.wait(61), ResyncRequest) == [("eu", ResyncRequest(page="2"))]
+    assert pick.sends(room.hear(ResyncPage(page="2")), InventoryRequest)
     room.restart()
-    assert not pick.sends(room.attach(), Recall)
+    assert not pick.sends(room.attach(), ResyncRequest)
 
 
 def test_only_our_own_grant_for_this_run_at_this_region_is_believed(room: Room) -> None:
@@ -175,7 +175,7 @@ def test_only_our_own_grant_for_this_run_at_this_region_is_believed(room: Room) 
     assert not is_granted(run, "us", ours.key)
     assert not is_granted(changed(run, update=later), "eu", ours.key)
     room.attach()
-    room.hear(Recalled(runs=(RecalledRun(update=run.update),)))
+    room.hear(ResyncPage(runs=(ResyncRun(update=run.update),)))
     assert room.state(sent.task) is TaskState.PENDING
 
 
@@ -184,11 +184,11 @@ def test_a_run_that_a_restored_region_never_takes_back_can_be_vouched_for(
 ) -> None:
     task = room.running()
     for _ in range(ROUNDS + 1):
-        assert not pick.sends(room.said, Reminded)
-        _, asked = pick.sends(room.said, DigestRequest)[-1]
-        room.hear(RunDigest(id=asked.id, entries=(), last=True, restored=True))
+        assert not pick.sends(room.said, ResyncDone)
+        _, asked = pick.sends(room.said, InventoryRequest)[-1]
+        room.hear(RunInventory(id=asked.id, entries=(), last=True, restored=True))
         room.wait(1)
-    assert pick.sends(room.said, Reminded)
+    assert pick.sends(room.said, ResyncDone)
     room.digest(room.wait(61))
     words = {"reason": "off", "actor": "olga", "request_id": "f", "request_digest": "d"}
     room.give(FenceRun(correlation_id=1, id=task.id, project=task.project, **words))
@@ -206,7 +206,7 @@ def test_a_region_that_the_copy_does_not_know_is_waited_for_once_it_has_attached
     (sent,) = room.place()
     _restore(room, copy)
     room.hello("us")
-    room.hear(Recalled(), "us")
+    room.hear(ResyncPage(), "us")
     room.wait(1)
     room.hello("eu")
     if restarts:
@@ -214,7 +214,7 @@ def test_a_region_that_the_copy_does_not_know_is_waited_for_once_it_has_attached
     room.attach("us")
     assert not room.place_again("us")
     room.hello("eu")
-    room.hear(Recalled(runs=(_run(sent),)))
+    room.hear(ResyncPage(runs=(_run(sent),)))
     assert room.state(task) is TaskState.RUNNING
     room.check()
 

@@ -9,7 +9,7 @@ from federation.domain.drains import CreateDrain
 from federation.domain.states import AdmitRegion, ChangeRegion, HangUp
 from intertie.drive.effects import Fail, Reply
 from intertie.errors import Reason
-from intertie.model.link import OfferRequest
+from intertie.model.federation_session import OfferRequest
 from intertie.model.states import RegionState, RunState, TaskState
 from tests.support.federation import Room
 

@@ -6,7 +6,7 @@ from federation.domain.routing.known.latency import Estimated, KnownLatencies, M
 from federation.server.region.checks import check_hello, check_message
 from federation.server.region.distances import Distances
 from intertie.errors import IntertieError, Reason
-from intertie.model.link import BandwidthReport, RegionHello, RoundTrip, RttReport
+from intertie.model.federation_session import BandwidthReport, RegionHello, RoundTrip, RttReport
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import Role
 from intertie.values import changed

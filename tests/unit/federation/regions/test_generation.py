@@ -16,7 +16,7 @@ from federation.domain.recovery.generation import (
 from federation.domain.states import HangUp
 from intertie.drive.effects import Fail, Hold, Reply, Write
 from intertie.errors import Reason
-from intertie.model.link import FederationHello, HighWater, LeaseGrant, RegionHello
+from intertie.model.federation_session import FederationHello, HighWater, LeaseGrant, RegionHello
 from intertie.model.states import Outcome, TaskState
 from intertie.values import changed
 from tests.support.federation import Room

@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from federation.domain.events import EtcdSeen
-from federation.domain.recovery.guard import AcknowledgeGuard
+from federation.domain.recovery.guard import AcknowledgeCircuitBreaker
 from intertie.drive.effects import Fail, Reply
 from intertie.errors import Reason
-from intertie.model.guard import GuardChanged, GuardStatus
+from intertie.model.circuit_breaker import CircuitBreakerChanged, CircuitBreakerStatus
 from intertie.model.spec import Placement, TaskSpec
 from intertie.model.states import OnDisconnect, TaskState
 from intertie.model.task import Task
@@ -20,14 +20,16 @@ LEASE_OVER_S = 21.1
 
 
 def _acknowledge(room: Room) -> Any:
-    return room.give(AcknowledgeGuard(correlation_id=7, reason="all burnt down", actor="olga"))
+    return room.give(
+        AcknowledgeCircuitBreaker(correlation_id=7, reason="all burnt down", actor="olga")
+    )
 
 
 def _changes(effects: list[object]) -> list[bool]:
-    return [effect.frozen for effect in effects if isinstance(effect, GuardChanged)]
+    return [effect.frozen for effect in effects if isinstance(effect, CircuitBreakerChanged)]
 
 
-def _status(room: Room) -> GuardStatus:
+def _status(room: Room) -> CircuitBreakerStatus:
     return room.core.recovery.guard.status()  # type: ignore[no-any-return]  # of the core
 
 
@@ -71,7 +73,7 @@ def test_three_of_five_silent_regions_move_nothing(room: Room, placed: list[Task
     assert _states(room, placed[:3]) == [TaskState.UNKNOWN] * 3
     status = _status(room)
     assert status.reason == "3 of 5 fell silent within one lease"
-    assert (status.silent, status.held) == (REGIONS[:3], 3)
+    assert (status.unreachable, status.held) == (REGIONS[:3], 3)
     room.check()
 
 
@@ -89,7 +91,7 @@ def test_an_administrator_lets_all_move(room: Room, placed: list[Task], pick: An
     _lose(room, 5)
     room.wait(LEASE_OVER_S + 5)
     answer = _acknowledge(room)
-    assert pick.one(answer, Reply).value == GuardStatus()
+    assert pick.one(answer, Reply).value == CircuitBreakerStatus()
     assert _changes(answer) == [False]
     room.wait(2)
     assert _states(room, placed) == [TaskState.PENDING] * 5

@@ -8,7 +8,7 @@ import pytest
 from federation.domain.core import REGION
 from federation.domain.events import Send
 from intertie.drive.effects import Hold, Write
-from intertie.model.link import DigestEntry, LeaseGrant
+from intertie.model.federation_session import InventoryEntry, LeaseGrant
 from intertie.model.spec import TaskSpec
 from intertie.model.states import OnDisconnect, RunState, TaskState
 from intertie.model.token import Token
@@ -134,7 +134,7 @@ def test_a_run_that_is_known_again_is_waited_for_anew_when_it_is_forgotten_once_
 ) -> None:
     room.lose()
     room.digest(room.attach())
-    known = DigestEntry(
+    known = InventoryEntry(
         task=str(moving.name), token=Token(moving.epoch, 1), state=RunState.RUNNING, revision=1
     )
     room.digest(room.attach(), [known])

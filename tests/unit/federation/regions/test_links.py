@@ -8,7 +8,12 @@ import pytest
 from federation.domain.events import Send, SendAssignment
 from federation.server.region.links import Link, Links
 from intertie.errors import IntertieError, Reason
-from intertie.model.link import DigestRequest, FederationHello, LeaseGrant, RegionHello
+from intertie.model.federation_session import (
+    FederationHello,
+    InventoryRequest,
+    LeaseGrant,
+    RegionHello,
+)
 from tests.support.federation import Room
 
 WELCOME = FederationHello(replica="r1", software="0.1.0", protocol=1, generation=1)
@@ -89,7 +94,7 @@ def test_each_message_names_the_link_that_stood_when_it_was_decided(room: Room, 
     assert set(numbers(again)) == {new}
     welcome, asked, *_ = pick.some(again, Send)
     assert isinstance(welcome.message, FederationHello)
-    assert isinstance(asked.message, DigestRequest)
+    assert isinstance(asked.message, InventoryRequest)
 
 
 def test_a_message_to_a_region_that_is_away_names_no_link(room: Room, pick: Any) -> None:

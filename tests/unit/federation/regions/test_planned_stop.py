@@ -5,7 +5,7 @@ from typing import Any
 
 from federation.domain.recovery.stopping import PlannedStop
 from intertie.drive.effects import Reply
-from intertie.model.link import LeaseGrant
+from intertie.model.federation_session import LeaseGrant
 from intertie.model.spec import TaskSpec
 from intertie.model.states import OnDisconnect, TaskState
 from tests.support.federation import Room

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from intertie.drive.effects import Write
-from intertie.model.link import CancelRun, DigestEntry, LeaseGrant
+from intertie.model.federation_session import CancelRun, InventoryEntry, LeaseGrant
 from intertie.model.spec import TaskSpec
 from intertie.model.states import OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.token import Token
@@ -102,7 +102,7 @@ def test_a_region_that_comes_back_in_time_keeps_its_run(
     room.lose()
     room.wait(10)
     effects = room.attach()
-    entry = DigestEntry(
+    entry = InventoryEntry(
         task=str(task.name), token=Token(task.epoch, 1), state=RunState.RUNNING, revision=1
     )
     room.digest(effects, [entry])

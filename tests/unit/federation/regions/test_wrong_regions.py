@@ -9,7 +9,14 @@ import pytest
 from federation.domain.events import SendAssignment
 from federation.server.region.checks import check_message
 from intertie.errors import PeerError
-from intertie.model.link import Offer, OfferRelease, OfferRequest, RegionHello, RunClosed, RunUpdate
+from intertie.model.federation_session import (
+    Offer,
+    OfferRelease,
+    OfferRequest,
+    RegionHello,
+    RunClosed,
+    RunUpdate,
+)
 from intertie.model.pool import LendingTerms, NodeClass, Summary
 from intertie.model.spec import Residency, TaskSpec
 from intertie.model.states import OnDisconnect, Outcome, RunState, TaskState

@@ -63,7 +63,7 @@ def test_classed_data_do_not_leave_a_federation_that_declared_no_place(
     room.attach("fr", jurisdiction="FR")
     room.give(PolicyChanged(policy=POLICY))
     (verdict,) = verdicts(room, with_data(spec(), data_class="personal")).values()
-    failed = [check for check in verdict.checks if not check.holds]
+    failed = [check for check in verdict.checks if not check.passed]
     assert [check.name for check in failed] == ["residency"]
     assert "'the federation' is not known" in failed[0].have
 

@@ -50,7 +50,7 @@ def test_an_owner_that_closes_before_the_work_is_done_is_left_to_what_may_be_int
     room: Room, spec: Callable[..., TaskSpec]
 ) -> None:
     room.attach(lending=lent(closes_in_ms=2 * HOUR))
-    failed = [c for c in verdict(room, long(spec())).checks if not c.holds]
+    failed = [c for c in verdict(room, long(spec())).checks if not c.passed]
     assert [c.name for c in failed] == ["lending"]
     assert failed[0].have == (
         "lends for 120 min more, and the work takes longer and is not interruptible"
@@ -76,5 +76,5 @@ def test_notice_that_is_too_short_for_a_checkpoint_fails_the_lending_filter(
 ) -> None:
     room.attach(lending=lent(notice_ms=10_000))
     found = verdict(room, long(spec(), interval=HOUR, write_time=60_000))
-    (failed,) = [c for c in found.checks if not c.holds]
+    (failed,) = [c for c in found.checks if not c.passed]
     assert failed.have == "gives notice of 10s, and writing a checkpoint takes 1m"

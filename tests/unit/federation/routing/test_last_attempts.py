@@ -12,7 +12,7 @@ from federation.domain.fleet import Timing
 from federation.domain.routing.demand import ASSUMED_WORK_MS
 from federation.domain.routing.known.history import ANYWHERE, Record
 from intertie.drive.effects import Reply
-from intertie.model.link import OfferRequest
+from intertie.model.federation_session import OfferRequest
 from intertie.model.spec import Estimate, Kind, Placement, TaskSpec
 from intertie.model.states import FailureClass, Outcome, TaskState
 from tests.support.federation import Room

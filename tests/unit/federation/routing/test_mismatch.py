@@ -5,13 +5,13 @@ from hypothesis import strategies as st
 
 from federation.domain.routing.fitting import chosen
 from federation.domain.routing.mismatch import capability_remedy
-from intertie.model.pool import NodeClass, Shape
+from intertie.model.pool import NodeClass, ResourceRequest
 from intertie.values import changed
 
 GIB = 1 << 30
 CPU = NodeClass(architecture="x86_64", nodes=2, max_cpu=8_000, max_memory=GIB, max_disk=GIB)
 GPU = changed(CPU, nodes=1, max_cpu=2_000, max_devices=2, model="A10", device_memory=GIB)
-SMALL = Shape(cpu=1_000, memory=GIB, disk=GIB)
+SMALL = ResourceRequest(cpu=1_000, memory=GIB, disk=GIB)
 DEMANDS: dict[str, object] = {
     "cpu": 4_000,
     "memory": 2 * GIB,

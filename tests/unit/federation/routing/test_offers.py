@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from federation.domain.events import SendAssignment
-from intertie.model.link import OfferRelease, OfferRequest
+from intertie.model.federation_session import OfferRelease, OfferRequest
 from intertie.model.spec import Residency, Resources, TaskSpec
 from intertie.model.states import Outcome, TaskState, WaitReason
 from tests.support.federation import Room

@@ -14,7 +14,7 @@ from federation.domain.routing.known.prices import Prices
 from federation.domain.routing.router import Router
 from federation.domain.routing.table.slices import BIT
 from intertie.billing.prices import PriceList
-from intertie.model.link import RegionHello
+from intertie.model.federation_session import RegionHello
 from intertie.model.money import Money
 from intertie.model.pool import NodeClass, Summary
 from intertie.model.spec import (
@@ -233,7 +233,7 @@ def test_columns_and_verdicts_agree_with_a_dumb_router(
     for row, region in enumerate(router.regions):
         told = next(r for r in world.regions if r.id == region)
         wanted = dumb.failing(world, spec, told, excluded)
-        by_verdict = {c.name for c in verdicts[region].checks if not c.holds}
+        by_verdict = {c.name for c in verdicts[region].checks if not c.passed}
         by_column = {name for name, bit in BIT.items() if found.fails[row] & bit}
         assert by_verdict == wanted, region
         assert by_column == wanted, region

@@ -12,7 +12,7 @@ from federation.domain.routing.supposing import WhatIf
 from federation.domain.states import ChangeRegion
 from intertie.billing.prices import PriceList
 from intertie.drive.effects import Reply
-from intertie.model.link import OfferRequest
+from intertie.model.federation_session import OfferRequest
 from intertie.model.money import Money
 from intertie.model.pool import LendingTerms
 from intertie.model.spec import (

@@ -15,8 +15,8 @@ from federation.domain.routing.known.prices import Prices
 from federation.domain.routing.supposing import WhatIf
 from intertie.billing.prices import PriceList
 from intertie.drive.effects import Fail, Reply, Write
+from intertie.model.federation_session import OfferRequest
 from intertie.model.lending import WhatIfReclaim
-from intertie.model.link import OfferRequest
 from intertie.model.money import Money
 from intertie.model.pool import LendingTerms, NodeClass
 from intertie.model.spec import (
@@ -266,7 +266,7 @@ def test_models_that_are_not_lent_leave_the_other_variants(
     (verdict,) = plan(room, pick, spec(run=RunSpec(variants=both))).verdicts
     assert verdict.feasible
     (verdict,) = plan(room, pick, spec(run=RunSpec(variants=both[:1]))).verdicts
-    assert "lending" in {check.name for check in verdict.checks if not check.holds}
+    assert "lending" in {check.name for check in verdict.checks if not check.passed}
 
 
 def test_a_refusal_is_remembered_for_a_while_and_forgotten(room: Room, pick: Any) -> None:
@@ -300,14 +300,14 @@ def test_a_decision_is_kept_and_comes_out_the_same_again(room: Room, pick: Any) 
     (row,) = [w for w in pick.some(room.said, Write) if w.kind == DECISION]
     assert (row.key, row.shard) == (run.decision, 1)
     decision = row.value
-    assert len(decision.drawn) == 2
+    assert len(decision.sampled) == 2
     assert len(decision.candidates) == 3
     assert differences(decision) == ()
     told = answers.explain_decision(room.core, room.task(task), decision)
     assert (told.chosen, told.differences) == (run.region, ())
     room.summarise(run.region)
     told = answers.explain_decision(room.core, room.task(task), decision)
-    assert any(run.region in text for text in told.since_then)
+    assert any(run.region in text for text in told.changed_inputs)
 
 
 @pytest.mark.parametrize("change", ["seed", "weights", "lots"])
@@ -327,12 +327,12 @@ def test_a_decision_that_was_tampered_with_comes_out_different(
             tampered = [changed(decision, seed=seed) for seed in range(20)]
         case "weights":
             without = [
-                changed(c, weight=c.weight * (c.region not in decision.drawn))
+                changed(c, weight=c.weight * (c.region not in decision.sampled))
                 for c in decision.candidates
             ]
             tampered = [changed(decision, candidates=tuple(without))]
         case _:
-            tampered = [changed(decision, lots=decision.lots[::-1])]
+            tampered = [changed(decision, offer_parts=decision.offer_parts[::-1])]
     assert any(differences(one) for one in tampered)
 
 
@@ -456,7 +456,7 @@ def test_an_estimate_that_is_near_enough_says_what_would_admit_it(
         near = spec(latency=Latency(origin="us", max_rtt=50, allow_estimated=allowed))
         verdict = plan(room, pick, near).verdicts[0]
         check = next(check for check in verdict.checks if check.name == "latency")
-        assert (check.have, check.holds) == (has, allowed)
+        assert (check.have, check.passed) == (has, allowed)
 
 
 def test_what_is_assumed_is_named_in_a_plan(

@@ -10,7 +10,7 @@ from federation.domain import answers
 from federation.domain.events import AskPlan
 from federation.domain.routing.draw import draw
 from intertie.drive.effects import Reply
-from intertie.model.link import OfferRequest
+from intertie.model.federation_session import OfferRequest
 from intertie.model.pool import NodeClass
 from intertie.model.spec import (
     Accelerators,
@@ -37,7 +37,7 @@ def plan(room: Room, pick: Any, spec: Callable[..., TaskSpec]) -> Plan:
 
 
 def failed(verdict: Verdict) -> set[str]:
-    return {check.name for check in verdict.checks if not check.holds}
+    return {check.name for check in verdict.checks if not check.passed}
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from intertie.model.task import Check, Verdict
 
 
 def cannot(region: str, reason: WaitReason, *failed: str) -> Verdict:
-    checks = tuple(Check(name, "this", "that", holds=False) for name in failed)
+    checks = tuple(Check(name, "this", "that", passed=False) for name in failed)
     return Verdict(region=region, feasible=False, reason=reason, checks=checks)
 
 

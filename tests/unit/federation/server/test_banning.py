@@ -5,7 +5,7 @@ from typing import Any
 
 from federation.server.region.banning import BanNews
 from federation.server.region.checks import BANS
-from intertie.model.link import Banned
+from intertie.model.federation_session import BanList
 from intertie.pki.bans import ETCD, Bans
 
 
@@ -28,4 +28,4 @@ def test_nothing_is_said_of_bans_before_the_list_was_read() -> None:
     news.tell(link)  # type: ignore[arg-type]  # what it needs of a link
     assert not link.sent
     bans.replace(["0ab"], [], side=ETCD)
-    assert link.sent == [Banned(ids=(), serials=("ab",))]
+    assert link.sent == [BanList(ids=(), serials=("ab",))]

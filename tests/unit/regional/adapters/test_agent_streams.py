@@ -5,16 +5,16 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import Any
 
-from intertie.api.agent.v1 import link_service_pb2 as pb
+from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.clock import SystemClock
-from intertie.model.agentlink import AgentBytes, AgentHello, AgentRead
+from intertie.model.agent_session import AgentByteChunk, AgentHello, AgentRead
 from intertie.model.pool import NodeCapability
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import Role
 from intertie.transport.call import set_caller
 from intertie.wire.agent import agent_message_to_pb
 from regional.domain.events import NodeDown, NodeUp
-from regional.server.agent_link import AgentLinkServicer
+from regional.server.agent_link import AgentSessionServicer
 from regional.server.node_links import NodeLinks
 from tests.support.waiting import eventually
 
@@ -53,7 +53,7 @@ async def stream() -> AsyncIterator[pb.AttachRequest]:
 async def test_a_node_is_gone_also_when_its_stream_is_cancelled_twice() -> None:
     ears = Ears()
     links = NodeLinks(SystemClock(), silence_ms=1_000, most=10, alarm=lambda _: None)
-    servicer: Any = AgentLinkServicer(ears, links, jurisdiction="DE", hello_s=5, silence_s=60)
+    servicer: Any = AgentSessionServicer(ears, links, jurisdiction="DE", hello_s=5, silence_s=60)
 
     async def serve() -> None:
         set_caller(NODE)
@@ -78,6 +78,6 @@ async def test_a_node_cannot_answer_a_log_read_sent_to_another_node() -> None:
     reading = asyncio.create_task(links.read("n1", request))
     await asyncio.sleep(0)
     for node in ("n2", "n1"):
-        reply = AgentBytes(id=1, data=node.encode(), offset=0, next_offset=2, final=True)
+        reply = AgentByteChunk(id=1, data=node.encode(), offset=0, next_offset=2, final=True)
         links.answered(node, reply)
     assert (await reading).data == b"n1"

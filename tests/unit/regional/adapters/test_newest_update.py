@@ -1,6 +1,6 @@
 """Updates of a run that leave together: the newest is enough, except for what people wait for."""
 
-from intertie.model.link import AssignAck, RunUpdate
+from intertie.model.federation_session import AssignAck, RunUpdate
 from intertie.model.states import Outcome, RunState
 from intertie.model.token import Epoch, Token
 from regional.adapters.newest import newest_only

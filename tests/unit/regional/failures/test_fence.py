@@ -6,8 +6,8 @@ import pytest
 
 from intertie.drive.effects import Fail, Reply
 from intertie.errors import Reason
-from intertie.model.agentlink import StartRun, StopRun
-from intertie.model.link import RunUpdate
+from intertie.model.agent_session import StartRun, StopRun
+from intertie.model.federation_session import RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.store.codec import decoder, encode

@@ -5,17 +5,17 @@ from typing import Any
 import pytest
 
 from intertie.drive.effects import Fail, Tick
-from intertie.model.agentlink import StartRun
-from intertie.model.guard import GuardChanged
+from intertie.model.agent_session import StartRun
+from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.states import Outcome
-from regional.domain.events import AcknowledgeGuard
+from regional.domain.events import AcknowledgeCircuitBreaker
 from tests.support.regional import Ask, Region
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 
 
 def _changes(out: list[object]) -> list[bool]:
-    return [effect.frozen for effect in out if isinstance(effect, GuardChanged)]
+    return [effect.frozen for effect in out if isinstance(effect, CircuitBreakerChanged)]
 
 
 @pytest.fixture
@@ -63,13 +63,13 @@ def test_three_of_five_silent_nodes_lose_nothing(busy: tuple[Any, list[str]]) ->
     assert _changes(_silence(region, 3)) == [True]
     assert _given_up(region, tasks) == 0
     status = region.core.guard.status()
-    assert (status.silent, status.held) == (NODES[:3], 3)
+    assert (status.unreachable, status.held) == (NODES[:3], 3)
 
 
 def test_an_operator_lets_them_go(busy: tuple[Any, list[str]]) -> None:
     region, tasks = busy
     _silence(region, 3)
-    word = AcknowledgeGuard(
+    word = AcknowledgeCircuitBreaker(
         correlation_id=1, reason="the rack is off", actor="olga", request_id="r", request_digest="d"
     )
     assert _changes(region.do(word)) == [False]

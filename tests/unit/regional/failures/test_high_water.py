@@ -1,6 +1,6 @@
 """A region keeps the newest mark of the federation, over its own restarts."""
 
-from intertie.model.link import HighWater, LeaseGrant
+from intertie.model.federation_session import HighWater, LeaseGrant
 from intertie.store.codec import decoder, encode
 from regional.domain.upward import HIGH_WATER
 from tests.support.regional import Region

@@ -1,6 +1,6 @@
 """The words of an owner of the federation that another one followed count for nothing."""
 
-from intertie.model.link import CancelRun, LeaseGrant
+from intertie.model.federation_session import CancelRun, LeaseGrant
 from intertie.model.token import Epoch
 from intertie.store.codec import decoder, encode
 from regional.domain.events import Alarm, FederationSaid, FederationUp, HangUp, RenewalSent

@@ -1,6 +1,6 @@
 """A lease that is answered again with more lasts longer, from when its renewal was sent."""
 
-from intertie.model.link import LeaseGrant
+from intertie.model.federation_session import LeaseGrant
 from regional.domain.events import RenewalSent
 from tests.support.regional import Region
 

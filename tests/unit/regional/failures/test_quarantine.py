@@ -3,8 +3,8 @@
 from typing import Any
 
 from intertie.drive.effects import Fail
-from intertie.model.agentlink import StartRun
-from intertie.model.link import RunUpdate
+from intertie.model.agent_session import StartRun
+from intertie.model.federation_session import RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.values import changed

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from intertie.model.agentlink import AckRun, AckUsage, StartRun, StopRun
-from intertie.model.link import CancelRun, RunUpdate
+from intertie.model.agent_session import AckRun, AckUsage, StartRun, StopRun
+from intertie.model.federation_session import CancelRun, RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.values import changed

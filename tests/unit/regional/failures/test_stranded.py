@@ -1,7 +1,7 @@
 """Runs that wait where no node can take them go back to the federation."""
 
 from intertie.drive.effects import Tick
-from intertie.model.link import RunUpdate
+from intertie.model.federation_session import RunUpdate
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.states import Outcome, RunState
 from tests.support.regional import Ask, Region

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from intertie.drive.effects import Tick
-from intertie.model.agentlink import AckRun, AgentLease, AgentRunUpdate, StartRun, StopRun
-from intertie.model.link import CancelRun
+from intertie.model.agent_session import AckRun, AgentLease, AgentRunUpdate, StartRun, StopRun
+from intertie.model.federation_session import CancelRun
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.values import changed

@@ -3,7 +3,7 @@
 import pytest
 
 from intertie.errors import PeerError
-from intertie.model.agentlink import AgentRunUpdate
+from intertie.model.agent_session import AgentRunUpdate
 from intertie.model.states import RunState
 from intertie.model.task import StoredFile
 from intertie.model.token import Epoch, Token

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from intertie.drive.effects import Tick
-from intertie.model.agentlink import StartRun
-from intertie.model.link import RunUpdate
+from intertie.model.agent_session import StartRun
+from intertie.model.federation_session import RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import WaitReason
 from regional.domain.nodes.outlook import outlook

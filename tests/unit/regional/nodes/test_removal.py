@@ -6,7 +6,7 @@ import pytest
 
 from intertie.drive.effects import Fail, Reply, Tick
 from intertie.errors import Reason
-from intertie.model.agentlink import AckRun, AgentLease, AgentWelcome, StartRun, StopRun
+from intertie.model.agent_session import AckRun, AgentLease, AgentWelcome, StartRun, StopRun
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import TaskSpec
 from intertie.model.states import RunState

@@ -8,8 +8,8 @@ from typing import Any
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from intertie.model.agentlink import StartRun
-from intertie.model.link import RunClosed
+from intertie.model.agent_session import StartRun
+from intertie.model.federation_session import RunClosed
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
 from tests.support.regional import Ask, Region
 

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from intertie.drive.effects import Tick
-from intertie.model.agentlink import StartRun, StopRun
-from intertie.model.link import CancelRun, RunUpdate
+from intertie.model.agent_session import StartRun, StopRun
+from intertie.model.federation_session import CancelRun, RunUpdate
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, WaitReason
 from intertie.model.token import Epoch

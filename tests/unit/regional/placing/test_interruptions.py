@@ -4,9 +4,9 @@ from itertools import count
 from typing import Any
 
 from intertie.drive.effects import Tick
-from intertie.model.agentlink import StartRun, StopRun
+from intertie.model.agent_session import StartRun, StopRun
+from intertie.model.federation_session import AssignAck, CancelRun
 from intertie.model.lending import Lending, Quantity
-from intertie.model.link import AssignAck, CancelRun
 from intertie.model.pool import Summary
 from intertie.model.spec import CheckpointSpec, TaskSpec, Tolerance
 from intertie.values import changed

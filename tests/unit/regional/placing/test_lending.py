@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 
 from intertie.drive.effects import Fail, Reply, Tick
 from intertie.errors import Reason
-from intertie.model.agentlink import StartRun, StopRun
+from intertie.model.agent_session import StartRun, StopRun
+from intertie.model.federation_session import AssignAck, CancelRun, Offer, OfferRequest
 from intertie.model.lending import Hours, Lending, ProjectCap, Quantity, ReclaimState
-from intertie.model.link import AssignAck, CancelRun, Offer, OfferRequest
-from intertie.model.pool import NodeCapability, Shape, Summary
+from intertie.model.pool import NodeCapability, ResourceRequest, Summary
 from intertie.model.spec import Accelerators, Residency, Resources, RunSpec, TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.values import changed
@@ -103,21 +103,21 @@ def test_no_more_than_the_share_is_lent_and_native_runs_take_the_rest(pool: Any,
 
 def test_an_offer_is_for_no_more_than_what_is_lent(pool: Any, ask: Ask) -> None:
     lend(pool, floor=Quantity(devices=3))
-    request = OfferRequest(id="o1", shapes=(rules_shape(task()),), count=4, hold_ms=0)
+    request = OfferRequest(id="o1", resource_requests=(rules_shape(task()),), count=4, hold_ms=0)
     (offer,) = ask.sent(pool.said(request), Offer)
     assert offer.units == 1
 
 
 def test_a_refusal_for_want_of_more_that_is_lent_names_what_could_run(pool: Any, ask: Ask) -> None:
     lend(pool, floor=Quantity(devices=4))
-    request = OfferRequest(id="o1", shapes=(rules_shape(task()),), count=1, hold_ms=0)
+    request = OfferRequest(id="o1", resource_requests=(rules_shape(task()),), count=1, hold_ms=0)
     (offer,) = ask.sent(pool.said(request), Offer)
     assert (offer.refusal, offer.variant) == ("nothing more is lent now", 0)
 
 
-def rules_shape(spec: TaskSpec) -> Shape:
+def rules_shape(spec: TaskSpec) -> ResourceRequest:
     needs = spec.resources
-    return Shape(
+    return ResourceRequest(
         cpu=needs.cpu, memory=needs.memory, disk=needs.disk, devices=needs.accelerators.count
     )
 
@@ -140,7 +140,7 @@ def summary(pool: Any) -> list[object]:
 def test_a_project_holds_no_more_than_its_cap(pool: Any, ask: Ask) -> None:
     lend(
         pool,
-        caps=(ProjectCap(project="vision", most=Quantity(cpu=8_000, memory=32 * GIB, devices=1)),),
+        caps=(ProjectCap(project="vision", limit=Quantity(cpu=8_000, memory=32 * GIB, devices=1)),),
     )
     assert len(guests(pool, ask, 3)) == 1
 
@@ -377,7 +377,7 @@ def one_by_one(guests: list[Guest], amount: Quantity) -> list[str]:
             held = held.plus(guest.holds)
         if amount.covers(held):
             return gone
-        over = held.less(amount)
+        over = held.minus(amount)
         costs = []
         for guest in left:
             has = [

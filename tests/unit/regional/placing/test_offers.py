@@ -5,8 +5,8 @@ from itertools import pairwise
 from typing import Any
 
 from intertie.drive.effects import Tick
-from intertie.model.link import Offer, OfferRelease, OfferRequest
-from intertie.model.pool import Shape, Summary
+from intertie.model.federation_session import Offer, OfferRelease, OfferRequest
+from intertie.model.pool import ResourceRequest, Summary
 from intertie.model.spec import Gang, TaskSpec
 from intertie.values import changed
 from regional.domain.events import CreateNative
@@ -14,13 +14,13 @@ from regional.domain.settings import Site
 from tests.support.regional import Ask, Region
 
 GIB = 1 << 30
-UNIT = Shape(cpu=1_000, memory=GIB, disk=GIB)
+UNIT = ResourceRequest(cpu=1_000, memory=GIB, disk=GIB)
 
 
 def _request(
-    id_: str, count: int, *, hold_ms: int = 2_000, shape: Shape = UNIT, **more: Any
+    id_: str, count: int, *, hold_ms: int = 2_000, shape: ResourceRequest = UNIT, **more: Any
 ) -> OfferRequest:
-    return OfferRequest(id=id_, shapes=(shape,), count=count, hold_ms=hold_ms, **more)
+    return OfferRequest(id=id_, resource_requests=(shape,), count=count, hold_ms=hold_ms, **more)
 
 
 def _offer(region: Region, ask: Ask, request: Any) -> Offer:
@@ -83,14 +83,16 @@ def test_an_assignment_uses_its_hold(linked: Region, ask: Ask, spec: TaskSpec) -
 
 
 def test_a_shape_that_no_node_could_ever_run_is_refused(linked: Region, ask: Ask) -> None:
-    offer = _offer(linked, ask, _request("o1", 1, shape=Shape(cpu=64_000, memory=1, disk=1)))
+    offer = _offer(
+        linked, ask, _request("o1", 1, shape=ResourceRequest(cpu=64_000, memory=1, disk=1))
+    )
     assert (offer.units, offer.variant) == (0, -1)
     assert "no node" in offer.refusal
 
 
 def test_the_first_variant_that_some_node_can_run_is_offered(linked: Region, ask: Ask) -> None:
-    gpu = Shape(cpu=1_000, memory=GIB, disk=GIB, devices=1)
-    request = OfferRequest(id="o1", shapes=(gpu, UNIT), count=1, hold_ms=0)
+    gpu = ResourceRequest(cpu=1_000, memory=GIB, disk=GIB, devices=1)
+    request = OfferRequest(id="o1", resource_requests=(gpu, UNIT), count=1, hold_ms=0)
     assert _offer(linked, ask, request).variant == 1
 
 

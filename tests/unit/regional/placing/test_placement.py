@@ -3,7 +3,7 @@
 from typing import Any
 
 from intertie.drive.effects import Tick
-from intertie.model.agentlink import StartRun
+from intertie.model.agent_session import StartRun
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import Accelerators, Priority, Resources, RunSpec, TaskSpec, Variant, When
 from intertie.model.states import RunState

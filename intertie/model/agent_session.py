@@ -1,4 +1,4 @@
-"""Messages between an agent and its region (AgentLinkService.Attach). Durations in ms."""
+"""Messages between an agent and its region (AgentSessionService.Attach). Durations in ms."""
 
 from collections.abc import Mapping, Sequence
 
@@ -13,7 +13,7 @@ MAX_OUTPUT_FILES = 10_000
 MAX_OUTPUT_PATH_BYTES = 1_000_000
 
 
-def listing_fault(paths: Sequence[str]) -> str:
+def output_list_error(paths: Sequence[str]) -> str:
     """Why the end of a run cannot name these files, empty if it can: it is one message."""
     if len(paths) > MAX_OUTPUT_FILES:
         return f"{len(paths)} files; the limit is {MAX_OUTPUT_FILES}"
@@ -32,7 +32,7 @@ class AgentRun(Value, frozen=True, kw_only=True):
     task: str
     token: Token
     state: RunState
-    lacks_order: bool = False
+    needs_start_command: bool = False
 
 
 class AgentHello(Value, frozen=True, kw_only=True):
@@ -126,8 +126,8 @@ class CheckpointOffer(Value, frozen=True, kw_only=True):
     """Only log files differ from the snapshot before, so the fallback stays as it is."""
 
 
-class AgentBytes(Value, frozen=True, kw_only=True):
-    """A chunk of a live log; see `intertie.model.link.Bytes`."""
+class AgentByteChunk(Value, frozen=True, kw_only=True):
+    """A chunk of a live log; see `intertie.model.federation_session.Bytes`."""
 
     id: int
     data: bytes
@@ -250,7 +250,7 @@ class AgentRead(Value, frozen=True, kw_only=True):
     wait_ms: int
 
 
-FromAgent = AgentHello | Heartbeat | AgentRunUpdate | UsageSample | CheckpointOffer | AgentBytes
+FromAgent = AgentHello | Heartbeat | AgentRunUpdate | UsageSample | CheckpointOffer | AgentByteChunk
 FromRegionToAgent = (
     AgentWelcome
     | AgentLease

@@ -3,22 +3,22 @@
 from intertie.values import Value
 
 
-class GuardStatus(Value, frozen=True, kw_only=True):
+class CircuitBreakerStatus(Value, frozen=True, kw_only=True):
     """Whether reassignments are frozen, why, and since when (UTC ms).
 
-    `silent`: who is unreachable; `held`: runs that are due and wait; `next_ms`: when they begin
-    to move by one hundredth a second, 0 = they do already, or nothing is frozen.
+    `unreachable`: who is unreachable; `held`: runs that are due and wait; `next_ms`: when they
+    begin to move by one hundredth a second, 0 = they do already, or nothing is frozen.
     """
 
     frozen: bool = False
     reason: str = ""
     since_ms: int = 0
-    silent: tuple[str, ...] = ()
+    unreachable: tuple[str, ...] = ()
     held: int = 0
     next_ms: int = 0
 
 
-class GuardChanged(Value, frozen=True, kw_only=True):
+class CircuitBreakerChanged(Value, frozen=True, kw_only=True):
     """Outward: the guard froze reassignments (an alarm), or let them go on."""
 
     frozen: bool

@@ -1,4 +1,5 @@
-"""Messages between a region and the federation (LinkService.Attach), as both domains see them.
+"""Messages between a region and the federation (FederationSessionService.Attach), as both domains
+see them.
 
 `federation` and `regional` never import each other; these values are their common language, and
 `intertie.wire` maps each to its protobuf message field by field. Durations in ms.
@@ -7,7 +8,7 @@
 from collections.abc import Mapping
 
 from intertie.model.failure import Attestation, Failure
-from intertie.model.pool import Shape, Summary
+from intertie.model.pool import ResourceRequest, Summary
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.task import CheckpointRef, StoredFile, Wait
 from intertie.model.token import Epoch, Token
@@ -30,7 +31,7 @@ class HighWater(Value, frozen=True, kw_only=True):
     mark_ms: int
     proof: str = ""
 
-    def is_beyond(self, other: "HighWater") -> bool:
+    def is_newer_than(self, other: "HighWater") -> bool:
         """Whether it is newer than another."""
         return (self.generation, self.mark_ms) > (other.generation, other.mark_ms)
 
@@ -134,7 +135,7 @@ class GrantRequest(Value, frozen=True, kw_only=True):
     needed_ms: int
 
 
-class DigestEntry(Value, frozen=True, kw_only=True):
+class InventoryEntry(Value, frozen=True, kw_only=True):
     """One run in a digest."""
 
     task: str
@@ -143,19 +144,19 @@ class DigestEntry(Value, frozen=True, kw_only=True):
     revision: int
 
 
-class RunDigest(Value, frozen=True, kw_only=True):
+class RunInventory(Value, frozen=True, kw_only=True):
     """All guest runs that the region has not closed, in parts: `last` ends the digest `id`.
 
-    `restored`: its store is an older copy; it wants the runs that it lacks, and then `Reminded`.
+    `restored`: its store is an older copy; it wants the runs that it lacks, and then `ResyncDone`.
     """
 
     id: int
-    entries: tuple[DigestEntry, ...]
+    entries: tuple[InventoryEntry, ...]
     last: bool
     restored: bool = False
 
 
-class RecalledRun(Value, frozen=True, kw_only=True):
+class ResyncRun(Value, frozen=True, kw_only=True):
     """A run, with its grant as it came in `Assign`; that is empty if the region did not keep it."""
 
     update: RunUpdate
@@ -166,15 +167,15 @@ class RecalledRun(Value, frozen=True, kw_only=True):
     envelope: bytes = b""
 
 
-class Recalled(Value, frozen=True, kw_only=True):
+class ResyncPage(Value, frozen=True, kw_only=True):
     """Answer to Recall: a page of all guest runs that are kept; the last one has no `next`."""
 
     page: str = ""
-    runs: tuple[RecalledRun, ...] = ()
+    runs: tuple[ResyncRun, ...] = ()
     next: str = ""
 
 
-class Bytes(Value, frozen=True, kw_only=True):
+class ByteChunk(Value, frozen=True, kw_only=True):
     """A chunk of a log or output. `next_offset` is where to go on; `final` = nothing follows."""
 
     id: int
@@ -244,11 +245,11 @@ class LeaseGrant(Value, frozen=True, kw_only=True):
 class OfferRequest(Value, frozen=True, kw_only=True):
     """Ask what the region can do now for `count` units. `hold_ms` 0 = do not hold (plan).
 
-    `shapes` are the variants in order of preference.
+    `resource_requests` are the variants in order of preference.
     """
 
     id: str
-    shapes: tuple[Shape, ...]
+    resource_requests: tuple[ResourceRequest, ...]
     count: int
     hold_ms: int
     within: tuple[str, ...] = ()
@@ -262,7 +263,7 @@ class OfferRelease(Value, frozen=True, kw_only=True):
     id: str
 
 
-class LastHeard(Value, frozen=True, kw_only=True):
+class LastSeenRun(Value, frozen=True, kw_only=True):
     """What the federation last heard of a run, for a region that has forgotten it.
 
     `accepted`: the region has told of it. `nodes` had it last, by rank; `since_ms` is when it
@@ -298,7 +299,7 @@ class Assignment(Value, frozen=True, kw_only=True):
     checkpoint: CheckpointRef | None = None
     places: Mapping[str, str] = field(default_factory=dict)
     deadline_ms: int = 0
-    last_heard: LastHeard | None = None
+    last_seen: LastSeenRun | None = None
     relays: tuple[str, ...] = ()
 
 
@@ -342,19 +343,19 @@ class RunClosed(Value, frozen=True, kw_only=True):
     token: Token
 
 
-class DigestRequest(Value, frozen=True, kw_only=True):
+class InventoryRequest(Value, frozen=True, kw_only=True):
     """Ask for a digest now."""
 
     id: int
 
 
-class Reminded(Value, frozen=True, kw_only=True):
+class ResyncDone(Value, frozen=True, kw_only=True):
     """By this digest a restored region lacks no run, and was told which are not its any more."""
 
-    digest: int
+    inventory_id: int
 
 
-class Recall(Value, frozen=True, kw_only=True):
+class ResyncRequest(Value, frozen=True, kw_only=True):
     """Our store was restored: ask for a page of all that a region was assigned, "" = the first."""
 
     page: str = ""
@@ -403,7 +404,7 @@ class Beacons(Value, frozen=True, kw_only=True):
     beacons: tuple[Beacon, ...]
 
 
-class Banned(Value, frozen=True, kw_only=True):
+class BanList(Value, frozen=True, kw_only=True):
     """Who of the region's own may not act any more; replaces what was said before."""
 
     ids: tuple[str, ...] = ()
@@ -417,11 +418,11 @@ FromRegion = (
     | Offer
     | AssignAck
     | RunUpdate
-    | RunDigest
-    | Bytes
+    | RunInventory
+    | ByteChunk
     | RttReport
     | BandwidthReport
-    | Recalled
+    | ResyncPage
     | GrantRequest
 )
 FromFederation = (
@@ -432,12 +433,12 @@ FromFederation = (
     | Assign
     | CancelRun
     | RunClosed
-    | DigestRequest
+    | InventoryRequest
     | ReadBytes
     | PolicyUpdate
     | Beacons
-    | Banned
-    | Recall
-    | Reminded
+    | BanList
+    | ResyncRequest
+    | ResyncDone
     | GrantRenewal
 )

@@ -2,21 +2,21 @@
 
 from collections.abc import Sequence
 
-from intertie.model.pool import Shape
+from intertie.model.pool import ResourceRequest
 from intertie.model.spec import TaskSpec, When
 
 BASE = -1
 """Index of the spec itself where a variant is meant."""
 
 
-def shape(spec: TaskSpec, variant: int = BASE) -> Shape:
+def resource_request(spec: TaskSpec, variant: int = BASE) -> ResourceRequest:
     """The shape of a variant, or of the spec itself."""
     resources, when = spec.resources, When()
     if variant != BASE:
         chosen = spec.run.variants[variant]
         resources, when = chosen.resources or resources, chosen.when
     accelerators = resources.accelerators
-    return Shape(
+    return ResourceRequest(
         cpu=resources.cpu,
         memory=resources.memory,
         disk=resources.disk,
@@ -31,7 +31,7 @@ def shape(spec: TaskSpec, variant: int = BASE) -> Shape:
     )
 
 
-def shapes(spec: TaskSpec) -> tuple[Shape, ...]:
+def resource_requests(spec: TaskSpec) -> tuple[ResourceRequest, ...]:
     """All that the task may run as, best first.
 
     With variants, the shape at index i is that of `run.variants[i]`, and one of them must apply: a
@@ -39,8 +39,8 @@ def shapes(spec: TaskSpec) -> tuple[Shape, ...]:
     there is one shape, and its variant is `BASE`.
     """
     if not spec.run.variants:
-        return (shape(spec),)
-    return tuple(shape(spec, i) for i in range(len(spec.run.variants)))
+        return (resource_request(spec),)
+    return tuple(resource_request(spec, i) for i in range(len(spec.run.variants)))
 
 
 def _both(one: Sequence[str], other: Sequence[str]) -> tuple[str, ...]:

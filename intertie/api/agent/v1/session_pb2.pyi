@@ -48,16 +48,16 @@ class SchedulerMessage(_message.Message):
     def __init__(self, welcome: _Optional[_Union[AgentWelcome, _Mapping]] = ..., lease: _Optional[_Union[AgentLease, _Mapping]] = ..., start_run: _Optional[_Union[StartRun, _Mapping]] = ..., stop_run: _Optional[_Union[StopRun, _Mapping]] = ..., ack_run: _Optional[_Union[AckRun, _Mapping]] = ..., ack_usage: _Optional[_Union[AckUsage, _Mapping]] = ..., checkpoint_verdict: _Optional[_Union[CheckpointVerdict, _Mapping]] = ..., read: _Optional[_Union[AgentRead, _Mapping]] = ...) -> None: ...
 
 class AgentRun(_message.Message):
-    __slots__ = ("task", "token", "state", "lacks_order")
+    __slots__ = ("task", "token", "state", "needs_start_command")
     TASK_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
-    LACKS_ORDER_FIELD_NUMBER: _ClassVar[int]
+    NEEDS_START_COMMAND_FIELD_NUMBER: _ClassVar[int]
     task: str
     token: _token_pb2.Token
     state: _states_pb2.RunState
-    lacks_order: bool
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., lacks_order: bool = ...) -> None: ...
+    needs_start_command: bool
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., needs_start_command: bool = ...) -> None: ...
 
 class AgentHello(_message.Message):
     __slots__ = ("node", "incarnation", "boot_id", "site", "software", "protocol_min", "protocol_max", "capability", "runs", "supervisor_incarnation", "features", "address", "machine")

@@ -3,7 +3,7 @@
 import grpc
 import warnings
 
-from intertie.api.federation.v1 import link_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_link__service__pb2
+from intertie.api.agent.v1 import session_service_pb2 as intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2
 
 GRPC_GENERATED_VERSION = '1.76.0'
 GRPC_VERSION = grpc.__version__
@@ -18,15 +18,15 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + ' but the generated code in intertie/api/federation/v1/link_service_pb2_grpc.py depends on'
+        + ' but the generated code in intertie/api/agent/v1/session_service_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class LinkServiceStub(object):
-    """Links of regions. Callers: regions.
+class AgentSessionServiceStub(object):
+    """Links of agents. Callers: nodes of the region.
     """
 
     def __init__(self, channel):
@@ -36,41 +36,41 @@ class LinkServiceStub(object):
             channel: A grpc.Channel.
         """
         self.Attach = channel.stream_stream(
-                '/intertie.api.federation.v1.LinkService/Attach',
-                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_link__service__pb2.AttachRequest.SerializeToString,
-                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_link__service__pb2.AttachResponse.FromString,
+                '/intertie.api.agent.v1.AgentSessionService/Attach',
+                request_serializer=intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2.AttachRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2.AttachResponse.FromString,
                 _registered_method=True)
 
 
-class LinkServiceServicer(object):
-    """Links of regions. Callers: regions.
+class AgentSessionServiceServicer(object):
+    """Links of agents. Callers: nodes of the region.
     """
 
     def Attach(self, request_iterator, context):
-        """Attaches a region for as long as the stream lives. The first message is a hello on both sides.
+        """Attaches an agent for as long as the stream lives. The first message is a hello on both sides.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
 
-def add_LinkServiceServicer_to_server(servicer, server):
+def add_AgentSessionServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
             'Attach': grpc.stream_stream_rpc_method_handler(
                     servicer.Attach,
-                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_link__service__pb2.AttachRequest.FromString,
-                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_link__service__pb2.AttachResponse.SerializeToString,
+                    request_deserializer=intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2.AttachRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2.AttachResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
-            'intertie.api.federation.v1.LinkService', rpc_method_handlers)
+            'intertie.api.agent.v1.AgentSessionService', rpc_method_handlers)
     server.add_generic_rpc_handlers((generic_handler,))
-    server.add_registered_method_handlers('intertie.api.federation.v1.LinkService', rpc_method_handlers)
+    server.add_registered_method_handlers('intertie.api.agent.v1.AgentSessionService', rpc_method_handlers)
 
 
  # This class is part of an EXPERIMENTAL API.
-class LinkService(object):
-    """Links of regions. Callers: regions.
+class AgentSessionService(object):
+    """Links of agents. Callers: nodes of the region.
     """
 
     @staticmethod
@@ -87,9 +87,9 @@ class LinkService(object):
         return grpc.experimental.stream_stream(
             request_iterator,
             target,
-            '/intertie.api.federation.v1.LinkService/Attach',
-            intertie_dot_api_dot_federation_dot_v1_dot_link__service__pb2.AttachRequest.SerializeToString,
-            intertie_dot_api_dot_federation_dot_v1_dot_link__service__pb2.AttachResponse.FromString,
+            '/intertie.api.agent.v1.AgentSessionService/Attach',
+            intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2.AttachRequest.SerializeToString,
+            intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2.AttachResponse.FromString,
             options,
             channel_credentials,
             insecure,

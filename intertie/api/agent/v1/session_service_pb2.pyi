@@ -1,4 +1,4 @@
-from intertie.api.agent.v1 import link_pb2 as _link_pb2
+from intertie.api.agent.v1 import session_pb2 as _session_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
@@ -10,11 +10,11 @@ DESCRIPTOR: _descriptor.FileDescriptor
 class AttachRequest(_message.Message):
     __slots__ = ("messages",)
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
-    messages: _containers.RepeatedCompositeFieldContainer[_link_pb2.AgentMessage]
-    def __init__(self, messages: _Optional[_Iterable[_Union[_link_pb2.AgentMessage, _Mapping]]] = ...) -> None: ...
+    messages: _containers.RepeatedCompositeFieldContainer[_session_pb2.AgentMessage]
+    def __init__(self, messages: _Optional[_Iterable[_Union[_session_pb2.AgentMessage, _Mapping]]] = ...) -> None: ...
 
 class AttachResponse(_message.Message):
     __slots__ = ("messages",)
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
-    messages: _containers.RepeatedCompositeFieldContainer[_link_pb2.SchedulerMessage]
-    def __init__(self, messages: _Optional[_Iterable[_Union[_link_pb2.SchedulerMessage, _Mapping]]] = ...) -> None: ...
+    messages: _containers.RepeatedCompositeFieldContainer[_session_pb2.SchedulerMessage]
+    def __init__(self, messages: _Optional[_Iterable[_Union[_session_pb2.SchedulerMessage, _Mapping]]] = ...) -> None: ...

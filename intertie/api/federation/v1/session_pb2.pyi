@@ -13,18 +13,18 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class RegionMessage(_message.Message):
-    __slots__ = ("hello", "lease_renew", "summary", "offer", "assign_ack", "run_update", "run_digest", "byte_chunk", "rtt_report", "bandwidth_report", "recalled", "grant_request")
+    __slots__ = ("hello", "lease_renew", "summary", "offer", "assign_ack", "run_update", "run_inventory", "byte_chunk", "rtt_report", "bandwidth_report", "resync_page", "grant_request")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     LEASE_RENEW_FIELD_NUMBER: _ClassVar[int]
     SUMMARY_FIELD_NUMBER: _ClassVar[int]
     OFFER_FIELD_NUMBER: _ClassVar[int]
     ASSIGN_ACK_FIELD_NUMBER: _ClassVar[int]
     RUN_UPDATE_FIELD_NUMBER: _ClassVar[int]
-    RUN_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    RUN_INVENTORY_FIELD_NUMBER: _ClassVar[int]
     BYTE_CHUNK_FIELD_NUMBER: _ClassVar[int]
     RTT_REPORT_FIELD_NUMBER: _ClassVar[int]
     BANDWIDTH_REPORT_FIELD_NUMBER: _ClassVar[int]
-    RECALLED_FIELD_NUMBER: _ClassVar[int]
+    RESYNC_PAGE_FIELD_NUMBER: _ClassVar[int]
     GRANT_REQUEST_FIELD_NUMBER: _ClassVar[int]
     hello: RegionHello
     lease_renew: LeaseRenew
@@ -32,16 +32,16 @@ class RegionMessage(_message.Message):
     offer: Offer
     assign_ack: AssignAck
     run_update: RunUpdate
-    run_digest: RunDigest
+    run_inventory: RunInventory
     byte_chunk: ByteChunk
     rtt_report: RttReport
     bandwidth_report: BandwidthReport
-    recalled: Recalled
+    resync_page: ResyncPage
     grant_request: GrantRequest
-    def __init__(self, hello: _Optional[_Union[RegionHello, _Mapping]] = ..., lease_renew: _Optional[_Union[LeaseRenew, _Mapping]] = ..., summary: _Optional[_Union[_pool_pb2.Summary, _Mapping]] = ..., offer: _Optional[_Union[Offer, _Mapping]] = ..., assign_ack: _Optional[_Union[AssignAck, _Mapping]] = ..., run_update: _Optional[_Union[RunUpdate, _Mapping]] = ..., run_digest: _Optional[_Union[RunDigest, _Mapping]] = ..., byte_chunk: _Optional[_Union[ByteChunk, _Mapping]] = ..., rtt_report: _Optional[_Union[RttReport, _Mapping]] = ..., bandwidth_report: _Optional[_Union[BandwidthReport, _Mapping]] = ..., recalled: _Optional[_Union[Recalled, _Mapping]] = ..., grant_request: _Optional[_Union[GrantRequest, _Mapping]] = ...) -> None: ...
+    def __init__(self, hello: _Optional[_Union[RegionHello, _Mapping]] = ..., lease_renew: _Optional[_Union[LeaseRenew, _Mapping]] = ..., summary: _Optional[_Union[_pool_pb2.Summary, _Mapping]] = ..., offer: _Optional[_Union[Offer, _Mapping]] = ..., assign_ack: _Optional[_Union[AssignAck, _Mapping]] = ..., run_update: _Optional[_Union[RunUpdate, _Mapping]] = ..., run_inventory: _Optional[_Union[RunInventory, _Mapping]] = ..., byte_chunk: _Optional[_Union[ByteChunk, _Mapping]] = ..., rtt_report: _Optional[_Union[RttReport, _Mapping]] = ..., bandwidth_report: _Optional[_Union[BandwidthReport, _Mapping]] = ..., resync_page: _Optional[_Union[ResyncPage, _Mapping]] = ..., grant_request: _Optional[_Union[GrantRequest, _Mapping]] = ...) -> None: ...
 
 class FederationMessage(_message.Message):
-    __slots__ = ("hello", "lease_grant", "offer_request", "offer_release", "assign", "cancel_run", "run_closed", "digest_request", "read_bytes", "policy_update", "beacons", "banned", "recall", "reminded", "grant_renewal")
+    __slots__ = ("hello", "lease_grant", "offer_request", "offer_release", "assign", "cancel_run", "run_closed", "inventory_request", "read_bytes", "policy_update", "beacons", "ban_list", "resync_request", "resync_done", "grant_renewal")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     LEASE_GRANT_FIELD_NUMBER: _ClassVar[int]
     OFFER_REQUEST_FIELD_NUMBER: _ClassVar[int]
@@ -49,13 +49,13 @@ class FederationMessage(_message.Message):
     ASSIGN_FIELD_NUMBER: _ClassVar[int]
     CANCEL_RUN_FIELD_NUMBER: _ClassVar[int]
     RUN_CLOSED_FIELD_NUMBER: _ClassVar[int]
-    DIGEST_REQUEST_FIELD_NUMBER: _ClassVar[int]
+    INVENTORY_REQUEST_FIELD_NUMBER: _ClassVar[int]
     READ_BYTES_FIELD_NUMBER: _ClassVar[int]
     POLICY_UPDATE_FIELD_NUMBER: _ClassVar[int]
     BEACONS_FIELD_NUMBER: _ClassVar[int]
-    BANNED_FIELD_NUMBER: _ClassVar[int]
-    RECALL_FIELD_NUMBER: _ClassVar[int]
-    REMINDED_FIELD_NUMBER: _ClassVar[int]
+    BAN_LIST_FIELD_NUMBER: _ClassVar[int]
+    RESYNC_REQUEST_FIELD_NUMBER: _ClassVar[int]
+    RESYNC_DONE_FIELD_NUMBER: _ClassVar[int]
     GRANT_RENEWAL_FIELD_NUMBER: _ClassVar[int]
     hello: FederationHello
     lease_grant: LeaseGrant
@@ -64,15 +64,15 @@ class FederationMessage(_message.Message):
     assign: Assign
     cancel_run: CancelRun
     run_closed: RunClosed
-    digest_request: DigestRequest
+    inventory_request: InventoryRequest
     read_bytes: ReadBytes
     policy_update: PolicyUpdate
     beacons: Beacons
-    banned: Banned
-    recall: Recall
-    reminded: Reminded
+    ban_list: BanList
+    resync_request: ResyncRequest
+    resync_done: ResyncDone
     grant_renewal: GrantRenewal
-    def __init__(self, hello: _Optional[_Union[FederationHello, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., offer_request: _Optional[_Union[OfferRequest, _Mapping]] = ..., offer_release: _Optional[_Union[OfferRelease, _Mapping]] = ..., assign: _Optional[_Union[Assign, _Mapping]] = ..., cancel_run: _Optional[_Union[CancelRun, _Mapping]] = ..., run_closed: _Optional[_Union[RunClosed, _Mapping]] = ..., digest_request: _Optional[_Union[DigestRequest, _Mapping]] = ..., read_bytes: _Optional[_Union[ReadBytes, _Mapping]] = ..., policy_update: _Optional[_Union[PolicyUpdate, _Mapping]] = ..., beacons: _Optional[_Union[Beacons, _Mapping]] = ..., banned: _Optional[_Union[Banned, _Mapping]] = ..., recall: _Optional[_Union[Recall, _Mapping]] = ..., reminded: _Optional[_Union[Reminded, _Mapping]] = ..., grant_renewal: _Optional[_Union[GrantRenewal, _Mapping]] = ...) -> None: ...
+    def __init__(self, hello: _Optional[_Union[FederationHello, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., offer_request: _Optional[_Union[OfferRequest, _Mapping]] = ..., offer_release: _Optional[_Union[OfferRelease, _Mapping]] = ..., assign: _Optional[_Union[Assign, _Mapping]] = ..., cancel_run: _Optional[_Union[CancelRun, _Mapping]] = ..., run_closed: _Optional[_Union[RunClosed, _Mapping]] = ..., inventory_request: _Optional[_Union[InventoryRequest, _Mapping]] = ..., read_bytes: _Optional[_Union[ReadBytes, _Mapping]] = ..., policy_update: _Optional[_Union[PolicyUpdate, _Mapping]] = ..., beacons: _Optional[_Union[Beacons, _Mapping]] = ..., ban_list: _Optional[_Union[BanList, _Mapping]] = ..., resync_request: _Optional[_Union[ResyncRequest, _Mapping]] = ..., resync_done: _Optional[_Union[ResyncDone, _Mapping]] = ..., grant_renewal: _Optional[_Union[GrantRenewal, _Mapping]] = ...) -> None: ...
 
 class RegionHello(_message.Message):
     __slots__ = ("region", "incarnation", "jurisdiction", "software", "protocol_min", "protocol_max", "features", "log_vkey", "beacon", "high_water", "coordinates")
@@ -208,7 +208,7 @@ class RunUpdate(_message.Message):
     run_ms: int
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., revision: _Optional[int] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., node: _Optional[str] = ..., placements: _Optional[int] = ..., started_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., cause: _Optional[str] = ..., message: _Optional[str] = ..., useful_ms: _Optional[int] = ..., lost_ms: _Optional[int] = ..., reclaimed_ms: _Optional[int] = ..., resumed_step: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., excluded: _Optional[_Iterable[str]] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[_task_pb2.Wait, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., run_ms: _Optional[int] = ...) -> None: ...
 
-class DigestEntry(_message.Message):
+class InventoryEntry(_message.Message):
     __slots__ = ("task", "token", "state", "revision")
     TASK_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -220,17 +220,17 @@ class DigestEntry(_message.Message):
     revision: int
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., revision: _Optional[int] = ...) -> None: ...
 
-class RunDigest(_message.Message):
+class RunInventory(_message.Message):
     __slots__ = ("id", "entries", "last", "restored")
     ID_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     LAST_FIELD_NUMBER: _ClassVar[int]
     RESTORED_FIELD_NUMBER: _ClassVar[int]
     id: int
-    entries: _containers.RepeatedCompositeFieldContainer[DigestEntry]
+    entries: _containers.RepeatedCompositeFieldContainer[InventoryEntry]
     last: bool
     restored: bool
-    def __init__(self, id: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[DigestEntry, _Mapping]]] = ..., last: bool = ..., restored: bool = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[InventoryEntry, _Mapping]]] = ..., last: bool = ..., restored: bool = ...) -> None: ...
 
 class ByteChunk(_message.Message):
     __slots__ = ("id", "data", "offset", "next_offset", "final", "error", "error_message")
@@ -279,22 +279,22 @@ class LeaseGrant(_message.Message):
     def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ..., high_water: _Optional[_Union[HighWater, _Mapping]] = ..., min_generation: _Optional[int] = ...) -> None: ...
 
 class OfferRequest(_message.Message):
-    __slots__ = ("id", "shapes", "count", "hold_ms", "within", "not_within", "excluded")
+    __slots__ = ("id", "resource_requests", "count", "hold_ms", "within", "not_within", "excluded")
     ID_FIELD_NUMBER: _ClassVar[int]
-    SHAPES_FIELD_NUMBER: _ClassVar[int]
+    RESOURCE_REQUESTS_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
     HOLD_MS_FIELD_NUMBER: _ClassVar[int]
     WITHIN_FIELD_NUMBER: _ClassVar[int]
     NOT_WITHIN_FIELD_NUMBER: _ClassVar[int]
     EXCLUDED_FIELD_NUMBER: _ClassVar[int]
     id: str
-    shapes: _containers.RepeatedCompositeFieldContainer[_pool_pb2.Shape]
+    resource_requests: _containers.RepeatedCompositeFieldContainer[_pool_pb2.ResourceRequest]
     count: int
     hold_ms: int
     within: _containers.RepeatedScalarFieldContainer[str]
     not_within: _containers.RepeatedScalarFieldContainer[str]
     excluded: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, id: _Optional[str] = ..., shapes: _Optional[_Iterable[_Union[_pool_pb2.Shape, _Mapping]]] = ..., count: _Optional[int] = ..., hold_ms: _Optional[int] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., resource_requests: _Optional[_Iterable[_Union[_pool_pb2.ResourceRequest, _Mapping]]] = ..., count: _Optional[int] = ..., hold_ms: _Optional[int] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class OfferRelease(_message.Message):
     __slots__ = ("id",)
@@ -303,7 +303,7 @@ class OfferRelease(_message.Message):
     def __init__(self, id: _Optional[str] = ...) -> None: ...
 
 class Assignment(_message.Message):
-    __slots__ = ("task", "epoch", "shard", "shard_epoch", "offer", "variant", "local_retries", "attempts_left", "index", "spec", "principal", "payer", "excluded", "checkpoint", "places", "deadline_ms", "last_heard", "relays")
+    __slots__ = ("task", "epoch", "shard", "shard_epoch", "offer", "variant", "local_retries", "attempts_left", "index", "spec", "principal", "payer", "excluded", "checkpoint", "places", "deadline_ms", "last_seen", "relays")
     class PlacesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -327,7 +327,7 @@ class Assignment(_message.Message):
     CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     PLACES_FIELD_NUMBER: _ClassVar[int]
     DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
-    LAST_HEARD_FIELD_NUMBER: _ClassVar[int]
+    LAST_SEEN_FIELD_NUMBER: _ClassVar[int]
     RELAYS_FIELD_NUMBER: _ClassVar[int]
     task: str
     epoch: _token_pb2.Epoch
@@ -345,9 +345,9 @@ class Assignment(_message.Message):
     checkpoint: _files_pb2.CheckpointRef
     places: _containers.ScalarMap[str, str]
     deadline_ms: int
-    last_heard: LastHeard
+    last_seen: LastSeenRun
     relays: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., shard: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., offer: _Optional[str] = ..., variant: _Optional[int] = ..., local_retries: _Optional[int] = ..., attempts_left: _Optional[int] = ..., index: _Optional[int] = ..., spec: _Optional[bytes] = ..., principal: _Optional[str] = ..., payer: _Optional[str] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., places: _Optional[_Mapping[str, str]] = ..., deadline_ms: _Optional[int] = ..., last_heard: _Optional[_Union[LastHeard, _Mapping]] = ..., relays: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., shard: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., offer: _Optional[str] = ..., variant: _Optional[int] = ..., local_retries: _Optional[int] = ..., attempts_left: _Optional[int] = ..., index: _Optional[int] = ..., spec: _Optional[bytes] = ..., principal: _Optional[str] = ..., payer: _Optional[str] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., places: _Optional[_Mapping[str, str]] = ..., deadline_ms: _Optional[int] = ..., last_seen: _Optional[_Union[LastSeenRun, _Mapping]] = ..., relays: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Assign(_message.Message):
     __slots__ = ("assignment", "grant", "grant_index", "proof", "envelope")
@@ -385,7 +385,7 @@ class RunClosed(_message.Message):
     token: _token_pb2.Token
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ...) -> None: ...
 
-class DigestRequest(_message.Message):
+class InventoryRequest(_message.Message):
     __slots__ = ("id",)
     ID_FIELD_NUMBER: _ClassVar[int]
     id: int
@@ -475,7 +475,7 @@ class Beacon(_message.Message):
     address: str
     def __init__(self, region: _Optional[str] = ..., address: _Optional[str] = ...) -> None: ...
 
-class Banned(_message.Message):
+class BanList(_message.Message):
     __slots__ = ("ids", "serials")
     IDS_FIELD_NUMBER: _ClassVar[int]
     SERIALS_FIELD_NUMBER: _ClassVar[int]
@@ -483,7 +483,7 @@ class Banned(_message.Message):
     serials: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, ids: _Optional[_Iterable[str]] = ..., serials: _Optional[_Iterable[str]] = ...) -> None: ...
 
-class LastHeard(_message.Message):
+class LastSeenRun(_message.Message):
     __slots__ = ("token", "accepted", "nodes", "since_ms")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
@@ -495,29 +495,29 @@ class LastHeard(_message.Message):
     since_ms: int
     def __init__(self, token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., accepted: bool = ..., nodes: _Optional[_Iterable[str]] = ..., since_ms: _Optional[int] = ...) -> None: ...
 
-class Reminded(_message.Message):
-    __slots__ = ("digest",)
-    DIGEST_FIELD_NUMBER: _ClassVar[int]
-    digest: int
-    def __init__(self, digest: _Optional[int] = ...) -> None: ...
+class ResyncDone(_message.Message):
+    __slots__ = ("inventory_id",)
+    INVENTORY_ID_FIELD_NUMBER: _ClassVar[int]
+    inventory_id: int
+    def __init__(self, inventory_id: _Optional[int] = ...) -> None: ...
 
-class Recall(_message.Message):
+class ResyncRequest(_message.Message):
     __slots__ = ("page",)
     PAGE_FIELD_NUMBER: _ClassVar[int]
     page: str
     def __init__(self, page: _Optional[str] = ...) -> None: ...
 
-class Recalled(_message.Message):
+class ResyncPage(_message.Message):
     __slots__ = ("page", "runs", "next")
     PAGE_FIELD_NUMBER: _ClassVar[int]
     RUNS_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
     page: str
-    runs: _containers.RepeatedCompositeFieldContainer[RecalledRun]
+    runs: _containers.RepeatedCompositeFieldContainer[ResyncRun]
     next: str
-    def __init__(self, page: _Optional[str] = ..., runs: _Optional[_Iterable[_Union[RecalledRun, _Mapping]]] = ..., next: _Optional[str] = ...) -> None: ...
+    def __init__(self, page: _Optional[str] = ..., runs: _Optional[_Iterable[_Union[ResyncRun, _Mapping]]] = ..., next: _Optional[str] = ...) -> None: ...
 
-class RecalledRun(_message.Message):
+class ResyncRun(_message.Message):
     __slots__ = ("update", "variant", "grant", "grant_index", "proof", "envelope")
     UPDATE_FIELD_NUMBER: _ClassVar[int]
     VARIANT_FIELD_NUMBER: _ClassVar[int]
