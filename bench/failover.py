@@ -28,10 +28,10 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.clock import SystemClock
 from intertie.devcluster.ports import free_ports
 from intertie.devcluster.postgres import running_postgres
+from intertie.etcd.client import EtcdClient
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.spiffe import federation_dns_name
-from intertie.store.etcd.client import EtcdClient
 from intertie.transport.channel import open_channel
 from intertie.transport.credentials import channel_credentials
 from intertie.wire.tasks import spec_to_pb

@@ -37,7 +37,7 @@ from intertie.model.spec import (
     TaskSpec,
 )
 from intertie.ports import Now
-from intertie.process.collector import spare
+from intertie.runtime.process.collector import spare
 from intertie.values import changed
 
 TRACE = "traces/alibaba_gpu2023_openb_pods_default.csv.gz"

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NoReturn
 import msgspec
 
 from edge_agent.domain.settings import Settings
-from intertie.process.leaving import leave
+from intertie.runtime.process.exit import exit_process
 
 if TYPE_CHECKING:
     from edge_agent.config import Config
@@ -29,7 +29,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if words[:1] == [_SETTINGS_FD]:
         return _link(msgspec.json.decode(Path(f"/dev/fd/{words[1]}").read_bytes(), type=Settings))
     from edge_agent.config import Config
-    from intertie.process import command
+    from intertie.runtime.process import command
 
     return command.main("edge_agent", Config, _become_link, words)
 
@@ -46,10 +46,12 @@ def _become_link(config: "Config") -> NoReturn:
 
 def _link(settings: Settings) -> int:
     from edge_agent.app import Application
-    from intertie.process import serving  # before `app`: it refuses libraries that `app` would load
+    from intertie.runtime.process import (
+        serving,  # before `app`: it refuses libraries that `app` would load
+    )
 
     return serving.run(Application(settings), "agent", settings.log_level)
 
 
 if __name__ == "__main__":
-    leave(main())
+    exit_process(main())

@@ -31,20 +31,20 @@ from edge_agent.staging.directories import Directories, RunDirectories
 from edge_agent.staging.stager import Stager
 from edge_agent.staging.tree_pool import Trees
 from intertie.clock import SystemClock, SystemIds
-from intertie.drive.drive import Drive, Loaded, Logged
+from intertie.enrollment.renewal import Renewal
 from intertie.model.agent_session import AgentHello, AgentRun, StartRun, UsageSample
 from intertie.model.pool import NodeCapability
 from intertie.pki.load import IdentityDirectory
 from intertie.ports import Clock, IdSource, Now
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.runtime.runtime import LoadedRow, LogEntry, Runtime
 from intertie.store.codec import decoder, encode
 from intertie.store.journal import JournalStore
-from intertie.store.pump import Pump
 from intertie.telemetry.http import TelemetryServer
 from intertie.telemetry.logs import logger
 from intertie.telemetry.metrics import AGENT_ATTACHED, AGENT_RUNS, AGENT_SUPERVISOR_STARTS, BUILD
 from intertie.telemetry.registry import Metrics
 from intertie.transport.channels import Channels
-from intertie.transport.joining.renewal import Renewal
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
 
 _log = logger(__name__)
@@ -79,7 +79,7 @@ class Application:
         self._boot_id = self._clock.now().boot_id
         self.directories = Directories(Path(settings.state_dir), settings.first_uid)
         self._store: JournalStore | None = None
-        self._pump: Pump | None = None
+        self._pump: CommitLoop | None = None
         self._channels: Channels | None = None
         self._renewal: Renewal | None = None
         self._telemetry: TelemetryServer | None = None
@@ -112,7 +112,7 @@ class Application:
         assert self._pump is not None, "not started"
         assert self.keeping is not None, "not started"
         assert self._outward is not None, "not started"
-        parts = (self._pump.ended(), self.keeping.ended(), self._outward.ended())
+        parts = (self._pump.wait_stopped(), self.keeping.ended(), self._outward.ended())
         waits = [asyncio.ensure_future(part) for part in parts]
         try:
             done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
@@ -163,7 +163,9 @@ class Application:
         await self._pump.start()
         self.keeping.start()
         await self.keeping.ready()
-        await self._pump.room(0)  # the core has heard what the supervisor has: the hello names it
+        await self._pump.wait_for_backlog(
+            0
+        )  # the core has heard what the supervisor has: the hello names it
         kept = {run.key for run in self._runs()} | self.keeping.known
         await asyncio.to_thread(self._trees.discard_unknown, kept)
         self.link.start()
@@ -177,8 +179,8 @@ class Application:
         identity = IdentityDirectory(Path(settings.identity_dir), settings.trust_domain)
         channels = self._channels = Channels(identity, self._clock, self.metrics)
         channels.start()
-        pump = self._pump = Pump(
-            Drive(self._make_core, encode),
+        pump = self._pump = CommitLoop(
+            Runtime(self._make_core, encode),
             store,
             self._clock,
             shards=(SHARD,),
@@ -188,7 +190,7 @@ class Application:
                 SAMPLE: decoder(UsageSample),
             },
             release=self._release,
-            again=self._begin_anew,
+            before_load=self._begin_anew,
         )
         process = SupervisorProcess(
             directories.supervisor,
@@ -197,7 +199,7 @@ class Application:
             node=f"{settings.trust_domain}/{settings.region}/{settings.node}@{settings.scheduler}",
         )
         self._process = process
-        self.keeping = Supervision(process, pump.tell, directories.slot, directories.has_outputs)
+        self.keeping = Supervision(process, pump.post, directories.slot, directories.has_outputs)
         connection = Connection(
             channels,
             scheduler=settings.scheduler,
@@ -224,17 +226,17 @@ class Application:
             collector=Collector(directories, blobs, checkpoints),
         )
         devices = {device.index: device for device in capability.devices}
-        self._outward = Outward(parts, self._task_settings(), devices, pump.tell)
+        self._outward = Outward(parts, self._task_settings(), devices, pump.post)
 
     def _make_link(
-        self, connection: Connection, capability: NodeCapability, pump: Pump
+        self, connection: Connection, capability: NodeCapability, pump: CommitLoop
     ) -> RegionLink:
         settings = self.settings
         link = RegionLink(
             connection.link,
             connection.told,
             lambda: self._hello(capability),
-            pump.tell,
+            pump.post,
             free_disk=self._free_disk,
             reserve=self._reserve,
             clock=self._clock,
@@ -269,7 +271,7 @@ class Application:
         if self.link is not None:
             self.link.reconnect()
 
-    def _make_core(self, loaded: Iterable[Loaded], now: Now) -> AgentCore:
+    def _make_core(self, loaded: Iterable[LoadedRow], now: Now) -> AgentCore:
         settings = self.settings
         node = NodeSettings(
             site=settings.site,
@@ -279,19 +281,19 @@ class Application:
         )
         return AgentCore(loaded, now, node=node)
 
-    def _release(self, effects: Sequence[object], _logged: Sequence[Logged]) -> None:
+    def _release(self, effects: Sequence[object], _logged: Sequence[LogEntry]) -> None:
         assert self._outward is not None, "effects before anything is wired"
         self._outward(effects)
 
     def _runs(self) -> list[NodeRun]:
         assert self._pump is not None, "not started"
-        runs = self._pump.drive.view.values(RUN)
+        runs = self._pump.runtime.view.values(RUN)
         return [run for run in runs if isinstance(run, NodeRun)]
 
     def _hello(self, capability: NodeCapability) -> AgentHello:
         assert self.keeping is not None, "not started"
         assert self._pump is not None, "not started"
-        core = self._pump.drive.core
+        core = self._pump.runtime.core
         listed = [
             AgentRun(task=run.key.task, token=run.key.token, state=REPORTED_STATE[run.phase])
             for run in self._runs()
@@ -341,4 +343,4 @@ class Application:
         self.metrics.gauge(AGENT_SUPERVISOR_STARTS).set_function(lambda: float(process.starts))
 
     def _count_runs(self) -> float:
-        return float(self._pump.drive.view.count(RUN)) if self._pump is not None else 0.0
+        return float(self._pump.runtime.view.count(RUN)) if self._pump is not None else 0.0

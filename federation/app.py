@@ -60,34 +60,34 @@ from federation.server.status import add_status
 from federation.server.task.changes import Changes
 from federation.server.task.lists import decode_event
 from federation.server.task.reads import Tasks
+from intertie.audit.wiring import Auditing
 from intertie.billing.prices import SignedPrices
+from intertie.blobs.store import BlobStore
 from intertie.clock import SystemClock, SystemIds
-from intertie.drive.drive import Drive, Loaded, Logged, unconfirmed
+from intertie.enrollment.listener import JoinListener
+from intertie.enrollment.registry import Registry
+from intertie.enrollment.renewal import Renewal, self_renewal
+from intertie.enrollment.requests import JoinRequest
+from intertie.enrollment.session import Session, remember_incarnation
 from intertie.errors import Reason, error
+from intertie.etcd.client import EtcdClient
 from intertie.model.names import SHARDS
 from intertie.model.task import FIRST_EPOCH
 from intertie.pki.bans import ETCD, Bans
-from intertie.pki.join.requests import JoinRequest
 from intertie.pki.load import IdentityDirectory
 from intertie.ports import Clock, IdSource, Now, Store
 from intertie.residency import NONE, Policy
-from intertie.store.blobs import BlobStore
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.runtime.runtime import LoadedRow, LogEntry, Runtime, commit_unconfirmed_error
 from intertie.store.codec import encode_body
-from intertie.store.enrollment.registry import Registry
-from intertie.store.enrollment.session import Session, remember_incarnation
-from intertie.store.etcd.client import EtcdClient
 from intertie.store.open import open_store
-from intertie.store.pump import Pump
-from intertie.store.sweeping.sweeper import Sweeper
+from intertie.store.sweeper import Sweeper
 from intertie.telemetry.http import TelemetryServer
 from intertie.telemetry.logs import logger
 from intertie.telemetry.metrics import ALARMS, ATTACHED_REGIONS, BUILD, LIVE_TASKS
 from intertie.telemetry.registry import Metrics
-from intertie.transport.auditing.auditing import Auditing
 from intertie.transport.conditions.etcd import session
 from intertie.transport.conditions.service import Source
-from intertie.transport.joining.door import Door
-from intertie.transport.joining.renewal import Renewal, self_renewal
 from intertie.transport.server import Server
 from intertie.transport.versions import software
 from intertie.wire.tokens import Tokens
@@ -129,9 +129,9 @@ class Application:
         self._clock = clock or SystemClock()
         self._ids = ids or SystemIds()
         self._store: Store | None = None
-        self._pump: Pump | None = None
+        self._pump: CommitLoop | None = None
         self._server: Server | None = None
-        self._door: Door | None = None
+        self._door: JoinListener | None = None
         self._telemetry: TelemetryServer | None = None
         self._membership: Session | None = None
         self._region_membership: RegionMembership | None = None
@@ -234,7 +234,7 @@ class Application:
         opened = self._enrollment = await open_enrollment(config, self._store, self.bans)
         self._book = PolicyBook(self._store, opened.ledger, self._clock, self._policy_changed)
         await asyncio.gather(
-            pump.start(), self._evidence.start(opened.ledger, keys.tokens, pump.tell)
+            pump.start(), self._evidence.start(opened.ledger, keys.tokens, pump.post)
         )
         await self._book.open()
         if isinstance(opened.ledger, EtcdClient):
@@ -260,7 +260,7 @@ class Application:
             open_server, config, self.bans, self._clock, self._ids, self.metrics, auditing.trail
         )
         self._server = open_one()
-        door = self._door = Door(open_one(), config.enrollment.listen, config.replica)
+        door = self._door = JoinListener(open_one(), config.enrollment.listen, config.replica)
         needs = self._needs(pump, tasks, blobs, rights, keys, mirror, origins, prices, egress)
         add_services(self._server, needs)
         add_status(
@@ -291,7 +291,9 @@ class Application:
         self._region_membership = RegionMembership(etcd, self._links.incarnations, ttl_s)
         self._region_membership.start()
 
-    def _sweep(self, pump: Pump, blobs: BlobStore, rights: Rights, auditing: Auditing) -> None:
+    def _sweep(
+        self, pump: CommitLoop, blobs: BlobStore, rights: Rights, auditing: Auditing
+    ) -> None:
         self._sweepers = (
             *sweepers(self.config, pump, blobs, rights.let_go, self._clock),
             Sweeper("coordinates", self._distances.refit, FIT_EVERY_S),
@@ -303,13 +305,13 @@ class Application:
     def _clock_holds(self) -> bool:
         return self._server is not None and self._server.clock_holds()
 
-    def _measure(self, pump: Pump) -> None:
+    def _measure(self, pump: CommitLoop) -> None:
         self.metrics.gauge(BUILD, software(), "federation").set(1)
         tasks, regions = self.metrics.gauge(LIVE_TASKS), self.metrics.gauge(ATTACHED_REGIONS)
-        tasks.set_function(lambda: pump.drive.view.count(LIVE))
+        tasks.set_function(lambda: pump.runtime.view.count(LIVE))
         regions.set_function(lambda: len(self._links))
 
-    async def _open_to_joiners(self, pump: Pump, keys: Keys, door: Door) -> None:
+    async def _open_to_joiners(self, pump: CommitLoop, keys: Keys, door: JoinListener) -> None:
         """Add the services by which regions and people join."""
         opened = self._enrollment
         assert opened is not None, "opened at the start"
@@ -343,7 +345,7 @@ class Application:
                     actor=actor,
                 )
 
-            await pump.ask(make)
+            await pump.call(make)
 
         assert self._server is not None, "services are added to a server"
         tasks, tokens = Tasks(pump, self._clock), Tokens(keys.tokens)
@@ -363,13 +365,13 @@ class Application:
 
     def _record_of(self, region: str) -> RegionRecord | None:
         assert self._pump is not None, "regions are asked for while serving"
-        record = self._pump.drive.view.get(REGION, region)
+        record = self._pump.runtime.view.get(REGION, region)
         return record if isinstance(record, RegionRecord) else None
 
     def _policy_changed(self, policy: Policy) -> None:
         assert self._book is not None, "the book tells of its own changes"
         assert self._pump is not None, "the pump starts before the book opens"
-        self._pump.tell(PolicyChanged(policy=policy))
+        self._pump.post(PolicyChanged(policy=policy))
         self._links.tell_all(POLICY, self._book.update())
 
     def _place_of(self, region: str) -> str:
@@ -390,8 +392,8 @@ class Application:
             taken=lambda: self.metrics.counter(ALARMS, "replica_session_taken").inc(),
         )
 
-    def _make_pump(self, store: Store, keys: Keys) -> Pump:
-        reads = self._grant_reads = GrantReads(store, lambda read: pump.tell(read))
+    def _make_pump(self, store: Store, keys: Keys) -> CommitLoop:
+        reads = self._grant_reads = GrantReads(store, lambda read: pump.post(read))
         reads.start()
         release = Release(
             self._links.send,
@@ -404,29 +406,29 @@ class Application:
         )
         self._changes = Changes(store, lambda: pump.heads, decode_event)
 
-        def released(effects: Sequence[object], logged: Sequence[Logged]) -> None:
+        def released(effects: Sequence[object], logged: Sequence[LogEntry]) -> None:
             self._changes.committed(logged)
             release(effects)
 
-        pump = Pump(
-            Drive(partial(self._make_core, keys.tokens), encode_body, unseen=UNSEEN),
+        pump = CommitLoop(
+            Runtime(partial(self._make_core, keys.tokens), encode_body, hidden_kinds=UNSEEN),
             store,
             self._clock,
             shards=range(SHARDS),
             decoders=DECODERS,
             release=released,
-            again=self._begin_anew,
-            reloaded=self._changes.wake,
-            gives_way=self.config.is_shared,
+            before_load=self._begin_anew,
+            on_reload=self._changes.wake,
+            yields_to_leader=self.config.is_shared,
         )
         return pump
 
     def _begin_anew(self) -> None:
         """A core that was loaded again knows no link: regions attach again."""
-        self._links.close_all(unconfirmed())
+        self._links.close_all(commit_unconfirmed_error())
         self._evidence.tell_again()
 
-    def _make_core(self, key: bytes, loaded: Iterable[Loaded], now: Now) -> FederationCore:
+    def _make_core(self, key: bytes, loaded: Iterable[LoadedRow], now: Now) -> FederationCore:
         assert self._pump is not None, "the pump makes its core"
         return FederationCore(
             loaded,
@@ -449,7 +451,7 @@ class Application:
 
     def _regions(self) -> Iterator[RegionRecord]:
         assert self._pump is not None, "regions are asked for while serving"
-        values = self._pump.drive.view.values(REGION)
+        values = self._pump.runtime.view.values(REGION)
         return (value for value in values if isinstance(value, RegionRecord))
 
     def _egress(self) -> Egress:
@@ -467,7 +469,7 @@ class Application:
 
     def _needs(
         self,
-        pump: Pump,
+        pump: CommitLoop,
         tasks: Tasks,
         blobs: BlobStore,
         rights: Rights,

@@ -9,11 +9,11 @@ from pydantic import Field, model_validator
 from pydantic_settings import SettingsConfigDict
 
 from federation.domain.fleet import MAX_GRANT_MS, Timing
+from intertie.blobs.store import BlobLimits
 from intertie.config import AuditSection, Bytes, EtcdSection, Millis, Section, Settings, of_text
 from intertie.model.jurisdiction import path_fault
 from intertie.model.names import REGION
-from intertie.store.blobs import BlobLimits
-from intertie.store.sweeping.request_ids import KEEP_MS
+from intertie.store.request_ids import KEEP_MS
 
 _LEAST_KEEP_MS = 600_000
 _ANY_HOST = ("0.0.0.0:", "[::]:")

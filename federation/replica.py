@@ -37,27 +37,27 @@ from federation.domain.recovery.election import (
 from federation.server.opening import open_server
 from federation.server.standby.forwarding import Forwarding
 from federation.server.standby.replicas import replicas, session_body
+from intertie.audit.log import AuditLog
+from intertie.audit.trail import Trail
 from intertie.clock import SystemClock, SystemIds
-from intertie.errors import IntertieError, Reason, WorldError
+from intertie.enrollment.renewal import Renewal, self_renewal
+from intertie.enrollment.session import Session, remember_incarnation
+from intertie.errors import InfrastructureError, IntertieError, Reason
+from intertie.etcd.client import EtcdClient
 from intertie.pki.authority import Authority
 from intertie.pki.bans import Bans
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.spiffe import federation_dns_name
 from intertie.ports import Clock, FencedError, IdSource, Store, StoreUnavailableError
-from intertie.store.auditing.log import AuditLog
-from intertie.store.enrollment.session import Session, remember_incarnation
-from intertie.store.etcd.client import EtcdClient
 from intertie.store.lock import StateDirLock
 from intertie.store.open import open_store
 from intertie.telemetry.http import TelemetryServer
 from intertie.telemetry.logs import logger
 from intertie.telemetry.metrics import ALARMS, BUILD
 from intertie.telemetry.registry import Metrics
-from intertie.transport.auditing.trail import Trail
 from intertie.transport.channels import Channels
 from intertie.transport.conditions.etcd import session
 from intertie.transport.conditions.service import Source
-from intertie.transport.joining.renewal import Renewal, self_renewal
 from intertie.transport.versions import software
 
 STOP_GRACE_S = 2.0
@@ -187,8 +187,8 @@ class Replica:
                 since_ns = self._clock.now().boot_ns
                 try:
                     await self._own(ownership)
-                except (FencedError, StoreUnavailableError, WorldError) as fault:
-                    if isinstance(fault, WorldError) and fault.reason is Reason.INTERNAL:
+                except (FencedError, StoreUnavailableError, InfrastructureError) as fault:
+                    if isinstance(fault, InfrastructureError) and fault.reason is Reason.INTERNAL:
                         raise
                     _log.warning("no owner any more", fault=str(fault))
                     if not isinstance(fault, FencedError):

@@ -2,8 +2,8 @@
 
 One table from reason to gRPC code, CLI exit code and blame. A test pins catalogue = enum = docs.
 Blame is a type: `CallerError` (fix the request), `PeerError` (another process broke the protocol),
-`WorldError` (try again, or repair the machine). Our own bugs are assertions, never in this file.
-Pure: codes are named by text, `intertie.transport` turns them into gRPC.
+`InfrastructureError` (try again, or repair the machine). Our own bugs are assertions, never in this
+file. Pure: codes are named by text, `intertie.transport` turns them into gRPC.
 """
 
 from collections.abc import Mapping, Sequence
@@ -50,7 +50,7 @@ class Reason(StrEnum):
     NODE_UNREACHABLE = "NODE_UNREACHABLE"
     STORE_UNAVAILABLE = "STORE_UNAVAILABLE"
     STORE_BEHIND = "STORE_BEHIND"
-    NOT_OWNER = "NOT_OWNER"
+    NOT_LEADER = "NOT_LEADER"
     STREAM_EXPIRED = "STREAM_EXPIRED"
     SHUTTING_DOWN = "SHUTTING_DOWN"
     UNREACHABLE = "UNREACHABLE"
@@ -82,12 +82,12 @@ class Exit:
     TASK_TIMED_OUT = 13
 
 
-class Blame(StrEnum):
+class ErrorSource(StrEnum):
     """Who must act for the error to go away."""
 
     CALLER = "caller"
     PEER = "peer"
-    WORLD = "world"
+    INFRASTRUCTURE = "world"
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,11 +96,11 @@ class Entry:
 
     code: str
     exit: int
-    blame: Blame
+    source: ErrorSource
     meaning: str
 
 
-_C, _P, _W = Blame.CALLER, Blame.PEER, Blame.WORLD
+_C, _P, _W = ErrorSource.CALLER, ErrorSource.PEER, ErrorSource.INFRASTRUCTURE
 _ARG, _PRE = "INVALID_ARGUMENT", "FAILED_PRECONDITION"
 
 CATALOGUE: Mapping[Reason, Entry] = {
@@ -168,7 +168,9 @@ CATALOGUE: Mapping[Reason, Entry] = {
     Reason.STORE_BEHIND: Entry(
         _PRE, Exit.REFUSED, _W, "The store is older than what was given out; it only reads."
     ),
-    Reason.NOT_OWNER: Entry("UNAVAILABLE", Exit.UNAVAILABLE, _W, "Another replica owns the shard."),
+    Reason.NOT_LEADER: Entry(
+        "UNAVAILABLE", Exit.UNAVAILABLE, _W, "Another replica owns the shard."
+    ),
     Reason.STREAM_EXPIRED: Entry(
         "UNAVAILABLE", Exit.UNAVAILABLE, _W, "A stream outlived the certificate that opened it."
     ),
@@ -248,14 +250,14 @@ class PeerError(IntertieError):
     """Another process broke the protocol or acts on an old right."""
 
 
-class WorldError(IntertieError):
+class InfrastructureError(IntertieError):
     """Something is broken or away for now; the same request may work later."""
 
 
-_TYPES: Mapping[Blame, type[IntertieError]] = {
-    Blame.CALLER: CallerError,
-    Blame.PEER: PeerError,
-    Blame.WORLD: WorldError,
+_TYPES: Mapping[ErrorSource, type[IntertieError]] = {
+    ErrorSource.CALLER: CallerError,
+    ErrorSource.PEER: PeerError,
+    ErrorSource.INFRASTRUCTURE: InfrastructureError,
 }
 
 
@@ -269,7 +271,7 @@ def error(
     retry_after_ms: int | None = None,
 ) -> IntertieError:
     """Make an error of the type that the catalogue's blame asks for."""
-    return _TYPES[CATALOGUE[reason].blame](
+    return _TYPES[CATALOGUE[reason].source](
         reason,
         message,
         remedy=remedy,

@@ -10,6 +10,9 @@ from typing import Protocol
 
 from intertie.values import Value
 
+NS_PER_MS = 1_000_000
+NS_PER_S = 1_000_000_000
+
 
 class Now(Value, frozen=True):
     """One reading of both clocks.

@@ -2,13 +2,13 @@
 
 from collections.abc import Sequence
 
-from intertie.process import command, serving
-from intertie.process.leaving import leave
+from intertie.runtime.process import command, serving
+from intertie.runtime.process.exit import exit_process
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run until a signal; the exit code is that of the error catalogue."""
-    # Only now: `intertie.process` refuses a library that these would load.
+    # Only now: `intertie.runtime.process` refuses a library that these would load.
     from regional.app import Application
     from regional.config import Config
 
@@ -19,4 +19,4 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    leave(main())
+    exit_process(main())

@@ -8,8 +8,15 @@ import asyncio
 import random
 from collections.abc import Iterable, Sequence
 
+from intertie.audit.trail import Trail
+from intertie.audit.wiring import Auditing
+from intertie.blobs.service import BlobServicer, SharedBlobs
+from intertie.blobs.store import BlobStore
 from intertie.clock import SystemClock, SystemIds
-from intertie.drive.drive import Drive, Loaded, Logged
+from intertie.enrollment.bans import BanList
+from intertie.enrollment.ledger import StoreLedger
+from intertie.enrollment.registry import Registry
+from intertie.enrollment.renewal import Renewal, self_renewal
 from intertie.errors import Reason, error
 from intertie.metering.sequence import LogState
 from intertie.model.circuit_breaker import CircuitBreakerChanged
@@ -19,24 +26,17 @@ from intertie.pki.check import PeerCheck
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.spiffe import federation_dns_name
 from intertie.ports import Clock, IdSource, Now, Store
-from intertie.store.blobs import BlobStore
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.runtime.runtime import LoadedRow, LogEntry, Runtime
 from intertie.store.codec import encode_body
-from intertie.store.enrollment.bans import BanList
-from intertie.store.enrollment.ledger import StoreLedger
-from intertie.store.enrollment.registry import Registry
 from intertie.store.open import open_store
-from intertie.store.pump import Pump
-from intertie.store.sweeping.sweeper import Sweeper
-from intertie.telemetry.guarding import tell_guard
+from intertie.store.sweeper import Sweeper
+from intertie.telemetry.circuit_breaker import report_circuit_breaker
 from intertie.telemetry.http import TelemetryServer
 from intertie.telemetry.logs import logger
 from intertie.telemetry.metrics import ALARMS, BUILD, LOG_SIZE, REGION_NODES, REGION_RUNS
 from intertie.telemetry.registry import Metrics
-from intertie.transport.auditing.auditing import Auditing
-from intertie.transport.auditing.trail import Trail
-from intertie.transport.blobs import BlobServicer, SharedBlobs
 from intertie.transport.channels import Channels
-from intertie.transport.joining.renewal import Renewal, self_renewal
 from intertie.transport.server import Server
 from intertie.transport.versions import software
 from intertie.wire.tokens import Tokens
@@ -111,7 +111,7 @@ class Application:
         self._rng = random.Random(self._ids.token_hex(16))
         self.incarnation = self._ids.uuid7()
         self._store: Store | None = None
-        self._pump: Pump | None = None
+        self._pump: CommitLoop | None = None
         self._server: Server | None = None
         self._telemetry: TelemetryServer | None = None
         self._channels: Channels | None = None
@@ -161,7 +161,7 @@ class Application:
     async def ended(self) -> None:
         """Return when the core has stopped; raises what broke it."""
         assert self._pump is not None, "not started"
-        await self._pump.ended()
+        await self._pump.wait_stopped()
 
     async def stop(self) -> None:
         """Stop serving, finish the running commit, close the store. Idempotent."""
@@ -212,7 +212,7 @@ class Application:
         # Only now: the log is written under the epoch that the pump acquired.
         await relearner.begin(is_alone=self.publisher is None)
         blobs = BlobStore(config.blobs_url)
-        relay = CheckpointRelay(blobs, stubs.tasks, lambda: pump.drive.view.values(RUN))
+        relay = CheckpointRelay(blobs, stubs.tasks, lambda: pump.runtime.view.values(RUN))
         self._source = BlobSource(
             blobs, stubs.blobs, self._clock, config.peer_blobs, self._ranging.arrived, relay
         )
@@ -235,15 +235,15 @@ class Application:
         self.metrics.gauge(BUILD, software(), "regional").set(1)
         _log.info("serving", address=self.address, metrics_port=self.metrics_port)
 
-    def _make_pump(self, store: Store) -> Pump:
-        return Pump(
-            Drive(self._make_core, encode_body, unseen=UNSEEN),
+    def _make_pump(self, store: Store) -> CommitLoop:
+        return CommitLoop(
+            Runtime(self._make_core, encode_body, hidden_kinds=UNSEEN),
             store,
             self._clock,
             shards=SHARDS,
             decoders=DECODERS,
             release=self._release,
-            again=self._begin_anew,
+            before_load=self._begin_anew,
         )
 
     def _begin_anew(self) -> None:
@@ -253,12 +253,14 @@ class Application:
         for link in self._federation:
             link.hang_up(again)
 
-    def _make_core(self, loaded: Iterable[Loaded], now: Now) -> RegionCore:
+    def _make_core(self, loaded: Iterable[LoadedRow], now: Now) -> RegionCore:
         config = self.config
         site = config.as_site(self.incarnation, software())
         return RegionCore(loaded, now, site=site, timing=config.as_timing())
 
-    def _make_log(self, pump: Pump, log: LogStore, keys: Keys, stubs: FederationStubs) -> Relearner:
+    def _make_log(
+        self, pump: CommitLoop, log: LogStore, keys: Keys, stubs: FederationStubs
+    ) -> Relearner:
         config = self.config
         self._sequencer = sequencer = Sequencer(
             log,
@@ -295,7 +297,7 @@ class Application:
 
     def _serve(
         self,
-        pump: Pump,
+        pump: CommitLoop,
         store: Store,
         log: LogStore,
         keys: Keys,
@@ -367,7 +369,7 @@ class Application:
 
     def _make_links(
         self,
-        pump: Pump,
+        pump: CommitLoop,
         store: Store,
         blobs: BlobStore,
         keys: Keys,
@@ -413,7 +415,7 @@ class Application:
     def _federation_name(self) -> str:
         return federation_dns_name(self.config.trust_domain)
 
-    def _release(self, effects: Sequence[object], logged: Sequence[Logged]) -> None:
+    def _release(self, effects: Sequence[object], logged: Sequence[LogEntry]) -> None:
         """Let the core's outward effects go, in their order, after their commit."""
         del logged
         for effect in newest_only(effects):
@@ -427,14 +429,14 @@ class Application:
                         link.send(effect.link, effect.message)
                 case events.HangUp():
                     for link in self._federation:
-                        link.hang_up(error(Reason.NOT_OWNER, effect.why), effect.link)
+                        link.hang_up(error(Reason.NOT_LEADER, effect.why), effect.link)
                 case events.AttachAnew():
                     self.nodes.close_all(error(Reason.STORE_UNAVAILABLE, effect.why))
                 case events.UsagePending():
                     assert self._sequencer is not None, "made before the pump starts"
                     self._sequencer.wake()
                 case CircuitBreakerChanged():
-                    tell_guard(self.metrics, effect)
+                    report_circuit_breaker(self.metrics, effect)
                 case events.Alarm(kind=kind, message=message, node=node):
                     _log.error(f"ALARM: {kind}", problem=message, node=node)
                     self._alarm(kind)
@@ -443,7 +445,7 @@ class Application:
         self._count()
 
     def _count(self) -> None:
-        core = self._pump.drive.core if self._pump is not None else None
+        core = self._pump.runtime.core if self._pump is not None else None
         if isinstance(core, RegionCore):
             self.metrics.gauge(REGION_NODES).set(len(self.nodes))
             self.metrics.gauge(REGION_RUNS, "queued").set(core.scheduling.queued)

@@ -13,7 +13,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parent.parent
 SERVICES = ("federation", "regional", "edge_agent")
-PURE_WHEN_PRESENT = ("health", "failure", "residency", "capability", "billing", "drive", "metering")
+PURE_WHEN_PRESENT = ("health", "failure", "residency", "capability", "billing", "metering")
 ONE_SHAPE = ("domain/__init__.py", "server/__init__.py", "adapters/__init__.py")
 ONE_SHAPE_MODULES = ("config.py", "app.py", "__main__.py")
 

@@ -1,7 +1,7 @@
 """The agent's core: the runs of one node, their samples, and the node's lease.
 
 `handle(event, now)` is the only mutator; what it returns is made durable before anything leaves
-(`intertie.drive`). A fresh core knows the rows and nothing else: whoever makes it must tell it of
+(`intertie.runtime`). A fresh core knows the rows and nothing else: whoever makes it must tell it of
 the supervisor (`SupervisorUp`) and of the region (`RegionUp`) afterwards.
 """
 
@@ -35,9 +35,6 @@ from edge_agent.domain.processes import ProcessReconciler
 from edge_agent.domain.run import NodeRun, Phase, after_boot
 from edge_agent.domain.slots import Slots
 from edge_agent.domain.timers import TimerQueue
-from intertie.drive.drive import Loaded
-from intertie.drive.effects import Erase, Tick, Write
-from intertie.drive.timers import earliest
 from intertie.model.agent_session import (
     AckRun,
     AckUsage,
@@ -48,6 +45,9 @@ from intertie.model.agent_session import (
     UsageSample,
 )
 from intertie.ports import Now
+from intertie.runtime.effects import Erase, Tick, Write
+from intertie.runtime.runtime import LoadedRow
+from intertie.runtime.timers import earliest
 from intertie.values import Value
 
 SHARD = 0
@@ -67,7 +67,7 @@ class NodeSettings(Value, frozen=True, kw_only=True):
 class AgentCore:
     """See the module's text."""
 
-    def __init__(self, loaded: Iterable[Loaded], now: Now, *, node: NodeSettings) -> None:
+    def __init__(self, loaded: Iterable[LoadedRow], now: Now, *, node: NodeSettings) -> None:
         self.node = node
         self.now = now
         self.effects: list[object] = []
@@ -100,7 +100,7 @@ class AgentCore:
         }
         self._load(loaded)
 
-    def _load(self, loaded: Iterable[Loaded]) -> None:
+    def _load(self, loaded: Iterable[LoadedRow]) -> None:
         samples: list[UsageSample] = []
         for row in loaded:
             match row.value:

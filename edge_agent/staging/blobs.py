@@ -17,9 +17,9 @@ import grpc.aio
 
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
-from intertie.errors import IntertieError, Reason, WorldError, error
+from intertie.errors import InfrastructureError, IntertieError, Reason, error
 from intertie.telemetry.logs import logger
-from intertie.transport.failure import error_from_rpc, told_why
+from intertie.transport.rpc_errors import error_from_rpc, told_why
 
 CHUNK_BYTES = 256 << 10
 SMALL_BYTES = 256 << 10
@@ -206,7 +206,7 @@ class RegionBlobs:
                 fault = error_from_rpc(failure)
             except TimeoutError:
                 fault = error(Reason.DEADLINE_EXCEEDED, "The region sent no byte in time.")
-            if not (isinstance(fault, WorldError) or fault.reason in _PASSING):
+            if not (isinstance(fault, InfrastructureError) or fault.reason in _PASSING):
                 raise fault
             _log.info("blob service away", problem=fault.message, retry_in_s=pause_s)
             await asyncio.sleep(pause_s * (0.5 + self._rng.random()))

@@ -8,14 +8,14 @@ from cryptography import x509
 
 from federation.adapters.etcd import connect_etcd
 from federation.config import Config
+from intertie.enrollment.bans import BanList
+from intertie.enrollment.ledger import Ledger, StoreLedger
 from intertie.errors import Reason, error
 from intertie.pki.authority import Authority, root_pin
 from intertie.pki.bans import Bans
 from intertie.pki.ca_files import load_authority
 from intertie.pki.load import load
 from intertie.ports import Store
-from intertie.store.enrollment.bans import BanList
-from intertie.store.enrollment.ledger import Ledger, StoreLedger
 
 SHARD = 80
 """Of our store, where there is no etcd; far from those of tasks and of the mirror."""

@@ -8,10 +8,10 @@ from cryptography import x509
 from federation.config import Config
 from intertie.config import EtcdSection
 from intertie.errors import IntertieError, Reason, error
+from intertie.etcd.channels import Tls, read_tls
+from intertie.etcd.client import EtcdClient
 from intertie.pki.authority import is_address, is_issued_by
 from intertie.pki.load import load
-from intertie.store.etcd.channels import Tls, read_tls
-from intertie.store.etcd.client import EtcdClient
 from intertie.telemetry.logs import logger
 
 RELOAD_S = 10.0

@@ -3,9 +3,9 @@
 import asyncio
 from collections.abc import Callable, Mapping
 
-from intertie.errors import WorldError
-from intertie.store.etcd.faults import LeaseGoneError
-from intertie.store.etcd.port import Membership, Remove, Write
+from intertie.errors import InfrastructureError
+from intertie.etcd.errors import LeaseGoneError
+from intertie.etcd.port import Membership, Remove, Write
 from intertie.telemetry.logs import logger
 
 PREFIX = "regions/"
@@ -50,7 +50,7 @@ class RegionMembership:
                 await self._reconcile()
             except LeaseGoneError:
                 self._lease = 0
-            except WorldError as problem:
+            except InfrastructureError as problem:
                 _log.warning("region membership not updated in etcd", problem=str(problem))
             await asyncio.sleep(self._ttl_s / 3)
 

@@ -16,12 +16,12 @@ from federation.domain.recovery.election import (
     Silent,
     Won,
 )
-from intertie.errors import WorldError
+from intertie.errors import InfrastructureError
+from intertie.etcd.claims import body_of
+from intertie.etcd.errors import SessionTakenError
+from intertie.etcd.port import Membership
+from intertie.etcd.registration import Registration, Standing
 from intertie.ports import Clock
-from intertie.store.etcd.claims import body_of
-from intertie.store.etcd.faults import SessionTakenError
-from intertie.store.etcd.port import Membership
-from intertie.store.etcd.registration import Registration, Standing
 from intertie.telemetry.logs import logger
 
 _log = logger(__name__)
@@ -79,7 +79,7 @@ class Ownership:
     async def _look(self) -> Event:
         try:
             holder = await self._client.get(KEY)
-        except WorldError as fault:
+        except InfrastructureError as fault:
             _log.warning("etcd does not say who owns the shards", fault=str(fault))
             return Silent()
         return Seen(body_of(holder.value).decode() if holder is not None else "")

@@ -10,7 +10,7 @@ from contextlib import suppress
 from federation.domain.recovery.stopping import PlannedStop
 from intertie.errors import IntertieError
 from intertie.ports import FencedError, ShardCommit, StoreUnavailableError
-from intertie.store.pump import Pump
+from intertie.runtime.commit_loop import CommitLoop
 from intertie.telemetry.logs import logger
 
 _log = logger(__name__)
@@ -22,7 +22,7 @@ _FIRST = 0
 """The shard that a new owner takes first."""
 
 
-async def ended(pump: Pump, patience_s: float | None) -> None:
+async def ended(pump: CommitLoop, patience_s: float | None) -> None:
     """Return when the pump has stopped; raises what broke it, or why others should own its shards.
 
     Args:
@@ -30,7 +30,7 @@ async def ended(pump: Pump, patience_s: float | None) -> None:
         patience_s: how long an owner waits for a silent store before it leaves the shards to a
             replica that the store may answer; None if there is no other.
     """
-    waits = [asyncio.ensure_future(pump.ended())]
+    waits = [asyncio.ensure_future(pump.wait_stopped())]
     if patience_s is not None:
         waits.append(asyncio.ensure_future(_until_lost(pump, patience_s)))
     try:
@@ -43,11 +43,11 @@ async def ended(pump: Pump, patience_s: float | None) -> None:
         await asyncio.gather(*waits, return_exceptions=True)
 
 
-async def extend_leases(pump: Pump) -> None:
+async def extend_leases(pump: CommitLoop) -> None:
     """Before a planned stop: let no `move` run end while we are away. Nothing hinders the stop."""
     try:
         async with asyncio.timeout(EXTEND_S):
-            extended = await pump.ask(
+            extended = await pump.call(
                 lambda correlation_id: PlannedStop(correlation_id=correlation_id)
             )
     except (TimeoutError, IntertieError) as problem:
@@ -56,7 +56,7 @@ async def extend_leases(pump: Pump) -> None:
         _log.info("leases extended", regions=extended)
 
 
-async def _until_lost(pump: Pump, patience_s: float) -> None:
+async def _until_lost(pump: CommitLoop, patience_s: float) -> None:
     """Raise that another replica has the shards, or that the store is silent, also amid a call."""
     loop = asyncio.get_running_loop()
     try:
@@ -71,7 +71,7 @@ async def _until_lost(pump: Pump, patience_s: float) -> None:
         raise StoreUnavailableError(f"no word from the store for {patience_s} s") from silence
 
 
-async def _check_owner(pump: Pump) -> None:
+async def _check_owner(pump: CommitLoop) -> None:
     head = pump.heads.get(_FIRST)
     if head is None or not pump.is_loaded:
         return  # the pump finds out by itself when it takes its shards again

@@ -12,7 +12,7 @@ from federation.domain.states import HangUp
 from intertie.metering.dsse import StatementSigner
 from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.federation_session import FromFederation, HighWater
-from intertie.telemetry.guarding import tell_guard
+from intertie.telemetry.circuit_breaker import report_circuit_breaker
 from intertie.telemetry.logs import logger
 from intertie.telemetry.metrics import ALARMS
 from intertie.telemetry.registry import Metrics
@@ -77,6 +77,6 @@ class Release:
                 case KeepMark(mark=mark):
                     self._keep_mark(mark)
                 case CircuitBreakerChanged():
-                    tell_guard(self._metrics, effect)
+                    report_circuit_breaker(self._metrics, effect)
                 case _:
                     raise AssertionError(f"unknown effect {type(effect).__name__}")

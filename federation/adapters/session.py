@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 from federation.adapters.etcd import connect_etcd
 from federation.config import Config
+from intertie.enrollment.session import Session
 from intertie.pki.bans import Bans
 from intertie.ports import Clock
-from intertie.store.enrollment.session import Session
 
 
 def seek_session(

@@ -10,11 +10,11 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
 from federation.domain.events import AdoptBlobs, ForgetBlob, KeepBlob
-from intertie.drive.effects import Erase, Reply, Reserve, Write
 from intertie.model.inputs import class_of, digest_of, items_of
 from intertie.model.names import SHARDS
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
+from intertie.runtime.effects import Erase, Reply, Reserve, Write
 from intertie.values import Value
 
 if TYPE_CHECKING:

@@ -49,9 +49,6 @@ from federation.domain.routing.known.latency import UNMEASURED, Latencies
 from federation.domain.routing.known.prices import Prices
 from federation.domain.routing.router import Router
 from federation.domain.states import States
-from intertie.drive.drive import Loaded
-from intertie.drive.effects import Erase, Fail, Record, Reply, Reserve, Tick, Write
-from intertie.drive.timers import earliest
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import RegionHello
 from intertie.model.inputs import FEDERATION, items_of
@@ -61,6 +58,9 @@ from intertie.model.states import Outcome, TaskState, WaitReason
 from intertie.model.task import Task, TaskEvent, Wait
 from intertie.ports import Now
 from intertie.residency import NONE, Policy
+from intertie.runtime.effects import Erase, Fail, Record, Reply, Reserve, Tick, Write
+from intertie.runtime.runtime import LoadedRow
+from intertie.runtime.timers import earliest
 from intertie.values import changed
 
 LIVE, DONE, SPEC, GRANT, REGION = "task", "done", "spec", "grant", "region"
@@ -101,7 +101,7 @@ class FederationCore:
 
     def __init__(
         self,
-        loaded: Iterable[Loaded],
+        loaded: Iterable[LoadedRow],
         now: Now,
         *,
         rng: random.Random,
@@ -158,7 +158,7 @@ class FederationCore:
         self._new_prices = current if current != self._announced else None
         self.regions.watch_silence_from_start()
 
-    def _load(self, loaded: Sequence[Loaded]) -> None:
+    def _load(self, loaded: Sequence[LoadedRow]) -> None:
         specs = {row.key: row.value for row in loaded if row.kind == SPEC}
         for row in sorted(loaded, key=_load_order):
             if isinstance(row.value, RegionRecord):
@@ -547,7 +547,7 @@ def _stage(task: Task) -> tuple[object, ...]:
     return () if run is None else (run.token, run.state, run.node, task.excluded)
 
 
-def _load_order(row: Loaded) -> tuple[int, str, int]:
+def _load_order(row: LoadedRow) -> tuple[int, str, int]:
     """All rows depend on the generation, and tasks on the rest. An array is queued by index."""
     if isinstance(row.value, Task):
         return 2, row.value.group or row.key, row.value.index

@@ -18,11 +18,11 @@ from federation.domain.events import Send
 from federation.domain.fleet import MS
 from federation.domain.lifecycle import LIVE_STATE
 from federation.domain.region_record import missing, restricting_admin, restriction_error
-from intertie.drive.effects import Erase, Fail, Reply, Write
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import CancelRun
 from intertie.model.states import OnDisconnect, RegionState, TaskState
 from intertie.model.task import Task
+from intertie.runtime.effects import Erase, Fail, Reply, Write
 from intertie.values import Value, changed
 
 if TYPE_CHECKING:

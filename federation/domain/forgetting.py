@@ -7,8 +7,8 @@ changes stay in the change log, its grants for whoever checks bills. Must never 
 from typing import TYPE_CHECKING
 
 from federation.domain.routing.decisions import DECISION
-from intertie.drive.effects import Erase, Reply
 from intertie.model.names import order_of_id
+from intertie.runtime.effects import Erase, Reply
 from intertie.values import Value
 
 if TYPE_CHECKING:

@@ -1,11 +1,11 @@
 """Build and store the grant of an assignment. `ledger` decides how much run time it covers."""
 
-from intertie.drive.effects import Write
 from intertie.metering.grant import Grant, grant_sha256, resources_of
 from intertie.model.names import shard_of_id
 from intertie.model.pool import ResourceRequest
 from intertie.model.task import Task
 from intertie.residency import NONE, Policy
+from intertie.runtime.effects import Write
 
 _ACCEPT_WITHIN_MS = 7 * 24 * 3_600_000
 """A region refuses an assignment that arrives later than this; the task is then assigned again."""

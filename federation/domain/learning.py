@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from federation.domain.fleet import MS
 from federation.domain.routing.known.history import Record
-from intertie.drive.effects import Write
 from intertie.model.task import Task
+from intertie.runtime.effects import Write
 from intertie.values import changed
 
 if TYPE_CHECKING:

@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 
 from federation.domain.fleet import MAX_GRANT_MS, MS
 from intertie.billing.prices import PriceList
-from intertie.drive.effects import Erase, Write
 from intertie.metering.grant import Grant
 from intertie.metering.observation import Observation, timeout_limit_ms, with_tolerance
 from intertie.model.meters import HOUR_MS
@@ -21,6 +20,7 @@ from intertie.model.states import FailureClass, OnDisconnect
 from intertie.model.task import Task
 from intertie.model.token import Epoch
 from intertie.ports import Now
+from intertie.runtime.effects import Erase, Write
 from intertie.values import Value, changed
 
 RESERVATION, SETTLEMENT, SPENT = "reservation", "settlement", "spent"

@@ -23,7 +23,6 @@ from federation.domain.routing.demand import SchedulingClass
 from federation.domain.routing.expected.quote import quote
 from federation.domain.routing.expected.rank import bearable, ranked
 from federation.domain.routing.verdicts import why_waiting
-from intertie.drive.effects import Write
 from intertie.errors import IntertieError, Reason, error
 from intertie.metering.grant import Grant, resources_of
 from intertie.model.decision import Decision, OfferPart
@@ -32,6 +31,7 @@ from intertie.model.names import order_of_id, shard_of_id
 from intertie.model.states import RegionState, TaskState, WaitReason
 from intertie.model.task import Run, Task, Wait
 from intertie.model.validate import resource_requests
+from intertie.runtime.effects import Write
 from intertie.values import changed
 
 if TYPE_CHECKING:

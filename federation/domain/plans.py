@@ -18,12 +18,12 @@ from federation.domain.routing.expected.rank import ranked
 from federation.domain.routing.remedies import NO_OFFER, remedy_for
 from federation.domain.routing.supposing import WhatIf
 from federation.domain.routing.verdicts import verdict
-from intertie.drive.effects import Fail, Reply
 from intertie.errors import invalid
 from intertie.model.decision import OfferPart
 from intertie.model.federation_session import Offer, OfferRequest
 from intertie.model.states import WaitReason
 from intertie.model.task import Check, Plan, Verdict
+from intertie.runtime.effects import Fail, Reply
 from intertie.values import changed
 
 if TYPE_CHECKING:

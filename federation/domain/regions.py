@@ -15,7 +15,6 @@ from federation.domain.fleet import MS, Member
 from federation.domain.payers import region_refusal
 from federation.domain.region_record import refusal
 from federation.domain.states import gone
-from intertie.drive.effects import Fail, Hold, Reply
 from intertie.model.federation_session import (
     AssignAck,
     CancelRun,
@@ -37,6 +36,7 @@ from intertie.model.pool import Summary
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.task import Run, Task
 from intertie.model.token import Epoch, Token
+from intertie.runtime.effects import CheckOwnership, Fail, Reply
 from intertie.values import changed
 
 if TYPE_CHECKING:
@@ -171,7 +171,7 @@ class Regions:
         if lease_ms > longest_ms or (lease_ms < longest_ms and core.now.boot_ns >= over_ns):
             core.write_region(changed(core.records[region], lease_ms=lease_ms))
         if core.is_shared:
-            core.emit(Hold(0))
+            core.emit(CheckOwnership(0))
         core.recovery.stopping.renewed(region, seq)
         core.fleet.granted(region, core.now)
         self.send_lease(region, seq, lease_ms)

@@ -18,10 +18,10 @@ from federation.domain.region_record import (
     restricting_admin,
     restriction_error,
 )
-from intertie.drive.effects import Fail, Reply
-from intertie.drive.timers import earliest
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.states import REGION_TRANSITIONS, RegionState
+from intertie.runtime.effects import Fail, Reply
+from intertie.runtime.timers import earliest
 from intertie.values import Value, changed
 
 if TYPE_CHECKING:

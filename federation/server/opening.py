@@ -1,13 +1,13 @@
 """Makes the gRPC server of a replica, whether it owns the shards or stands by; without services."""
 
 from federation.config import Config
+from intertie.audit.trail import Trail
 from intertie.pki.bans import Bans
 from intertie.pki.check import PeerCheck
 from intertie.pki.load import IdentityDirectory
 from intertie.ports import Clock, IdSource
 from intertie.telemetry.registry import Metrics
-from intertie.transport.auditing.trail import Trail
-from intertie.transport.layers.bounds import Limits
+from intertie.transport.layers.rate_limit import Limits
 from intertie.transport.server import Server, ServerOptions
 
 

@@ -38,14 +38,14 @@ from intertie.api.metering.v1.metering_service_pb2_grpc import (
     add_MeteringServiceServicer_to_server,
 )
 from intertie.billing.prices import SignedPrices
+from intertie.blobs.service import BlobServicer
+from intertie.blobs.store import BlobStore
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.log.note import Key
 from intertie.model.federation_session import ByteChunk
 from intertie.pki.identity import Identity
 from intertie.ports import Clock, IdSource
-from intertie.store.blobs import BlobStore
-from intertie.store.pump import Pump
-from intertie.transport.blobs import BlobServicer
+from intertie.runtime.commit_loop import CommitLoop
 from intertie.transport.server import Server
 from intertie.wire.tokens import Tokens
 
@@ -57,7 +57,7 @@ class Needs:
     `answered` takes what regions answer to reads; `principal_of` gives opaque ids of callers.
     """
 
-    pump: Pump
+    pump: CommitLoop
     tasks: Tasks
     clock: Clock
     ids: IdSource

@@ -9,9 +9,9 @@ from intertie.api.federation.v1.status_service_pb2_grpc import add_StatusService
 from intertie.model.condition import Condition
 from intertie.model.names import SHARDS
 from intertie.ports import Now
-from intertie.store.pump import Pump
+from intertie.runtime.commit_loop import CommitLoop
 from intertie.telemetry.registry import Metrics
-from intertie.transport.conditions import own
+from intertie.transport.conditions import common
 from intertie.transport.conditions.etcd import Where, members
 from intertie.transport.conditions.service import Source, StatusServicer
 from intertie.transport.server import Server
@@ -38,22 +38,22 @@ def add_status(
     """
     id_ = needs.replica
     sources: Sequence[Source] = (
-        own.store(id_, needs.pump),
+        common.store(id_, needs.pump),
         _shards(id_, needs.pump),
         *beside,
         members(id_, etcd),
-        own.certificate(id_, server.identity),
-        own.clock(id_, server.agreement),
-        own.backup(id_, state, needs.pump.store),
-        own.guard(id_, lambda: needs.tasks.core.recovery.guard.status()),
-        own.alarms(id_, metrics),
+        common.certificate(id_, server.identity),
+        common.clock(id_, server.agreement),
+        common.backup(id_, state, needs.pump.store),
+        common.guard(id_, lambda: needs.tasks.core.recovery.guard.status()),
+        common.alarms(id_, metrics),
         RegionConditions(needs.pump, needs.tasks, needs.links, needs.logs, needs.trust_domain),
     )
     servicer = StatusServicer("federation", id_, needs.clock, sources)
     add_StatusServiceServicer_to_server(servicer, server)
 
 
-def _shards(id_: str, pump: Pump) -> Source:
+def _shards(id_: str, pump: CommitLoop) -> Source:
     async def ask(_: Now) -> Iterable[Condition]:
         epochs = {head.epoch for head in pump.heads.values()}
         taken = f", taken {max(epochs)} times" if epochs else ""

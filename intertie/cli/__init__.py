@@ -7,12 +7,12 @@ user could not: what a command does is in `intertie.sdk`.
 
 def main() -> None:
     """Run the command line and exit."""
-    import rich  # noqa: F401 - first: `intertie.process` blocks it unless it is loaded
+    import rich  # noqa: F401 - first: `intertie.runtime.process` blocks it unless it is loaded
 
-    from intertie.process.collector import seldom
-    from intertie.process.leaving import leave
+    from intertie.runtime.process.collector import seldom
+    from intertie.runtime.process.exit import exit_process
 
     with seldom():  # imports create many objects and no garbage
         from intertie.cli.app import run
 
-        leave(run())
+        exit_process(run())

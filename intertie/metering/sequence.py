@@ -8,7 +8,7 @@ everything in the returned `Batch` in one transaction, reads the leaves back and
 from collections.abc import Iterable, Mapping, Sequence
 from hashlib import sha256
 
-from intertie.errors import Reason, WorldError
+from intertie.errors import InfrastructureError, Reason
 from intertie.metering import canonical, records, schema
 from intertie.metering.faults import Fault, MeteringError
 from intertie.metering.log import checkpoint
@@ -122,13 +122,13 @@ def sign_durable(
         log: the log key.
 
     Raises:
-        WorldError: DIGEST_MISMATCH, the store gave back other bytes than were sequenced.
+        InfrastructureError: DIGEST_MISMATCH, the store gave back other bytes than were sequenced.
     """
     assert before.size <= state.size, "a log is never signed backwards"
     found = before.absorb(reread)
     head = state.head()
     if (found.size, found.root()) != (head.size, head.root):
-        raise WorldError(
+        raise InfrastructureError(
             Reason.DIGEST_MISMATCH,
             f"{head.origin}: leaves read back give size {found.size} root {found.root().hex()}, "
             f"expected size {head.size} root {head.root.hex()}.",

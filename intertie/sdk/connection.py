@@ -23,14 +23,14 @@ from tenacity import (
 )
 
 from intertie.clock import SystemClock
+from intertie.enrollment.expiry import ended
 from intertie.errors import IntertieError, Reason
-from intertie.pki.join.again import ended
 from intertie.pki.load import IdentityDirectory
 from intertie.ports import Clock
 from intertie.sdk.membership.renewing import OwnRenewal
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
-from intertie.transport.failure import told_why, unanswered
+from intertie.transport.rpc_errors import told_why, unanswered
 
 M = TypeVar("M")
 

@@ -11,7 +11,7 @@ from intertie.ports import Store
 from intertie.store.chained import ChainedStore
 from intertie.store.lock import StateDirLock
 from intertie.store.memory import MemoryStore
-from intertie.store.sql.failures import translated
+from intertie.store.sql.errors import translated
 from intertie.store.sql.sqlite import SqliteDatabase
 from intertie.store.sql.store import SqliteStore
 
@@ -65,7 +65,7 @@ def _open_postgres(url: str, *, shared: bool) -> Store:
     try:
         server = import_module("intertie.store.sql.postgres.server")
         store = import_module("intertie.store.sql.postgres.store")
-        sole = import_module("intertie.store.sql.postgres.sole")
+        sole = import_module("intertie.store.sql.postgres.lock")
     except ModuleNotFoundError as missing:
         raise error(
             Reason.CONFIG_INVALID,

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import grpc.aio
 
+from intertie.enrollment.expiry import ended
 from intertie.errors import IntertieError, Reason
-from intertie.pki.join.again import ended
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.profile import MAX_SKEW_MS
 from intertie.ports import Clock
@@ -23,7 +23,7 @@ from intertie.telemetry.logs import logger
 from intertie.telemetry.metrics import CERTIFICATE_END, CHANNELS_REBUILT
 from intertie.transport.channel import ChannelOptions, open_channel
 from intertie.transport.credentials import channel_credentials
-from intertie.transport.failure import error_from_rpc
+from intertie.transport.rpc_errors import error_from_rpc
 
 if TYPE_CHECKING:  # clients do not load prometheus_client
     from intertie.telemetry.registry import Metrics

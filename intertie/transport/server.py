@@ -15,23 +15,23 @@ import grpc.aio
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
+from intertie.audit.trail import Trail
 from intertie.errors import IntertieError, Reason, error
-from intertie.pki.agreement import Agreement
 from intertie.pki.check import PeerCheck
+from intertie.pki.clock_trust import Agreement
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.spiffe import Role
 from intertie.ports import Clock, IdSource
 from intertie.telemetry.registry import Metrics
-from intertie.transport.auditing.trail import Trail
 from intertie.transport.channel import MAX_ANSWER_BYTES
 from intertie.transport.credentials import server_credentials
 from intertie.transport.layers.authorization import AuthorizationLayer
-from intertie.transport.layers.bounds import BoundsLayer, Limits
 from intertie.transport.layers.chain import Chain, Handler
 from intertie.transport.layers.errors import Faults
 from intertie.transport.layers.identity import IdentityLayer
 from intertie.transport.layers.logging import LoggingLayer
 from intertie.transport.layers.metrics import MetricsLayer
+from intertie.transport.layers.rate_limit import BoundsLayer, Limits
 from intertie.transport.layers.streams import OpenStreams
 from intertie.transport.methods import METHODS
 

@@ -20,8 +20,6 @@ from federation.domain.events import (
     SendAssignment,
 )
 from federation.domain.fleet import Timing as FederationTiming
-from intertie.drive.drive import Drive, Loaded
-from intertie.drive.effects import Fail, Reply, Request, Tick
 from intertie.metering.grant import parse_grant
 from intertie.model.agent_session import (
     AckRun,
@@ -43,6 +41,8 @@ from intertie.model.federation_session import (
 from intertie.model.states import RunState
 from intertie.model.task import Run, Task, Wait
 from intertie.ports import Delete, Now, Put, ShardHead
+from intertie.runtime.effects import Fail, Reply, Request, Tick
+from intertie.runtime.runtime import LoadedRow, Runtime
 from intertie.twin.node import ScriptedNode
 from intertie.wire.canonical import spec_sha256
 from regional.domain.core import RegionCore
@@ -126,8 +126,8 @@ class World:
 
     # --- processes -------------------------------------------------------------------------------
 
-    def _start_federation(self) -> Drive:
-        def make(rows: Iterable[Loaded], now: Now) -> FederationCore:
+    def _start_federation(self) -> Runtime:
+        def make(rows: Iterable[LoadedRow], now: Now) -> FederationCore:
             return FederationCore(
                 rows,
                 now,
@@ -140,23 +140,23 @@ class World:
                 shard_epochs={},
             )
 
-        drive = Drive(make, self._keep, unseen=frozenset({"done"}))
-        rows = [Loaded(kind, key, v) for (kind, key), v in self.federation_rows.items()]
+        drive = Runtime(make, self._keep, hidden_kinds=frozenset({"done"}))
+        rows = [LoadedRow(kind, key, v) for (kind, key), v in self.federation_rows.items()]
         heads = [ShardHead(n, 1, 0) for n in range(64)]
         drive.load(heads, rows, self.now)
         return drive
 
-    def _start_region(self) -> Drive:
+    def _start_region(self) -> Runtime:
         self.region_life += 1
         site = Site(
             region="suzhou", jurisdiction="CN/CN-JS/park", incarnation=f"r{self.region_life}"
         )
 
-        def make(rows: Iterable[Loaded], now: Now) -> RegionCore:
+        def make(rows: Iterable[LoadedRow], now: Now) -> RegionCore:
             return RegionCore(rows, now, site=site, timing=self.region_timing)
 
-        drive = Drive(make, self._keep)
-        rows = [Loaded(kind, key, v) for (kind, key), v in self.region_rows.items()]
+        drive = Runtime(make, self._keep)
+        rows = [LoadedRow(kind, key, v) for (kind, key), v in self.region_rows.items()]
         drive.load([ShardHead(0, 1, 0)], rows, self.now)
         return drive
 
@@ -244,11 +244,11 @@ class World:
 
     def _crank(
         self,
-        drive: Drive,
+        drive: Runtime,
         rows: dict[tuple[str, str], object],
         out: Callable[[object], None],
     ) -> bool:
-        if drive.take() is None:
+        if drive.begin_batch() is None:
             return False
         commits = drive.decide({}, self.now)
         for change in (change for commit in commits for change in commit.changes):
@@ -257,7 +257,7 @@ class World:
                     rows[(kind, key)] = self.values[int(body)]
                 case Delete(kind=kind, key=key):
                     rows.pop((kind, key), None)
-        released = drive.committed()
+        released = drive.on_committed()
         for effect in released.effects:
             out(effect)
         return True

@@ -13,7 +13,7 @@ from msgspec import NODEFAULT
 from intertie.errors import CallerError
 from intertie.wire.matching import Match, Override, Sort, enum_numbers, unset_is_default
 from intertie.wire.scalars import (
-    FaultError,
+    FieldError,
     fill_duration,
     fill_timestamp,
     ms_of_duration,
@@ -21,10 +21,10 @@ from intertie.wire.scalars import (
 )
 
 Read = Callable[[Any], Any]
-"""Message in, value out; raises FaultError."""
+"""Message in, value out; raises FieldError."""
 
 Write = Callable[[Any, Any], None]
-"""Value and an empty message to fill; raises FaultError."""
+"""Value and an empty message to fill; raises FieldError."""
 
 
 class _Container(Protocol):
@@ -40,8 +40,8 @@ class EnumTable(dict[int, Any]):
 
     def __missing__(self, number: int) -> NoReturn:
         if number == 0:
-            raise FaultError("must be given")
-        raise FaultError(f"has the value {number}, which this version does not know")
+            raise FieldError("must be given")
+        raise FieldError(f"has the value {number}, which this version does not know")
 
 
 def generate(
@@ -53,7 +53,7 @@ def generate(
     """Make the two converters of a pair; `inner` gives those of the messages inside."""
     scope: dict[str, Any] = {
         "Model": model,
-        "FaultError": FaultError,
+        "FieldError": FieldError,
         "CallerError": CallerError,
         "refused": _refused,
         "read_each": _read_each,
@@ -116,9 +116,9 @@ def _read_source(
         values |= {name: f"v_{name}" for name in override.fields}
     made = ", ".join(f"{name}={value}" for name, value in values.items())
     yield f"        f = ''; return Model({made})"
-    yield "    except FaultError as fault: raise fault.under(f) from None"
+    yield "    except FieldError as fault: raise fault.under(f) from None"
     yield "    except CallerError as error: raise refused(error) from None"
-    yield "    except ValueError as error: raise FaultError(str(error), f) from None"
+    yield "    except ValueError as error: raise FieldError(str(error), f) from None"
 
 
 def _read(match: Match, *, zero_is_unset: bool) -> tuple[str, bool]:
@@ -151,21 +151,21 @@ def _read(match: Match, *, zero_is_unset: bool) -> tuple[str, bool]:
             return f"{{k: r[k] for k in r}} if (r := {value}) else {{}}", False
 
 
-def _refused(error: CallerError) -> FaultError:
+def _refused(error: CallerError) -> FieldError:
     """What the model itself refuses when a value is made of the fields."""
     first = error.fields[0]
-    return FaultError(first.description, first.field)
+    return FieldError(first.description, first.field)
 
 
 def _missing() -> NoReturn:
-    raise FaultError("must be given")
+    raise FieldError("must be given")
 
 
 def _read_each(read: Read, container: Sequence[Any]) -> tuple[Any, ...]:
     done: list[Any] = []
     try:
         done.extend(map(read, container))
-    except FaultError as fault:
+    except FieldError as fault:
         raise fault.under(f"[{len(done)}]") from None
     return tuple(done)
 
@@ -185,8 +185,8 @@ def _write_source(
             yield f"        {line}"
     for i, override in enumerate(overrides):
         yield f"        f = {override.pb!r}; pb.{override.pb} = write_{i}(m)"
-    yield "    except FaultError as fault: raise fault.under(f) from None"
-    yield "    except (TypeError, ValueError) as error: raise FaultError(str(error), f) from None"
+    yield "    except FieldError as fault: raise fault.under(f) from None"
+    yield "    except (TypeError, ValueError) as error: raise FieldError(str(error), f) from None"
 
 
 def _write(match: Match, *, zero_is_unset: bool) -> Sequence[str]:
@@ -224,5 +224,5 @@ def _fill_each(write: Write, values: Iterable[Any], container: _Container) -> No
     try:
         for value in values:
             write(value, container.add())
-    except FaultError as fault:
+    except FieldError as fault:
         raise fault.under(f"[{len(container) - 1}]") from None

@@ -2,14 +2,14 @@
 
 from intertie.api.federation.v1 import enrollment_service_pb2 as enrollment_pb
 from intertie.api.federation.v1 import join_pb2 as pb
+from intertie.enrollment.bans import Ban
+from intertie.enrollment.issuance import Issuance
+from intertie.enrollment.join_string import Purpose
+from intertie.enrollment.requests import JoinRequest
+from intertie.enrollment.tokens import Token
 from intertie.errors import invalid
 from intertie.pki.issue import Issued
-from intertie.pki.join.issued import Issuance
-from intertie.pki.join.requests import JoinRequest
-from intertie.pki.join.strings import Purpose
-from intertie.pki.join.tokens import Token
-from intertie.store.enrollment.bans import Ban
-from intertie.wire.scalars import FaultError, fill_timestamp, ms_of_timestamp
+from intertie.wire.scalars import FieldError, fill_timestamp, ms_of_timestamp
 
 _PREFIX = "JOIN_PURPOSE_"
 
@@ -105,7 +105,7 @@ def issued_from_pb(message: pb.Credentials) -> Issued:
     """A certificate as it is written to disk."""
     try:
         not_after_ms = ms_of_timestamp(message.expire_time)
-    except FaultError as fault:
+    except FieldError as fault:
         raise invalid("credentials.expire_time", fault.text) from None
     return Issued(
         cert_pem=message.cert_pem,

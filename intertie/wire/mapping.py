@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 from intertie.errors import IntertieError, invalid
 from intertie.wire.generate import Read, Write, generate
 from intertie.wire.matching import Match, Override, match_fields
-from intertie.wire.scalars import FaultError
+from intertie.wire.scalars import FieldError
 
 M = TypeVar("M")
 P = TypeVar("P", bound=Message)
@@ -41,14 +41,14 @@ class Mapper(Generic[M, P]):
         """Write a value into an empty message, one inside another for instance."""
         try:
             self._write(value, message)
-        except FaultError as fault:
+        except FieldError as fault:
             raise _invalid(fault) from None
 
     def from_pb(self, message: P, field: str = "") -> M:
         """The value of a message; INVALID_FIELD with the path below `field`."""
         try:
             value: M = self._read(message)
-        except FaultError as fault:
+        except FieldError as fault:
             raise _invalid(fault.under(field) if field else fault) from None
         return value
 
@@ -78,5 +78,5 @@ def _inner(match: Match) -> tuple[Read, Write]:
     return _converters(match.inner, match.descriptor.message_type)
 
 
-def _invalid(fault: FaultError) -> IntertieError:
+def _invalid(fault: FieldError) -> IntertieError:
     return invalid(fault.path or "message", fault.text)

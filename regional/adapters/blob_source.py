@@ -14,14 +14,14 @@ from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.api.federation.v1.task_service_pb2 import ReadTaskCheckpointRequest
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
+from intertie.blobs.root import BlobFile, BlobRoot
+from intertie.blobs.store import BlobStore, Upload
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.states import RunState
 from intertie.ports import Clock, StoreUnavailableError
-from intertie.store.blob_root import BlobFile, BlobRoot
-from intertie.store.blobs import BlobStore, Upload
 from intertie.telemetry.logs import logger
 from intertie.transport.client import clock_metadata
-from intertie.transport.failure import error_from_rpc
+from intertie.transport.rpc_errors import error_from_rpc
 from regional.domain.runs.run import RegionRun
 
 FETCH_S = 3_600.0

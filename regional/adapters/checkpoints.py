@@ -3,12 +3,12 @@
 from collections import OrderedDict
 from collections.abc import Mapping
 
+from intertie.blobs.service import RENEW_MS
+from intertie.blobs.store import BlobStore
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.manifest import MAX_BYTES, decode_manifest
 from intertie.model.task import CheckpointRef
 from intertie.ports import Clock
-from intertie.store.blobs import BlobStore
-from intertie.transport.blobs import RENEW_MS
 
 MAX_CACHED_BLOBS = 250_000
 

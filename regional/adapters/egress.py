@@ -11,7 +11,7 @@ from intertie.model.federation_session import PolicyUpdate, ReadBytes
 from intertie.ports import Clock
 from intertie.residency import NO_POLICY, NONE, Policy, Stop, day_of, may_leave, want_of
 from intertie.residency.reading import decode_policy
-from intertie.store.pump import Pump
+from intertie.runtime.commit_loop import CommitLoop
 from regional.domain.events import PolicyHeard
 from regional.domain.residence import ONLY, POLICY, KnownPolicy
 from regional.domain.runs.run import RegionRun
@@ -26,7 +26,7 @@ class Egress:
         clock: what expires goes by the day.
     """
 
-    def __init__(self, pump: Pump, jurisdiction: str, clock: Clock) -> None:
+    def __init__(self, pump: CommitLoop, jurisdiction: str, clock: Clock) -> None:
         self._pump = pump
         self._jurisdiction = jurisdiction
         self._clock = clock
@@ -47,7 +47,7 @@ class Egress:
         )
 
     def _policy(self) -> Policy:
-        row = self._pump.drive.view.get(POLICY, ONLY)
+        row = self._pump.runtime.view.get(POLICY, ONLY)
         return decode_policy(row.body) if isinstance(row, KnownPolicy) else NONE
 
 

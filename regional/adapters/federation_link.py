@@ -39,10 +39,10 @@ from intertie.ports import Clock, Store, StoreUnavailableError
 from intertie.telemetry.logs import logger
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
-from intertie.transport.failure import error_of_call, told_why
 from intertie.transport.outbox import Outbox
+from intertie.transport.rpc_errors import error_of_call, told_why
 from intertie.transport.versions import agree
-from intertie.wire.link import federation_message_from_pb, region_message_to_pb
+from intertie.wire.federation_session import federation_message_from_pb, region_message_to_pb
 from regional.adapters.assignments import Assignments
 from regional.adapters.egress import policy_heard
 from regional.adapters.uplink.recall import recall
@@ -61,11 +61,11 @@ _numbers = itertools.count(1)
 class Core(Protocol):
     """What takes events: the pump."""
 
-    def tell(self, event: object) -> None:
+    def post(self, event: object) -> None:
         """Queue an event."""
         ...
 
-    async def room(self, most: int) -> None:
+    async def wait_for_backlog(self, most: int) -> None:
         """Return when at most so many events wait."""
         ...
 
@@ -227,7 +227,7 @@ class FederationLink:
         self._outbox = outbox
         self._has_told = asyncio.Event()
         core = self._peers.core
-        core.tell(
+        core.post(
             FederationUp(
                 link=number,
                 replica=hello.replica,
@@ -251,7 +251,7 @@ class FederationLink:
         finally:
             outbox.close()
             self._outbox = None
-            core.tell(FederationDown(link=number))
+            core.post(FederationDown(link=number))
 
     async def _write(
         self,
@@ -273,7 +273,7 @@ class FederationLink:
         while not outbox.is_closed:
             self._seq += 1
             sent_ns = self._peers.clock.now().boot_ns
-            self._peers.core.tell(RenewalSent(seq=self._seq, sent_ns=sent_ns))
+            self._peers.core.post(RenewalSent(seq=self._seq, sent_ns=sent_ns))
             outbox.put(region_message_to_pb(LeaseRenew(seq=self._seq)))
             await asyncio.sleep(self._renew_s)
 
@@ -295,26 +295,26 @@ class FederationLink:
                 else:
                     self._dispatch(number, message)
             start = 0
-            await self._peers.core.room(MAX_BACKLOG)
+            await self._peers.core.wait_for_backlog(MAX_BACKLOG)
 
     def _dispatch(self, number: int, message: FromFederation) -> None:
         peers = self._peers
         match message:
             case Assign():
                 utc_ms = peers.clock.now().utc_ms
-                peers.core.tell(peers.assignments.read(number, message, utc_ms))
+                peers.core.post(peers.assignments.read(number, message, utc_ms))
             case Beacons():
                 peers.beacons(message)
             case BanList():
                 peers.banned(message)
             case PolicyUpdate():
-                peers.core.tell(policy_heard(message))
+                peers.core.post(policy_heard(message))
             case FederationHello():
                 raise error(Reason.INVALID_FIELD, f"{self._target} said a second hello.")
             case _:
                 if isinstance(message, LeaseGrant) and message.lease_ms > 0:
                     self._renew_s = max(0.1, message.lease_ms / 1000 / RENEWALS)
-                peers.core.tell(FederationSaid(link=number, message=message))
+                peers.core.post(FederationSaid(link=number, message=message))
 
     async def _answer(self, request: ReadBytes, number: int) -> None:
         self.send(number, await self._peers.reader.read(request))

@@ -9,6 +9,7 @@ read.
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
+from intertie.blobs.store import BlobStore
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.agent_session import AgentByteChunk, AgentRead
 from intertie.model.federation_session import ByteChunk, ReadBytes
@@ -16,7 +17,6 @@ from intertie.model.names import TaskName, order_of_id
 from intertie.model.states import RunState
 from intertie.model.task import StoredFile
 from intertie.ports import Store, StoreUnavailableError
-from intertie.store.blobs import BlobStore
 from intertie.store.codec import decoder
 from intertie.values import changed
 from regional.adapters.checkpoints import CheckpointIndex

@@ -4,8 +4,8 @@ from collections.abc import Callable, Mapping
 
 from intertie.model.federation_session import HighWater
 from intertie.model.lending import Lending, Quantity, Reclaim
+from intertie.runtime.commit_loop import CommitLoop
 from intertie.store.codec import decoder
-from intertie.store.pump import Pump
 from regional.domain.core import DONE, GRANT, PENDING, RUN, RegionCore
 from regional.domain.failures.doubts import AWAITED, Awaited
 from regional.domain.failures.owner import OWNER, Owner
@@ -40,7 +40,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
 }
 
 
-def high_water(pump: Pump) -> HighWater | None:
+def high_water(pump: CommitLoop) -> HighWater | None:
     """The newest mark of the federation that is on disk."""
-    core = pump.drive.core
+    core = pump.runtime.core
     return core.upward.high_water if isinstance(core, RegionCore) else None

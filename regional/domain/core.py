@@ -7,9 +7,6 @@ transition and its pending usage durable in one commit and keeps every index tru
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from intertie.drive.drive import Loaded
-from intertie.drive.effects import Erase, Hold, Record, Reserve, Tick, Write
-from intertie.drive.timers import earliest
 from intertie.metering import records
 from intertie.metering.grant import SignedGrant
 from intertie.metering.records import Body
@@ -17,6 +14,9 @@ from intertie.model.federation_session import HighWater
 from intertie.model.lending import Lending, Quantity, Reclaim
 from intertie.model.states import RunState
 from intertie.ports import Now
+from intertie.runtime.effects import CheckOwnership, Erase, Record, Reserve, Tick, Write
+from intertie.runtime.runtime import LoadedRow
+from intertie.runtime.timers import earliest
 from regional.domain.assignments import Assignments
 from regional.domain.budgets import BudgetTimers
 from regional.domain.deadlines import Deadlines
@@ -75,7 +75,9 @@ MS = 1_000_000
 class RegionCore:
     """See the module's text."""
 
-    def __init__(self, loaded: Iterable[Loaded], now: Now, *, site: Site, timing: Timing) -> None:
+    def __init__(
+        self, loaded: Iterable[LoadedRow], now: Now, *, site: Site, timing: Timing
+    ) -> None:
         self.site = site
         self.timing = timing
         self.now = now
@@ -111,7 +113,7 @@ class RegionCore:
             self._load(row)
         self.downward.watch_silence_from_start()
 
-    def _load(self, row: Loaded) -> None:
+    def _load(self, row: LoadedRow) -> None:
         if row.kind == UNFENCED:
             assert isinstance(row.value, RegionRun), "a row of a placement holds its run"
             self.fencing.load(row.value)
@@ -216,7 +218,7 @@ class RegionCore:
         if self._out and self.site.is_shared:
             # Who was followed and does not know it would grant leases that the next one does not
             # count, and disown the runs that the next one has begun.
-            self.emit(Hold(SHARD))
+            self.emit(CheckOwnership(SHARD))
         return self._out
 
     def emit(self, effect: object) -> None:

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from intertie.drive.effects import Erase, Reply
+from intertie.runtime.effects import Erase, Reply
 from intertie.values import Value
 
 if TYPE_CHECKING:

@@ -5,12 +5,12 @@ Each order is remembered under its request_id in the commit of its effect.
 
 from typing import TYPE_CHECKING
 
-from intertie.drive.effects import Fail, Reply
 from intertie.errors import IntertieError, Reason, error
 from intertie.metering import records
 from intertie.model.states import Outcome
 from intertie.model.token import Epoch, Token
 from intertie.model.validate import resource_requests
+from intertie.runtime.effects import Fail, Reply
 from regional.domain.events import (
     AcknowledgeCircuitBreaker,
     Adjust,

@@ -10,13 +10,13 @@ bytes that leave: `regional.adapters.reading` asks.
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from intertie.drive.effects import Record, Write
 from intertie.model.federation_session import OfferRequest
 from intertie.model.spec import Residency, TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.residency import NONE, OnDeny, Policy, Ruling, day_of, decide, want, want_of
 from intertie.residency.compiled import compiled
 from intertie.residency.reading import decode_policy
+from intertie.runtime.effects import Record, Write
 from intertie.values import Value
 from regional.domain.events import PolicyHeard
 from regional.domain.runs.run import RegionRun, StopOrder

@@ -7,7 +7,6 @@ again on every new link until RunClosed answers. Must not decide what is accepte
 import zlib
 from typing import TYPE_CHECKING
 
-from intertie.drive.effects import Write
 from intertie.model.federation_session import (
     CancelRun,
     FromRegion,
@@ -23,6 +22,7 @@ from intertie.model.federation_session import (
 )
 from intertie.model.pool import Summary
 from intertie.model.states import Outcome
+from intertie.runtime.effects import Write
 from regional.domain.events import (
     FederationDown,
     FederationSaid,

@@ -17,12 +17,12 @@ from typing import Protocol
 
 from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.api.agent.v1 import session_service_pb2_grpc as pb_grpc
+from intertie.enrollment.peers import peer_address
 from intertie.errors import Reason, error, invalid
 from intertie.model.agent_session import AgentByteChunk, AgentHello
 from intertie.telemetry.logs import logger
 from intertie.transport.call import Context, caller
-from intertie.transport.joining.peers import peer_address
-from intertie.transport.layers.silence import heard_within
+from intertie.transport.layers.idle_timeout import with_idle_timeout
 from intertie.values import changed
 from intertie.wire.agent import agent_message_from_pb
 from regional.domain.events import NodeDown, NodeSaid, NodeUp
@@ -38,11 +38,11 @@ _log = logger(__name__)
 class Core(Protocol):
     """What takes events: the pump."""
 
-    def tell(self, event: object) -> None:
+    def post(self, event: object) -> None:
         """Queue an event."""
         ...
 
-    async def room(self, most: int) -> None:
+    async def wait_for_backlog(self, most: int) -> None:
         """Return when at most so many events wait."""
         ...
 
@@ -86,7 +86,7 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
         hello = changed(hello, address=hello.address or peer_address(context))
         link = self._links.open(hello)
         _log.info("node attached", node=hello.node, incarnation=hello.incarnation)
-        self._core.tell(NodeUp(link=link.number, hello=hello))
+        self._core.post(NodeUp(link=link.number, hello=hello))
         reader = asyncio.create_task(self._read(link, first, requests), name="agent reader")
         try:
             async for batch in link.outbox.batches():
@@ -105,7 +105,7 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
     def _down(self, link: NodeLink) -> None:
         node = link.hello.node
         self._links.forget(link)
-        self._core.tell(NodeDown(link=link.number, node=node))
+        self._core.post(NodeDown(link=link.number, node=node))
         _log.info("node detached", node=node, reason=str(link.outbox.fault or "ended"))
 
     async def _first(self, requests: AsyncIterator[pb.AttachRequest]) -> pb.AttachRequest:
@@ -123,9 +123,9 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
     ) -> None:
         try:
             self._hear(link, first, start=1)
-            async for request in heard_within(requests, self._silence_s, link.hello.node):
+            async for request in with_idle_timeout(requests, self._silence_s, link.hello.node):
                 self._hear(link, request, start=0)
-                await self._core.room(MAX_BACKLOG)
+                await self._core.wait_for_backlog(MAX_BACKLOG)
         finally:
             link.outbox.close()
 
@@ -137,4 +137,4 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
             if isinstance(message, AgentByteChunk):
                 self._links.answered(link.hello.node, message)
             else:
-                self._core.tell(NodeSaid(link=link.number, node=link.hello.node, message=message))
+                self._core.post(NodeSaid(link=link.number, node=link.hello.node, message=message))

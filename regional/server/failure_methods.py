@@ -7,11 +7,11 @@ from collections.abc import Awaitable
 
 from intertie.api.federation.v1 import failure_pb2
 from intertie.api.regional.v1 import pool_service_pb2 as pb
-from intertie.drive.effects import Replayed
 from intertie.errors import invalid
 from intertie.model.circuit_breaker import CircuitBreakerStatus
 from intertie.model.names import TaskName
-from intertie.store.pump import Pump
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.runtime.effects import Replayed
 from intertie.transport.call import Context, caller
 from intertie.wire.canonical import request_digest
 from intertie.wire.failures import guard_to_pb
@@ -26,7 +26,7 @@ MIN_ATTESTATION = 8
 class FailureMethods:
     """See the module's text; a part of the servicer of PoolService."""
 
-    _pump: Pump
+    _pump: CommitLoop
 
     async def QuarantineNode(self, request: pb.QuarantineNodeRequest, context: Context) -> pb.Node:
         """Set a node aside."""
@@ -58,7 +58,7 @@ class FailureMethods:
                 request_digest=digest,
             )
 
-        answer = await self._pump.ask(make, (REQUESTS, request.request_id, digest))
+        answer = await self._pump.call(make, (REQUESTS, request.request_id, digest))
         name = answer.result if isinstance(answer, Replayed) else answer
         assert isinstance(name, str), f"a {type(name).__name__} as answer"
         return self._node(name)
@@ -87,7 +87,7 @@ class FailureMethods:
                 request_digest=digest,
             )
 
-        return await self._run(self._pump.ask(make, (REQUESTS, request.request_id, digest)))
+        return await self._run(self._pump.call(make, (REQUESTS, request.request_id, digest)))
 
     async def GetCircuitBreaker(
         self, request: pb.GetCircuitBreakerRequest, context: Context
@@ -114,7 +114,7 @@ class FailureMethods:
                 request_digest=digest,
             )
 
-        answer = await self._pump.ask(make, (REQUESTS, request.request_id, digest))
+        answer = await self._pump.call(make, (REQUESTS, request.request_id, digest))
         status = self._core().guard.status() if isinstance(answer, Replayed) else answer
         assert isinstance(status, CircuitBreakerStatus), f"a {type(status).__name__} as answer"
         return guard_to_pb(status)

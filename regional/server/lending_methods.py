@@ -9,7 +9,6 @@ from google.protobuf.message import Message
 
 from intertie.api.regional.v1 import lending_pb2
 from intertie.api.regional.v1 import pool_service_pb2 as pb
-from intertie.drive.effects import Replayed
 from intertie.errors import Reason, error, invalid
 from intertie.model.lending import (
     FULL_SHARE,
@@ -25,8 +24,9 @@ from intertie.model.spec import Kind
 from intertie.model.tags import nearest
 from intertie.ports import IdSource, Store
 from intertie.residency.reading import decode_policy
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.runtime.effects import Replayed
 from intertie.store.codec import decoder
-from intertie.store.pump import Pump
 from intertie.transport.call import Context
 from intertie.wire.canonical import request_digest
 from intertie.wire.mapping import mapper
@@ -58,7 +58,9 @@ class LendingMethods:
         kill_ms: the shortest deadline that a node can keep.
     """
 
-    def __init__(self, pump: Pump, store: Store, pages: Pages, ids: IdSource, kill_ms: int) -> None:
+    def __init__(
+        self, pump: CommitLoop, store: Store, pages: Pages, ids: IdSource, kill_ms: int
+    ) -> None:
         self._pump = pump
         self._store = store
         self._pages = pages
@@ -91,7 +93,7 @@ class LendingMethods:
             )
         policy = LENDING_PB.from_pb(request.policy, "policy")
         check_policy(policy)
-        row = self._pump.drive.view.get(POLICY, POLICY_KEY)
+        row = self._pump.runtime.view.get(POLICY, POLICY_KEY)
         classes = dict(decode_policy(row.body).data_classes) if isinstance(row, KnownPolicy) else {}
         for name in policy.data_classes:
             if classes and name not in classes:
@@ -212,7 +214,7 @@ class LendingMethods:
         self, request: Message, request_id: str, make: Callable[[int, str], object]
     ) -> Awaitable[object]:
         digest = request_digest(request)
-        return self._pump.ask(
+        return self._pump.call(
             lambda correlation_id: make(correlation_id, digest), (REQUESTS, request_id, digest)
         )
 

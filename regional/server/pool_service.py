@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.api.regional.v1 import pool_service_pb2_grpc as pb_grpc
-from intertie.drive.effects import Replayed
+from intertie.blobs.store import BlobStore
 from intertie.errors import Reason, error, invalid
 from intertie.metering import records
 from intertie.metering.schema import MAX_TEXT
@@ -23,9 +23,9 @@ from intertie.model.token import Token
 from intertie.model.validate import validate, with_defaults
 from intertie.pki.identity import Identity
 from intertie.ports import IdSource, Store
-from intertie.store.blobs import BlobStore
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.runtime.effects import Replayed
 from intertie.store.codec import decoder
-from intertie.store.pump import Pump
 from intertie.transport.call import Context, caller
 from intertie.transport.outbox import fitting
 from intertie.wire.canonical import check_size, encode_spec, request_digest
@@ -74,7 +74,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
 
     def __init__(
         self,
-        pump: Pump,
+        pump: CommitLoop,
         store: Store,
         blobs: BlobStore,
         log: Log,
@@ -149,7 +149,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
                 request_digest=digest,
             )
 
-        answer = await self._pump.ask(make, (REQUESTS, request.request_id, digest))
+        answer = await self._pump.call(make, (REQUESTS, request.request_id, digest))
         runs = int(answer.result) if isinstance(answer, Replayed) else answer
         assert isinstance(runs, int), f"a {type(runs).__name__} as answer"
         return pb.RemoveNodeResponse(runs=runs)
@@ -199,7 +199,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
                 request_digest=digest,
             )
 
-        return await self._run(self._pump.ask(make, (REQUESTS, request.request_id, digest)))
+        return await self._run(self._pump.call(make, (REQUESTS, request.request_id, digest)))
 
     async def EvictRun(self, request: pb.EvictRunRequest, context: Context) -> pb.PoolRun:
         """Stop one run."""
@@ -218,7 +218,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
                 request_digest=digest,
             )
 
-        return await self._run(self._pump.ask(make, (REQUESTS, request.request_id, digest)))
+        return await self._run(self._pump.call(make, (REQUESTS, request.request_id, digest)))
 
     async def _spec(self, request: pb.CreateNativeTaskRequest) -> TaskSpec:
         spec = spec_from_pb(request.spec)
@@ -294,7 +294,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
                     request_digest=digest,
                 )
 
-            answer = await self._pump.ask(make, claim)
+            answer = await self._pump.call(make, claim)
         made = answer.result if isinstance(answer, Replayed) else answer
         assert isinstance(made, str), f"a {type(made).__name__} as answer"
         return pb.CreateAdjustmentResponse(rid=made)
@@ -325,7 +325,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
     # --- pages -----------------------------------------------------------------------------------
 
     def _core(self) -> RegionCore:
-        core = self._pump.drive.core
+        core = self._pump.runtime.core
         if core is None:
             raise error(
                 Reason.STORE_UNAVAILABLE,

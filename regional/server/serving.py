@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from intertie.api.agent.v1.session_service_pb2_grpc import add_AgentSessionServiceServicer_to_server
 from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
 from intertie.api.regional.v1.pool_service_pb2_grpc import add_PoolServiceServicer_to_server
+from intertie.blobs.service import BlobServicer
 from intertie.pki.spiffe import Role
-from intertie.transport.blobs import BlobServicer
 from intertie.transport.methods import METHODS
 from intertie.transport.server import Server
 from regional.server.agent_link import AgentSessionServicer

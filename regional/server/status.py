@@ -4,13 +4,13 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import NamedTuple, Protocol
 
 from intertie.api.federation.v1.status_service_pb2_grpc import add_StatusServiceServicer_to_server
-from intertie.drive.drive import unconfirmed
 from intertie.model.condition import Condition
 from intertie.model.states import Reachability
 from intertie.ports import Clock, Now
-from intertie.store.pump import Pump
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.runtime.runtime import commit_unconfirmed_error
 from intertie.telemetry.registry import Metrics
-from intertie.transport.conditions import own
+from intertie.transport.conditions import common
 from intertie.transport.conditions.service import StatusServicer
 from intertie.transport.server import Server
 from regional.config import Config
@@ -63,7 +63,7 @@ class Upward(NamedTuple):
 def add_status(
     server: Server,
     config: Config,
-    pump: Pump,
+    pump: CommitLoop,
     clock: Clock,
     metrics: Metrics,
     upward: Callable[[], Upward],
@@ -72,9 +72,9 @@ def add_status(
     id_ = config.region
 
     def core() -> RegionCore:
-        found = pump.drive.core
+        found = pump.runtime.core
         if found is None:
-            raise unconfirmed()
+            raise commit_unconfirmed_error()
         assert isinstance(found, RegionCore), "the pump drives another core"
         return found
 
@@ -91,12 +91,12 @@ def add_status(
         return [*(_node(node, now) for node in found), *map(_missing, missing_nodes(core()))]
 
     sources: Sequence[Callable[[Now], Awaitable[Iterable[Condition]]]] = (
-        own.store(id_, pump),
-        own.certificate(id_, server.identity),
-        own.clock(id_, server.agreement),
-        own.backup(id_, config.state_dir, pump.store),
-        own.guard(id_, lambda: core().guard.status()),
-        own.alarms(id_, metrics),
+        common.store(id_, pump),
+        common.certificate(id_, server.identity),
+        common.clock(id_, server.agreement),
+        common.backup(id_, config.state_dir, pump.store),
+        common.guard(id_, lambda: core().guard.status()),
+        common.alarms(id_, metrics),
         restored,
         way,
         nodes,
@@ -167,7 +167,7 @@ def _node(node: Node, now: Now) -> Condition:
         subject=f"nodes/{node.id}",
         name="node",
         need="REACHABLE, and takes work",
-        have=f"{reach.value}{aside}{owes}, heard {own.ago(heard_ms)} ago",
+        have=f"{reach.value}{aside}{owes}, heard {common.ago(heard_ms)} ago",
         passed=reach is Reachability.REACHABLE and node.takes_work,
         runbook=_node_runbook(node),
     )

@@ -2,8 +2,8 @@
 
 import pytest
 
-from intertie.store.etcd.model.keyspace import Keyspace
-from intertie.store.etcd.port import Resync, WatchEvent, Write
+from intertie.etcd.model.keyspace import Keyspace
+from intertie.etcd.port import Resync, WatchEvent, Write
 from intertie.twin.engine.clock import HostClock
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.loop import MS

@@ -3,10 +3,10 @@
 from dataclasses import dataclass, replace
 
 from intertie.audit.entry import AUDIT, AuditEntry, Head, Kind
+from intertie.audit.heads import Citing, LogRetention, heads_of
+from intertie.audit.log import AuditLog
 from intertie.audit.verify import Report, Verifier
 from intertie.ports import Event, ShardCommit, StoredEvent
-from intertie.store.auditing.heads import Citing, LogRetention, heads_of
-from intertie.store.auditing.log import AuditLog
 from intertie.store.chained import ChainedStore
 from intertie.store.memory import MemoryStore
 from tests.support.clock import FakeClock

@@ -9,10 +9,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from zlib import crc32
 
-from intertie.drive.drive import Drive, Loaded
-from intertie.drive.effects import Erase, Fail, Record, Reply, Reserve, Tick, Write
 from intertie.errors import Reason, error
 from intertie.ports import Now
+from intertie.runtime.effects import Erase, Fail, Record, Reply, Reserve, Tick, Write
+from intertie.runtime.runtime import LoadedRow, Runtime
 from intertie.store.codec import decoder, encode
 
 SHARDS = 3
@@ -95,9 +95,9 @@ def digest_of(move: Move) -> str:
 
 
 class Bank:
-    """`intertie.drive.drive.Core`."""
+    """`intertie.runtime.runtime.Core`."""
 
-    def __init__(self, rows: Iterable[Loaded], now: Now) -> None:
+    def __init__(self, rows: Iterable[LoadedRow], now: Now) -> None:
         self.made_at = now
         self.accounts: dict[str, Account] = {}
         for row in rows:
@@ -169,9 +169,9 @@ class Bank:
         return [Reply(promise.correlation_id, total) for promise in due]
 
 
-def bank_drive(max_batch: int = 2_000) -> Drive:
+def bank_drive(max_batch: int = 2_000) -> Runtime:
     """A drive for a bank, not loaded."""
-    return Drive(Bank, encode, unseen=frozenset({CLOSED}), max_batch=max_batch)
+    return Runtime(Bank, encode, hidden_kinds=frozenset({CLOSED}), max_batch=max_batch)
 
 
 DECODERS = {ACCOUNT: decoder(Account), CLOSED: decoder(Account)}

@@ -17,8 +17,6 @@ from edge_agent.domain.events import (
     ToRegion,
 )
 from edge_agent.domain.lease import LeaseMargin
-from intertie.drive.drive import Loaded
-from intertie.drive.effects import Erase, Tick, Write
 from intertie.model.agent_session import (
     AckRun,
     AckUsage,
@@ -29,6 +27,8 @@ from intertie.model.agent_session import (
     UsageSample,
 )
 from intertie.model.states import Outcome, RunState
+from intertie.runtime.effects import Erase, Tick, Write
+from intertie.runtime.runtime import LoadedRow
 from tests.support.clock import FakeClock
 from tests.support.fakes.region_server import start_order
 
@@ -54,7 +54,7 @@ class Desk:
 
     def _make(self) -> AgentCore:
         node = NodeSettings(site=self.site, slots=self.slots, margin=RESERVE)
-        loaded = [Loaded(kind, key, value) for (kind, key), value in self.rows.items()]
+        loaded = [LoadedRow(kind, key, value) for (kind, key), value in self.rows.items()]
         return AgentCore(loaded, self.clock.now(), node=node)
 
     def tell(self, event: object) -> list[object]:

@@ -5,10 +5,10 @@ from collections.abc import Callable
 import pytest
 
 from intertie.clock import SystemClock
-from intertie.store.etcd.channels import Limits
-from intertie.store.etcd.client import EtcdClient
-from intertie.store.etcd.model.memory import MemoryEtcd
-from intertie.store.etcd.port import Membership
+from intertie.etcd.channels import Limits
+from intertie.etcd.client import EtcdClient
+from intertie.etcd.model.memory import MemoryEtcd
+from intertie.etcd.port import Membership
 from intertie.twin.replicas.paced import PacedEtcd
 from tests.support.etcd_server import EtcdServers
 

@@ -24,8 +24,6 @@ from federation.domain.fleet import Timing
 from federation.domain.lifecycle import wants_another
 from federation.domain.routing.known.prices import NO_PRICES, Prices
 from intertie.billing.prices import PriceList
-from intertie.drive.drive import Loaded
-from intertie.drive.effects import Erase, Fail, Record, Reply, Tick, Write
 from intertie.model.federation_session import (
     AssignAck,
     FederationHello,
@@ -44,6 +42,8 @@ from intertie.model.spec import RunSpec, TaskSpec, Tolerance
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.task import Task, TaskEvent, Wait
 from intertie.model.token import Token
+from intertie.runtime.effects import Erase, Fail, Record, Reply, Tick, Write
+from intertie.runtime.runtime import LoadedRow
 from intertie.wire.canonical import spec_sha256
 from tests.support.clock import FakeClock, SeededIds
 
@@ -112,7 +112,7 @@ class Room:
 
     def restart(self) -> None:
         """A new process over what is durable; no link stands."""
-        loaded = [Loaded(kind, key, value) for (kind, key), value in self.rows.items()]
+        loaded = [LoadedRow(kind, key, value) for (kind, key), value in self.rows.items()]
         self._links.clear()
         self.core = FederationCore(
             [row for row in loaded if row.kind != DONE],

@@ -23,7 +23,7 @@ from intertie.pki.spiffe import federation_dns_name
 from intertie.ports import Clock
 from intertie.transport.channel import open_channel
 from intertie.transport.credentials import channel_credentials
-from intertie.transport.failure import error_from_rpc
+from intertie.transport.rpc_errors import error_from_rpc
 from intertie.wire.tasks import spec_to_pb
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.pki import FederationPki

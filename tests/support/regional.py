@@ -6,8 +6,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-from intertie.drive.drive import Loaded
-from intertie.drive.effects import Erase, Record, Reserve, Tick, Write
 from intertie.model.agent_session import (
     AgentHello,
     AgentRun,
@@ -23,6 +21,8 @@ from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec, Tole
 from intertie.model.states import OnDisconnect, RunState
 from intertie.model.token import Epoch
 from intertie.ports import Now
+from intertie.runtime.effects import Erase, Record, Reserve, Tick, Write
+from intertie.runtime.runtime import LoadedRow
 from regional.domain.core import PENDING, RUN, RegionCore
 from regional.domain.events import (
     Assigned,
@@ -118,7 +118,7 @@ class Region:
 
     def restart(self, *, site: Site = SITE, timing: Timing = TIMING) -> None:
         """A new process on the same rows; links are gone."""
-        loaded = [Loaded(kind, key, value) for (kind, key), value in self.rows.items()]
+        loaded = [LoadedRow(kind, key, value) for (kind, key), value in self.rows.items()]
         self.core = RegionCore(loaded, self.now, site=site, timing=timing)
         self.links.clear()
         self.link = 0

@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from intertie.blobs.store import BlobStore
 from intertie.clock import SystemClock
 from intertie.config import load
 from intertie.metering.log.note import Key
 from intertie.pki.authority import region_trust_pem
 from intertie.pki.load import IdentityDirectory
-from intertie.store.blobs import BlobStore
 from intertie.telemetry.registry import Metrics
 from intertie.transport.channels import Channels
 from intertie.transport.server import Server

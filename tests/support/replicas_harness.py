@@ -16,11 +16,11 @@ from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.clock import SystemClock
 from intertie.devcluster.postgres import PostgresServer
+from intertie.etcd.client import EtcdClient
 from intertie.metering.dsse import StatementKey
 from intertie.model.spec import Residency, RunSpec, TaskSpec
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.spiffe import federation_dns_name
-from intertie.store.etcd.client import EtcdClient
 from intertie.transport.channel import open_channel
 from intertie.transport.credentials import channel_credentials
 from intertie.wire.tasks import spec_to_pb

@@ -19,9 +19,9 @@ from intertie.telemetry.registry import Metrics
 from intertie.transport.call import Context, caller
 from intertie.transport.channel import ChannelOptions, open_channel
 from intertie.transport.credentials import channel_credentials
-from intertie.transport.failure import error_from_rpc
 from intertie.transport.layers.chain import Handler
 from intertie.transport.methods import METHODS
+from intertie.transport.rpc_errors import error_from_rpc
 from intertie.transport.server import Server
 from tests.support.pki import FederationPki
 

@@ -29,8 +29,8 @@ from intertie.model.agent_session import (
 from intertie.ports import Clock
 from intertie.telemetry.logs import logger
 from intertie.transport.client import clock_metadata
-from intertie.transport.failure import error_of_call, told_why
 from intertie.transport.outbox import Outbox
+from intertie.transport.rpc_errors import error_of_call, told_why
 from intertie.transport.versions import agree
 from intertie.wire.agent import agent_message_to_pb, scheduler_message_from_pb
 

@@ -18,16 +18,16 @@ from federation.domain.core import REGION
 from federation.domain.recovery.generation import GENERATION, ONLY, Generation, next_generation
 from federation.domain.region_record import RegionRecord
 from intertie.audit.entry import AuditEntry, Kind
+from intertie.audit.log import AuditLog
 from intertie.clock import SystemClock
 from intertie.config import load
+from intertie.enrollment.registry import Registry
+from intertie.enrollment.requests import JoinRequest, JoinState
 from intertie.errors import IntertieError
 from intertie.model.federation_session import HighWater
 from intertie.model.states import RegionState
-from intertie.pki.join.requests import JoinRequest, JoinState
 from intertie.ports import Clock, Put, ShardCommit, Store
-from intertie.store.auditing.log import AuditLog
 from intertie.store.codec import decoder, encode
-from intertie.store.enrollment.registry import Registry
 from intertie.store.open import open_store
 from intertie.values import changed
 

@@ -12,13 +12,13 @@ from contextlib import suppress
 
 from federation.domain.events import EtcdSeen
 from federation.domain.recovery.generation import is_given
-from intertie.errors import WorldError
+from intertie.enrollment.ledger import Ledger
+from intertie.errors import InfrastructureError
+from intertie.etcd.claims import swap
+from intertie.etcd.client import EtcdClient
+from intertie.etcd.port import Entry, Membership
 from intertie.model.federation_session import HighWater
 from intertie.store.codec import decoder, encode
-from intertie.store.enrollment.ledger import Ledger
-from intertie.store.etcd.claims import swap
-from intertie.store.etcd.client import EtcdClient
-from intertie.store.etcd.port import Entry, Membership
 from intertie.telemetry.logs import logger
 
 KEY = "federation/high_water"
@@ -92,7 +92,7 @@ class EtcdEvidence:
             kept = mark_of(entry)
             await self._keep(etcd, entry, kept)
             has_session = await etcd.get(self._session) is not None
-        except WorldError as fault:
+        except InfrastructureError as fault:
             if self._seen is None or self._seen.answers:
                 _log.warning("etcd gives no evidence", fault=str(fault))
             return EtcdSeen(answers=False)

@@ -3,16 +3,16 @@
 from federation.adapters.sweeping.tasks import TaskRetention
 from federation.config import Config
 from federation.domain.core import REQUESTS
+from intertie.blobs.collector import BlobCollector, LetGo
+from intertie.blobs.store import BlobStore
 from intertie.ports import Clock
-from intertie.store.blobs import BlobStore
-from intertie.store.pump import Pump
-from intertie.store.sweeping.blobs import BlobCollector, LetGo
-from intertie.store.sweeping.request_ids import Retention
-from intertie.store.sweeping.sweeper import Sweeper
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.store.request_ids import Retention
+from intertie.store.sweeper import Sweeper
 
 
 def sweepers(
-    config: Config, pump: Pump, blobs: BlobStore, let_go: LetGo, clock: Clock
+    config: Config, pump: CommitLoop, blobs: BlobStore, let_go: LetGo, clock: Clock
 ) -> tuple[Sweeper, ...]:
     """All sweeps of a replica, not started. `let_go` says which blobs nobody needs."""
     collector = BlobCollector(

@@ -16,8 +16,8 @@ from federation.domain.routing.decisions import DECISION, KEEP_MS
 from intertie.model.decision import Decision
 from intertie.model.task import Task
 from intertie.ports import Clock, Row
+from intertie.runtime.commit_loop import CommitLoop
 from intertie.store.codec import decoder
-from intertie.store.pump import Pump
 
 STEP = 500
 """Rows of one commit: others wait no longer than for a batch."""
@@ -36,7 +36,7 @@ class TaskRetention:
         keep_ms: for how long a task is kept after its end.
     """
 
-    def __init__(self, pump: Pump, clock: Clock, keep_ms: int) -> None:
+    def __init__(self, pump: CommitLoop, clock: Clock, keep_ms: int) -> None:
         assert keep_ms > 0, "tasks are kept for some time"
         self._pump = pump
         self._clock = clock
@@ -99,7 +99,7 @@ class TaskRetention:
         )
 
     async def _ask(self, make: Callable[[int], ForgetTasks | ForgetDecisions]) -> int:
-        gone = await self._pump.ask(make)
+        gone = await self._pump.call(make)
         assert isinstance(gone, int), "answered with how many"
         await asyncio.sleep(PAUSE_S)
         return gone

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 
 from federation.domain import lifecycle
 from federation.domain.fleet import MS
-from intertie.drive.effects import Fail, Reply
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.failure import Attestation
 from intertie.model.states import RunState
 from intertie.model.task import Task
+from intertie.runtime.effects import Fail, Reply
 from intertie.values import Value
 
 if TYPE_CHECKING:

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING
 
 from federation.domain.events import LinkDown
 from federation.domain.states import HangUp
-from intertie.drive.effects import Fail, Hold, Write
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import HighWater, RegionHello
 from intertie.model.task import FIRST_EPOCH
 from intertie.model.token import Epoch
+from intertie.runtime.effects import CheckOwnership, Fail, Write
 from intertie.values import Value, changed
 
 if TYPE_CHECKING:
@@ -156,7 +156,7 @@ class Generations:
         core = self._core
         self.behind = why
         if core.is_shared:  # or the mark is our successor's, and the store refuses this
-            core.emit(Hold(0))
+            core.emit(CheckOwnership(0))
         core.emit(FederationAlarm(kind="store_behind", message=why))
         for region, member in list(core.fleet.members.items()):
             if member.link:

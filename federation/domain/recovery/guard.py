@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 
 from federation.domain.events import EtcdSeen
 from federation.domain.regions import is_move
-from intertie.drive.effects import Fail, Reply
 from intertie.errors import Reason, error
 from intertie.failure.guard import Guard
 from intertie.model.circuit_breaker import CircuitBreakerChanged, CircuitBreakerStatus
 from intertie.ports import Now
+from intertie.runtime.effects import Fail, Reply
 from intertie.values import Value
 
 if TYPE_CHECKING:

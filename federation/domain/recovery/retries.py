@@ -7,12 +7,12 @@ its exclusions, which may have left it no region. All keep their name, checkpoin
 from typing import TYPE_CHECKING
 
 from federation.domain import lifecycle
-from intertie.drive.effects import Fail, Reply
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.retry import RetryLimits
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.model.validate import validate
+from intertie.runtime.effects import Fail, Reply
 from intertie.values import Value, changed
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ of touch get nothing.
 
 from typing import TYPE_CHECKING
 
-from intertie.drive.effects import Hold, Reply
+from intertie.runtime.effects import CheckOwnership, Reply
 from intertie.values import Value, changed
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ class Stopping:
         lease_ms = TIMES * core.timing.lease_ms
         extended = 0
         if core.is_shared:
-            core.emit(Hold(0))
+            core.emit(CheckOwnership(0))
         for region, member in sorted(core.fleet.members.items()):
             seq = self._renewals.get(region)
             if not member.link or seq is None:

@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterable, Sequence
 from federation.domain.blobs import ADOPTED, BLOB, BlobOwner, blob_key, blob_shard
 from federation.domain.events import AdoptBlobs, ForgetBlob, KeepBlob
 from federation.server.task.reads import Tasks
+from intertie.blobs.store import BlobStore
 from intertie.model.task import Task
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import Role
 from intertie.ports import Clock
-from intertie.store.blobs import BlobStore
+from intertie.runtime.commit_loop import CommitLoop
 from intertie.store.codec import decoder
-from intertie.store.pump import Pump
 
 MAX_REMEMBERED = 200_000
 """Rows whose age is remembered, to spare the store."""
@@ -46,7 +46,7 @@ class Rights:
 
     def __init__(
         self,
-        pump: Pump,
+        pump: CommitLoop,
         tasks: Tasks,
         blobs: BlobStore,
         clock: Clock,
@@ -64,7 +64,7 @@ class Rights:
 
     async def adopt(self) -> None:
         """Let a store that was made before there were rows have those of its live tasks, once."""
-        await self._pump.ask(
+        await self._pump.call(
             lambda correlation_id: AdoptBlobs(correlation_id=correlation_id), ADOPTED
         )
 
@@ -124,7 +124,7 @@ class Rights:
                 correlation_id=correlation_id, project=project, sha256=sha256, size=size
             )
 
-        owner = await self._pump.ask(make)
+        owner = await self._pump.call(make)
         assert isinstance(owner, BlobOwner), "a blob that is kept is answered with its row"
         self._remember(owner)
 
@@ -139,7 +139,7 @@ class Rights:
         old = tuple(row.project for row in rows if row.used_ms < before_utc_ms)
         if rows and not old:
             return False
-        is_free = await self._pump.ask(
+        is_free = await self._pump.call(
             lambda correlation_id: ForgetBlob(
                 correlation_id=correlation_id, sha256=sha256, projects=old
             )

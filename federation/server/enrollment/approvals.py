@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 
 from federation.server.enrollment.office import Office
-from intertie.pki.join.requests import JoinRequest, JoinState
+from intertie.enrollment.requests import JoinRequest, JoinState
 from intertie.telemetry.logs import logger
 
 Admit = Callable[[JoinRequest, str], Awaitable[None]]

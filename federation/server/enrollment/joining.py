@@ -12,18 +12,18 @@ from federation.server.enrollment.office import Office
 from federation.server.enrollment.rejoining import Rejoining
 from intertie.api.federation.v1 import enrollment_service_pb2 as pb
 from intertie.api.federation.v1 import join_pb2
+from intertie.enrollment.hosts import check_hosts
+from intertie.enrollment.issuance import Issuance
+from intertie.enrollment.join_string import JoinString, Purpose, hash_secret, parse_join_string
+from intertie.enrollment.public_keys import key_digest, key_to_text
+from intertie.enrollment.registry import Bearer, Redeemed
+from intertie.enrollment.requests import JoinRequest, JoinState
+from intertie.enrollment.tokens import Token, refused
 from intertie.errors import IntertieError, Reason, invalid
 from intertie.model.jurisdiction import Jurisdiction
 from intertie.model.validate.iso3166 import code_fault
 from intertie.pki.issue import public_key_of_csr
-from intertie.pki.join.hosts import check_hosts
-from intertie.pki.join.issued import Issuance
-from intertie.pki.join.publickeys import key_digest, key_to_text
-from intertie.pki.join.requests import JoinRequest, JoinState
-from intertie.pki.join.strings import JoinString, Purpose, hash_secret, parse_join_string
-from intertie.pki.join.tokens import Token, refused
 from intertie.pki.spiffe import parse
-from intertie.store.enrollment.registry import Bearer, Redeemed
 from intertie.telemetry.logs import logger
 from intertie.transport.versions import agree
 from intertie.wire.join import credentials_to_pb, purpose_to_pb, request_to_pb

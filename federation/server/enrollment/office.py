@@ -9,12 +9,12 @@ from dataclasses import dataclass, field
 from federation.domain.region_record import RegionRecord
 from federation.server.enrollment.signing import Signer
 from intertie.api.federation.v1 import join_pb2 as pb
+from intertie.enrollment.bans import BanList
+from intertie.enrollment.registry import Registry
+from intertie.enrollment.throttle import JoinThrottle
 from intertie.errors import Reason, error
 from intertie.model.states import RegionState
-from intertie.pki.join.guesses import Guesses
 from intertie.ports import Clock, IdSource
-from intertie.store.enrollment.bans import BanList
-from intertie.store.enrollment.registry import Registry
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,7 +50,7 @@ class Office:
     ids: IdSource
     record_of: Callable[[str], RegionRecord | None]
     signing: Signer | None = None
-    guesses: Guesses = field(default_factory=Guesses)
+    guesses: JoinThrottle = field(default_factory=JoinThrottle)
 
     @property
     def signer(self) -> Signer:

@@ -24,17 +24,17 @@ from federation.server.task.lists import page_size
 from federation.server.task.reads import Tasks
 from intertie.api.federation.v1 import join_pb2
 from intertie.api.federation.v1 import region_service_pb2 as pb
+from intertie.enrollment.requests import JoinState
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model import names
 from intertie.model.states import RegionState
 from intertie.model.validate.limits import MAX_DURATION_MS
-from intertie.pki.join.requests import JoinState
 from intertie.ports import Clock
-from intertie.store.pump import Pump
+from intertie.runtime.commit_loop import CommitLoop
 from intertie.telemetry.logs import logger
 from intertie.transport.call import Context, caller
 from intertie.wire.join import request_to_pb
-from intertie.wire.scalars import FaultError, fill_timestamp, ms_of_duration
+from intertie.wire.scalars import FieldError, fill_timestamp, ms_of_duration
 from intertie.wire.tokens import Tokens
 
 MAX_DRAIN_ID = 64
@@ -47,7 +47,7 @@ class RegionAdminServicer(RegionServicer):
 
     def __init__(
         self,
-        pump: Pump,
+        pump: CommitLoop,
         tasks: Tasks,
         tokens: Tokens,
         clock: Clock,
@@ -125,16 +125,16 @@ class RegionAdminServicer(RegionServicer):
                 leave=request.leave,
             )
 
-        drain = await self._core.ask(make)
+        drain = await self._core.call(make)
         assert isinstance(drain, Drain), "a drain is answered by itself"
         _log.warning("drain begun", region=region, id=id_, by=actor, reason=reason)
         return self._drain(drain)
 
     async def GetDrain(self, request: pb.GetDrainRequest, context: Context) -> pb.Drain:
         region, id_ = parse_drain(request.name)
-        drain = self._core.drive.view.get(DRAIN, f"{region}/{id_}")
+        drain = self._core.runtime.view.get(DRAIN, f"{region}/{id_}")
         if not isinstance(drain, Drain):
-            is_known = self._core.drive.view.get(REGION, region) is not None
+            is_known = self._core.runtime.view.get(REGION, region) is not None
             raise not_found(request.name) if is_known else missing(region, self._known())
         return self._drain(drain)
 
@@ -142,12 +142,12 @@ class RegionAdminServicer(RegionServicer):
         self, request: pb.ListDrainsRequest, context: Context
     ) -> pb.ListDrainsResponse:
         region = parse_region(request.parent, "parent")
-        if self._core.drive.view.get(REGION, region) is None:
+        if self._core.runtime.view.get(REGION, region) is None:
             raise missing(region, self._known())
         size, skip = page_size(request.page_size, 100), 0
         if request.page_token:
             skip = int(self._pages.open("drains", (region,), request.page_token, "page_token"))
-        known = (d for d in self._core.drive.view.values(DRAIN) if isinstance(d, Drain))
+        known = (d for d in self._core.runtime.view.values(DRAIN) if isinstance(d, Drain))
         found = newest_first(d for d in known if d.region == region)[skip:]
         more = str(skip + size).encode() if len(found) > size else b""
         return pb.ListDrainsResponse(
@@ -164,7 +164,7 @@ class RegionAdminServicer(RegionServicer):
                 correlation_id=correlation_id, region=region, id=id_, reason=reason, actor=actor
             )
 
-        drain = await self._core.ask(make)
+        drain = await self._core.call(make)
         assert isinstance(drain, Drain), "a drain is answered by itself"
         _log.warning("drain cancelled", region=region, id=id_, by=actor, reason=reason)
         return self._drain(drain)
@@ -203,7 +203,7 @@ class RegionAdminServicer(RegionServicer):
                 for_ms=for_ms,
             )
 
-        record = await self._core.ask(make)
+        record = await self._core.call(make)
         assert isinstance(record, RegionRecord), "a decision is answered by the record"
         _log.warning("region decided", region=region, state=to, by=actor, reason=reason)
         return self._shown(record)
@@ -252,7 +252,7 @@ def _millis(field: str, given: Duration) -> int:
     """A duration that is not negative, of a year at most."""
     try:
         ms = ms_of_duration(given)
-    except FaultError as fault:
+    except FieldError as fault:
         raise invalid(field, fault.text) from None
     if not 0 <= ms <= MAX_DURATION_MS:
         raise invalid(field, "must be between 0 and 366 days")

@@ -12,14 +12,14 @@ from federation.domain.states import gone
 from federation.server.enrollment.office import Office
 from intertie.api.federation.v1 import enrollment_service_pb2 as pb
 from intertie.api.federation.v1 import join_pb2
+from intertie.enrollment.hosts import check_hosts
+from intertie.enrollment.proof import check_proof
+from intertie.enrollment.public_keys import key_digest, key_to_text
+from intertie.enrollment.requests import JoinRequest, JoinState
 from intertie.errors import IntertieError, Reason, error
 from intertie.metering.log.note import Key
 from intertie.model import names
 from intertie.pki.issue import public_key_of_csr
-from intertie.pki.join.hosts import check_hosts
-from intertie.pki.join.proof import check_proof
-from intertie.pki.join.publickeys import key_digest, key_to_text
-from intertie.pki.join.requests import JoinRequest, JoinState
 from intertie.pki.spiffe import region_trust_domain
 from intertie.telemetry.logs import logger
 from intertie.transport.versions import agree

@@ -8,19 +8,19 @@ from federation.server.task.lists import page_size
 from intertie.api.federation.v1 import enrollment_service_pb2 as pb
 from intertie.api.federation.v1 import enrollment_service_pb2_grpc as pb_grpc
 from intertie.api.federation.v1 import join_pb2
+from intertie.enrollment.bans import Ban
+from intertie.enrollment.issuance import Issuance
+from intertie.enrollment.join_string import Purpose, hash_secret, new_join_string
+from intertie.enrollment.peers import peer_address
+from intertie.enrollment.public_keys import key_digest
+from intertie.enrollment.tokens import LONGEST_MS, Token
 from intertie.errors import invalid
 from intertie.pki.issue import public_key_of_csr
-from intertie.pki.join.issued import Issuance
-from intertie.pki.join.publickeys import key_digest
-from intertie.pki.join.strings import Purpose, hash_secret, new_join_string
-from intertie.pki.join.tokens import LONGEST_MS, Token
 from intertie.pki.spiffe import parse, region_trust_domain
-from intertie.store.enrollment.bans import Ban
 from intertie.telemetry.logs import logger
 from intertie.transport.call import Context, caller
-from intertie.transport.joining.peers import peer_address
 from intertie.wire.join import ban_to_pb, credentials_to_pb, purpose_from_pb, serial_of, token_to_pb
-from intertie.wire.scalars import FaultError, fill_timestamp, ms_of_duration
+from intertie.wire.scalars import FieldError, fill_timestamp, ms_of_duration
 from intertie.wire.tokens import Tokens
 
 MAX_REASON = 500
@@ -183,5 +183,5 @@ def _subject(purpose: Purpose, request: pb.CreateJoinTokenRequest, trust_domain:
 def _ttl_ms(request: pb.CreateJoinTokenRequest, purpose: Purpose) -> int:
     try:
         return ms_of_duration(request.ttl) or LONGEST_MS[purpose]
-    except FaultError as fault:
+    except FieldError as fault:
         raise invalid("ttl", fault.text) from None

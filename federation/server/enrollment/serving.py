@@ -13,14 +13,14 @@ from intertie.api.federation.v1.enrollment_service_pb2_grpc import (
     add_EnrollmentServiceServicer_to_server,
 )
 from intertie.api.federation.v1.region_service_pb2_grpc import add_RegionServiceServicer_to_server
-from intertie.store.pump import Pump
+from intertie.runtime.commit_loop import CommitLoop
 from intertie.transport.server import Server
 from intertie.wire.tokens import Tokens
 
 
 def add_enrollment(
     servers: Sequence[Server],
-    pump: Pump,
+    pump: CommitLoop,
     tasks: Tasks,
     tokens: Tokens,
     office: Office,

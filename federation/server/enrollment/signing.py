@@ -6,12 +6,12 @@ The key is that of the root, or better of an intermediate below it, so that the 
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from intertie.enrollment.issuance import Issuance
+from intertie.enrollment.public_keys import key_digest, key_from_text
+from intertie.enrollment.requests import JoinRequest
 from intertie.errors import invalid
 from intertie.pki.authority import Authority, region_issuer, root_pin, sign_regional
 from intertie.pki.issue import issue
-from intertie.pki.join.issued import Issuance
-from intertie.pki.join.publickeys import key_digest, key_from_text
-from intertie.pki.join.requests import JoinRequest
 from intertie.pki.spiffe import parse
 from intertie.ports import Clock
 

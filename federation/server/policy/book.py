@@ -10,14 +10,9 @@ from collections.abc import Callable
 from contextlib import aclosing
 from dataclasses import dataclass
 
+from intertie.enrollment.ledger import Ledger
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.federation_session import PolicyUpdate
-from intertie.ports import Clock, FencedError, Put, ShardCommit, Store, StoreUnavailableError
-from intertie.residency import NONE, Policy
-from intertie.residency.reading import decode_policy
-from intertie.store.codec import decoder, encode
-from intertie.store.enrollment.ledger import Ledger
-from intertie.store.etcd.port import (
+from intertie.etcd.port import (
     Absent,
     Entry,
     Membership,
@@ -26,7 +21,12 @@ from intertie.store.etcd.port import (
     WatchEvent,
     Write,
 )
-from intertie.store.etcd.port import Put as KeyPut
+from intertie.etcd.port import Put as KeyPut
+from intertie.model.federation_session import PolicyUpdate
+from intertie.ports import Clock, FencedError, Put, ShardCommit, Store, StoreUnavailableError
+from intertie.residency import NONE, Policy
+from intertie.residency.reading import decode_policy
+from intertie.store.codec import decoder, encode
 from intertie.telemetry.logs import logger
 
 SHARD = 81

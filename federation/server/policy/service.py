@@ -17,7 +17,7 @@ from intertie.model.task import Task
 from intertie.ports import Clock
 from intertie.residency import Policy, day_of, decide, want_of
 from intertie.residency.reading import decode_policy
-from intertie.store.pump import Pump
+from intertie.runtime.commit_loop import CommitLoop
 from intertie.transport.call import Context, caller
 from intertie.wire.scalars import fill_timestamp
 from intertie.wire.tokens import Tokens
@@ -31,7 +31,7 @@ class PolicyServicer(pb_grpc.PolicyServiceServicer):
     """See the protocol for what each method does."""
 
     def __init__(
-        self, book: PolicyBook, pump: Pump, tokens: Tokens, clock: Clock, here: str = ""
+        self, book: PolicyBook, pump: CommitLoop, tokens: Tokens, clock: Clock, here: str = ""
     ) -> None:
         self._here = {FEDERATION: here} if here else {}
         self._book = book
@@ -89,7 +89,7 @@ class PolicyServicer(pb_grpc.PolicyServiceServicer):
         self, request: pb.RehearsePolicyRequest, context: Context
     ) -> pb.RehearsePolicyResponse:
         policy, limit = decode_policy(request.body), _size("limit", request.limit)
-        tasks = [t for t in self._pump.drive.view.values(LIVE) if isinstance(t, Task)]
+        tasks = [t for t in self._pump.runtime.view.values(LIVE) if isinstance(t, Task)]
         response = pb.RehearsePolicyResponse(tasks=len(tasks))
         for task in tasks:
             for change in self._changes(task, policy):
@@ -100,7 +100,7 @@ class PolicyServicer(pb_grpc.PolicyServiceServicer):
 
     def _changes(self, task: Task, policy: Policy) -> Iterator[pb.PolicyChange]:
         assert task.spec is not None, "a live task holds its spec"
-        records = [r for r in self._pump.drive.view.values(REGION) if isinstance(r, RegionRecord)]
+        records = [r for r in self._pump.runtime.view.values(REGION) if isinstance(r, RegionRecord)]
         places = {record.id: record.jurisdiction for record in records}
         asked = want_of(task.spec, places | self._here)
         today = day_of(self._clock.now().utc_ms)

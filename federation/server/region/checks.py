@@ -6,6 +6,7 @@ region is comes from its certificate alone.
 
 import re
 
+from intertie.blobs.root import is_digest
 from intertie.errors import IntertieError, PeerError, Reason, error, invalid
 from intertie.latency import MAX_RTT_US
 from intertie.metering.dsse import StatementKey
@@ -34,7 +35,6 @@ from intertie.model.task import CheckpointRef
 from intertie.model.token import Token
 from intertie.model.validate.limits import MAX_GANG
 from intertie.pki.identity import Identity
-from intertie.store.blob_root import is_digest
 from intertie.transport.versions import agree
 
 POLICY = "policy"

@@ -12,8 +12,8 @@ from federation.server.task.reads import Tasks
 from intertie.model.condition import Condition
 from intertie.model.states import Reachability, RegionState
 from intertie.ports import Now
-from intertie.store.pump import Pump
-from intertie.transport.conditions.own import ago, expiry
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.transport.conditions.common import ago, expiry
 
 SKEW_MS = 5_000
 """Clocks further apart are worth a look; 10 minutes apart nothing works."""
@@ -33,7 +33,7 @@ class RegionConditions:
     """
 
     def __init__(
-        self, pump: Pump, tasks: Tasks, links: Links, logs: MeteringLogs, trust_domain: str
+        self, pump: CommitLoop, tasks: Tasks, links: Links, logs: MeteringLogs, trust_domain: str
     ) -> None:
         self._pump = pump
         self._tasks = tasks
@@ -43,7 +43,7 @@ class RegionConditions:
 
     async def __call__(self, now: Now) -> Iterable[Condition]:
         """Tell of every region that belongs to the federation."""
-        records = [r for r in self._pump.drive.view.values(REGION) if isinstance(r, RegionRecord)]
+        records = [r for r in self._pump.runtime.view.values(REGION) if isinstance(r, RegionRecord)]
         told: list[Condition] = []
         for record in sorted(records, key=lambda record: record.id):
             if record.state not in _GONE:

@@ -11,7 +11,7 @@ from intertie.api.federation.v1 import failure_pb2
 from intertie.api.federation.v1 import region_service_pb2 as pb
 from intertie.errors import Reason, error, invalid
 from intertie.model.circuit_breaker import CircuitBreakerStatus
-from intertie.store.pump import Pump
+from intertie.runtime.commit_loop import CommitLoop
 from intertie.transport.call import Context, caller
 from intertie.wire.failures import guard_to_pb
 
@@ -19,13 +19,13 @@ from intertie.wire.failures import guard_to_pb
 class GuardMethods:
     """See the module's text; a part of the servicer of RegionService."""
 
-    _pump: Pump
+    _pump: CommitLoop
 
     async def GetCircuitBreaker(
         self, request: pb.GetCircuitBreakerRequest, context: Context
     ) -> failure_pb2.CircuitBreakerStatus:
         """Whether it holds reassignments."""
-        core = self._pump.drive.core
+        core = self._pump.runtime.core
         if core is None:
             raise error(Reason.STORE_UNAVAILABLE, "The store is away.", remedy="Try again.")
         assert isinstance(core, FederationCore), "the core of a federation"
@@ -39,7 +39,7 @@ class GuardMethods:
         if not 0 < len(request.reason) <= MAX_REASON:
             raise invalid("reason", f"must say how it is known, in 1 to {MAX_REASON} characters")
         actor = str(caller())
-        answer = await self._pump.ask(
+        answer = await self._pump.call(
             lambda correlation_id: AcknowledgeCircuitBreaker(
                 correlation_id=correlation_id, reason=request.reason, actor=actor
             )

@@ -34,13 +34,13 @@ from intertie.model.federation_session import (
     ResyncRun,
     RttReport,
 )
-from intertie.store.pump import Pump
+from intertie.runtime.commit_loop import CommitLoop
 from intertie.telemetry.logs import logger
 from intertie.transport.call import Context, caller, clock_ahead_ms, passed_by
-from intertie.transport.layers.silence import heard_within
+from intertie.transport.layers.idle_timeout import with_idle_timeout
 from intertie.transport.versions import software
 from intertie.values import changed
-from intertie.wire.link import region_message_from_pb
+from intertie.wire.federation_session import region_message_from_pb
 
 HELLO_WITHIN_S = 10.0
 MAX_BACKLOG = 20_000
@@ -68,7 +68,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
 
     def __init__(
         self,
-        pump: Pump,
+        pump: CommitLoop,
         links: Links,
         chunks: Callable[[str, ByteChunk], None],
         *,
@@ -116,7 +116,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
         finally:
             self._links.forget(link)
             self._links.tell_beacons(BEACONS)
-            self._pump.tell(LinkDown(link=link.number, region=hello.region))
+            self._pump.post(LinkDown(link=link.number, region=hello.region))
             _log.info(
                 "region detached", region=hello.region, reason=str(link.outbox.fault or "ended")
             )
@@ -139,7 +139,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
                 correlation_id=correlation_id, link=link.number, hello=link.hello, welcome=welcome
             )
 
-        await self._pump.ask(make)
+        await self._pump.call(make)
 
     def _welcome(self, protocol: int, hello: RegionHello) -> FederationHello:
         return FederationHello(
@@ -174,9 +174,9 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
     ) -> None:
         try:
             self._hear(link, first, start=1)
-            async for request in heard_within(requests, self._silence_s, link.hello.region):
+            async for request in with_idle_timeout(requests, self._silence_s, link.hello.region):
                 self._hear(link, request, start=0)
-                await self._pump.room(MAX_BACKLOG)
+                await self._pump.wait_for_backlog(MAX_BACKLOG)
         finally:
             link.outbox.close()
 
@@ -194,7 +194,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
             elif isinstance(message, (RttReport, BandwidthReport)):
                 self._distances.heard(region, message)
             else:
-                self._pump.tell(Heard(link=link.number, region=region, message=message))
+                self._pump.post(Heard(link=link.number, region=region, message=message))
 
     def _believed(self, run: ResyncRun, region: str) -> ResyncRun:
         """A run without its grant, unless that is ours: one bad row must not cost all others."""

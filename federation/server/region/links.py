@@ -20,7 +20,7 @@ from intertie.model.federation_session import (
 from intertie.pki.identity import ANONYMOUS, Identity
 from intertie.telemetry.logs import logger
 from intertie.transport.outbox import Outbox
-from intertie.wire.link import federation_message_to_pb
+from intertie.wire.federation_session import federation_message_to_pb
 
 _log = logger(__name__)
 

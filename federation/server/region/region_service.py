@@ -13,7 +13,7 @@ from intertie.latency import Measurement
 from intertie.model import names
 from intertie.model.states import Reachability, RegionState
 from intertie.ports import Clock
-from intertie.store.pump import Pump
+from intertie.runtime.commit_loop import CommitLoop
 from intertie.transport.call import Context
 from intertie.wire.pool import summary_to_pb
 from intertie.wire.scalars import fill_timestamp
@@ -26,7 +26,7 @@ class RegionServicer(GuardMethods, pb_grpc.RegionServiceServicer):
     """See the protocol for what each method does."""
 
     def __init__(
-        self, pump: Pump, tasks: Tasks, tokens: Tokens, clock: Clock, distances: Distances
+        self, pump: CommitLoop, tasks: Tasks, tokens: Tokens, clock: Clock, distances: Distances
     ) -> None:
         self._pump = pump
         self._tasks = tasks
@@ -38,7 +38,7 @@ class RegionServicer(GuardMethods, pb_grpc.RegionServiceServicer):
         collection, _, id_ = request.name.partition("/")
         if collection != "regions" or not names.REGION.fullmatch(id_):
             raise invalid("name", f"{request.name[:120]!r} is not regions/ID")
-        record = self._pump.drive.view.get(REGION, id_)
+        record = self._pump.runtime.view.get(REGION, id_)
         if not isinstance(record, RegionRecord):
             raise missing(id_, self._known())
         return self._shown(record)
@@ -51,7 +51,7 @@ class RegionServicer(GuardMethods, pb_grpc.RegionServiceServicer):
         if request.page_token:
             after = self._tokens.open("regions", (), request.page_token, "page_token").decode()
         known = sorted(
-            (r for r in self._pump.drive.view.values(REGION) if isinstance(r, RegionRecord)),
+            (r for r in self._pump.runtime.view.values(REGION) if isinstance(r, RegionRecord)),
             key=lambda record: record.id,
         )
         left = [record for record in known if record.id > after]
@@ -62,7 +62,7 @@ class RegionServicer(GuardMethods, pb_grpc.RegionServiceServicer):
         )
 
     def _known(self) -> list[str]:
-        known = self._pump.drive.view.values(REGION)
+        known = self._pump.runtime.view.values(REGION)
         return [record.id for record in known if isinstance(record, RegionRecord)]
 
     async def ListRtts(self, request: pb.ListRttsRequest, context: Context) -> pb.ListRttsResponse:
@@ -73,7 +73,7 @@ class RegionServicer(GuardMethods, pb_grpc.RegionServiceServicer):
                 self._tokens.open("rtts", (), request.page_token, "page_token").decode()
             ).partition("/")
             after = (origin, region)
-        known = [r for r in self._pump.drive.view.values(REGION) if isinstance(r, RegionRecord)]
+        known = [r for r in self._pump.runtime.view.values(REGION) if isinstance(r, RegionRecord)]
         members = [r.id for r in known if r.state not in (RegionState.LEFT, RegionState.REMOVED)]
         left = [pair for pair in self._distances.pairs(members) if pair[:2] > after]
         page = left[:size]

@@ -24,9 +24,9 @@ from intertie.ports import Clock
 from intertie.transport.call import Context, caller
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
-from intertie.transport.failure import error_from_rpc, told_why
 from intertie.transport.layers.chain import Handler
 from intertie.transport.layers.identity import ON_BEHALF_KEY, PLACE_KEY, SERIAL_KEY
+from intertie.transport.rpc_errors import error_from_rpc, told_why
 from intertie.transport.server import Server
 
 Pairs = Iterable[tuple[str, str | bytes]]
@@ -141,7 +141,7 @@ class Forwarding:
 def no_owner() -> IntertieError:
     """Nobody owns the shards, or nobody knows who."""
     return error(
-        Reason.NOT_OWNER,
+        Reason.NOT_LEADER,
         "No replica owns the shards at the moment.",
         remedy="Retry with the same request_id: another replica takes over within seconds.",
         retry_after_ms=500,

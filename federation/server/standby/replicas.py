@@ -3,11 +3,11 @@
 import json
 from collections.abc import Iterable
 
-from intertie.errors import WorldError
+from intertie.errors import InfrastructureError
+from intertie.etcd.claims import body_of
+from intertie.etcd.port import Entry, Membership
 from intertie.model.condition import Condition
 from intertie.ports import Now
-from intertie.store.etcd.claims import body_of
-from intertie.store.etcd.port import Entry, Membership
 from intertie.transport.conditions.service import Source
 
 SESSIONS = "replicas/"
@@ -30,7 +30,7 @@ def replicas(id_: str, client: Membership, address: str) -> Source:
     async def ask(_: Now) -> Iterable[Condition]:
         try:
             sessions = (await client.list(SESSIONS)).entries
-        except WorldError:
+        except InfrastructureError:
             return []  # which the conditions of etcd tell
         told = [_told(entry, address) for entry in sessions]
         return [

@@ -14,14 +14,14 @@ from federation.server.task.checkpoints import Checkpoints
 from federation.server.task.reads import Tasks
 from federation.server.task.submit import MAX_REASON, Uploads, check_request_id
 from intertie.api.federation.v1 import task_service_pb2 as pb
-from intertie.drive.effects import Replayed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.names import TaskName
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import Role
-from intertie.store.pump import Make, Pump
+from intertie.runtime.commit_loop import CommitLoop, EventFactory
+from intertie.runtime.effects import Replayed
 from intertie.transport.layers.authorization import denied
 from intertie.wire.canonical import request_digest
 from intertie.wire.tasks import RETRY_LIMITS
@@ -41,7 +41,7 @@ class AfterFailure:
     """
 
     def __init__(
-        self, pump: Pump, tasks: Tasks, uploads: Uploads, checkpoints: Checkpoints
+        self, pump: CommitLoop, tasks: Tasks, uploads: Uploads, checkpoints: Checkpoints
     ) -> None:
         self._pump = pump
         self._tasks = tasks
@@ -124,10 +124,12 @@ class AfterFailure:
 
         return await self._decided(name, make, request.request_id, digest)
 
-    async def _decided(self, name: TaskName, make: Make, request_id: str, digest: str) -> Task:
+    async def _decided(
+        self, name: TaskName, make: EventFactory, request_id: str, digest: str
+    ) -> Task:
         claim = (REQUESTS, f"{name.project}/{request_id}", digest)
         try:
-            answer = await self._pump.ask(make, claim)
+            answer = await self._pump.call(make, claim)
         except IntertieError as problem:
             if problem.reason is not Reason.NOT_FOUND:
                 raise

@@ -9,9 +9,9 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
 
-from intertie.drive.drive import Logged
 from intertie.model.task import TaskEvent
 from intertie.ports import ShardHead, Store
+from intertie.runtime.runtime import LogEntry
 
 KEPT = 512
 """Entries of each shard that stay in memory."""
@@ -36,7 +36,7 @@ class Changes:
         self._acquired = heads
         self._decode = decode
         self._heads: dict[int, int] = {}
-        self._recent: dict[int, deque[Logged]] = {}
+        self._recent: dict[int, deque[LogEntry]] = {}
         self._waiters: set[asyncio.Future[None]] = set()
 
     @property
@@ -49,7 +49,7 @@ class Changes:
         acquired = self._acquired().get(shard)
         return max(self._heads.get(shard, 0), acquired.last_seq if acquired else 0)
 
-    def committed(self, logged: Sequence[Logged]) -> None:
+    def committed(self, logged: Sequence[LogEntry]) -> None:
         """Take in what has just become durable, and wake the watchers."""
         if not logged:
             return
@@ -70,7 +70,7 @@ class Changes:
             if not waiter.done():
                 waiter.set_result(None)
 
-    async def after(self, shard: int, seq: int, limit: int) -> Sequence[Logged]:
+    async def after(self, shard: int, seq: int, limit: int) -> Sequence[LogEntry]:
         """Entries of a shard above a number, in order."""
         recent = self._recent.get(shard)
         if seq >= self.head(shard):
@@ -80,7 +80,7 @@ class Changes:
             start = seq + 1 - recent[0].seq
             return list(islice(recent, start, start + limit))
         stored = await self._store.events(shard, seq, limit=limit)
-        return [Logged(e.shard, e.seq, e.key, e.scope, self._decode(e.body)) for e in stored]
+        return [LogEntry(e.shard, e.seq, e.key, e.scope, self._decode(e.body)) for e in stored]
 
     async def wait(self, within_s: float) -> None:
         """Return after the next commit, or when the time is over."""

@@ -7,13 +7,13 @@ from federation.server.policy.egress import Egress
 from federation.server.task.files import CHUNK, Relay
 from federation.server.task.reads import Tasks, not_found
 from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.blobs.store import check_digests
 from intertie.errors import Reason, error, invalid
 from intertie.model.federation_session import ReadBytes
 from intertie.model.names import TaskName
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
 from intertie.pki.spiffe import Role
-from intertie.store.blobs import check_digests
 from intertie.transport.call import caller
 from intertie.values import changed
 

@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from federation.domain import answers
 from federation.domain.core import DONE, LIVE, SPEC, FederationCore
 from federation.domain.routing.decisions import DECISION
-from intertie.drive.drive import unconfirmed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.decision import Decision
 from intertie.model.names import PROJECT, TaskName, shard_of_id
@@ -17,8 +16,9 @@ from intertie.model.tags import nearest
 from intertie.model.task import Task
 from intertie.pki.identity import Identity
 from intertie.ports import Clock, Row
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.runtime.runtime import commit_unconfirmed_error
 from intertie.store.codec import decoder
-from intertie.store.pump import Pump
 from intertie.values import changed
 
 decode_task = decoder(Task)
@@ -29,16 +29,16 @@ decode_decision = decoder(Decision)
 class Tasks:
     """See the module's text."""
 
-    def __init__(self, pump: Pump, clock: Clock) -> None:
+    def __init__(self, pump: CommitLoop, clock: Clock) -> None:
         self._pump = pump
         self._clock = clock
 
     @property
     def core(self) -> FederationCore:
         """The core, for questions that change nothing. Raises while the store is away."""
-        core = self._pump.drive.core
+        core = self._pump.runtime.core
         if core is None:
-            raise unconfirmed()
+            raise commit_unconfirmed_error()
         assert isinstance(core, FederationCore), "the pump drives another core"
         return core
 
@@ -81,7 +81,7 @@ class Tasks:
 
     def shown(self, task: Task) -> Task:
         """A task as it is shown: with why it waits at this moment."""
-        core = self._pump.drive.core
+        core = self._pump.runtime.core
         if task.is_final or not isinstance(core, FederationCore):
             return task
         return changed(task, wait=answers.wait_of(core, task, self._clock.now()))
@@ -101,7 +101,7 @@ class Tasks:
         return live if live is not None else self._whole(decode_task(row.body))
 
     def _live(self, id_: str) -> Task | None:
-        task = self._pump.drive.view.get(LIVE, id_)
+        task = self._pump.runtime.view.get(LIVE, id_)
         if task is None:
             return None
         assert isinstance(task, Task), "another kind of value among the tasks"
@@ -111,7 +111,7 @@ class Tasks:
         """Tasks of an array share one stored spec."""
         if task.spec is not None:
             return task
-        spec = self._pump.drive.view.get(SPEC, task.spec_ref)
+        spec = self._pump.runtime.view.get(SPEC, task.spec_ref)
         assert isinstance(spec, TaskSpec), f"no spec {task.spec_ref}"
         return changed(task, spec=spec)
 

@@ -24,7 +24,7 @@ from intertie.model.task import Plan
 from intertie.model.validate import validate, with_defaults
 from intertie.pki.identity import Identity
 from intertie.ports import Clock
-from intertie.store.pump import Pump
+from intertie.runtime.commit_loop import CommitLoop
 from intertie.transport.call import Context, caller
 from intertie.values import changed
 from intertie.wire.tasks import plan_to_pb, run_to_pb, spec_from_pb, task_to_pb
@@ -39,7 +39,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
 
     def __init__(
         self,
-        pump: Pump,
+        pump: CommitLoop,
         clock: Clock,
         *,
         tasks: Tasks,
@@ -118,7 +118,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         what_if = what_if_from_pb(request.what_if)
         if what_if.policy is None:  # else the supposed one judges, and says what it lacks
             self._submissions.check_areas(spec)
-        plan = await self._pump.ask(
+        plan = await self._pump.call(
             lambda correlation_id: AskPlan(
                 correlation_id=correlation_id, spec=spec, project=project, what_if=what_if
             )

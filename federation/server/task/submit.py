@@ -16,7 +16,6 @@ from federation.server.policy.ingress import Ingress
 from federation.server.task.checkpoints import Checkpoints
 from federation.server.task.reads import Tasks, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
-from intertie.drive.effects import Replayed
 from intertie.errors import FieldViolation, IntertieError, Reason, error, invalid
 from intertie.model.names import REQUEST_ID, TaskName, shard_of, task_id
 from intertie.model.spec import TaskSpec
@@ -26,7 +25,8 @@ from intertie.model.validate import validate, with_defaults
 from intertie.pki.identity import Identity
 from intertie.ports import Clock, IdSource
 from intertie.residency.areas import check_against
-from intertie.store.pump import Make, Named, Pump
+from intertie.runtime.commit_loop import CommitLoop, EventFactory, RequestKey
+from intertie.runtime.effects import Replayed
 from intertie.transport.status import status_of
 from intertie.wire.canonical import check_size, encode_spec, read_spec, request_digest, spec_sha256
 from intertie.wire.tasks import spec_from_pb
@@ -39,7 +39,7 @@ STRETCH = 20
 """Specs that are read at a stretch. Then whatever else waits has its turn: above all the core, so
 that one batch is read while another is written."""
 
-Question = tuple[Make, Named]
+Question = tuple[EventFactory, RequestKey]
 """What to ask the core, and under which request_id."""
 _UNSUPPORTED_ORDER = "is not served by this version"
 
@@ -67,7 +67,7 @@ class Submissions:
 
     def __init__(
         self,
-        pump: Pump,
+        pump: CommitLoop,
         tasks: Tasks,
         uploads: Uploads,
         checkpoints: Checkpoints,
@@ -117,7 +117,7 @@ class Submissions:
             source,
             must_match,
         )
-        return await self._made(await self._pump.ask(make, claim))
+        return await self._made(await self._pump.call(make, claim))
 
     async def create_batch(
         self, request: pb.BatchCreateTasksRequest, caller: Identity, principal: str
@@ -141,7 +141,7 @@ class Submissions:
             for item, spec in zip(items, specs, strict=True)
         ]
         asked = [question for question in read if not isinstance(question, IntertieError)]
-        answers = iter(await self._pump.ask_all(asked))
+        answers = iter(await self._pump.call_batch(asked))
         response = pb.BatchCreateTasksResponse()
         add = response.results.add
         for question in read:
@@ -170,7 +170,7 @@ class Submissions:
 
         claim = (REQUESTS, f"{name.project}/{request.request_id}", digest)
         try:
-            answer = await self._pump.ask(make, claim)
+            answer = await self._pump.call(make, claim)
         except IntertieError as problem:
             if problem.reason is not Reason.NOT_FOUND:
                 raise

@@ -12,11 +12,11 @@ import msgspec
 from federation.server.task.changes import Changes
 from federation.server.task.reads import Tasks, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
-from intertie.drive.drive import Logged
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.names import TaskName
 from intertie.model.task import Task, TaskEvent
 from intertie.ports import Clock
+from intertie.runtime.runtime import LogEntry
 from intertie.transport.outbox import MAX_BATCH_BYTES, fitting
 from intertie.wire.tasks import event_to_pb, task_to_pb
 from intertie.wire.tokens import Tokens, invalid_token
@@ -81,9 +81,9 @@ class Watches:
 
     async def _next(
         self, cursor: Cursor, project: str, named: Mapping[str, TaskName]
-    ) -> Sequence[Logged]:
+    ) -> Sequence[LogEntry]:
         """Move the cursor past one page of each shard; the entries that the watcher may see."""
-        entries: list[Logged] = []
+        entries: list[LogEntry] = []
         for shard in self._behind(cursor):
             page = await self._changes.after(shard, cursor[shard], PAGE)
             if page:
@@ -107,7 +107,7 @@ class Watches:
                 return
 
     async def _responses(
-        self, entries: Sequence[Logged], bound: Sequence[str], told: Cursor, end: Cursor
+        self, entries: Sequence[LogEntry], bound: Sequence[str], told: Cursor, end: Cursor
     ) -> AsyncIterator[pb.WatchTasksResponse]:
         """The entries from `told` to `end` with their tasks: in several parts, if large."""
         response, shown, size = pb.WatchTasksResponse(), set[str](), 0

@@ -13,9 +13,9 @@ from intertie.cli.dev.layout import Description, Layout, Region
 from intertie.cli.dev.office import ADMIN
 from intertie.cli.joining.node import join_node
 from intertie.cli.joining.region import RegionPlan, join_region
+from intertie.enrollment.join_string import Purpose
 from intertie.errors import IntertieError, Reason, error
 from intertie.pki.files import read_private, write_private
-from intertie.pki.join.strings import Purpose
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.membership.admin import AdminClient
 from intertie.sdk.membership.joiner import Joiner

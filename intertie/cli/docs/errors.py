@@ -38,7 +38,7 @@ def page() -> str:
         "|---|---|---|---|---|",
     ]
     for reason, entry in CATALOGUE.items():
-        told = f"`{reason}` | {entry.code} | {entry.exit} | {entry.blame} | {entry.meaning}"
+        told = f"`{reason}` | {entry.code} | {entry.exit} | {entry.source} | {entry.meaning}"
         lines.append(f"| {told} |")
     lines += ["", "## Exit codes of the command line", "", "| exit | meaning |", "|---|---|"]
     lines += [f"| {code} | {meaning} |" for code, meaning in EXITS.items()]

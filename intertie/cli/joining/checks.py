@@ -5,10 +5,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from intertie.cli.printing import lines
+from intertie.enrollment.join_string import Purpose
+from intertie.enrollment.pending_key import key_at
 from intertie.pki.ca_files import CA_KEY
 from intertie.pki.issue import create_csr
-from intertie.pki.join.pending import key_at
-from intertie.pki.join.strings import Purpose
 from intertie.pki.load import KEY
 from intertie.sdk.membership.joiner import Joiner
 

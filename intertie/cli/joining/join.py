@@ -13,9 +13,9 @@ from intertie.cli.joining.node import default_node, join_node
 from intertie.cli.joining.people import join_person
 from intertie.cli.joining.region import RegionPlan, join_region
 from intertie.cli.options import reject_options
+from intertie.enrollment.join_string import Purpose, parse_join_string
 from intertie.errors import invalid
 from intertie.model.jurisdiction import Jurisdiction
-from intertie.pki.join.strings import Purpose, parse_join_string
 from intertie.sdk.membership.joiner import Joiner
 
 STDIN = "-"

@@ -9,11 +9,11 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from intertie.enrollment.pending_key import key_at
 from intertie.errors import IntertieError, Reason, error
 from intertie.pki.authority import Authority
 from intertie.pki.ca_files import CA_KEY, write_certificates
 from intertie.pki.issue import Issued
-from intertie.pki.join.pending import key_at
 from intertie.pki.load import KEY, write_identity
 from intertie.sdk.contexts import Context, RegionAccess, load_contexts
 from intertie.sdk.membership.joiner import Joiner

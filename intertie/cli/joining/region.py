@@ -19,10 +19,10 @@ from intertie.cli.joining.joined import ca_key, write_ca, write_context
 from intertie.cli.joining.toml import Value, write_config
 from intertie.cli.printing import Tell, lines, notice
 from intertie.clock import SystemClock
+from intertie.enrollment.requests import JoinState
 from intertie.errors import IntertieError, Reason, error
 from intertie.pki.authority import Authority, new_key
 from intertie.pki.issue import create_csr, issue
-from intertie.pki.join.requests import JoinState
 from intertie.pki.load import write_identity
 from intertie.pki.spiffe import SERVING_ROLES, parse
 from intertie.sdk.contexts import RegionAccess

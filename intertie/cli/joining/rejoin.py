@@ -12,13 +12,13 @@ from intertie.cli.joining.joined import ca_key, write_ca
 from intertie.cli.joining.region import issue_identities
 from intertie.cli.printing import lines
 from intertie.clock import SystemClock
+from intertie.enrollment.proof import prove
+from intertie.enrollment.public_keys import key_digest
 from intertie.errors import Reason, error
 from intertie.pki.authority import root_pin
 from intertie.pki.ca_files import ROOT_CERT
 from intertie.pki.files import read_private, read_public, unusable
 from intertie.pki.issue import create_csr
-from intertie.pki.join.proof import prove
-from intertie.pki.join.publickeys import key_digest
 from intertie.sdk.membership.joiner import Joiner
 from intertie.sdk.membership.values import LogKeyProof
 

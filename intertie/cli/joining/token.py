@@ -10,9 +10,9 @@ from intertie.cli.options import Format, Output, reject_options
 from intertie.cli.printing import Column, View, facts, lines, notice, structured
 from intertie.cli.shown import age, instant
 from intertie.clock import SystemClock
+from intertie.enrollment.join_string import Purpose
 from intertie.errors import invalid
 from intertie.model.units import parse_millis
-from intertie.pki.join.strings import Purpose
 from intertie.sdk.membership.values import JoinToken
 from intertie.sdk.protojson import json_of
 

@@ -12,9 +12,9 @@ from intertie.cli.pools.drains import cancel_drain, drain, drains
 from intertie.cli.pools.views import REGIONS
 from intertie.cli.printing import Column, View
 from intertie.cli.shown import age, instant
+from intertie.enrollment.requests import JoinState
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.units import parse_millis
-from intertie.pki.join.requests import JoinState
 from intertie.sdk.membership.admin import AdminClient
 from intertie.sdk.membership.values import Join
 from intertie.sdk.protojson import json_of

@@ -10,7 +10,7 @@ import typer
 
 from intertie.cli.printing import notice
 from intertie.clock import SystemIds
-from intertie.errors import WorldError
+from intertie.errors import InfrastructureError
 
 RequestId = Annotated[
     UUID | None,
@@ -34,6 +34,6 @@ def repeatable(request_id: UUID) -> Iterator[None]:
     """Say how to repeat what ends in here without an answer."""
     try:
         yield
-    except (WorldError, asyncio.CancelledError):
+    except (InfrastructureError, asyncio.CancelledError):
         notice(f"it may have been submitted: repeat it safely with --request-id {request_id}")
         raise

@@ -11,7 +11,7 @@ from intertie.errors import Reason, error
 from intertie.latency import Stats, Window
 from intertie.model.spec import HERE, Latency, MeasuredRtt, TaskSpec
 from intertie.model.validate.limits import MAX_MEASURED
-from intertie.transport.beacons.asking import ask
+from intertie.transport.beacons.probe import ask
 from intertie.values import changed
 
 PROBES = 20

@@ -7,9 +7,9 @@ from intertie.api.federation.v1 import enrollment_service_pb2 as pb
 from intertie.api.federation.v1 import region_service_pb2 as region_pb
 from intertie.api.federation.v1.enrollment_service_pb2_grpc import EnrollmentServiceStub
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
+from intertie.enrollment.join_string import Purpose
 from intertie.model.circuit_breaker import CircuitBreakerStatus
 from intertie.model.names import full_name
-from intertie.pki.join.strings import Purpose
 from intertie.pki.spiffe import Role
 from intertie.sdk.calls.client import ServiceClient
 from intertie.sdk.membership.values import (

@@ -15,14 +15,14 @@ from intertie.api.regional.v1.enrollment_service_pb2_grpc import (
     EnrollmentServiceStub as RegionalEnrollmentServiceStub,
 )
 from intertie.clock import SystemClock
-from intertie.pki.join.strings import JoinString, Purpose, parse_join_string
+from intertie.enrollment.join_string import JoinString, Purpose, parse_join_string
+from intertie.enrollment.pinning import Pinned, fetch_pinned
 from intertie.pki.spiffe import federation_dns_name, parse, region_trust_domain
 from intertie.ports import Clock
 from intertie.sdk.membership.values import ENROLLMENT, JOIN, Enrollment, Join, LogKeyProof
 from intertie.transport.channel import open_channel
 from intertie.transport.credentials import anonymous_credentials
-from intertie.transport.failure import error_from_rpc
-from intertie.transport.joining.pinning import Pinned, fetch_pinned
+from intertie.transport.rpc_errors import error_from_rpc
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
 
 

@@ -15,14 +15,14 @@ from intertie.api.regional.v1 import enrollment_service_pb2 as regional_pb
 from intertie.api.regional.v1.enrollment_service_pb2_grpc import (
     EnrollmentServiceStub as RegionalEnrollmentServiceStub,
 )
+from intertie.enrollment.renewal import Renewal
 from intertie.errors import IntertieError
 from intertie.pki.issue import Issued
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.spiffe import Role
 from intertie.ports import Clock
 from intertie.transport.channels import Channels
-from intertie.transport.failure import error_from_rpc
-from intertie.transport.joining.renewal import Renewal
+from intertie.transport.rpc_errors import error_from_rpc
 
 LOOK_S = 1.0
 AGAIN_S = 60.0

@@ -5,8 +5,8 @@ from typing import Any
 
 from intertie.api.federation.v1 import enrollment_service_pb2, join_pb2, region_service_pb2
 from intertie.api.regional.v1 import enrollment_service_pb2 as regional_pb2
-from intertie.pki.join.requests import JoinState
-from intertie.pki.join.strings import Purpose
+from intertie.enrollment.join_string import Purpose
+from intertie.enrollment.requests import JoinState
 from intertie.values import Value
 from intertie.wire.mapping import mapper
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
 
 from intertie.ports import StoreUnavailableError
-from intertie.store.sql.failures import translated
+from intertie.store.sql.errors import translated
 from intertie.store.sql.sqlite import SqliteDatabase
 
 READER_THREADS = 2

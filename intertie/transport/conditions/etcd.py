@@ -5,12 +5,12 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Protocol
 
-from intertie.errors import WorldError
+from intertie.enrollment.session import Session
+from intertie.errors import InfrastructureError
+from intertie.etcd.channels import Limits, Tls, read_tls
+from intertie.etcd.client import EtcdClient
 from intertie.model.condition import Condition
 from intertie.ports import Now
-from intertie.store.enrollment.session import Session
-from intertie.store.etcd.channels import Limits, Tls, read_tls
-from intertie.store.etcd.client import EtcdClient
 from intertie.transport.conditions.service import Source
 
 ASKED_S = 2.0
@@ -77,7 +77,7 @@ async def _answers(endpoint: str, tls: Tls | None) -> bool:
     client = EtcdClient([endpoint], tls=tls, limits=Limits(call_s=ASKED_S, attempt_s=ASKED_S))
     try:
         await client.get("federation/owner")
-    except WorldError:
+    except InfrastructureError:
         return False
     finally:
         await client.close()

@@ -13,9 +13,9 @@ from typing import Any, TypeAlias
 import grpc
 import grpc.aio
 
+from intertie.audit.actions import ACTS
+from intertie.audit.trail import Trail
 from intertie.ports import Clock
-from intertie.transport.auditing.acts import ACTS
-from intertie.transport.auditing.trail import Trail
 from intertie.transport.call import Call, Context
 from intertie.transport.layers import Layer
 from intertie.transport.layers.deadline import default_deadline

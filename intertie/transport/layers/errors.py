@@ -8,12 +8,12 @@ from typing import NoReturn
 
 import grpc
 
+from intertie.audit.trail import Trail
 from intertie.errors import IntertieError, Reason, error
 from intertie.ports import FencedError, IdSource, StoreUnavailableError
 from intertie.telemetry.logs import logger
 from intertie.telemetry.metrics import RPC_REFUSED
 from intertie.telemetry.registry import Metrics
-from intertie.transport.auditing.trail import Trail
 from intertie.transport.call import Call
 from intertie.transport.status import DETAILS_KEY, status_of
 
@@ -46,7 +46,7 @@ class Faults:
             )
         if isinstance(problem, FencedError):
             return error(
-                Reason.NOT_OWNER,
+                Reason.NOT_LEADER,
                 "Another replica owns the shard now.",
                 remedy="Retry with the same request_id.",
             )

@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from typing import cast
 
 from intertie.errors import Reason, error, invalid
-from intertie.pki.agreement import Agreement
 from intertie.pki.check import PeerCheck, skewed
+from intertie.pki.clock_trust import Agreement
 from intertie.pki.identity import ANONYMOUS, Identity
 from intertie.pki.profile import MAX_SKEW_MS
 from intertie.pki.spiffe import Role, parse

@@ -7,7 +7,6 @@ becomes of one that is under way, is up to `storage` and to `intertie.twin.repli
 
 from collections.abc import Callable, Mapping, Sequence
 
-from intertie.drive.drive import Loaded
 from intertie.ports import (
     Claim,
     ConflictError,
@@ -17,6 +16,7 @@ from intertie.ports import (
     ShardCommit,
     ShardHead,
 )
+from intertie.runtime.runtime import LoadedRow
 
 Rows = Sequence[tuple[str, str, object]]
 
@@ -77,10 +77,10 @@ class Disk:
         self.claimed, self.heads = dict(copy.claimed), dict(copy.heads)
         return rows
 
-    def load(self, kinds: Sequence[str]) -> list[Loaded]:
+    def load(self, kinds: Sequence[str]) -> list[LoadedRow]:
         """All rows of these kinds, in the order of their keys."""
         return [
-            Loaded(kind, key, value)
+            LoadedRow(kind, key, value)
             for kind in kinds
             for key, value in sorted(self.rows.get(kind, {}).items())
         ]

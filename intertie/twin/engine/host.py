@@ -1,8 +1,9 @@
 """One process of a service: a production drive over a simulated store, in virtual time.
 
-Turns the crank as `intertie.store.pump` does: take, decide, commit, release; after a failed or
-unknown commit it loads again. It may die at any point of that, freeze and go on, and start again;
-what it had in memory is gone then. Parts say what their service's shell does beyond it.
+Turns the crank as `intertie.runtime.commit_loop` does: take, decide, commit, release; after a
+failed or unknown commit it loads again. It may die at any point of that, freeze and go on, and
+start again; what it had in memory is gone then. Parts say what their service's shell does beyond
+it.
 """
 
 import random
@@ -11,10 +12,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Protocol
 
-from intertie.drive.drive import Core, Drive, Loaded
-from intertie.drive.effects import Fail, Reply, Request
-from intertie.drive.holding import Holding, Read, Take
 from intertie.ports import FencedError, Now, ShardCommit, ShardHead, StoreUnavailableError
+from intertie.runtime.effects import Fail, Reply, Request
+from intertie.runtime.ownership import AcquireShards, ReadRows, ShardOwnership
+from intertie.runtime.runtime import Core, LoadedRow, Runtime
 from intertie.twin.engine.clock import HostClock
 from intertie.twin.engine.disk import Disk, keep
 from intertie.twin.engine.loop import MS, Loop
@@ -36,7 +37,7 @@ class Part(Protocol):
     shards: Sequence[int]
     unseen: frozenset[str]
 
-    def make_core(self, loaded: Iterable[Loaded], now: Now) -> Core:
+    def make_core(self, loaded: Iterable[LoadedRow], now: Now) -> Core:
         """Make the core; links of the core before are over."""
         ...
 
@@ -86,7 +87,7 @@ class Host:
         self.starts = 0
         self.events = 0
         """Handled so far, over all lives."""
-        self.drive: Drive
+        self.drive: Runtime
         self.part: Part
         self._broke = broke
         self._waiting: dict[int, Answered] = {}
@@ -95,7 +96,7 @@ class Host:
         self._turning = False
         self._ahead: Sequence[ShardCommit] | StoreUnavailableError | None = None
         """What was decided while a commit is written, or why it was not."""
-        self._holding: Holding
+        self._holding: ShardOwnership
         self._timer_ns = self._due_ns = 0
         self._backlog: list[tuple[Callable[..., None], tuple[object, ...]]] = []
 
@@ -120,8 +121,10 @@ class Host:
         self._busy = self._turning = False
         self._ahead = None
         self._timer_ns = self._due_ns = 0
-        self.drive = Drive(self.part.make_core, keep, unseen=self.part.unseen, max_batch=MAX_BATCH)
-        self._holding = Holding(self.part.shards, gives_way=self.fenced is not None)
+        self.drive = Runtime(
+            self.part.make_core, keep, hidden_kinds=self.part.unseen, max_batch=MAX_BATCH
+        )
+        self._holding = ShardOwnership(self.part.shards, yields_to_leader=self.fenced is not None)
 
     def retire(self) -> None:
         """End what is served; the process lives on."""
@@ -227,7 +230,7 @@ class Host:
         now = self.clock.now()
         self.drive.tick(now)
         backlog = self.drive.backlog
-        names = self.drive.take()
+        names = self.drive.begin_batch()
         if names is None:
             self._set_timer()
             return
@@ -263,11 +266,11 @@ class Host:
         elif fault is not None:
             raise fault
         else:
-            self._holding.committed()
+            self._holding.on_committed()
             self._out()
 
     def _out(self) -> None:
-        for effect in self.drive.committed().effects:
+        for effect in self.drive.on_committed().effects:
             if type(effect) is Reply:
                 self._answer(effect.correlation_id, effect.value)
             elif type(effect) is Fail:
@@ -289,40 +292,45 @@ class Host:
 
     def _failed(self, fault: Exception) -> None:
         self._ahead = None
-        for fail in (*self.drive.failed(), *self.drive.refuse_queued()):
+        for fail in (*self.drive.on_commit_failed(), *self.drive.reject_queued()):
             self._answer(fail.correlation_id, fail.error)
         self._again(fault)
 
     def _again(self, fault: Exception) -> None:
         """Load again, unless the shards are to be left to somebody else."""
-        if self.fenced is not None and self._holding.is_over(fault):
+        if self.fenced is not None and self._holding.is_lost(fault):
             self.fenced()
         else:
-            self.later(self._holding.pause_ms(), self.serve)
+            self.later(self._holding.next_backoff_ms(), self.serve)
 
     def _load(self) -> None:
-        self._go_on(self._holding.loading(), ())
+        self._go_on(self._holding.load_steps(), ())
 
-    def _go_on(self, steps: Iterator[Take | Read], rows: Sequence[Loaded]) -> None:
+    def _go_on(self, steps: Iterator[AcquireShards | ReadRows], rows: Sequence[LoadedRow]) -> None:
         """Carry out the next step of loading; these rows were read so far."""
         step = next(steps, None)
-        if isinstance(step, Take):
+        if isinstance(step, AcquireShards):
             self._take(step, steps, rows)
-        elif isinstance(step, Read):
+        elif isinstance(step, ReadRows):
             self.storage.load(self.part.kinds, partial(self._read, steps))
         else:
             self.drive.load(self.heads, rows, self.clock.now())
             self._wake()
 
-    def _take(self, step: Take, steps: Iterator[Take | Read], rows: Sequence[Loaded]) -> None:
+    def _take(
+        self,
+        step: AcquireShards,
+        steps: Iterator[AcquireShards | ReadRows],
+        rows: Sequence[LoadedRow],
+    ) -> None:
         """Take all shards at once; a fault of one counts when all have answered."""
         answers: list[ShardHead | Exception] = []
 
         def took(answer: ShardHead | Exception) -> None:
             answers.append(answer)
             if isinstance(answer, ShardHead):
-                self._holding.took(answer)
-            if len(answers) == len(step.held):
+                self._holding.on_acquired(answer)
+            if len(answers) == len(step.expected_epochs):
                 fault = next((a for a in answers if isinstance(a, Exception)), None)
                 self._guard(
                     partial(self._go_on, steps, rows)
@@ -330,10 +338,12 @@ class Host:
                     else partial(self._again, fault)
                 )
 
-        for shard, held in step.held.items():
+        for shard, held in step.expected_epochs.items():
             self.storage.take(shard, held, took)
 
-    def _read(self, steps: Iterator[Take | Read], rows: Sequence[Loaded] | Exception) -> None:
+    def _read(
+        self, steps: Iterator[AcquireShards | ReadRows], rows: Sequence[LoadedRow] | Exception
+    ) -> None:
         if isinstance(rows, Exception):
             self._again(rows)
         else:

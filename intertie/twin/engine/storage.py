@@ -9,7 +9,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from intertie.drive.drive import Loaded
 from intertie.ports import (
     Claim,
     ConflictError,
@@ -18,12 +17,13 @@ from intertie.ports import (
     ShardHead,
     StoreUnavailableError,
 )
+from intertie.runtime.runtime import LoadedRow
 from intertie.twin.engine.disk import Disk
 
 Stored = Callable[[Exception | None], None]
 """Told what became of a commit: None = it is durable."""
 Took = Callable[[ShardHead | Exception], None]
-Read = Callable[[Sequence[Loaded] | Exception], None]
+Read = Callable[[Sequence[LoadedRow] | Exception], None]
 
 
 @dataclass(slots=True)

@@ -31,10 +31,10 @@ from edge_agent.domain.events import (
 )
 from edge_agent.domain.lease import LeaseMargin
 from edge_agent.domain.run import REPORTED_STATE, NodeRun
-from intertie.drive.drive import Core, Loaded
 from intertie.model.agent_session import AgentHello, AgentRun, AgentWelcome, FromAgent, Heartbeat
 from intertie.model.pool import NodeCapability
 from intertie.ports import Now
+from intertie.runtime.runtime import Core, LoadedRow
 from intertie.twin.engine.history import Sent
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.network import End, Network, Stream
@@ -85,7 +85,7 @@ class AgentPart:
 
     # --- the process -----------------------------------------------------------------------------
 
-    def make_core(self, loaded: Iterable[Loaded], now: Now) -> Core:
+    def make_core(self, loaded: Iterable[LoadedRow], now: Now) -> Core:
         """Make the core: supervisor and region introduce themselves again."""
         self._work.clear()
         self.supervisor.disconnect()

@@ -26,7 +26,6 @@ from federation.domain.ledger import RESERVATION, SETTLEMENT, SPENT
 from federation.domain.recovery.generation import GENERATION, FederationAlarm, KeepMark
 from federation.domain.routing.decisions import DECISION
 from federation.domain.states import HangUp
-from intertie.drive.drive import Core, Loaded
 from intertie.errors import IntertieError
 from intertie.metering.grant import parse_grant
 from intertie.model.circuit_breaker import CircuitBreakerChanged
@@ -40,6 +39,7 @@ from intertie.model.names import SHARDS, shard_of_id
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Run, Task
 from intertie.ports import Now
+from intertie.runtime.runtime import Core, LoadedRow
 from intertie.twin.engine.history import Guarded, Sent
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.network import Stream
@@ -91,7 +91,7 @@ class FederationPart:
 
     # --- the process -----------------------------------------------------------------------------
 
-    def make_core(self, loaded: Iterable[Loaded], now: Now) -> Core:
+    def make_core(self, loaded: Iterable[LoadedRow], now: Now) -> Core:
         """Make the core; regions attach again."""
         self.ended()
         self._guarded(is_frozen=False)

@@ -10,7 +10,6 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from intertie.drive.drive import Core, Loaded
 from intertie.metering.grant import SignedGrant
 from intertie.model.agent_session import AgentHello, FromRegionToAgent
 from intertie.model.circuit_breaker import CircuitBreakerChanged
@@ -27,6 +26,7 @@ from intertie.model.federation_session import (
 )
 from intertie.model.pool import Summary
 from intertie.ports import Now
+from intertie.runtime.runtime import Core, LoadedRow
 from intertie.twin.engine.history import Guarded, Sent
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.network import End, Network, Stream
@@ -162,7 +162,7 @@ class RegionPart:
 
     # --- the process -----------------------------------------------------------------------------
 
-    def make_core(self, loaded: Iterable[Loaded], now: Now) -> Core:
+    def make_core(self, loaded: Iterable[LoadedRow], now: Now) -> Core:
         """Make the core; whoever was attached attaches again."""
         self._hang_up()
         self._recorder.add(Guarded(self._recorder.now_ms, self.region, is_frozen=False))

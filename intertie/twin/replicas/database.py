@@ -12,7 +12,6 @@ import random
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from intertie.drive.drive import Loaded
 from intertie.ports import (
     Claim,
     ConflictError,
@@ -21,6 +20,7 @@ from intertie.ports import (
     ShardHead,
     StoreUnavailableError,
 )
+from intertie.runtime.runtime import LoadedRow
 from intertie.twin.engine.disk import Disk
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.loop import Loop
@@ -244,7 +244,7 @@ class Session:
 
     def load(self, kinds: Sequence[str], read: Read) -> None:
         """See `Storage.load`."""
-        rows: Sequence[Loaded] | Exception
+        rows: Sequence[LoadedRow] | Exception
         if self._database.answers(self._host):
             rows = self._database.disk.load(kinds)
         else:

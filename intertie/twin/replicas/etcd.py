@@ -1,6 +1,6 @@
 """An etcd cluster in virtual time, as its clients see it, and a client for each process.
 
-The rules are those of `intertie.store.etcd.model.keyspace`, over which the contract suite runs. On
+The rules are those of `intertie.etcd.model.keyspace`, over which the contract suite runs. On
 top of that: leases that end by the cluster's own clock, no answer while there is no quorum, a new
 leader that renews every lease, answers that are lost after a write was applied, a history that is
 compacted, and a snapshot of long ago that is restored.
@@ -11,13 +11,13 @@ from collections.abc import AsyncGenerator, Callable
 from functools import partial
 from typing import TypeVar
 
-from intertie.store.etcd.faults import (
+from intertie.etcd.errors import (
     EtcdUnavailableError,
     LeaseGoneError,
     OutcomeUnknownError,
 )
-from intertie.store.etcd.model.keyspace import Keyspace
-from intertie.store.etcd.port import (
+from intertie.etcd.model.keyspace import Keyspace
+from intertie.etcd.port import (
     Entry,
     Guard,
     Lease,
@@ -37,7 +37,7 @@ from intertie.twin.replicas.later import Later
 ETCD = "etcd"
 """Its name on the network."""
 CALL_MS, ATTEMPT_MS, PAUSE_MS = 6_000, 2_000, 100
-"""As `intertie.store.etcd.channels.Limits`: one operation, one attempt, the pause between two."""
+"""As `intertie.etcd.channels.Limits`: one operation, one attempt, the pause between two."""
 LOOK_MS = 500
 """How often the cluster looks for leases that are over."""
 
@@ -116,7 +116,7 @@ class Etcd:
 
 
 class EtcdClient:
-    """`intertie.store.etcd.port.Membership` for one process, to be awaited by `later.run`."""
+    """`intertie.etcd.port.Membership` for one process, to be awaited by `later.run`."""
 
     def __init__(self, etcd: Etcd, host: Host) -> None:
         self._etcd = etcd
@@ -194,7 +194,7 @@ class EtcdClient:
         changes: bool = False,
         repeatable: bool = True,
     ) -> T:
-        """Try until there is an answer, as `intertie.store.etcd.attempts` does."""
+        """Try until there is an answer, as `intertie.etcd.attempts` does."""
         until_ns = self._host.loop.now_ns + within_ms * MS
         while True:
             answer: Later[T | Exception | _Nothing] = Later()

@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator, Callable, Coroutine
 from typing import Any, TypeVar
 
 from intertie.clock import SystemClock
-from intertie.store.etcd.port import (
+from intertie.etcd.port import (
     Entry,
     Guard,
     Lease,
@@ -81,7 +81,7 @@ class Paced:
 
 
 class PacedEtcd:
-    """`intertie.store.etcd.port.Membership` over the simulator's cluster."""
+    """`intertie.etcd.port.Membership` over the simulator's cluster."""
 
     def __init__(self) -> None:
         self._paced = paced = Paced()

@@ -1,19 +1,19 @@
 """Holds a key of etcd for as long as a simulated process lives.
 
-`intertie.store.etcd.registration` in virtual time: the tenure that decides and the steps that it
+`intertie.etcd.registration` in virtual time: the tenure that decides and the steps that it
 asks for are production code. Must not decide.
 """
 
 from collections.abc import Callable, Collection
 
-from intertie.errors import WorldError
-from intertie.store.etcd import tenure
-from intertie.store.etcd.port import Membership
-from intertie.store.etcd.steps import Steps
+from intertie.errors import InfrastructureError
+from intertie.etcd import lease_session
+from intertie.etcd.port import Membership
+from intertie.etcd.steps import Steps
 from intertie.twin.engine.host import Host
 from intertie.twin.replicas.later import run
 
-AT_THE_END = frozenset({tenure.State.REFUSED, tenure.State.CLOSED})
+AT_THE_END = frozenset({lease_session.State.REFUSED, lease_session.State.CLOSED})
 
 
 class Registration:
@@ -41,7 +41,7 @@ class Registration:
             supersedes=supersedes,
             failed=_unheard,
         )
-        self._tenure = tenure.Tenure(ttl_s)
+        self._tenure = lease_session.LeaseSession(ttl_s)
         self._changed = changed
         self._wake_ns: int | None = None
 
@@ -53,7 +53,7 @@ class Registration:
     @property
     def rival(self) -> bytes | None:
         """What a live rival has put there; then it is given up."""
-        refused = self._tenure.state is tenure.State.REFUSED and self._steps.rival
+        refused = self._tenure.state is lease_session.State.REFUSED and self._steps.rival
         return refused.holder.value if refused else None
 
     def start(self) -> None:
@@ -62,20 +62,20 @@ class Registration:
 
     def close(self) -> None:
         """Give the key up now."""
-        self._happened(tenure.Close())
+        self._happened(lease_session.Close())
 
-    def _happened(self, event: tenure.Event | None) -> None:
+    def _happened(self, event: lease_session.Event | None) -> None:
         if event is not None:
             self._carry_out(self._tenure.handle(event, self._host.clock.now()))
 
-    def _carry_out(self, effects: list[tenure.Effect]) -> None:
+    def _carry_out(self, effects: list[lease_session.Effect]) -> None:
         for effect in effects:
             match effect:
-                case tenure.WakeAt(boot_ns=boot_ns):
+                case lease_session.WakeAt(boot_ns=boot_ns):
                     self._wake_ns = boot_ns
                     left_ns = boot_ns - self._host.clock.boot_ns
                     self._host.later(max(0, left_ns) / 1_000_000 + 1, self._wake, boot_ns)
-                case tenure.Tell():
+                case lease_session.Tell():
                     self._changed()
                 case _:
                     run(self._steps.take(effect), self._happened)
@@ -86,9 +86,9 @@ class Registration:
     def _wake(self, boot_ns: int) -> None:
         if boot_ns == self._wake_ns:
             self._wake_ns = None
-            self._happened(tenure.Woken())
+            self._happened(lease_session.Woken())
 
 
-def _unheard(fault: WorldError) -> None:
+def _unheard(fault: InfrastructureError) -> None:
     """A service logs it."""
     del fault

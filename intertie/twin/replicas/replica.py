@@ -25,10 +25,10 @@ from federation.domain.recovery.election import (
     Won,
 )
 from federation.domain.recovery.stopping import PlannedStop
-from intertie.errors import IntertieError, Reason, WorldError, error
+from intertie.errors import InfrastructureError, IntertieError, Reason, error
+from intertie.etcd.claims import body_of
 from intertie.model.federation_session import RegionHello
 from intertie.ports import FencedError, ShardCommit
-from intertie.store.etcd.claims import body_of
 from intertie.twin.engine.host import Answered, Host, Make, Named
 from intertie.twin.engine.network import End, Network, Stream
 from intertie.twin.parts.federation import FederationPart
@@ -108,7 +108,7 @@ class ReplicaPart(FederationPart):
     async def _look(self) -> Event:
         try:
             holder = await self._etcd.get(KEY)
-        except WorldError:
+        except InfrastructureError:
             return Silent()
         return Seen(body_of(holder.value).decode() if holder is not None else "")
 
@@ -286,4 +286,4 @@ class ReplicaPart(FederationPart):
 
 
 def _no_owner() -> IntertieError:
-    return error(Reason.NOT_OWNER, "No replica owns the shards at the moment.", remedy="Retry.")
+    return error(Reason.NOT_LEADER, "No replica owns the shards at the moment.", remedy="Retry.")

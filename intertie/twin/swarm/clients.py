@@ -13,12 +13,12 @@ from federation.domain.events import CancelTask, CreateTask
 from federation.domain.recovery.fence import FenceRun as FenceTask
 from federation.domain.recovery.retries import RetryTask
 from federation.domain.states import ChangeRegion
-from intertie.drive.effects import Replayed
-from intertie.errors import WorldError
+from intertie.errors import InfrastructureError
 from intertie.model.lending import Quantity
 from intertie.model.names import TaskName, shard_of, task_id
 from intertie.model.states import RegionState
 from intertie.model.task import Task
+from intertie.runtime.effects import Replayed
 from intertie.twin.engine.history import Promised
 from intertie.twin.engine.host import Answered, Make, Named
 from intertie.twin.parts.federation import FEDERATION
@@ -212,7 +212,7 @@ class Clients:
         def heard(answer: object) -> None:
             if state["done"]:
                 return
-            if isinstance(answer, WorldError):
+            if isinstance(answer, InfrastructureError):
                 return
             state["done"] = True
             self.unanswered -= host == FEDERATION

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from intertie.model.task import Task
-from intertie.process.collector import seldom
+from intertie.runtime.process.collector import seldom
 from intertie.twin.checkers.all import all_checkers
 from intertie.twin.checkers.base import Judge, Violation
 from intertie.twin.checkers.taken import Row, Taken

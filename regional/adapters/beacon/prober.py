@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from intertie.latency import Window
 from intertie.model.federation_session import Beacons, RoundTrip, RttReport
 from intertie.ports import Clock, IdSource
-from intertie.transport.beacons.asking import ask
+from intertie.transport.beacons.probe import ask
 
 MOST_BEACONS = 256
 """Beacons that one region probes; pairs beyond stay unmeasured."""

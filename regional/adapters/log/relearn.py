@@ -7,10 +7,10 @@ The log on disk is whole again by then (`recovery`). Must not judge what it mean
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from intertie.drive.drive import unconfirmed
 from intertie.metering import canonical
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.runtime.runtime import commit_unconfirmed_error
 from intertie.store.backup.archive import RESTORED
-from intertie.store.pump import Pump
 from regional.adapters.log.store import LogStore
 from regional.domain.core import RegionCore
 from regional.domain.events import LogBehind, LogRead, NobodyToAsk
@@ -31,7 +31,7 @@ class Relearner:
     """
 
     def __init__(
-        self, pump: Pump, log: LogStore, state: Path, then: Sequence[Callable[[], None]]
+        self, pump: CommitLoop, log: LogStore, state: Path, then: Sequence[Callable[[], None]]
     ) -> None:
         self._pump = pump
         self._log = log
@@ -50,12 +50,12 @@ class Relearner:
             await self.behind(_NO_FEWER)
             self._mark.unlink()
         if is_alone:
-            self._pump.tell(NobodyToAsk())
+            self._pump.post(NobodyToAsk())
             self._go_on()
 
     async def behind(self, size: int) -> None:
         """The witness knows more of our log than this: durable before the log is any longer."""
-        await self._pump.ask(
+        await self._pump.call(
             lambda correlation_id: LogBehind(correlation_id=correlation_id, size=size)
         )
 
@@ -64,7 +64,7 @@ class Relearner:
         if self.waits:
             found = await self._read()
             since, others = found.since(), found.others()
-            await self._pump.ask(
+            await self._pump.call(
                 lambda correlation_id: LogRead(
                     correlation_id=correlation_id, since=since, others=others
                 )
@@ -88,8 +88,8 @@ class Relearner:
         return found
 
     def _core(self) -> RegionCore:
-        core = self._pump.drive.core
+        core = self._pump.runtime.core
         if core is None:
-            raise unconfirmed()
+            raise commit_unconfirmed_error()
         assert isinstance(core, RegionCore), "the pump drives another core"
         return core

@@ -16,7 +16,7 @@ from intertie.metering.log.checkpoint import Checkpoint
 from intertie.metering.log.note import Key, Note
 from intertie.ports import Clock
 from intertie.transport.client import clock_metadata
-from intertie.transport.failure import error_from_rpc
+from intertie.transport.rpc_errors import error_from_rpc
 
 PULL_S = 600.0
 CALL_S = 20.0

@@ -1,18 +1,20 @@
 """What a region forgets after its time: request ids, ended runs, blobs that no run needs."""
 
+from intertie.blobs.collector import BlobCollector
+from intertie.blobs.store import BlobStore
 from intertie.ports import Clock
-from intertie.store.blobs import BlobStore
-from intertie.store.pump import Pump
-from intertie.store.sweeping.blobs import BlobCollector
-from intertie.store.sweeping.request_ids import Retention
-from intertie.store.sweeping.sweeper import Sweeper
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.store.request_ids import Retention
+from intertie.store.sweeper import Sweeper
 from regional.adapters.sweeping.blobs import BlobNeeds
 from regional.adapters.sweeping.runs import RunRetention
 from regional.config import Config
 from regional.domain.core import REQUESTS
 
 
-def sweepers(config: Config, pump: Pump, blobs: BlobStore, clock: Clock) -> tuple[Sweeper, ...]:
+def sweepers(
+    config: Config, pump: CommitLoop, blobs: BlobStore, clock: Clock
+) -> tuple[Sweeper, ...]:
     """All sweeps of a region, not started."""
     collector = BlobCollector(
         blobs,

@@ -2,17 +2,17 @@
 
 Of a live run: its files and data, and its checkpoint. Of an ended one, as long as it is kept: its
 logs and outputs, and both snapshots of its checkpoint, which this or another task may resume
-from. Whoever asks for a blob meanwhile renews it (`intertie.transport.blobs`), and what a node
+from. Whoever asks for a blob meanwhile renews it (`intertie.blobs.service`), and what a node
 lacks is fetched from the federation again. Must not delete anything itself.
 """
 
 from collections.abc import Iterator
 
+from intertie.blobs.store import BlobStore
 from intertie.errors import IntertieError, Reason
 from intertie.model.inputs import staged_files
 from intertie.model.manifest import MAX_BYTES, decode_manifest
 from intertie.ports import Store
-from intertie.store.blobs import BlobStore
 from intertie.store.codec import decoder
 from regional.domain.core import DONE, RUN, SHARD
 from regional.domain.nodes.fencing import UNFENCED

@@ -8,8 +8,8 @@ import asyncio
 
 from intertie.model.names import order_at_ms
 from intertie.ports import Clock
+from intertie.runtime.commit_loop import CommitLoop
 from intertie.store.codec import decoder
-from intertie.store.pump import Pump
 from regional.domain.core import DONE, LISTED
 from regional.domain.forgetting import ForgetRuns
 from regional.domain.runs.run import RegionRun
@@ -30,7 +30,7 @@ class RunRetention:
         keep_ms: for how long a run is kept after its end.
     """
 
-    def __init__(self, pump: Pump, clock: Clock, keep_ms: int) -> None:
+    def __init__(self, pump: CommitLoop, clock: Clock, keep_ms: int) -> None:
         assert keep_ms > 0, "runs are kept for some time"
         self._pump = pump
         self._clock = clock
@@ -55,6 +55,6 @@ class RunRetention:
             await asyncio.sleep(PAUSE_S)
 
     async def _forget(self, due: tuple[str, ...]) -> None:
-        await self._pump.ask(
+        await self._pump.call(
             lambda correlation_id: ForgetRuns(correlation_id=correlation_id, runs=due)
         )

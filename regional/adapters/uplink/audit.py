@@ -12,13 +12,13 @@ import grpc.aio
 
 from intertie.api.federation.v1 import audit_service_pb2 as pb
 from intertie.audit.entry import AUDIT, AuditEntry, Kind
+from intertie.audit.heads import heads_of
+from intertie.audit.log import AuditLog
+from intertie.audit.service import told
+from intertie.audit.trail import OK, Trail
 from intertie.model.federation_session import BanList
 from intertie.ports import Clock
-from intertie.store.auditing.heads import heads_of
-from intertie.store.auditing.log import AuditLog
-from intertie.transport.auditing.service import told
-from intertie.transport.auditing.trail import OK, Trail
-from intertie.transport.failure import error_from_rpc
+from intertie.transport.rpc_errors import error_from_rpc
 from intertie.wire.audit import HEAD
 from regional.adapters.stubs import FederationStubs
 from regional.adapters.uplink.banned import FederationBans

@@ -1,7 +1,7 @@
 """What a region says first on each link: who it is, since when, and what it understands."""
 
 from intertie.model.federation_session import RESTORES, RegionHello
-from intertie.store.pump import Pump
+from intertie.runtime.commit_loop import CommitLoop
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
 from regional.adapters.beacon.ranging import BEACONS
 from regional.adapters.keys import Keys
@@ -13,7 +13,7 @@ FEATURES = ("read_bytes", "digest", "policy", BEACONS, BANS, RESTORES)
 
 
 def region_hello(
-    config: Config, incarnation: str, keys: Keys, beacon: str, pump: Pump
+    config: Config, incarnation: str, keys: Keys, beacon: str, pump: CommitLoop
 ) -> RegionHello:
     """The hello of this moment. `beacon` is where probes are echoed, empty = nowhere."""
     return RegionHello(

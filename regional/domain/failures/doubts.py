@@ -9,9 +9,9 @@ of those nodes. Runs that come later do not wait (ADR 10).
 
 from typing import TYPE_CHECKING
 
-from intertie.drive.effects import Erase, Write
 from intertie.model.agent_session import AgentRun, AgentRunUpdate
 from intertie.model.states import RunState
+from intertie.runtime.effects import Erase, Write
 from intertie.values import Value, changed
 from regional.domain.events import AttachAnew
 from regional.domain.nodes.fencing import gave_up

@@ -7,10 +7,10 @@ refused while the node answers or was heard of late, for then it can stop the ru
 
 from typing import TYPE_CHECKING
 
-from intertie.drive.effects import Fail, Record, Reply
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.failure import Attestation
 from intertie.model.states import RunState
+from intertie.runtime.effects import Fail, Record, Reply
 from intertie.values import changed
 from regional.domain.events import FenceRun
 from regional.domain.runs.run import RegionRun

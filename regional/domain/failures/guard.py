@@ -6,11 +6,11 @@ tells people. What it knows is of this life only: a restart waits a whole lease 
 
 from typing import TYPE_CHECKING
 
-from intertie.drive.effects import Fail, Reply
 from intertie.errors import Reason, error
 from intertie.failure.guard import Guard
 from intertie.model.circuit_breaker import CircuitBreakerChanged, CircuitBreakerStatus
 from intertie.ports import Now
+from intertie.runtime.effects import Fail, Reply
 from regional.domain.events import AcknowledgeCircuitBreaker
 
 if TYPE_CHECKING:

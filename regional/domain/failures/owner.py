@@ -8,7 +8,7 @@ of the one before. Must not judge links that do not say.
 
 from typing import TYPE_CHECKING
 
-from intertie.drive.effects import Write
+from intertie.runtime.effects import Write
 from intertie.values import Value
 from regional.domain.events import Alarm, FederationUp, HangUp
 

@@ -10,11 +10,11 @@ fault, and only the alarm is raised.
 from collections import deque
 from typing import TYPE_CHECKING
 
-from intertie.drive.effects import Erase, Fail, Record, Reply, Write
 from intertie.errors import IntertieError, Reason, error
 from intertie.failure.blame import OF_NODES, NodeFailure, culprit
 from intertie.model.failure import Failure
 from intertie.model.states import Outcome
+from intertie.runtime.effects import Erase, Fail, Record, Reply, Write
 from intertie.values import Value
 from regional.domain.events import Alarm, QuarantineNode, ReleaseNode
 from regional.domain.runs.run import RegionRun

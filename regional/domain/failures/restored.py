@@ -11,9 +11,9 @@ a row; whoever restores the store has the shell make it (`regional.adapters.log.
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from intertie.drive.effects import Erase, Reply, Write
 from intertie.model.federation_session import LastSeenRun
 from intertie.model.token import Token
+from intertie.runtime.effects import Erase, Reply, Write
 from intertie.values import Value, changed, field
 from regional.domain.events import AttachAnew, HangUp, LogBehind, LogRead, NobodyToAsk
 from regional.domain.failures.doubts import Awaited

@@ -9,12 +9,12 @@ import math
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from intertie.drive.effects import Fail, Reply, Write
 from intertie.errors import Reason, error, invalid
 from intertie.model.lending import Lending, Quantity, Reclaim, ReclaimState
 from intertie.model.pool import LendingTerms, ResourceRequest
 from intertie.model.states import Outcome
 from intertie.model.units import format_bytes
+from intertie.runtime.effects import Fail, Reply, Write
 from intertie.values import changed
 from regional.domain.events import CreateReclaim, ReturnReclaim, SetLending
 from regional.domain.lending import rules

@@ -8,10 +8,10 @@ shown as unfenced. The run itself is not held up by it. Must not move or end run
 
 from typing import TYPE_CHECKING
 
-from intertie.drive.effects import Erase, Write
 from intertie.model.agent_session import AgentHello, AgentRunUpdate
 from intertie.model.states import RunState
 from intertie.model.token import Token
+from intertie.runtime.effects import Erase, Write
 from intertie.values import changed
 from regional.domain.nodes.pool import Held
 from regional.domain.runs.run import RegionRun, moved

@@ -7,7 +7,7 @@ have changed: so the length is durable before the first lease of it leaves.
 
 from typing import TYPE_CHECKING
 
-from intertie.drive.effects import Write
+from intertie.runtime.effects import Write
 from intertie.values import Value
 
 if TYPE_CHECKING:

@@ -9,10 +9,10 @@ of before, is a node like any other at once.
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from intertie.drive.effects import Erase, Fail, Record, Reply, Write
 from intertie.errors import Reason, error
 from intertie.model.agent_session import AgentRunUpdate
 from intertie.model.states import RunState
+from intertie.runtime.effects import Erase, Fail, Record, Reply, Write
 from intertie.values import Value
 from regional.domain.events import RemoveNode
 from regional.domain.nodes.fencing import gave_up, life_of, placement_of

@@ -6,8 +6,8 @@ committed by compare-and-swap on the token, and only then a resume may see it.
 
 from typing import TYPE_CHECKING
 
-from intertie.drive.effects import Record
 from intertie.model.agent_session import AckUsage, CheckpointOffer, CheckpointVerdict, UsageSample
+from intertie.runtime.effects import Record
 from intertie.values import changed
 from regional.domain.nodes.pool import Node
 from regional.domain.runs import usage

@@ -10,16 +10,16 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from intertie.api.federation.v1 import join_pb2
+from intertie.enrollment.bans import BanList
+from intertie.enrollment.issuance import Issuance
+from intertie.enrollment.public_keys import key_digest
+from intertie.enrollment.registry import Registry
+from intertie.enrollment.throttle import JoinThrottle
 from intertie.errors import Reason, error, invalid
 from intertie.pki.authority import Authority, region_trust_pem, root_pin
 from intertie.pki.issue import issue
-from intertie.pki.join.guesses import Guesses
-from intertie.pki.join.issued import Issuance
-from intertie.pki.join.publickeys import key_digest
 from intertie.pki.spiffe import Role, SpiffeId, parse
 from intertie.ports import Clock, IdSource
-from intertie.store.enrollment.bans import BanList
-from intertie.store.enrollment.registry import Registry
 from intertie.wire.join import credentials_to_pb
 from regional.config import Config
 
@@ -56,7 +56,7 @@ class Desk:
     clock: Clock
     ids: IdSource
     signing: Authority | None = None
-    guesses: Guesses = field(default_factory=Guesses)
+    guesses: JoinThrottle = field(default_factory=JoinThrottle)
 
     @property
     def authority(self) -> Authority:

@@ -11,28 +11,28 @@ from intertie.api.federation.v1 import enrollment_service_pb2 as enrollment_pb
 from intertie.api.federation.v1 import join_pb2
 from intertie.api.regional.v1 import enrollment_service_pb2 as pb
 from intertie.api.regional.v1 import enrollment_service_pb2_grpc as pb_grpc
-from intertie.errors import IntertieError, Reason, invalid
-from intertie.pki.issue import public_key_of_csr
-from intertie.pki.join.issued import Issuance
-from intertie.pki.join.publickeys import key_digest
-from intertie.pki.join.requests import JoinRequest
-from intertie.pki.join.strings import (
+from intertie.enrollment.bans import Ban
+from intertie.enrollment.issuance import Issuance
+from intertie.enrollment.join_string import (
     JoinString,
     Purpose,
     hash_secret,
     new_join_string,
     parse_join_string,
 )
-from intertie.pki.join.tokens import Token, refused
+from intertie.enrollment.peers import peer_address
+from intertie.enrollment.public_keys import key_digest
+from intertie.enrollment.registry import Bearer
+from intertie.enrollment.requests import JoinRequest
+from intertie.enrollment.tokens import Token, refused
+from intertie.errors import IntertieError, Reason, invalid
+from intertie.pki.issue import public_key_of_csr
 from intertie.pki.profile import HOUR_MS
-from intertie.store.enrollment.bans import Ban
-from intertie.store.enrollment.registry import Bearer
 from intertie.telemetry.logs import logger
 from intertie.transport.call import Context, caller
-from intertie.transport.joining.peers import peer_address
 from intertie.transport.versions import agree
 from intertie.wire.join import ban_to_pb, serial_of, token_to_pb
-from intertie.wire.scalars import FaultError, ms_of_duration
+from intertie.wire.scalars import FieldError, ms_of_duration
 from intertie.wire.tokens import Tokens
 from regional.server.enrollment.desk import Desk
 from regional.server.paging import check_reason, page_size
@@ -204,5 +204,5 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
 def _ttl_ms(request: pb.CreateNodeTokenRequest) -> int:
     try:
         return ms_of_duration(request.ttl) or HOUR_MS
-    except FaultError as fault:
+    except FieldError as fault:
         raise invalid("ttl", fault.text) from None

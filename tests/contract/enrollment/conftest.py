@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from intertie.store.enrollment.ledger import Ledger, StoreLedger
-from intertie.store.enrollment.registry import Registry
-from intertie.store.etcd.model.memory import MemoryEtcd
+from intertie.enrollment.ledger import Ledger, StoreLedger
+from intertie.enrollment.registry import Registry
+from intertie.etcd.model.memory import MemoryEtcd
 from intertie.store.memory import MemoryStore
 from intertie.store.open import open_store
 from tests.support.clock import FakeClock

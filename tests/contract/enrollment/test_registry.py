@@ -5,18 +5,18 @@ from typing import Any
 
 import pytest
 
+from intertie.enrollment.issuance import Issuance
+from intertie.enrollment.join_string import JoinString, Purpose, hash_secret, new_join_string
+from intertie.enrollment.ledger import Ledger, StoreLedger
+from intertie.enrollment.registry import Bearer, Registry
+from intertie.enrollment.requests import JoinRequest, JoinState
+from intertie.enrollment.tokens import KEPT_MS, REPLAY_MS, Token
 from intertie.errors import IntertieError, Reason
+from intertie.etcd.model.memory import MemoryEtcd
+from intertie.etcd.port import Absent, Remove, Unchanged, Write
 from intertie.pki.identity import Identity
-from intertie.pki.join.issued import Issuance
-from intertie.pki.join.requests import JoinRequest, JoinState
-from intertie.pki.join.strings import JoinString, Purpose, hash_secret, new_join_string
-from intertie.pki.join.tokens import KEPT_MS, REPLAY_MS, Token
 from intertie.pki.profile import HOUR_MS
 from intertie.pki.spiffe import parse
-from intertie.store.enrollment.ledger import Ledger, StoreLedger
-from intertie.store.enrollment.registry import Bearer, Registry
-from intertie.store.etcd.model.memory import MemoryEtcd
-from intertie.store.etcd.port import Absent, Remove, Unchanged, Write
 from intertie.store.memory import MemoryStore
 from tests.support.clock import FakeClock, SeededIds
 

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
-from intertie.store.etcd.port import Membership
+from intertie.etcd.port import Membership
 from tests.support.etcd_contract import _KINDS
 from tests.support.etcd_server import EtcdServers, etcd_binary, running_etcd
 

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from intertie.store.etcd.claims import claim, release, swap
-from intertie.store.etcd.port import Membership, Write
+from intertie.etcd.claims import claim, release, swap
+from intertie.etcd.port import Membership, Write
 
 
 async def test_of_many_rivals_for_a_key_one_wins_and_the_others_see_it(

@@ -3,8 +3,8 @@
 import pytest
 
 from intertie.errors import Reason
-from intertie.store.etcd.faults import LeaseGoneError
-from intertie.store.etcd.port import (
+from intertie.etcd.errors import LeaseGoneError
+from intertie.etcd.port import (
     Absent,
     Membership,
     Remove,

@@ -7,11 +7,11 @@ import pytest
 
 from intertie.clock import SystemClock
 from intertie.errors import Reason
+from intertie.etcd.claims import body_of, incarnation_of
+from intertie.etcd.errors import SessionTakenError
+from intertie.etcd.port import Membership, Remove, Write
+from intertie.etcd.registration import Registration, Standing, register
 from intertie.ports import Now
-from intertie.store.etcd.claims import body_of, incarnation_of
-from intertie.store.etcd.faults import SessionTakenError
-from intertie.store.etcd.port import Membership, Remove, Write
-from intertie.store.etcd.registration import Registration, Standing, register
 from tests.support.waiting import consistently, eventually
 
 CLOCK = SystemClock()

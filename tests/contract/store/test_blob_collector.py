@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from intertie.blobs.collector import BlobCollector
+from intertie.blobs.store import BlobStore
 from intertie.clock import SystemClock
-from intertie.store.blobs import BlobStore
-from intertie.store.sweeping.blobs import BlobCollector
 from tests.support.clock import FakeClock
 from tests.support.waiting import eventually
 

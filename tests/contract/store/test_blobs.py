@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from intertie.blobs.store import BlobLimits, BlobStat, BlobStore
 from intertie.errors import IntertieError, Reason
 from intertie.ports import StoreUnavailableError
-from intertie.store.blobs import BlobLimits, BlobStat, BlobStore
 from tests.support.waiting import WAIT_TIMEOUT_S
 
 _DATA = random.Random(300_000).randbytes(300_000)

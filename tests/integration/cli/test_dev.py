@@ -17,9 +17,9 @@ from intertie.cli.dev import configs
 from intertie.cli.dev.cluster import Cluster, supervisor_pids
 from intertie.cli.dev.layout import describe
 from intertie.errors import Exit
-from intertie.store.etcd.channels import read_tls
-from intertie.store.etcd.client import EtcdClient
-from intertie.store.etcd.port import Write
+from intertie.etcd.channels import read_tls
+from intertie.etcd.client import EtcdClient
+from intertie.etcd.port import Write
 
 KEY = "intertie-test/kept"
 

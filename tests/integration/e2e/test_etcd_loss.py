@@ -4,9 +4,9 @@ import os
 
 import pytest
 
+from intertie.etcd.channels import Tls
+from intertie.etcd.client import EtcdClient
 from intertie.model.states import Reachability, TaskState
-from intertie.store.etcd.channels import Tls
-from intertie.store.etcd.client import EtcdClient
 from tests.support.cluster import Person, RealCluster
 from tests.support.waiting import eventually, let_pass
 

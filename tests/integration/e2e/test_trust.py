@@ -17,15 +17,15 @@ from intertie.cli.dev.layout import PROJECT, TRUST_DOMAIN
 from intertie.clock import SystemClock
 from intertie.config import load as load_config
 from intertie.errors import IntertieError
+from intertie.etcd.channels import Limits, Tls, read_tls
+from intertie.etcd.client import EtcdClient
+from intertie.etcd.port import Write
 from intertie.model.states import TaskState
 from intertie.pki.ca_files import load_authority
 from intertie.pki.load import load
 from intertie.pki.profile import DAY_MS
 from intertie.sdk.client import Client
 from intertie.sdk.contexts import load_contexts
-from intertie.store.etcd.channels import Limits, Tls, read_tls
-from intertie.store.etcd.client import EtcdClient
-from intertie.store.etcd.port import Write
 from tests.support.cluster import Person, RealCluster, connect, make_cluster
 from tests.support.pki import FederationPki, Forgery
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually

@@ -14,6 +14,7 @@ from typer.testing import CliRunner
 
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.api.regional.v1.pool_service_pb2_grpc import PoolServiceStub
+from intertie.blobs.store import BlobStore
 from intertie.cli.app import app
 from intertie.clock import SystemClock, SystemIds
 from intertie.config import load
@@ -21,7 +22,6 @@ from intertie.errors import Exit, Reason
 from intertie.model.federation_session import ByteChunk, ReadBytes
 from intertie.model.spec import OutputSpec, Resources, RunSpec, TaskSpec
 from intertie.sdk.contexts import Context, Contexts, RegionAccess
-from intertie.store.blobs import BlobStore
 from intertie.telemetry.registry import Metrics
 from intertie.transport.channels import Channels
 from intertie.wire.tasks import spec_to_pb

@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator, Callable, Iterator
 
 import pytest
 
-from intertie.store.etcd.channels import Limits, Tls
-from intertie.store.etcd.client import EtcdClient
+from intertie.etcd.channels import Limits, Tls
+from intertie.etcd.client import EtcdClient
 from tests.support.cut_proxy import CutProxy
 from tests.support.etcd_server import EtcdServers, etcd_binary, running_etcd
 

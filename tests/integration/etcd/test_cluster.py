@@ -6,10 +6,10 @@ from collections.abc import AsyncIterator, Callable
 import pytest
 
 from intertie.clock import SystemClock
-from intertie.store.etcd.client import EtcdClient
-from intertie.store.etcd.faults import EtcdUnavailableError
-from intertie.store.etcd.port import Write
-from intertie.store.etcd.registration import Registration, Standing, register
+from intertie.etcd.client import EtcdClient
+from intertie.etcd.errors import EtcdUnavailableError
+from intertie.etcd.port import Write
+from intertie.etcd.registration import Registration, Standing, register
 from tests.support.etcd_server import EtcdNode, EtcdServers
 from tests.support.etcd_watcher import Watched
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually, let_pass

@@ -8,10 +8,10 @@ import pytest
 from intertie.clock import SystemClock
 from intertie.devcluster.ports import free_ports
 from intertie.errors import Reason
-from intertie.store.etcd.claims import claim
-from intertie.store.etcd.client import EtcdClient
-from intertie.store.etcd.faults import EtcdRefusedError, EtcdUnavailableError, OutcomeUnknownError
-from intertie.store.etcd.port import Absent, Write
+from intertie.etcd.claims import claim
+from intertie.etcd.client import EtcdClient
+from intertie.etcd.errors import EtcdRefusedError, EtcdUnavailableError, OutcomeUnknownError
+from intertie.etcd.port import Absent, Write
 from tests.support.cut_proxy import CutProxy
 from tests.support.etcd_server import EtcdServers
 from tests.support.waiting import eventually

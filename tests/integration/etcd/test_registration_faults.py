@@ -10,9 +10,9 @@ from contextlib import asynccontextmanager
 import pytest
 
 from intertie.clock import SystemClock
-from intertie.store.etcd.client import EtcdClient
-from intertie.store.etcd.faults import SessionTakenError
-from intertie.store.etcd.registration import Registration, Standing, register
+from intertie.etcd.client import EtcdClient
+from intertie.etcd.errors import SessionTakenError
+from intertie.etcd.registration import Registration, Standing, register
 from tests.support.cut_proxy import CutProxy
 from tests.support.etcd_server import EtcdServers
 from tests.support.waiting import eventually
@@ -119,8 +119,8 @@ async def test_a_frozen_server_fences_its_clients_and_takes_them_back(
 HOLDER = """
 import asyncio, sys
 from intertie.clock import SystemClock
-from intertie.store.etcd.client import EtcdClient
-from intertie.store.etcd.registration import register
+from intertie.etcd.client import EtcdClient
+from intertie.etcd.registration import register
 
 async def main(endpoint, key, ttl_s):
     clock, client = SystemClock(), EtcdClient([endpoint])

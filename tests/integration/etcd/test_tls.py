@@ -12,10 +12,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from intertie.clock import SystemClock
-from intertie.store.etcd.channels import Tls
-from intertie.store.etcd.client import EtcdClient
-from intertie.store.etcd.faults import EtcdUnavailableError
-from intertie.store.etcd.port import Write
+from intertie.etcd.channels import Tls
+from intertie.etcd.client import EtcdClient
+from intertie.etcd.errors import EtcdUnavailableError
+from intertie.etcd.port import Write
 from tests.support.etcd_server import EtcdServers, ServerTls, etcd_binary, running_etcd
 from tests.support.etcd_watcher import Watched
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 import structlog.testing
 
-from intertie.store.etcd.client import EtcdClient
-from intertie.store.etcd.port import Put, Resync, Write
+from intertie.etcd.client import EtcdClient
+from intertie.etcd.port import Put, Resync, Write
 from tests.support.cut_proxy import CutProxy
 from tests.support.etcd_server import EtcdServers
 from tests.support.etcd_watcher import Watched

@@ -13,7 +13,7 @@ from federation.app import Application
 from intertie.api.federation.v1 import states_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import Reason
-from intertie.transport.failure import error_from_rpc
+from intertie.transport.rpc_errors import error_from_rpc
 from tests.support.faulty_store import FaultyStore
 from tests.support.federation_harness import Place
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually

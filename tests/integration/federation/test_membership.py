@@ -15,14 +15,14 @@ from federation.domain.region_record import RegionRecord
 from intertie.api.federation.v1 import region_service_pb2 as region_pb
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
+from intertie.enrollment.registry import JOINS
+from intertie.enrollment.requests import JoinRequest, JoinState
 from intertie.errors import Reason
+from intertie.etcd.client import EtcdClient
+from intertie.etcd.port import Entry, Write
 from intertie.model.states import RegionState
-from intertie.pki.join.requests import JoinRequest, JoinState
 from intertie.ports import Put, ShardCommit
 from intertie.store.codec import encode
-from intertie.store.enrollment.registry import JOINS
-from intertie.store.etcd.client import EtcdClient
-from intertie.store.etcd.port import Entry, Write
 from intertie.store.open import open_store
 from tests.support.etcd_server import EtcdNode, EtcdServers, etcd_binary, running_etcd
 from tests.support.federation_harness import Place

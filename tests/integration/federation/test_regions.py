@@ -24,7 +24,7 @@ from intertie.model.spec import Residency, Tolerance
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState
 from intertie.model.token import Epoch, Token
 from intertie.telemetry.metrics import ALARMS
-from intertie.transport.failure import error_from_rpc
+from intertie.transport.rpc_errors import error_from_rpc
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import Place
 from tests.support.waiting import eventually

@@ -4,10 +4,10 @@ import re
 from pathlib import Path
 
 from intertie.clock import SystemClock
+from intertie.enrollment.pending_key import key_at
 from intertie.pki.authority import create_regional
 from intertie.pki.ca_files import load_authority, write_certificates
 from intertie.pki.issue import issue
-from intertie.pki.join.pending import key_at
 from intertie.pki.load import KEY, load, write_identity
 from intertie.pki.profile import REGIONAL_CA_LIFE_MS
 from intertie.pki.spiffe import SERVING_ROLES, parse

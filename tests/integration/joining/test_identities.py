@@ -9,14 +9,14 @@ import pytest
 from typer.testing import CliRunner
 
 from intertie.cli.app import app
+from intertie.enrollment.pending_key import PENDING
+from intertie.enrollment.renewal import Renewal
 from intertie.errors import IntertieError, Reason
 from intertie.model.spec import RunSpec, TaskSpec
-from intertie.pki.join.pending import PENDING
 from intertie.pki.load import load
 from intertie.sdk.client import Client
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.membership.admin import AdminClient
-from intertie.transport.joining.renewal import Renewal
 from tests.support.joining_harness import Place
 from tests.support.waiting import eventually_sync
 

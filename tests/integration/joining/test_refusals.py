@@ -10,13 +10,13 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.x509.oid import NameOID
 
 from intertie.clock import SystemClock, SystemIds
+from intertie.enrollment.join_string import Purpose, new_join_string, parse_join_string
+from intertie.enrollment.pinning import fetch_pinned
+from intertie.enrollment.throttle import MOST
 from intertie.errors import IntertieError, Reason
 from intertie.pki.authority import create_root, new_key, root_pin
 from intertie.pki.issue import create_csr
-from intertie.pki.join.guesses import MOST
-from intertie.pki.join.strings import Purpose, new_join_string, parse_join_string
 from intertie.sdk.membership.joiner import Joiner
-from intertie.transport.joining.pinning import fetch_pinned
 from tests.support.joining_harness import Place
 
 PLACE: dict[str, Any] = {"jurisdiction": "DE/DE-HE/fra1"}

@@ -7,13 +7,13 @@ import pytest
 
 from intertie.api.federation.v1 import blob_service_pb2_grpc, session_service_pb2_grpc
 from intertie.api.metering.v1 import metering_service_pb2_grpc
+from intertie.blobs.service import BlobServicer, SharedBlobs
+from intertie.blobs.store import BlobStore
 from intertie.clock import SystemClock, SystemIds
 from intertie.model.spec import RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect
 from intertie.pki.load import IdentityDirectory
-from intertie.store.blobs import BlobStore
 from intertie.telemetry.registry import Metrics
-from intertie.transport.blobs import BlobServicer, SharedBlobs
 from intertie.transport.server import Server
 from tests.support.fakes.federation import FakeFederation
 from tests.support.fakes.witness import FakeWitness

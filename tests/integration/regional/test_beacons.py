@@ -12,8 +12,8 @@ from intertie.errors import IntertieError, Reason
 from intertie.latency import echo, probe
 from intertie.model.federation_session import Beacon as Named
 from intertie.model.federation_session import Beacons, RttReport
-from intertie.transport.beacons.asking import ask
 from intertie.transport.beacons.echo import Beacon, Rate
+from intertie.transport.beacons.probe import ask
 from regional.adapters.beacon.prober import Prober, Rhythm
 from tests.support.waiting import eventually
 

@@ -14,7 +14,7 @@ from intertie.errors import IntertieError, Reason
 from intertie.model.agent_session import StopRun
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome
-from intertie.transport.failure import error_from_rpc
+from intertie.transport.rpc_errors import error_from_rpc
 from tests.support.regional_harness import Place
 from tests.support.waiting import eventually
 

@@ -12,7 +12,7 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.model.agent_session import AgentHello, Heartbeat, UsageSample
 from intertie.model.token import Epoch, Token
 from intertie.telemetry.metrics import ALARMS
-from intertie.transport.failure import error_from_rpc, told_why
+from intertie.transport.rpc_errors import error_from_rpc, told_why
 from intertie.values import changed
 from intertie.wire.agent import agent_message_to_pb
 from tests.support.fakes.agent import SMALL

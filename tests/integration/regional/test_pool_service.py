@@ -13,7 +13,7 @@ from intertie.api.regional.v1.pool_service_pb2_grpc import PoolServiceStub
 from intertie.errors import IntertieError, Reason
 from intertie.model.spec import FileRef, RunSpec, TaskSpec
 from intertie.model.states import Outcome
-from intertie.transport.failure import error_from_rpc
+from intertie.transport.rpc_errors import error_from_rpc
 from intertie.wire.tasks import spec_to_pb
 from tests.support.regional_harness import Place
 from tests.support.waiting import eventually

@@ -9,14 +9,14 @@ import pytest
 
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
+from intertie.blobs.store import BlobStore
 from intertie.errors import Reason
 from intertie.model.agent_session import AgentByteChunk, AgentRead
 from intertie.model.federation_session import ReadBytes
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome
 from intertie.model.task import StoredFile
-from intertie.store.blobs import BlobStore
-from intertie.transport.failure import error_from_rpc
+from intertie.transport.rpc_errors import error_from_rpc
 from intertie.values import changed
 from tests.support.regional_harness import Place
 from tests.support.waiting import eventually

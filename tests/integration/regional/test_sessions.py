@@ -6,12 +6,12 @@ from typing import Any
 import pytest
 
 from intertie.clock import SystemClock
+from intertie.enrollment.session import Session, remember_incarnation
 from intertie.errors import IntertieError, Reason
+from intertie.etcd.model.memory import MemoryEtcd
+from intertie.etcd.port import Write
 from intertie.model.spec import TaskSpec
 from intertie.pki.bans import Bans
-from intertie.store.enrollment.session import Session, remember_incarnation
-from intertie.store.etcd.model.memory import MemoryEtcd
-from intertie.store.etcd.port import Write
 from tests.support.regional_harness import Place
 from tests.support.waiting import consistently, eventually
 

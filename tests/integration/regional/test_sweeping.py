@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
+from intertie.blobs.store import BlobStore
 from intertie.clock import SystemClock
 from intertie.model.manifest import Manifest, encode_manifest
 from intertie.model.spec import FileRef, TaskSpec
 from intertie.ports import Now
-from intertie.store.blobs import BlobStore
 from intertie.store.codec import decoder
 from regional.adapters.sweeping.blobs import BlobNeeds
 from regional.adapters.sweeping.runs import RunRetention

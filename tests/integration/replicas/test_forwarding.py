@@ -21,8 +21,8 @@ from intertie.api.federation.v1.enrollment_service_pb2_grpc import EnrollmentSer
 from intertie.api.federation.v1.states_pb2 import TASK_STATE_SUCCEEDED
 from intertie.errors import IntertieError, Reason
 from intertie.model.states import Outcome
-from intertie.transport.failure import error_from_rpc
 from intertie.transport.methods import METHODS
+from intertie.transport.rpc_errors import error_from_rpc
 from tests.support.replicas_harness import Replicas
 from tests.support.waiting import eventually
 

@@ -8,7 +8,7 @@ import pytest
 from federation.adapters.ownership import Ownership
 from federation.domain.recovery import election as module
 from federation.domain.recovery.election import KEY, Event, Look, Ready, Seek
-from intertie.store.etcd.model.memory import MemoryEtcd
+from intertie.etcd.model.memory import MemoryEtcd
 from tests.support.clock import FakeClock
 from tests.support.waiting import WAIT_TIMEOUT_S, consistently, eventually
 

@@ -13,7 +13,7 @@ from intertie.ports import FencedError, StoreUnavailableError
 from intertie.telemetry.metrics import RPC_HANDLED, RPC_IN_FLIGHT
 from intertie.transport.call import Context
 from intertie.transport.channel import ChannelOptions
-from intertie.transport.layers.bounds import Limits
+from intertie.transport.layers.rate_limit import Limits
 from intertie.transport.server import ServerOptions
 from tests.support.transport_harness import Bench
 from tests.support.waiting import eventually
@@ -71,7 +71,7 @@ async def test_an_unexpected_exception_tells_an_id_and_nothing_else(
     ("problem", "reason"),
     [
         (StoreUnavailableError("disk full"), Reason.STORE_UNAVAILABLE),
-        (FencedError("epoch 4"), Reason.NOT_OWNER),
+        (FencedError("epoch 4"), Reason.NOT_LEADER),
     ],
 )
 async def test_a_store_that_fails_asks_for_a_retry(

@@ -8,13 +8,13 @@ import grpc.aio
 import pytest
 from cryptography import x509
 
+from intertie.enrollment.pinning import pinned_in
 from intertie.errors import IntertieError
 from intertie.pki.authority import create_regional, root_pin
 from intertie.pki.issue import build_leaf
 from intertie.telemetry.registry import Metrics
 from intertie.transport.channel import ChannelOptions
 from intertie.transport.channels import Channels
-from intertie.transport.joining.pinning import pinned_in
 from tests.support.pki import FederationPki, Forgery
 
 FEDERATION = "federation.intertie.example"

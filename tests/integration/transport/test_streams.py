@@ -12,7 +12,7 @@ from intertie.pki.check import read_leaf
 from intertie.pki.profile import HOUR_MS
 from intertie.ports import Now
 from intertie.transport.client import clock_metadata
-from intertie.transport.failure import error_from_rpc
+from intertie.transport.rpc_errors import error_from_rpc
 from tests.support.transport_harness import Bench
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 

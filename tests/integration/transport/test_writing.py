@@ -8,7 +8,7 @@ import grpc
 import grpc.aio
 import pytest
 
-from intertie.transport.failure import told_why
+from intertie.transport.rpc_errors import told_why
 
 ROUNDS = 50
 

@@ -12,7 +12,7 @@ MUTANTS = (
         ("I1", "I13", "I14"),
         (
             Cut(
-                "intertie.drive.batch:Batch.commits",
+                "intertie.runtime.batch:Batch.commits",
                 "return [self._commit(shard) for _, shard in sorted(self._shards.items())]",
                 "return []",
             ),
@@ -24,7 +24,7 @@ MUTANTS = (
         ("OWN", "I1", "I13", "I14", "L1"),
         (
             Cut(
-                "intertie.drive.drive:Drive.load",
+                "intertie.runtime.runtime:Drive.load",
                 "core = self._make_core(loaded, now)",
                 "core = getattr(self, '_kept', None) or self._make_core(loaded, now); "
                 "self._kept = core",
@@ -37,7 +37,7 @@ MUTANTS = (
         ("OWN", "I1"),
         (
             Cut(
-                "intertie.drive.drive:Drive.decide",
+                "intertie.runtime.runtime:Drive.decide",
                 "claim = found.get(name) or batch.claimed.get(name)",
                 "claim = None",
             ),
@@ -49,7 +49,7 @@ MUTANTS = (
         ("OWN", "I1"),
         (
             Cut(
-                "intertie.drive.drive:Drive.take",
+                "intertie.runtime.runtime:Drive.take",
                 "self._earlier = [turn.batch for turn in self._decided]",
                 "self._earlier = []",
             ),

@@ -2,7 +2,7 @@
 
 from tests.simulation.mutants.rewriting import Cut, Mutant
 
-_HOLDING = "intertie.drive.holding:Holding"
+_HOLDING = "intertie.runtime.ownership:Holding"
 _DATABASE = "intertie.twin.replicas.database:Database"
 _DISK = "intertie.twin.engine.disk:Disk"
 

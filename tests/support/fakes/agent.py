@@ -39,7 +39,7 @@ from intertie.model.token import Token
 from intertie.ports import Clock
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
-from intertie.transport.failure import error_from_rpc, told_why
+from intertie.transport.rpc_errors import error_from_rpc, told_why
 from intertie.wire.agent import agent_message_to_pb, scheduler_message_from_pb
 
 RETRY_S = 0.05

@@ -41,7 +41,7 @@ from intertie.ports import Clock
 from intertie.transport.call import Context, caller
 from intertie.values import changed
 from intertie.wire.canonical import encode_spec, spec_sha256
-from intertie.wire.link import federation_message_to_pb, region_message_from_pb
+from intertie.wire.federation_session import federation_message_to_pb, region_message_from_pb
 
 NEVER_MS = 1 << 50
 PROJECT = "vision"

@@ -49,10 +49,10 @@ from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.task import CheckpointRef, StoredFile
 from intertie.model.token import Token
 from intertie.transport.client import clock_metadata
-from intertie.transport.failure import told_why
+from intertie.transport.rpc_errors import told_why
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
 from intertie.wire.canonical import decode_spec
-from intertie.wire.link import federation_message_from_pb, region_message_to_pb
+from intertie.wire.federation_session import federation_message_from_pb, region_message_to_pb
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 HEARTBEAT_S = 0.1

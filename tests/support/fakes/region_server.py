@@ -23,6 +23,8 @@ from intertie.api.agent.v1 import session_pb2
 from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.api.agent.v1 import session_service_pb2_grpc as pb_grpc
 from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
+from intertie.blobs.service import BlobServicer, SharedBlobs
+from intertie.blobs.store import BlobStore
 from intertie.clock import SystemClock, SystemIds
 from intertie.errors import Reason, error
 from intertie.model.agent_session import (
@@ -48,9 +50,7 @@ from intertie.model.task import CheckpointRef
 from intertie.model.token import Epoch, Token
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.spiffe import Role
-from intertie.store.blobs import BlobStore
 from intertie.telemetry.registry import Metrics
-from intertie.transport.blobs import BlobServicer, SharedBlobs
 from intertie.transport.call import Context
 from intertie.transport.methods import METHODS
 from intertie.transport.outbox import Outbox

@@ -1,8 +1,8 @@
 """A core that was discarded may have launched what the next one does not know of."""
 
 from edge_agent.domain.events import RunKey, SnapshotTaken, StartProcess, StopProcess, TakeSnapshot
-from intertie.drive.effects import Tick
 from intertie.model.states import Outcome, RunState
+from intertie.runtime.effects import Tick
 from tests.support.edge_agent import Desk
 
 

@@ -23,11 +23,11 @@ from edge_agent.domain.events import (
     SupervisorDown,
 )
 from edge_agent.domain.run import REPORTED_STATE, TRANSITIONS
-from intertie.drive.effects import Tick
 from intertie.model.agent_session import AckRun, CheckpointOffer, StartRun, UsageSample
 from intertie.model.spec import FileRef
 from intertie.model.states import RUN_TRANSITIONS, Outcome, RunState
 from intertie.model.task import StoredFile
+from intertie.runtime.effects import Tick
 from intertie.values import changed
 from tests.support.edge_agent import Desk
 

@@ -3,11 +3,11 @@
 import pytest
 
 from intertie.clock import SystemClock
+from intertie.etcd.claims import claim, claim_session, session_value
+from intertie.etcd.errors import EtcdUnavailableError, LeaseGoneError, OutcomeUnknownError
+from intertie.etcd.model.memory import MemoryEtcd
+from intertie.etcd.port import Absent, Delete, Write
 from intertie.ports import Now
-from intertie.store.etcd.claims import claim, claim_session, session_value
-from intertie.store.etcd.faults import EtcdUnavailableError, LeaseGoneError, OutcomeUnknownError
-from intertie.store.etcd.model.memory import MemoryEtcd
-from intertie.store.etcd.port import Absent, Delete, Write
 from tests.support.clock import FakeClock
 from tests.support.etcd_watcher import Watched
 

@@ -4,8 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from intertie.ports import Now
-from intertie.store.etcd.tenure import (
+from intertie.etcd.lease_session import (
     DRIFT,
     NANO,
     Check,
@@ -19,16 +18,17 @@ from intertie.store.etcd.tenure import (
     Granted,
     KeyGone,
     LeaseGone,
+    LeaseSession,
     Refused,
     Renew,
     Renewed,
     Revoke,
     State,
     Tell,
-    Tenure,
     WakeAt,
     Woken,
 )
+from intertie.ports import Now
 
 TTL_S = 6
 FENCE_S = TTL_S * (1 - DRIFT)
@@ -42,8 +42,8 @@ def ns(seconds: float) -> int:
     return int(seconds * NANO)
 
 
-def holding(sent_s: float = 10.0) -> Tenure:
-    tenure = Tenure(TTL_S)
+def holding(sent_s: float = 10.0) -> LeaseSession:
+    tenure = LeaseSession(TTL_S)
     tenure.begin(at(sent_s))
     tenure.handle(Granted(lease=7, ttl_s=TTL_S, sent_ns=ns(sent_s)), at(sent_s + 0.1))
     tenure.handle(Claimed(lease=7), at(sent_s + 0.2))
@@ -51,7 +51,7 @@ def holding(sent_s: float = 10.0) -> Tenure:
 
 
 def test_a_tenure_grants_then_claims_then_tells_that_it_holds() -> None:
-    tenure = Tenure(TTL_S)
+    tenure = LeaseSession(TTL_S)
     assert tenure.begin(at(10)) == [Grant(TTL_S)]
     assert tenure.handle(Granted(7, TTL_S, ns(10)), at(10.1)) == [
         Claim(7),
@@ -63,7 +63,7 @@ def test_a_tenure_grants_then_claims_then_tells_that_it_holds() -> None:
 
 
 def test_the_fence_counts_from_the_sending_and_not_from_the_answer() -> None:
-    tenure = Tenure(TTL_S)
+    tenure = LeaseSession(TTL_S)
     tenure.begin(at(10))
     tenure.handle(Granted(7, TTL_S, ns(10)), at(15))
     tenure.handle(Claimed(7), at(15.5))
@@ -72,7 +72,7 @@ def test_the_fence_counts_from_the_sending_and_not_from_the_answer() -> None:
 
 
 def test_a_longer_lease_than_was_asked_for_is_believed() -> None:
-    tenure = Tenure(1)
+    tenure = LeaseSession(1)
     tenure.begin(at(10))
     tenure.handle(Granted(7, TTL_S, ns(10)), at(10.1))
     tenure.handle(Claimed(7), at(10.2))
@@ -135,7 +135,7 @@ def test_a_key_that_is_gone_is_claimed_again_under_the_same_lease() -> None:
 
 
 def test_a_claim_without_an_answer_is_repeated() -> None:
-    tenure = Tenure(TTL_S)
+    tenure = LeaseSession(TTL_S)
     tenure.begin(at(10))
     tenure.handle(Granted(7, TTL_S, ns(10)), at(10.1))
     tenure.handle(Failed(7), at(11))
@@ -143,14 +143,14 @@ def test_a_claim_without_an_answer_is_repeated() -> None:
 
 
 def test_a_grant_without_an_answer_is_repeated() -> None:
-    tenure = Tenure(TTL_S)
+    tenure = LeaseSession(TTL_S)
     tenure.begin(at(10))
     assert tenure.handle(Failed(0), at(11)) == [WakeAt(ns(11.5))]
     assert tenure.handle(Woken(), at(11.5)) == [Grant(TTL_S)]
 
 
 def test_a_rival_ends_it_and_the_lease_is_given_back() -> None:
-    tenure = Tenure(TTL_S)
+    tenure = LeaseSession(TTL_S)
     tenure.begin(at(10))
     tenure.handle(Granted(7, TTL_S, ns(10)), at(10.1))
     assert tenure.handle(Refused(7), at(10.2)) == [Revoke(7)]
@@ -165,7 +165,7 @@ def test_closing_gives_the_lease_back_and_ends_the_holding() -> None:
 
 
 def test_a_grant_that_arrives_after_closing_is_given_back() -> None:
-    tenure = Tenure(TTL_S)
+    tenure = LeaseSession(TTL_S)
     tenure.begin(at(10))
     assert tenure.handle(Close(), at(10.1)) == []
     assert tenure.handle(Granted(7, TTL_S, ns(10)), at(10.2)) == [Revoke(7)]
@@ -211,7 +211,7 @@ def test_a_held_key_is_never_one_that_the_server_dropped(
     steps: list[tuple[float, float, str]],
 ) -> None:
     """Requests arrive late, answers arrive later or never; whatever comes, the fence is in time."""
-    server, tenure, now_s, checked_s, lease = Server(), Tenure(TTL_S), 10.0, 10.0, 0
+    server, tenure, now_s, checked_s, lease = Server(), LeaseSession(TTL_S), 10.0, 10.0, 0
     effects: list[Effect] = tenure.begin(at(now_s))
 
     def check(until_s: float) -> None:

@@ -4,10 +4,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from intertie.store.etcd.port import Delete, Entry, Put
-from intertie.store.etcd.reads import Head
-from intertie.store.etcd.rpc import prefix_range
-from intertie.store.etcd.watch import Batch, Verdict, WatchCursor
+from intertie.etcd.port import Delete, Entry, Put
+from intertie.etcd.reads import Head
+from intertie.etcd.rpc import prefix_range
+from intertie.etcd.watch import Batch, Verdict, WatchCursor
 
 
 def put(revision: int) -> Put:

@@ -16,7 +16,6 @@ from hypothesis.stateful import (
 
 from federation.domain.core import GRANT
 from federation.domain.events import SendAssignment
-from intertie.drive.effects import Write
 from intertie.metering.grant import parse_grant
 from intertie.model.federation_session import (
     AssignAck,
@@ -36,6 +35,7 @@ from intertie.model.states import (
 )
 from intertie.model.task import Task
 from intertie.model.token import Token
+from intertie.runtime.effects import Write
 from tests.support.federation import Room
 
 REGIONS = ("eu", "us")

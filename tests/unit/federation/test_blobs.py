@@ -5,9 +5,9 @@ from typing import Any
 
 from federation.domain.blobs import ADOPTED, BLOB, BlobOwner, blob_key
 from federation.domain.events import AdoptBlobs, ForgetBlob, KeepBlob
-from intertie.drive.effects import Erase, Reply, Reserve, Write
 from intertie.model.spec import FileRef, RunSpec, TaskSpec
 from intertie.model.states import Outcome
+from intertie.runtime.effects import Erase, Reply, Reserve, Write
 from tests.support.federation import Room
 
 A, B = "a" * 64, "b" * 64

@@ -3,11 +3,11 @@
 from collections.abc import Callable
 from typing import Any
 
-from intertie.drive.effects import Erase, Fail, Reply, Reserve, Write
 from intertie.errors import Reason
 from intertie.model.federation_session import CancelRun, OfferRelease, OfferRequest
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState, TaskState
+from intertie.runtime.effects import Erase, Fail, Reply, Reserve, Write
 from tests.support.federation import Room
 
 

@@ -3,7 +3,6 @@
 from typing import Any
 
 from federation.domain.events import ReadGrant, SendAssignment
-from intertie.drive.effects import Write
 from intertie.model.federation_session import (
     CancelRun,
     InventoryEntry,
@@ -14,6 +13,7 @@ from intertie.model.federation_session import (
 from intertie.model.names import TaskName
 from intertie.model.states import Outcome, RunState, TaskState
 from intertie.model.token import Epoch, Token
+from intertie.runtime.effects import Write
 from tests.support.federation import Room
 
 

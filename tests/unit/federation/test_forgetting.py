@@ -4,8 +4,8 @@ from typing import Any
 
 from federation.domain.core import DONE, GRANT, LIVE, SPEC
 from federation.domain.forgetting import ForgetTasks, created_ms_of
-from intertie.drive.effects import Erase, Reply
 from intertie.model.spec import RunSpec, TaskSpec
+from intertie.runtime.effects import Erase, Reply
 from tests.support.federation import Room
 
 

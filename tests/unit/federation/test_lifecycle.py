@@ -6,7 +6,6 @@ from typing import Any
 import pytest
 
 from federation.domain.events import SendAssignment
-from intertie.drive.effects import Erase, Fail, Record, Reply, Reserve, Write
 from intertie.errors import Reason
 from intertie.metering.grant import grant_sha256, parse_grant
 from intertie.model.federation_session import CancelRun, RunClosed
@@ -15,6 +14,7 @@ from intertie.model.spec import Residency, TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState, WaitReason
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Token
+from intertie.runtime.effects import Erase, Fail, Record, Reply, Reserve, Write
 from tests.support.federation import Room
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
+from intertie.enrollment.expiry import ended
 from intertie.errors import Reason
-from intertie.pki.join.again import ended
 from intertie.pki.profile import DAY_MS, REGIONAL_CA_LIFE_MS
 from intertie.ports import Now
 from intertie.values import changed

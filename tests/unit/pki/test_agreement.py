@@ -2,7 +2,7 @@
 
 import pytest
 
-from intertie.pki.agreement import Agreement
+from intertie.pki.clock_trust import Agreement
 from tests.support.clock import FakeClock
 
 DAY_MS = 86_400_000

@@ -4,8 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from intertie.errors import IntertieError
-from intertie.pki.join.strings import (
+from intertie.enrollment.join_string import (
     JoinString,
     Purpose,
     hash_secret,
@@ -13,6 +12,7 @@ from intertie.pki.join.strings import (
     new_join_string,
     parse_join_string,
 )
+from intertie.errors import IntertieError
 from tests.support.clock import FakeClock, SeededIds
 
 PIN = "ab" * 32

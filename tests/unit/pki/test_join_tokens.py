@@ -7,14 +7,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from intertie.enrollment.hosts import check_hosts
+from intertie.enrollment.issuance import LEAST_MS, Issuance, check_free, issued, renewal
+from intertie.enrollment.join_string import Purpose, hash_secret
+from intertie.enrollment.requests import JoinRequest, JoinState, decided
+from intertie.enrollment.throttle import MAX_ADDRESSES, MOST, JoinThrottle
+from intertie.enrollment.tokens import REPLAY_MS, Redemption, Token, check_new, redeem
 from intertie.errors import IntertieError, Reason
 from intertie.pki.identity import Identity
-from intertie.pki.join.guesses import MAX_ADDRESSES, MOST, Guesses
-from intertie.pki.join.hosts import check_hosts
-from intertie.pki.join.issued import LEAST_MS, Issuance, check_free, issued, renewal
-from intertie.pki.join.requests import JoinRequest, JoinState, decided
-from intertie.pki.join.strings import Purpose, hash_secret
-from intertie.pki.join.tokens import REPLAY_MS, Redemption, Token, check_new, redeem
 from intertie.pki.profile import DAY_MS, HOUR_MS, MINUTE_MS
 from intertie.pki.spiffe import parse
 from tests.support.clock import FakeClock
@@ -271,7 +271,7 @@ def test_names_and_addresses_of_its_own_are_fine() -> None:
 
 
 def test_guessing_is_slowed_down_by_address_for_a_minute() -> None:
-    guesses, clock = Guesses(), FakeClock()
+    guesses, clock = JoinThrottle(), FakeClock()
     for _ in range(MOST):
         guesses.check("10.0.0.1", clock.now())
         guesses.wrong("10.0.0.1", clock.now())
@@ -285,7 +285,7 @@ def test_guessing_is_slowed_down_by_address_for_a_minute() -> None:
 
 
 def test_of_ten_thousand_guesses_in_an_hour_few_are_looked_at_and_little_is_kept() -> None:
-    guesses, clock = Guesses(), FakeClock()
+    guesses, clock = JoinThrottle(), FakeClock()
     looked_at = 0
     for number in range(10_000):
         try:

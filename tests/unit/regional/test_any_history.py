@@ -7,13 +7,13 @@ from typing import Any
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from intertie.drive.effects import Tick
 from intertie.model.agent_session import AckRun, StartRun, StopRun
 from intertie.model.federation_session import CancelRun, RunClosed
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, RunState
 from intertie.model.token import Epoch, Token
+from intertie.runtime.effects import Tick
 from regional.domain.events import Evict, FederationDown, RemoveNode, ToNode
 from regional.domain.runs.usage import limits
 from tests.support.regional import Ask, Region

@@ -2,7 +2,6 @@
 
 from typing import Any
 
-from intertie.drive.effects import Write
 from intertie.model.agent_session import StartRun, StopRun
 from intertie.model.federation_session import (
     AssignAck,
@@ -16,6 +15,7 @@ from intertie.model.federation_session import (
 from intertie.model.spec import Residency, TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.model.token import Epoch
+from intertie.runtime.effects import Write
 from intertie.values import changed
 from regional.domain.events import (
     AssignRefused,

@@ -2,10 +2,10 @@
 
 import pytest
 
-from intertie.drive.effects import Tick
 from intertie.model.agent_session import StartRun, StopRun
 from intertie.model.federation_session import GrantRenewal, GrantRequest
 from intertie.model.spec import CheckpointSpec, TaskSpec
+from intertie.runtime.effects import Tick
 from intertie.values import changed
 from tests.unit.regional.conftest import Ask, Region
 

@@ -1,12 +1,12 @@
 """A region and a task's data and deadline: staged by digest, judged by place, never beyond time."""
 
-from intertie.drive.effects import Tick
 from intertie.model.agent_session import StartRun
 from intertie.model.federation_session import AssignAck, RunUpdate
 from intertie.model.inputs import FEDERATION
 from intertie.model.spec import DataItem, FileRef, Resources, RunSpec, TaskSpec
 from intertie.model.states import Outcome
 from intertie.residency import Policy, TransferRule
+from intertie.runtime.effects import Tick
 from intertie.values import changed
 from regional.domain.events import PolicyHeard
 from tests.support.regional import Ask, Region

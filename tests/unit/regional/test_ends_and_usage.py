@@ -4,7 +4,6 @@ from typing import Any
 
 import pytest
 
-from intertie.drive.effects import Fail, Reply
 from intertie.errors import Reason
 from intertie.metering import records
 from intertie.metering.observation import with_tolerance
@@ -20,6 +19,7 @@ from intertie.model.federation_session import CancelRun, RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.token import Epoch, Token
+from intertie.runtime.effects import Fail, Reply
 from intertie.values import changed
 from regional.domain.events import Adjust, CreateNative, Evict, UsagePending
 from tests.support.regional import Ask, Region

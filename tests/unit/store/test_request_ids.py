@@ -3,9 +3,9 @@
 import pytest
 
 from intertie.ports import Claim, ShardCommit
+from intertie.store import request_ids
 from intertie.store.memory import MemoryStore
-from intertie.store.sweeping import request_ids
-from intertie.store.sweeping.request_ids import Retention
+from intertie.store.request_ids import Retention
 from tests.support.clock import FakeClock
 
 DAY_S = 24 * 3_600

@@ -6,7 +6,7 @@ import pytest
 
 from intertie.errors import Reason, error
 from intertie.ports import FencedError, StoreUnavailableError
-from intertie.store.sweeping.sweeper import Sweeper
+from intertie.store.sweeper import Sweeper
 from tests.support.waiting import eventually
 
 

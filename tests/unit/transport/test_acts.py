@@ -6,7 +6,7 @@ import pkgutil
 from google.protobuf.descriptor import MethodDescriptor
 
 import intertie.api
-from intertie.transport.auditing.acts import ACTS
+from intertie.audit.actions import ACTS
 
 READS = ("Get", "List", "Read", "Stat", "Plan", "Check", "Explain", "Rehearse", "WhoAmI", "Export")
 NO_ACTS = {

@@ -11,8 +11,8 @@ from intertie.pki.identity import ANONYMOUS, Identity
 from intertie.pki.spiffe import parse
 from intertie.ports import Now
 from intertie.transport.call import Call
-from intertie.transport.layers import bounds
-from intertie.transport.layers.bounds import BoundsLayer, Limits
+from intertie.transport.layers import rate_limit
+from intertie.transport.layers.rate_limit import BoundsLayer, Limits
 
 MS = 1_000_000
 
@@ -81,7 +81,7 @@ def test_places_of_streams_come_back() -> None:
 def test_quiet_identities_are_forgotten_and_streaming_ones_kept(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(bounds, "MAX_BUCKETS", 3)
+    monkeypatch.setattr(rate_limit, "MAX_BUCKETS", 3)
     layer = BoundsLayer(Limits())
     stream = call(0, "streamer", streaming=True)
     layer.enter(stream)

@@ -5,11 +5,11 @@ from typing import Any
 import pytest
 
 from intertie.api.federation.v1.join_pb2 import Credentials
+from intertie.audit.actions import ACTS
 from intertie.audit.entry import AuditEntry, Kind
+from intertie.audit.trail import Trail
 from intertie.clock import SystemClock
 from intertie.ports import StoreUnavailableError
-from intertie.transport.auditing.acts import ACTS
-from intertie.transport.auditing.trail import Trail
 from intertie.transport.call import Call
 
 

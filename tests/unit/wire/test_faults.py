@@ -10,7 +10,7 @@ from intertie.model.spec import FileRef, Gang, Kind, Resources, RunSpec, TaskSpe
 from intertie.model.states import OnDisconnect, TaskState
 from intertie.model.task import Task, TaskEvent
 from intertie.values import Value
-from intertie.wire.link import region_message_from_pb
+from intertie.wire.federation_session import region_message_from_pb
 from intertie.wire.mapping import mapper
 from intertie.wire.pool import capability_from_pb, capability_to_pb
 from intertie.wire.tasks import event_from_pb, spec_from_pb, spec_to_pb, task_from_pb, task_to_pb

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from intertie.model.agent_session import FromAgent, FromRegionToAgent
 from intertie.model.federation_session import FromFederation, FromRegion
-from intertie.wire import agent, failures, link, pool, tasks
+from intertie.wire import agent, failures, federation_session, pool, tasks
 from intertie.wire.mapping import Mapper
 from intertie.wire.oneof import OneOf
 
@@ -21,8 +21,8 @@ MAPPERS: list[Mapper[Any, Any]] = [
     if isinstance(value, Mapper)
 ]
 UNIONS: list[OneOf[Any, Any]] = [
-    link.FROM_REGION,
-    link.FROM_FEDERATION,
+    federation_session.FROM_REGION,
+    federation_session.FROM_FEDERATION,
     agent.FROM_AGENT,
     agent.FROM_SCHEDULER,
 ]
@@ -64,8 +64,8 @@ def test_a_message_of_a_link_comes_back_equal_through_its_envelope(
 @pytest.mark.parametrize(
     ("union", "members"),
     [
-        (link.FROM_REGION, FromRegion),
-        (link.FROM_FEDERATION, FromFederation),
+        (federation_session.FROM_REGION, FromRegion),
+        (federation_session.FROM_FEDERATION, FromFederation),
         (agent.FROM_AGENT, FromAgent),
         (agent.FROM_SCHEDULER, FromRegionToAgent),
     ],

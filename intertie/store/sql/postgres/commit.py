@@ -12,7 +12,7 @@ import asyncpg
 
 from intertie.ports import Put, ShardCommit
 from intertie.store.sql.commit import check_fences, claims_of, last_changes
-from intertie.store.sql.postgres.failures import ClaimTakenError
+from intertie.store.sql.postgres.errors import ClaimTakenError
 from intertie.store.sql.postgres.statements import ArrayStatements
 
 _CLAIM = attrgetter("space", "name", "digest", "result", "utc_ms")

@@ -12,7 +12,7 @@ import asyncpg
 from asyncpg.exceptions import InterfaceError
 
 from intertie.ports import ConflictError, FencedError, StoreUnavailableError
-from intertie.store.sql.postgres.failures import (
+from intertie.store.sql.postgres.errors import (
     ClaimTakenError,
     LostError,
     UnknownOutcomeError,

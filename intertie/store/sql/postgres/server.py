@@ -18,7 +18,7 @@ from sqlalchemy.pool import NullPool
 
 from intertie.errors import Reason, error
 from intertie.store.sql.migrations import MIGRATIONS, Migration, migrate
-from intertie.store.sql.postgres.failures import translated
+from intertie.store.sql.postgres.errors import translated
 from intertie.store.sql.postgres.statements import ArrayStatements
 from intertie.telemetry.logs import logger
 

@@ -14,9 +14,9 @@ from intertie.store.sql.archiving import Archiving
 from intertie.store.sql.commit import check_claims, claims_of, fenced
 from intertie.store.sql.postgres.commit import apply
 from intertie.store.sql.postgres.connections import Connections, transaction
-from intertie.store.sql.postgres.failures import ClaimTakenError
+from intertie.store.sql.postgres.errors import ClaimTakenError
+from intertie.store.sql.postgres.lock import SoleUse
 from intertie.store.sql.postgres.server import PostgresServer
-from intertie.store.sql.postgres.sole import SoleUse
 
 SCAN_PAGE_ROWS = 1000
 _ARCHIVING = """

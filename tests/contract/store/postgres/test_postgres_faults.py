@@ -20,7 +20,7 @@ from intertie.ports import (
 )
 from intertie.store.open import open_store
 from intertie.store.sql.migrations import MIGRATIONS
-from intertie.store.sql.postgres.failures import UnknownOutcomeError
+from intertie.store.sql.postgres.errors import UnknownOutcomeError
 from intertie.store.sql.postgres.server import PostgresServer as Database
 from intertie.store.sql.postgres.store import PostgresStore
 from tests.support.cut_proxy import CutProxy

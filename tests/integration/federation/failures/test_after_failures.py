@@ -14,12 +14,12 @@ from intertie.api.federation.v1 import states_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.audit.entry import AuditEntry, settled
+from intertie.audit.log import AuditLog
 from intertie.clock import SystemClock
 from intertie.errors import IntertieError, Reason
 from intertie.model.federation_session import LeaseGrant
 from intertie.model.spec import Tolerance
 from intertie.model.states import FailureClass, Outcome
-from intertie.store.auditing.log import AuditLog
 from intertie.store.memory import MemoryStore
 from intertie.store.open import open_store
 from intertie.values import changed

@@ -11,9 +11,9 @@ from federation.server.policy.book import POINTER
 from intertie.api.federation.v1 import policy_service_pb2 as pb
 from intertie.api.federation.v1.policy_service_pb2_grpc import PolicyServiceStub
 from intertie.errors import Reason
+from intertie.etcd.client import EtcdClient
+from intertie.etcd.port import Remove
 from intertie.residency import Policy, Zone
-from intertie.store.etcd.client import EtcdClient
-from intertie.store.etcd.port import Remove
 from tests.support.etcd_server import EtcdServers, etcd_binary, running_etcd
 from tests.support.federation_harness import Place
 

@@ -11,6 +11,8 @@ from intertie.metering.records import parse_record
 from intertie.model.spec import Resources, RunSpec, TaskSpec
 from intertie.store.backup.restore import restore
 from intertie.store.backup.save import save
+from regional.app import Application
+from regional.domain.core import RegionCore
 from tests.support.regional_harness import Place
 from tests.support.waiting import consistently, eventually
 
@@ -54,10 +56,10 @@ async def test_a_region_restored_before_the_federation_is_back_runs_and_ends_not
     application = await place.start()
     await eventually(lambda: agent.is_attached, what="the node is back")
     await consistently(lambda: not agent.runs, 1.0)
-    assert application._pump.drive.core.restored.waits
+    assert _core(application).restored.waits
 
     place.federation.refuses_links, place.witness.is_away = None, False
-    await eventually(lambda: not application._pump.drive.core.restored.waits, what="the comparison")
+    await eventually(lambda: not _core(application).restored.waits, what="the comparison")
     third = place.federation.assign("eu", WHOLE_NODE).task
     await _run_to_its_end(agent, place, third)
     assert sorted(_ends(place)) == sorted(t.rpartition("/")[2] for t in (first, second, third))
@@ -65,3 +67,9 @@ async def test_a_region_restored_before_the_federation_is_back_runs_and_ends_not
     for seq, leaf in enumerate(place.witness.mirror[place.origin]):
         auditor.feed(seq, leaf)
     assert auditor.finish().listed == []
+
+
+def _core(application: Application) -> RegionCore:
+    core = application._pump.runtime.core
+    assert isinstance(core, RegionCore)
+    return core

@@ -30,11 +30,11 @@ class History:
     """Runs steps on a core and checks what must hold after each."""
 
     def __init__(self, room: Room, spec: Callable[..., TaskSpec]) -> None:
-        self.room, self.spec, self.count, self.seen = room, spec, 0, 0
+        self.wait_for_backlog, self.spec, self.count, self.seen = room, spec, 0, 0
 
     def do(self, step: str, region: str) -> None:
         self.count += 1
-        states = {r: record.state for r, record in self.room.core.records.items()}
+        states = {r: record.state for r, record in self.wait_for_backlog.core.records.items()}
         needs_link = step in {"lose", "offer_late", "run", "end", "evicted"}
         if not needs_link or self.linked(region):
             getattr(self, step)(region)
@@ -42,7 +42,7 @@ class History:
         self.look_at_assignments()
 
     def submit(self, _: str) -> None:
-        self.room.submit(self.spec())
+        self.wait_for_backlog.submit(self.spec())
 
     def stay(self, _: str) -> None:
         self.busy(OnDisconnect.STAY)
@@ -52,47 +52,47 @@ class History:
 
     def busy(self, on_disconnect: OnDisconnect) -> None:
         """A task that is placed, where there is a place for it."""
-        self.room.submit(self.spec(on_disconnect=on_disconnect))
+        self.wait_for_backlog.submit(self.spec(on_disconnect=on_disconnect))
         for region in REGIONS:
             if self.linked(region):
                 self.place(region)
 
     def attach(self, region: str) -> None:
-        self.room.hello(region)
+        self.wait_for_backlog.hello(region)
         if self.linked(region):
-            self.room.summarise(region)
+            self.wait_for_backlog.summarise(region)
 
     def lose(self, region: str) -> None:
-        self.room.lose(region)
+        self.wait_for_backlog.lose(region)
 
     def offer_late(self, region: str) -> None:
         """Regions are asked for offers, and a decision comes before the answer."""
-        self.room.submit(self.spec())
-        self.room.wait(0.001)
+        self.wait_for_backlog.submit(self.spec())
+        self.wait_for_backlog.wait(0.001)
         self.look_at_assignments()
         self.cordon(region)
         self.place(region)
 
     def place(self, region: str) -> None:
-        self.room.place(region)
+        self.wait_for_backlog.place(region)
         self.look_at_assignments()
 
     def look_at_assignments(self) -> None:
         """What was assigned since the last look went to regions that may have new work."""
-        for effect in self.room.said[self.seen :]:
+        for effect in self.wait_for_backlog.said[self.seen :]:
             if isinstance(effect, SendAssignment):
-                state = self.room.core.records[effect.task.region].state
+                state = self.wait_for_backlog.core.records[effect.task.region].state
                 assert state is RegionState.ACTIVE, f"new work for a region that is {state}"
-        self.seen = len(self.room.said)
+        self.seen = len(self.wait_for_backlog.said)
 
     def run(self, region: str) -> None:
-        self.tell(region, RunState.RUNNING)
+        self.post(region, RunState.RUNNING)
 
     def end(self, region: str) -> None:
-        self.tell(region, RunState.ENDED, outcome=Outcome.SUCCEEDED, exit_code=0)
+        self.post(region, RunState.ENDED, outcome=Outcome.SUCCEEDED, exit_code=0)
 
     def evicted(self, region: str) -> None:
-        self.tell(region, RunState.ENDED, outcome=Outcome.EVICTED)
+        self.post(region, RunState.ENDED, outcome=Outcome.EVICTED)
 
     def cordon(self, region: str) -> None:
         self.change(region, RegionState.CORDONED)
@@ -113,49 +113,51 @@ class History:
             wait_ms=2_000,
             leave=leave,
         )
-        self.room.give(event)
+        self.wait_for_backlog.give(event)
 
     def leave(self, region: str) -> None:
         self.drain(region, leave=True)
 
     def cancel(self, region: str) -> None:
-        for drain in list(self.room.core.states.drains.by_key.values()):
+        for drain in list(self.wait_for_backlog.core.states.drains.by_key.values()):
             if drain.region == region:
                 event = CancelDrain(
                     correlation_id=1, region=region, id=drain.id, reason="why", actor="root"
                 )
-                self.room.give(event)
+                self.wait_for_backlog.give(event)
 
     def admit(self, region: str) -> None:
         event = AdmitRegion(
             correlation_id=1, region=region, jurisdiction="DE/DE-HE/fra1", actor="root"
         )
-        self.room.give(event)
+        self.wait_for_backlog.give(event)
 
     def wait(self, _: str) -> None:
-        self.room.wait(3)
+        self.wait_for_backlog.wait(3)
 
     def restart(self, _: str) -> None:
-        self.room.restart()
+        self.wait_for_backlog.restart()
 
     def linked(self, region: str) -> bool:
-        member = self.room.core.fleet.members.get(region)
+        member = self.wait_for_backlog.core.fleet.members.get(region)
         return member is not None and bool(member.link)
 
     def change(self, region: str, to: RegionState) -> None:
-        effects = self.room.give(
+        effects = self.wait_for_backlog.give(
             ChangeRegion(correlation_id=1, region=region, to=to, reason="why", actor="root")
         )
         if any(isinstance(effect, HangUp) for effect in effects):
             assert not self.linked(region)
 
-    def tell(self, region: str, state: RunState, **changes: Any) -> None:
-        for id_ in sorted(self.room.core.at_region.get(region, ()))[:1]:
-            self.room.update(self.room.core.tasks[id_], state, region, **changes)
+    def post(self, region: str, state: RunState, **changes: Any) -> None:
+        for id_ in sorted(self.wait_for_backlog.core.at_region.get(region, ()))[:1]:
+            self.wait_for_backlog.update(
+                self.wait_for_backlog.core.tasks[id_], state, region, **changes
+            )
 
     def check(self, before: dict[str, RegionState]) -> None:
-        core = self.room.core
-        self.room.check()
+        core = self.wait_for_backlog.core
+        self.wait_for_backlog.check()
         for region, state in before.items():
             if state is RegionState.REMOVED:
                 assert core.records[region].state is RegionState.REMOVED, "removed is for good"
@@ -170,7 +172,7 @@ class History:
             if record.state is RegionState.LEFT:
                 live = [core.tasks[id_].state for id_ in core.at_region.get(region, ())]
                 assert not live, f"a region left with {live}"
-        stored = {key for kind, key in self.room.rows if kind == "drain"}
+        stored = {key for kind, key in self.wait_for_backlog.rows if kind == "drain"}
         assert stored == set(core.states.drains.by_key)
         assert all(task.state is not TaskState.HELD for task in core.tasks.values())
 

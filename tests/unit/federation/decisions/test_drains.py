@@ -7,11 +7,11 @@ import pytest
 
 from federation.domain.drains import CancelDrain, CreateDrain, Drain, DrainState
 from federation.domain.states import ChangeRegion
-from intertie.drive.effects import Fail, Reply
 from intertie.errors import Reason
 from intertie.model.federation_session import CancelRun
 from intertie.model.spec import TaskSpec
 from intertie.model.states import OnDisconnect, Outcome, RegionState, RunState, TaskState
+from intertie.runtime.effects import Fail, Reply
 from tests.support.federation import Room
 
 

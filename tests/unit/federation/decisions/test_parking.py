@@ -7,12 +7,12 @@ import pytest
 
 from federation.domain.recovery.fence import FenceRun
 from federation.domain.recovery.retries import RetryTask
-from intertie.drive.effects import Fail, Reply, Reserve
 from intertie.errors import Reason
 from intertie.model.failure import Failure
 from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.task import Task
+from intertie.runtime.effects import Fail, Reply, Reserve
 from tests.support.federation import Room
 
 FAILED, IO = Outcome.FAILED, FailureClass.IO

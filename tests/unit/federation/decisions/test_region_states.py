@@ -7,10 +7,10 @@ import pytest
 from federation.domain.answers import wait_of
 from federation.domain.drains import CreateDrain
 from federation.domain.states import AdmitRegion, ChangeRegion, HangUp
-from intertie.drive.effects import Fail, Reply
 from intertie.errors import Reason
 from intertie.model.federation_session import OfferRequest
 from intertie.model.states import RegionState, RunState, TaskState
+from intertie.runtime.effects import Fail, Reply
 from tests.support.federation import Room
 
 

@@ -14,10 +14,10 @@ from federation.domain.recovery.generation import (
     next_generation,
 )
 from federation.domain.states import HangUp
-from intertie.drive.effects import Fail, Hold, Reply, Write
 from intertie.errors import Reason
 from intertie.model.federation_session import FederationHello, HighWater, LeaseGrant, RegionHello
 from intertie.model.states import Outcome, TaskState
+from intertie.runtime.effects import CheckOwnership, Fail, Reply, Write
 from intertie.values import changed
 from tests.support.federation import Room
 
@@ -167,4 +167,6 @@ def test_only_the_owner_of_a_shared_store_says_that_it_is_behind(
 ) -> None:
     room, mark = restored
     room.core.is_shared = True
-    assert pick.some(_attach(room, mark), Hold), "who was followed is fenced before its alarm"
+    assert pick.some(_attach(room, mark), CheckOwnership), (
+        "who was followed is fenced before its alarm"
+    )

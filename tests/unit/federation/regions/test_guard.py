@@ -7,12 +7,12 @@ import pytest
 
 from federation.domain.events import EtcdSeen
 from federation.domain.recovery.guard import AcknowledgeCircuitBreaker
-from intertie.drive.effects import Fail, Reply
 from intertie.errors import Reason
 from intertie.model.circuit_breaker import CircuitBreakerChanged, CircuitBreakerStatus
 from intertie.model.spec import Placement, TaskSpec
 from intertie.model.states import OnDisconnect, TaskState
 from intertie.model.task import Task
+from intertie.runtime.effects import Fail, Reply
 from tests.support.federation import Room
 
 REGIONS = ("r1", "r2", "r3", "r4", "r5")

@@ -7,11 +7,11 @@ import pytest
 
 from federation.domain.core import REGION
 from federation.domain.events import Send
-from intertie.drive.effects import Hold, Write
 from intertie.model.federation_session import InventoryEntry, LeaseGrant
 from intertie.model.spec import TaskSpec
 from intertie.model.states import OnDisconnect, RunState, TaskState
 from intertie.model.token import Token
+from intertie.runtime.effects import CheckOwnership, Write
 from intertie.values import changed
 from tests.support.federation import Room
 
@@ -58,7 +58,9 @@ def test_a_lease_is_granted_only_while_the_shards_are_ours(room: Room) -> None:
     room.core.is_shared = True
     room.renew()
     kinds = [type(effect) for effect in room.renew(seq=2)]
-    assert kinds.index(Hold) < kinds.index(Send), "it leaves with a commit that a successor fences"
+    assert kinds.index(CheckOwnership) < kinds.index(Send), (
+        "it leaves with a commit that a successor fences"
+    )
 
 
 def test_a_restart_with_a_shorter_lease_waits_for_the_longer_one(room: Room, moving: Any) -> None:

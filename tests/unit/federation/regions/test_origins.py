@@ -4,9 +4,9 @@ from collections.abc import Callable
 from typing import Any
 
 from federation.domain.events import AskPlan, Send
-from intertie.drive.effects import Fail
 from intertie.errors import Reason
 from intertie.model.spec import Latency, MeasuredRtt, TaskSpec
+from intertie.runtime.effects import Fail
 from tests.support.federation import Room
 
 

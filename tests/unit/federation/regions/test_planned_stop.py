@@ -4,10 +4,10 @@ from collections.abc import Callable
 from typing import Any
 
 from federation.domain.recovery.stopping import PlannedStop
-from intertie.drive.effects import Reply
 from intertie.model.federation_session import LeaseGrant
 from intertie.model.spec import TaskSpec
 from intertie.model.states import OnDisconnect, TaskState
+from intertie.runtime.effects import Reply
 from tests.support.federation import Room
 
 

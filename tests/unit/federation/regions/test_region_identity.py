@@ -3,8 +3,8 @@
 from typing import Any
 
 from federation.domain.core import REGION
-from intertie.drive.effects import Fail, Reply, Write
 from intertie.errors import IntertieError, Reason
+from intertie.runtime.effects import Fail, Reply, Write
 from tests.support.federation import Room
 
 

@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
-from intertie.drive.effects import Write
 from intertie.model.federation_session import CancelRun, InventoryEntry, LeaseGrant
 from intertie.model.spec import TaskSpec
 from intertie.model.states import OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.token import Token
+from intertie.runtime.effects import Write
 from tests.support.federation import Room
 
 LEASE_OVER_S = 21.1

@@ -11,10 +11,10 @@ from federation.domain.events import AskPlan
 from federation.domain.fleet import Timing
 from federation.domain.routing.demand import ASSUMED_WORK_MS
 from federation.domain.routing.known.history import ANYWHERE, Record
-from intertie.drive.effects import Reply
 from intertie.model.federation_session import OfferRequest
 from intertie.model.spec import Estimate, Kind, Placement, TaskSpec
 from intertie.model.states import FailureClass, Outcome, TaskState
+from intertie.runtime.effects import Reply
 from tests.support.federation import Room
 
 HOUR_MS = 3_600_000

@@ -11,7 +11,6 @@ from federation.domain.routing.known.prices import Prices
 from federation.domain.routing.supposing import WhatIf
 from federation.domain.states import ChangeRegion
 from intertie.billing.prices import PriceList
-from intertie.drive.effects import Reply
 from intertie.model.federation_session import OfferRequest
 from intertie.model.money import Money
 from intertie.model.pool import LendingTerms
@@ -27,6 +26,7 @@ from intertie.model.spec import (
 )
 from intertie.model.states import RegionState, WaitReason
 from intertie.residency import Policy, Zone
+from intertie.runtime.effects import Reply
 from tests.support.federation import Room
 
 DOWN = WhatIf(regions_down=frozenset({"eu"}))

@@ -14,7 +14,6 @@ from federation.domain.routing.known.latency import Estimated, KnownLatencies, M
 from federation.domain.routing.known.prices import Prices
 from federation.domain.routing.supposing import WhatIf
 from intertie.billing.prices import PriceList
-from intertie.drive.effects import Fail, Reply, Write
 from intertie.model.federation_session import OfferRequest
 from intertie.model.lending import WhatIfReclaim
 from intertie.model.money import Money
@@ -37,6 +36,7 @@ from intertie.model.spec import (
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState, WaitReason
 from intertie.model.task import Plan, Run
 from intertie.model.token import Epoch, Token
+from intertie.runtime.effects import Fail, Reply, Write
 from intertie.values import changed
 from tests.support.federation import Room
 

@@ -9,7 +9,6 @@ import pytest
 from federation.domain import answers
 from federation.domain.events import AskPlan
 from federation.domain.routing.draw import draw
-from intertie.drive.effects import Reply
 from intertie.model.federation_session import OfferRequest
 from intertie.model.pool import NodeClass
 from intertie.model.spec import (
@@ -23,6 +22,7 @@ from intertie.model.spec import (
 )
 from intertie.model.states import OnDisconnect, TaskState, WaitReason
 from intertie.model.task import Plan, Verdict
+from intertie.runtime.effects import Reply
 from tests.support.federation import Room
 
 

@@ -38,10 +38,10 @@ class Ears:
     def __init__(self) -> None:
         self.told: list[object] = []
 
-    def tell(self, event: object) -> None:
+    def post(self, event: object) -> None:
         self.told.append(event)
 
-    async def room(self, most: int) -> None:
+    async def wait_for_backlog(self, most: int) -> None:
         del most
 
 

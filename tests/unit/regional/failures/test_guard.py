@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from intertie.drive.effects import Fail, Tick
 from intertie.model.agent_session import StartRun
 from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.states import Outcome
+from intertie.runtime.effects import Fail, Tick
 from regional.domain.events import AcknowledgeCircuitBreaker
 from tests.support.regional import Ask, Region
 

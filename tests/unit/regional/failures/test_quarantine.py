@@ -2,11 +2,11 @@
 
 from typing import Any
 
-from intertie.drive.effects import Fail
 from intertie.model.agent_session import StartRun
 from intertie.model.federation_session import RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
+from intertie.runtime.effects import Fail
 from intertie.values import changed
 from regional.domain.events import Alarm, QuarantineNode, ReleaseNode
 from regional.domain.failures.quarantine import QUARANTINED

@@ -1,9 +1,9 @@
 """Runs that wait where no node can take them go back to the federation."""
 
-from intertie.drive.effects import Tick
 from intertie.model.federation_session import RunUpdate
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.states import Outcome, RunState
+from intertie.runtime.effects import Tick
 from tests.support.regional import Ask, Region
 
 LEASE_OVER_MS = 40_000

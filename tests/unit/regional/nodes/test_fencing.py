@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 
-from intertie.drive.effects import Tick
 from intertie.model.agent_session import AckRun, AgentLease, AgentRunUpdate, StartRun, StopRun
 from intertie.model.federation_session import CancelRun
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
+from intertie.runtime.effects import Tick
 from intertie.values import changed
 from tests.support.regional import Ask, Region
 

@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 
-from intertie.drive.effects import Tick
 from intertie.model.agent_session import AckRun, AgentLease, AgentRunUpdate, StartRun, StopRun
 from intertie.model.federation_session import CancelRun, LeaseGrant, RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, Reachability, RunState
+from intertie.runtime.effects import Tick
 from intertie.values import changed
 from regional.domain.events import RenewalSent, TurnAway
 from regional.domain.nodes.leases import LEASED, Leased

@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 
-from intertie.drive.effects import Tick
 from intertie.model.agent_session import StartRun
 from intertie.model.federation_session import RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import WaitReason
+from intertie.runtime.effects import Tick
 from regional.domain.nodes.outlook import outlook
 from tests.support.regional import Ask, Region
 

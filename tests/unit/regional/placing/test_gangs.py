@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
-from intertie.drive.effects import Tick
 from intertie.model.agent_session import StartRun, StopRun
 from intertie.model.federation_session import CancelRun, RunUpdate
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, WaitReason
 from intertie.model.token import Epoch
+from intertie.runtime.effects import Tick
 from tests.support.regional import Ask, Region
 
 GIB = 1 << 30

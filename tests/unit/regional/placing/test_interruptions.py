@@ -3,12 +3,12 @@
 from itertools import count
 from typing import Any
 
-from intertie.drive.effects import Tick
 from intertie.model.agent_session import StartRun, StopRun
 from intertie.model.federation_session import AssignAck, CancelRun
 from intertie.model.lending import Lending, Quantity
 from intertie.model.pool import Summary
 from intertie.model.spec import CheckpointSpec, TaskSpec, Tolerance
+from intertie.runtime.effects import Tick
 from intertie.values import changed
 from regional.domain.events import CreateReclaim, Evict, SetLending
 from tests.support.regional import Ask, Region

@@ -7,7 +7,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from intertie.drive.effects import Fail, Reply, Tick
 from intertie.errors import Reason
 from intertie.model.agent_session import StartRun, StopRun
 from intertie.model.federation_session import AssignAck, CancelRun, Offer, OfferRequest
@@ -15,6 +14,7 @@ from intertie.model.lending import Hours, Lending, ProjectCap, Quantity, Reclaim
 from intertie.model.pool import NodeCapability, ResourceRequest, Summary
 from intertie.model.spec import Accelerators, Residency, Resources, RunSpec, TaskSpec
 from intertie.model.states import Outcome, RunState
+from intertie.runtime.effects import Fail, Reply, Tick
 from intertie.values import changed
 from regional.domain.events import CreateNative, CreateReclaim, ReturnReclaim, SetLending
 from regional.domain.lending import rules

@@ -4,10 +4,10 @@ from collections.abc import Callable
 from itertools import pairwise
 from typing import Any
 
-from intertie.drive.effects import Tick
 from intertie.model.federation_session import Offer, OfferRelease, OfferRequest
 from intertie.model.pool import ResourceRequest, Summary
 from intertie.model.spec import Gang, TaskSpec
+from intertie.runtime.effects import Tick
 from intertie.values import changed
 from regional.domain.events import CreateNative
 from regional.domain.settings import Site

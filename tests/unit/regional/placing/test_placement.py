@@ -2,11 +2,11 @@
 
 from typing import Any
 
-from intertie.drive.effects import Tick
 from intertie.model.agent_session import StartRun
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import Accelerators, Priority, Resources, RunSpec, TaskSpec, Variant, When
 from intertie.model.states import RunState
+from intertie.runtime.effects import Tick
 from intertie.values import changed
 from regional.domain import scheduling
 from regional.domain.events import CreateNative

@@ -1,1 +1,0 @@
-"""The audit log of a service: written, cited, read and forgotten."""

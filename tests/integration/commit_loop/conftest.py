@@ -1,0 +1,45 @@
+"""Banks on real event loops: a pump over a store in memory or in a file, with a queue of faults."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from intertie.clock import SystemClock
+from intertie.ports import Clock, Store
+from intertie.store.memory import MemoryStore
+from intertie.store.open import open_store
+from tests.support.commit_loop import RunningBank, StartBank
+from tests.support.faulty_store import FaultyStore
+
+
+@pytest.fixture(params=["memory", "sqlite"])
+async def store(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[FaultyStore]:
+    inner: Store = MemoryStore()
+    if request.param == "sqlite":
+        inner = await asyncio.to_thread(open_store, f"sqlite:///{tmp_path}/state/store.sqlite")
+    yield FaultyStore(inner)
+    await inner.close()
+
+
+@pytest.fixture
+async def start_bank(store: FaultyStore) -> AsyncIterator[StartBank]:
+    running: list[RunningBank] = []
+
+    async def start(
+        clock: Clock | None = None, max_batch: int = 2_000, *, yields_to_leader: bool = False
+    ) -> RunningBank:
+        bank = RunningBank(store, clock or SystemClock(), max_batch, yields_to_leader)
+        running.append(bank)
+        await bank.pump.start()
+        return bank
+
+    yield start
+    for bank in running:
+        await bank.pump.stop()
+
+
+@pytest.fixture
+async def bank(start_bank: StartBank) -> RunningBank:
+    return await start_bank()
