@@ -421,17 +421,17 @@ class Application:
         for effect in newest_only(effects):
             match effect:
                 case events.ToNode():
-                    self.nodes.send(effect.node, effect.link, effect.message)
-                case events.TurnAway():
-                    self.nodes.turn_away(effect.node, effect.link, effect.run)
+                    self.nodes.send(effect.node, effect.session_id, effect.message)
+                case events.RejectNode():
+                    self.nodes.turn_away(effect.node, effect.session_id, effect.run)
                 case events.ToFederation():
                     for link in self._federation:
-                        link.send(effect.link, effect.message)
-                case events.HangUp():
+                        link.send(effect.session_id, effect.message)
+                case events.CloseFederationSession():
                     for link in self._federation:
-                        link.hang_up(error(Reason.NOT_LEADER, effect.why), effect.link)
-                case events.AttachAnew():
-                    self.nodes.close_all(error(Reason.STORE_UNAVAILABLE, effect.why))
+                        link.hang_up(error(Reason.NOT_LEADER, effect.reason), effect.session_id)
+                case events.ReconnectNodes():
+                    self.nodes.close_all(error(Reason.STORE_UNAVAILABLE, effect.reason))
                 case events.UsagePending():
                     assert self._sequencer is not None, "made before the pump starts"
                     self._sequencer.wake()

@@ -48,12 +48,12 @@ from intertie.wire.canonical import spec_sha256
 from regional.domain.core import RegionCore
 from regional.domain.events import (
     Assigned,
-    FederationDown,
-    FederationSaid,
-    FederationUp,
-    NodeDown,
-    NodeSaid,
-    NodeUp,
+    FederationConnected,
+    FederationDisconnected,
+    FederationMessage,
+    NodeConnected,
+    NodeDisconnected,
+    NodeMessage,
     RenewalSent,
     ToFederation,
     ToNode,
@@ -117,7 +117,9 @@ class World:
             self._up(LeaseRenew(seq=self.renewals))
         for node in self.nodes.values():
             if node.is_up and node.link:
-                self.region.push(NodeSaid(link=node.link, node=node.id, message=Heartbeat(seq=1)))
+                self.region.push(
+                    NodeMessage(session_id=node.link, node=node.id, message=Heartbeat(seq=1))
+                )
 
     def _keep(self, value: object) -> bytes:
         """Stands for the codec: a stored body names the value it was made from."""
@@ -198,7 +200,9 @@ class World:
                 correlation_id=self.correlation_ids, link=self.links, hello=hello, welcome=welcome
             )
         )
-        self.region.push(FederationUp(link=self.links, replica="fed-1", reminds=True))
+        self.region.push(
+            FederationConnected(session_id=self.links, replica="fed-1", supports_resync=True)
+        )
         self.settle()
         self._heartbeat()
         self.settle()
@@ -207,27 +211,29 @@ class World:
         """The region's stream breaks."""
         self.is_linked = False
         self.federation.push(LinkDown(link=self.uplink, region="suzhou"))
-        self.region.push(FederationDown(link=self.uplink))
+        self.region.push(FederationDisconnected(session_id=self.uplink))
         self.settle()
 
     def attach(self, node: ScriptedNode, *, lists_runs: bool = True) -> None:
         """A node attaches."""
         self.links += 1
         node.is_up, node.link = True, self.links
-        self.region.push(NodeUp(link=node.link, hello=node.hello(lists_runs=lists_runs)))
+        self.region.push(
+            NodeConnected(session_id=node.link, hello=node.hello(lists_runs=lists_runs))
+        )
         self.settle()
 
     def cut(self, name: str) -> None:
         """The link of a node breaks; what runs there goes on."""
         node = self.nodes[name]
-        self.region.push(NodeDown(link=node.link, node=name))
+        self.region.push(NodeDisconnected(session_id=node.link, node=name))
         node.link = 0
         self.settle()
 
     def kill(self, name: str) -> None:
         """All processes of a node die, its tasks too."""
         node = self.nodes[name]
-        self.region.push(NodeDown(link=node.link, node=name))
+        self.region.push(NodeDisconnected(session_id=node.link, node=name))
         node.is_up, node.link = False, 0
         node.runs.clear()
         node.supervisor += 1
@@ -277,14 +283,14 @@ class World:
             case Send() if self.is_linked and not isinstance(effect.message, FederationHello):
                 if isinstance(effect.message, LeaseGrant):
                     assert effect.message.lease_ms
-                self.region.push(FederationSaid(link=self.uplink, message=effect.message))
+                self.region.push(FederationMessage(session_id=self.uplink, message=effect.message))
 
     @property
     def region_link(self) -> int:
         """The link that the region believes it has."""
         core = self.region.core
         assert isinstance(core, RegionCore)
-        return core.upward.link
+        return core.session.id
 
     def _assign(self, effect: SendAssignment) -> None:
         run, spec = effect.task.run, effect.task.spec
@@ -309,7 +315,7 @@ class World:
         grant = parse_grant(effect.grant)
         self.region.push(
             Assigned(
-                link=self.region_link,
+                session_id=self.region_link,
                 assignment=assignment,
                 spec=spec,
                 budget_ms=grant.budget_ms,
@@ -387,7 +393,7 @@ class World:
 
     def _from_node(self, node: ScriptedNode, message: FromAgent) -> None:
         if not node.is_mute:
-            self.region.push(NodeSaid(link=node.link, node=node.id, message=message))
+            self.region.push(NodeMessage(session_id=node.link, node=node.id, message=message))
 
     def end(
         self,

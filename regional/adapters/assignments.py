@@ -43,13 +43,13 @@ class Assignments:
             spec = _spec(assignment)
         except IntertieError as fault:
             return AssignRefused(
-                link=link,
+                session_id=link,
                 assignment=assignment,
                 reason=fault.reason.value,
                 message=fault.message,
             )
         return Assigned(
-            link=link,
+            session_id=link,
             assignment=assignment,
             spec=spec,
             budget_ms=grant.budget_ms,

@@ -12,8 +12,8 @@ from intertie.ports import Clock
 from intertie.residency import NO_POLICY, NONE, Policy, Stop, day_of, may_leave, want_of
 from intertie.residency.reading import decode_policy
 from intertie.runtime.commit_loop import CommitLoop
-from regional.domain.events import PolicyHeard
-from regional.domain.residence import ONLY, POLICY, KnownPolicy
+from regional.domain.admission.residency import ONLY, POLICY, KnownPolicy
+from regional.domain.events import PolicyReceived
 from regional.domain.runs.run import RegionRun
 
 
@@ -51,11 +51,11 @@ class Egress:
         return decode_policy(row.body) if isinstance(row, KnownPolicy) else NONE
 
 
-def policy_heard(update: PolicyUpdate) -> PolicyHeard:
+def policy_heard(update: PolicyUpdate) -> PolicyReceived:
     """What the core is to hear of a policy, once its digest and form are checked."""
     digest = sha256(update.body).hexdigest()
     if digest != update.sha256 or update.revision < 0:
         raise invalid("policy_update.sha256", f"is {update.sha256[:64]!r}, the body has {digest}")
     policy = decode_policy(update.body)
     assert policy.sha256 == digest or digest == NO_POLICY, "canonical bytes have one digest"
-    return PolicyHeard(revision=update.revision, policy=policy)
+    return PolicyReceived(revision=update.revision, policy=policy)

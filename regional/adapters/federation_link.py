@@ -46,7 +46,12 @@ from intertie.wire.federation_session import federation_message_from_pb, region_
 from regional.adapters.assignments import Assignments
 from regional.adapters.egress import policy_heard
 from regional.adapters.uplink.recall import recall
-from regional.domain.events import FederationDown, FederationSaid, FederationUp, RenewalSent
+from regional.domain.events import (
+    FederationConnected,
+    FederationDisconnected,
+    FederationMessage,
+    RenewalSent,
+)
 
 FIRST_BACKOFF_S, MOST_BACKOFF_S = 0.2, 1.0
 FIRST_RENEWAL_S = 1.0
@@ -228,12 +233,12 @@ class FederationLink:
         self._has_told = asyncio.Event()
         core = self._peers.core
         core.post(
-            FederationUp(
-                link=number,
+            FederationConnected(
+                session_id=number,
                 replica=hello.replica,
                 generation=hello.generation,
                 shard_epoch=hello.shard_epoch,
-                reminds=RESTORES in hello.features,
+                supports_resync=RESTORES in hello.features,
             )
         )
         try:
@@ -251,7 +256,7 @@ class FederationLink:
         finally:
             outbox.close()
             self._outbox = None
-            core.post(FederationDown(link=number))
+            core.post(FederationDisconnected(session_id=number))
 
     async def _write(
         self,
@@ -314,7 +319,7 @@ class FederationLink:
             case _:
                 if isinstance(message, LeaseGrant) and message.lease_ms > 0:
                     self._renew_s = max(0.1, message.lease_ms / 1000 / RENEWALS)
-                peers.core.post(FederationSaid(link=number, message=message))
+                peers.core.post(FederationMessage(session_id=number, message=message))
 
     async def _answer(self, request: ReadBytes, number: int) -> None:
         self.send(number, await self._peers.reader.read(request))

@@ -19,7 +19,7 @@ def newest_only(effects: Sequence[object]) -> Sequence[object]:
     later: set[tuple[str, int]] = set()
     for effect in reversed(effects):
         if isinstance(effect, ToFederation) and isinstance(effect.message, RunUpdate):
-            run = (effect.message.task, effect.link)
+            run = (effect.message.task, effect.session_id)
             if run in later and effect.message.state not in _ALWAYS_TOLD:
                 continue
             later.add(run)

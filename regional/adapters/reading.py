@@ -93,7 +93,7 @@ class RunReader:
             if answer.error != Reason.NOT_FOUND:
                 return answer
             run = await self._run(request)  # its node has forgotten it, or not heard of it yet
-            if run.state in _ON_NODE and run.has_begun:
+            if run.state in _ON_NODE and run.has_started:
                 return answer
         if run.state is RunState.ENDED:
             return await self._kept(_pieces(run.logs, request.stream), request)
@@ -123,7 +123,9 @@ class RunReader:
         run, digest = await self._run(request), request.checkpoint_blob
         size = self._checkpoints.cached_size(run.task, digest)
         if size is None or request.limit < 1:
-            others = [await self._run(changed(request, rank=n)) for n in range(1, run.shape.nodes)]
+            others = [
+                await self._run(changed(request, rank=n)) for n in range(1, run.resources.nodes)
+            ]
             sizes = await self._checkpoints.load(run.task, newest_checkpoint([run, *others]))
             size = sizes.get(digest)
         if request.limit < 1:

@@ -1,1 +1,1 @@
-"""What a regional scheduler decides, as pure code: queue, placement, lending, runs."""
+"""The decision logic of a regional scheduler, without I/O. Start reading at `core`."""

@@ -1,6 +1,6 @@
 """The region's decisions: one core for its pool, its queue and its runs.
 
-`handle` is the only mutator. The parts each know one side: `upward` and `assignments` the
+`handle` is the only mutator. The parts each know one side: `session` and `assignments` the
 federation, `downward` the nodes, `scheduling` the queue. They meet in `change`, which makes a run's
 transition and its pending usage durable in one commit and keeps every index true.
 """
@@ -17,47 +17,47 @@ from intertie.ports import Now
 from intertie.runtime.effects import CheckOwnership, Erase, Record, Reserve, Tick, Write
 from intertie.runtime.runtime import LoadedRow
 from intertie.runtime.timers import earliest
-from regional.domain.assignments import Assignments
-from regional.domain.budgets import BudgetTimers
-from regional.domain.deadlines import Deadlines
+from regional.domain.admission.assignments import Assignments
+from regional.domain.admission.lending import LENDING, POOL, RECLAIM, Lender
+from regional.domain.admission.residency import POLICY, KnownPolicy, Residence
 from regional.domain.events import (
     Assigned,
     AssignRefused,
-    FederationDown,
-    FederationSaid,
-    FederationUp,
-    LogBehind,
-    LogRead,
-    NobodyToAsk,
-    NodeDown,
-    NodeSaid,
-    NodeUp,
-    Order,
-    PolicyHeard,
+    FederationConnected,
+    FederationDisconnected,
+    FederationMessage,
+    LogReplayed,
+    NodeConnected,
+    NodeDisconnected,
+    NodeMessage,
+    NoFederation,
+    OperatorRequest,
+    PolicyReceived,
     RenewalSent,
+    RestoreDetected,
     UsagePending,
 )
-from regional.domain.failures.doubts import AWAITED, Awaited, Doubts
-from regional.domain.failures.guard import NodeGuard
-from regional.domain.failures.owner import OWNER, KnownOwner, Owner
-from regional.domain.failures.quarantine import QUARANTINED, Quarantine, Quarantined
-from regional.domain.failures.restored import RESTORED, OlderCopy, Restored
-from regional.domain.failures.stranded import Stranded
-from regional.domain.forgetting import ForgetRuns, forget_runs
-from regional.domain.lending.lender import LENDING, POOL, RECLAIM, Lender
-from regional.domain.nodes.downward import Downward
+from regional.domain.failures.owner import LEADER, KnownOwner, Leader
+from regional.domain.forgetting import PurgeRuns, forget_runs
+from regional.domain.nodes.circuit_breaker import NodeGuard
+from regional.domain.nodes.controller import NodeController
 from regional.domain.nodes.fencing import UNFENCED, Fencing
 from regional.domain.nodes.leases import LEASED, Leased, Leases
-from regional.domain.nodes.pool import METERED, Held, Metered, Node
+from regional.domain.nodes.pool import METERED, Node, NodeAllocation, NodeRecord
+from regional.domain.nodes.quarantine import QUARANTINED, Quarantine, Quarantined
 from regional.domain.nodes.removal import REMOVED, Removal, Removed
 from regional.domain.operator import Operator
-from regional.domain.residence import POLICY, KnownPolicy, Residence
-from regional.domain.runs.ends import Ends
+from regional.domain.restore.in_doubt import AWAITED, Awaited, Doubts
+from regional.domain.restore.reconciler import RESTORED, Restored, RestoreMarker
+from regional.domain.runs.budgets import BudgetTimers
+from regional.domain.runs.completion import Ends
+from regional.domain.runs.deadlines import Deadlines
 from regional.domain.runs.progress import Progress
-from regional.domain.runs.run import RegionRun, StopOrder, key_of
-from regional.domain.scheduling import Scheduling
+from regional.domain.runs.run import RegionRun, StopRequest, key_of
+from regional.domain.scheduler.loop import Scheduling
+from regional.domain.scheduler.unschedulable import Stranded
+from regional.domain.session import HIGH_WATER, FederationSession
 from regional.domain.settings import Site, Timing
-from regional.domain.upward import HIGH_WATER, Upward
 
 SHARD = 0
 """The shard of the pool in the region's store."""
@@ -85,27 +85,27 @@ class RegionCore:
         self.runs: dict[str, RegionRun] = {}
         self.by_task: dict[str, str] = {}
         self.nodes: dict[str, Node] = {}
-        self.held: dict[str, Held] = {}
+        self.held: dict[str, NodeAllocation] = {}
         self.running = 0
         self._out: list[object] = []
         self._pending = 0
         self.scheduling = Scheduling(self)
-        self.upward = Upward(self)
+        self.session = FederationSession(self)
         self.owner = KnownOwner(self)
         self.assignments = Assignments(self)
         self.leases = Leases(self)
-        self.downward = Downward(self)
+        self.downward = NodeController(self)
         self.ends = Ends(self)
         self.progress = Progress(self)
         self.fencing = Fencing(self)
         self.removal = Removal(self)
         self.quarantine = Quarantine(self)
-        self.guard = NodeGuard(self)
+        self.breaker = NodeGuard(self)
         self.stranded = Stranded(self)
-        self.restored = Restored(self)
+        self.restore = Restored(self)
         self.doubts = Doubts(self)
         self.lender = Lender(self)
-        self.residence = Residence(self)
+        self.residency = Residence(self)
         self.operator = Operator(self)
         self.deadlines = Deadlines(self)
         self._budgets = BudgetTimers(timing.notice_ms)
@@ -122,20 +122,20 @@ class RegionCore:
             self.removal.load(row.value)
         if row.kind == HIGH_WATER:
             assert isinstance(row.value, HighWater), "a mark of the federation"
-            self.upward.high_water = row.value
-        if row.kind == OWNER:
-            assert isinstance(row.value, Owner), "the newest owner of the federation's shards"
+            self.session.high_water = row.value
+        if row.kind == LEADER:
+            assert isinstance(row.value, Leader), "the newest owner of the federation's shards"
             self.owner.newest = row.value
         if row.kind == METERED:
-            assert isinstance(row.value, Metered), "until when a node was metered"
+            assert isinstance(row.value, NodeRecord), "until when a node was metered"
             held = self.held_by(row.value.node)
             held.metered_until_ms, held.is_known = row.value.until_ms, True
         if row.kind == LEASED:
             assert isinstance(row.value, Leased), "how long leases were"
             self.leases.load(row.value)
         if row.kind in (RESTORED, AWAITED):
-            assert isinstance(row.value, OlderCopy | Awaited), "the store is an older copy"
-            self.restored.load(row.value)
+            assert isinstance(row.value, RestoreMarker | Awaited), "the store is an older copy"
+            self.restore.load(row.value)
         if row.kind == QUARANTINED:
             assert isinstance(row.value, Quarantined), "of a node that is set aside"
             self.quarantine.load(row.value)
@@ -144,7 +144,7 @@ class RegionCore:
             self.lender.load(row.value)
         if row.kind == POLICY:
             assert isinstance(row.value, KnownPolicy), "the row of the policy"
-            self.residence.load(row.value)
+            self.residency.load(row.value)
         if row.kind == RUN:
             assert isinstance(row.value, RegionRun), "a row of a run holds one"
             assert row.key == row.value.key, "a row has the key of its run"
@@ -155,12 +155,12 @@ class RegionCore:
     def deadline(self) -> int | None:
         """The next instant at which a Tick has something to do, as boot_ns."""
         return earliest(
-            self.upward.deadline,
+            self.session.deadline,
             self.downward.deadline,
             self.lender.deadline,
             self.deadlines.deadline,
             self._budgets.deadline,
-            self.guard.deadline,
+            self.breaker.deadline,
             self.doubts.deadline,
             self.stranded.deadline,
             self.scheduling.deadline,
@@ -168,30 +168,30 @@ class RegionCore:
 
     def handle(self, event: object, now: Now) -> Sequence[object]:
         """Apply one event; see `regional.domain.events`."""
-        self.guard.woke(now)
+        self.breaker.woke(now)
         self.now, self._out, self._pending = now, [], 0
         match event:
-            case NodeSaid():
+            case NodeMessage():
                 self.downward.heard(event)
             case Assigned() | AssignRefused():
                 self.assignments.heard(event)
-            case FederationSaid():
-                self.upward.heard(event)
-            case RenewalSent() | FederationUp() | FederationDown():
-                self.upward.link_event(event)
-            case PolicyHeard():
-                self.residence.heard(event)
-            case LogBehind() | LogRead() | NobodyToAsk():
-                self.restored.told(event)
-            case ForgetRuns():
+            case FederationMessage():
+                self.session.heard(event)
+            case RenewalSent() | FederationConnected() | FederationDisconnected():
+                self.session.link_event(event)
+            case PolicyReceived():
+                self.residency.heard(event)
+            case RestoreDetected() | LogReplayed() | NoFederation():
+                self.restore.told(event)
+            case PurgeRuns():
                 forget_runs(self, event, SHARD, (DONE, GRANT))
-            case NodeUp() | NodeDown():
+            case NodeConnected() | NodeDisconnected():
                 self.downward.link_event(event)
-            case _ if isinstance(event, Order):
+            case _ if isinstance(event, OperatorRequest):
                 self.operator.ordered(event)
             case Tick():
-                self.guard.tick()
-                self.upward.tick()
+                self.breaker.tick()
+                self.session.tick()
                 self.doubts.tick()
                 self.downward.tick()
                 self.lender.tick()
@@ -206,10 +206,10 @@ class RegionCore:
 
     def _check_budgets(self) -> None:
         for run, action in self._budgets.due(self.runs, self.now):
-            if isinstance(action, StopOrder):
+            if isinstance(action, StopRequest):
                 self.downward.stop(run, action)
             else:
-                self.upward.send(action)
+                self.session.send(action)
 
     def _effects(self) -> Sequence[object]:
         """All that the present event has come to."""
@@ -295,10 +295,10 @@ class RegionCore:
 
     def ranks(self, run: RegionRun) -> tuple[RegionRun, ...]:
         """All ranks of a run as they are now, in order."""
-        if run.shape.nodes == 1:
+        if run.resources.nodes == 1:
             return (self.runs.get(run.key, run),)
         epoch = run.token.epoch
-        keys = (key_of(run.task, epoch, rank) for rank in range(run.shape.nodes))
+        keys = (key_of(run.task, epoch, rank) for rank in range(run.resources.nodes))
         return tuple(self.runs[key] for key in keys if key in self.runs)
 
     def node_of(self, id_: str) -> Node | None:
@@ -320,11 +320,11 @@ class RegionCore:
         if run.state is RunState.QUEUED:
             self.deadlines.waits(run)
 
-    def held_by(self, node: str) -> Held:
+    def held_by(self, node: str) -> NodeAllocation:
         """What holds a node, whether it has attached or not."""
         held = self.held.get(node)
         if held is None:
-            held = self.held[node] = Held()
+            held = self.held[node] = NodeAllocation()
         return held
 
     def know(self, node: str) -> None:
@@ -332,14 +332,14 @@ class RegionCore:
         held = self.held_by(node)
         if not held.is_known:
             held.is_known = True
-            metered = Metered(node=node, until_ms=held.metered_until_ms)
+            metered = NodeRecord(node=node, until_ms=held.metered_until_ms)
             self.emit(Write(SHARD, METERED, node, metered))
 
     def _release(self, run: RegionRun) -> None:
         held = self.held_by(run.node)
         self.running -= run.key in held.runs
         if held.drop(run.key):
-            metered = Metered(node=run.node, until_ms=held.metered_until_ms)
+            metered = NodeRecord(node=run.node, until_ms=held.metered_until_ms)
             self.emit(Write(SHARD, METERED, run.node, metered))
         assert self.running >= 0, "more runs ended than were placed"
         self.lender.left()

@@ -14,35 +14,35 @@ from intertie.model.lending import Lending, Quantity
 from intertie.model.spec import TaskSpec
 from intertie.residency import Policy
 from intertie.values import Value, field
-from regional.domain.runs.relearned import Since
+from regional.domain.restore.replay import LoggedRun
 from regional.domain.runs.run import RegionRun
 
 
-class FederationUp(Value, frozen=True, kw_only=True):
+class FederationConnected(Value, frozen=True, kw_only=True):
     """The link to a replica stands; `generation` and `shard_epoch` as in its hello."""
 
-    link: int
+    session_id: int
     replica: str
     generation: int = 1
     shard_epoch: int = 0
-    reminds: bool = False
+    supports_resync: bool = False
     """Whether it sends a restored region the runs that this one lacks."""
 
 
-class FederationDown(Value, frozen=True, kw_only=True):
+class FederationDisconnected(Value, frozen=True, kw_only=True):
     """The link to a replica broke."""
 
-    link: int
+    session_id: int
 
 
-class FederationSaid(Value, frozen=True, kw_only=True):
+class FederationMessage(Value, frozen=True, kw_only=True):
     """A message of the federation (not an assignment)."""
 
-    link: int
+    session_id: int
     message: FromFederation
 
 
-class PolicyHeard(Value, frozen=True, kw_only=True):
+class PolicyReceived(Value, frozen=True, kw_only=True):
     """The federation says which residency policy holds; its digest was checked."""
 
     revision: int
@@ -52,7 +52,7 @@ class PolicyHeard(Value, frozen=True, kw_only=True):
 class Assigned(Value, frozen=True, kw_only=True):
     """An assignment whose grant was verified: what was granted, cited by its digest."""
 
-    link: int
+    session_id: int
     assignment: Assignment
     spec: TaskSpec
     budget_ms: int
@@ -63,7 +63,7 @@ class Assigned(Value, frozen=True, kw_only=True):
 class AssignRefused(Value, frozen=True, kw_only=True):
     """An assignment whose grant does not hold."""
 
-    link: int
+    session_id: int
     assignment: Assignment
     reason: str
     message: str
@@ -78,43 +78,45 @@ class RenewalSent(Value, frozen=True, kw_only=True):
     sent_ns: int
 
 
-class LogBehind(Value, frozen=True, kw_only=True):
+class RestoreDetected(Value, frozen=True, kw_only=True):
     """The witness knows more of our log than its `size` records here: the store is an old copy."""
 
     correlation_id: int
     size: int
 
 
-class LogRead(Value, frozen=True, kw_only=True):
-    """Our log is back; `since`: what it says of our runs, by their keys; `others`: of the rest."""
+class LogReplayed(Value, frozen=True, kw_only=True):
+    """Our log is back; `known_runs`: what it says of our runs, by their keys; `unknown_runs`: of
+    the rest.
+    """
 
     correlation_id: int
-    since: Mapping[str, Since]
-    others: Mapping[str, Since] = field(default_factory=dict)
+    known_runs: Mapping[str, LoggedRun]
+    unknown_runs: Mapping[str, LoggedRun] = field(default_factory=dict)
 
 
-class NobodyToAsk(Value, frozen=True, kw_only=True):
+class NoFederation(Value, frozen=True, kw_only=True):
     """The region is in no federation."""
 
 
-class NodeUp(Value, frozen=True, kw_only=True):
+class NodeConnected(Value, frozen=True, kw_only=True):
     """An agent attached."""
 
-    link: int
+    session_id: int
     hello: AgentHello
 
 
-class NodeDown(Value, frozen=True, kw_only=True):
+class NodeDisconnected(Value, frozen=True, kw_only=True):
     """An agent's stream ended."""
 
-    link: int
+    session_id: int
     node: str
 
 
-class NodeSaid(Value, frozen=True, kw_only=True):
+class NodeMessage(Value, frozen=True, kw_only=True):
     """A message of an agent."""
 
-    link: int
+    session_id: int
     node: str
     message: FromAgent
 
@@ -130,7 +132,7 @@ class CreateNative(Value, frozen=True, kw_only=True):
     request_digest: str
 
 
-class Evict(Value, frozen=True, kw_only=True):
+class EvictRun(Value, frozen=True, kw_only=True):
     """The operator stops a run."""
 
     correlation_id: int
@@ -182,7 +184,7 @@ class RemoveNode(Value, frozen=True, kw_only=True):
     request_digest: str
 
 
-class Adjust(Value, frozen=True, kw_only=True):
+class AdjustUsage(Value, frozen=True, kw_only=True):
     """The operator corrects a record: `original` are the bytes of its leaf.
 
     `run` is the key of the record's run, `closed` its row if it was closed when that was read.
@@ -242,10 +244,10 @@ class AcknowledgeCircuitBreaker(Value, frozen=True, kw_only=True):
     request_digest: str
 
 
-Order = (
+OperatorRequest = (
     CreateNative
-    | Evict
-    | Adjust
+    | EvictRun
+    | AdjustUsage
     | RemoveNode
     | QuarantineNode
     | ReleaseNode
@@ -261,7 +263,7 @@ Order = (
 class ToFederation(Value, frozen=True, kw_only=True):
     """Outward: a message to the federation by this link; lost if it is no more."""
 
-    link: int
+    session_id: int
     message: FromRegion
 
 
@@ -269,29 +271,29 @@ class ToNode(Value, frozen=True, kw_only=True):
     """Outward: a message to a node by this link; lost if it is no more."""
 
     node: str
-    link: int
+    session_id: int
     message: FromRegionToAgent
 
 
-class HangUp(Value, frozen=True, kw_only=True):
+class CloseFederationSession(Value, frozen=True, kw_only=True):
     """Outward: end this link to the federation, for what it says does not count; dial again."""
 
-    link: int
-    why: str
+    session_id: int
+    reason: str
 
 
-class TurnAway(Value, frozen=True, kw_only=True):
+class RejectNode(Value, frozen=True, kw_only=True):
     """Outward: end the link of a node whose supervisor is not the one that may still have this run."""
 
     node: str
-    link: int
+    session_id: int
     run: str
 
 
-class AttachAnew(Value, frozen=True, kw_only=True):
+class ReconnectNodes(Value, frozen=True, kw_only=True):
     """Outward: end the links of all nodes; they dial again."""
 
-    why: str
+    reason: str
 
 
 class UsagePending(Value, frozen=True, kw_only=True):

@@ -9,14 +9,14 @@ if TYPE_CHECKING:
     from regional.domain.core import RegionCore
 
 
-class ForgetRuns(Value, frozen=True, kw_only=True):
+class PurgeRuns(Value, frozen=True, kw_only=True):
     """Closed runs are due, by the keys of their rows. Answered with how many there were."""
 
     correlation_id: int
     runs: tuple[str, ...]
 
 
-def forget_runs(core: "RegionCore", event: ForgetRuns, shard: int, kinds: tuple[str, ...]) -> None:
+def forget_runs(core: "RegionCore", event: PurgeRuns, shard: int, kinds: tuple[str, ...]) -> None:
     """Erase their rows of these kinds."""
     for key in event.runs:
         assert key not in core.runs, "a run that matters is not forgotten"

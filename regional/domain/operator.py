@@ -13,21 +13,21 @@ from intertie.model.validate import resource_requests
 from intertie.runtime.effects import Fail, Reply
 from regional.domain.events import (
     AcknowledgeCircuitBreaker,
-    Adjust,
+    AdjustUsage,
     CreateNative,
     CreateReclaim,
-    Evict,
+    EvictRun,
     FenceRun,
-    Order,
+    OperatorRequest,
     QuarantineNode,
     ReleaseNode,
     RemoveNode,
     ReturnReclaim,
     SetLending,
 )
-from regional.domain.failures.fence import fence
-from regional.domain.runs.corrected import corrected, correction_refused
-from regional.domain.runs.run import RegionRun, StopOrder, ranks_of
+from regional.domain.nodes.force_fence import fence
+from regional.domain.runs.adjustments import adjustment_error, apply_adjustment
+from regional.domain.runs.run import RegionRun, StopRequest, ranks_of
 
 if TYPE_CHECKING:
     from regional.domain.core import RegionCore
@@ -39,14 +39,14 @@ class Operator:
     def __init__(self, core: "RegionCore") -> None:
         self._core = core
 
-    def ordered(self, event: Order) -> None:
+    def ordered(self, event: OperatorRequest) -> None:
         """Carry out one order."""
         match event:
             case CreateNative():
                 self._native(event)
-            case Evict():
+            case EvictRun():
                 self._evict(event)
-            case Adjust():
+            case AdjustUsage():
                 self._adjust(event)
             case RemoveNode():
                 self._core.removal.ordered(event)
@@ -55,7 +55,7 @@ class Operator:
             case FenceRun():
                 fence(self._core, event)
             case AcknowledgeCircuitBreaker():
-                self._core.guard.acknowledge(event)
+                self._core.breaker.acknowledge(event)
             case SetLending() | CreateReclaim() | ReturnReclaim():
                 self._core.lender.ordered(event)
 
@@ -67,7 +67,7 @@ class Operator:
             token=Token(Epoch(1, 1), 0),
             native=True,
             spec=event.spec,
-            shape=resource_requests(event.spec)[0],
+            resources=resource_requests(event.spec)[0],
             principal=event.principal,
             payer=self._core.site.region,
             request_id=event.request_id,
@@ -79,7 +79,7 @@ class Operator:
         self._core.reserve(event.request_id, event.request_digest, run.key)
         self._core.emit(Reply(event.correlation_id, run))
 
-    def _evict(self, event: Evict) -> None:
+    def _evict(self, event: EvictRun) -> None:
         run = self._core.run_of(event.task)
         if run is None or not self._core.lives(run):
             self._core.emit(
@@ -89,12 +89,12 @@ class Operator:
                 )
             )
             return
-        order = StopOrder(outcome=Outcome.EVICTED, reason=event.reason, cause="owner")
+        order = StopRequest(outcome=Outcome.EVICTED, reason=event.reason, cause="owner")
         after = self._core.downward.stop(run, order)
         self._core.reserve(event.request_id, event.request_digest, run.key)
         self._core.emit(Reply(event.correlation_id, after))
 
-    def _adjust(self, event: Adjust) -> None:
+    def _adjust(self, event: AdjustUsage) -> None:
         live = self._core.runs.get(event.run)
         run = live or event.closed
         if run is None:
@@ -102,14 +102,14 @@ class Operator:
             return
         assert run.key == event.run, "a record is corrected with the sums of its own run"
         original = records.parse_record(event.original)
-        refused = correction_refused(run, original, event.quantity, self._core.now.utc_ms)
+        refused = adjustment_error(run, original, event.quantity, self._core.now.utc_ms)
         if refused is not None:
             self._core.emit(Fail(event.correlation_id, refused))
             return
         body = records.adjustment(
             event.original, n=event.n, quantity=event.quantity, reason=event.reason
         )
-        after = corrected(run, body["meter"], event.quantity)
+        after = apply_adjustment(run, body["meter"], event.quantity)
         if live is not None and after is not run:
             self._core.change(run, after)
         elif after is not run:

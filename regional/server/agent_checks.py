@@ -22,7 +22,7 @@ from intertie.model.task import StoredFile
 from intertie.model.token import Token
 from intertie.pki.identity import Identity
 from intertie.transport.versions import agree
-from regional.domain.runs.usage import MAX_INSTANT_MS, sample_fault
+from regional.domain.runs.usage import MAX_INSTANT_MS, sample_error
 
 MAX_INCARNATION = 128
 MAX_DEVICES = 1_024
@@ -91,7 +91,7 @@ def check_message(message: FromAgent) -> None:
         case UsageSample():
             TaskName.parse(message.task, "usage_sample.task")
             _check_token(message.token)
-            fault = sample_fault(message)
+            fault = sample_error(message)
             if fault:
                 raise _broken(f"usage_sample.{fault}")
         case CheckpointOffer():

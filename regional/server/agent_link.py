@@ -25,7 +25,7 @@ from intertie.transport.call import Context, caller
 from intertie.transport.layers.idle_timeout import with_idle_timeout
 from intertie.values import changed
 from intertie.wire.agent import agent_message_from_pb
-from regional.domain.events import NodeDown, NodeSaid, NodeUp
+from regional.domain.events import NodeConnected, NodeDisconnected, NodeMessage
 from regional.server.agent_checks import check_hello, check_message
 from regional.server.node_links import NodeLink, NodeLinks
 
@@ -86,7 +86,7 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
         hello = changed(hello, address=hello.address or peer_address(context))
         link = self._links.open(hello)
         _log.info("node attached", node=hello.node, incarnation=hello.incarnation)
-        self._core.post(NodeUp(link=link.number, hello=hello))
+        self._core.post(NodeConnected(session_id=link.number, hello=hello))
         reader = asyncio.create_task(self._read(link, first, requests), name="agent reader")
         try:
             async for batch in link.outbox.batches():
@@ -105,7 +105,7 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
     def _down(self, link: NodeLink) -> None:
         node = link.hello.node
         self._links.forget(link)
-        self._core.post(NodeDown(link=link.number, node=node))
+        self._core.post(NodeDisconnected(session_id=link.number, node=node))
         _log.info("node detached", node=node, reason=str(link.outbox.fault or "ended"))
 
     async def _first(self, requests: AsyncIterator[pb.AttachRequest]) -> pb.AttachRequest:
@@ -137,4 +137,6 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
             if isinstance(message, AgentByteChunk):
                 self._links.answered(link.hello.node, message)
             else:
-                self._core.post(NodeSaid(link=link.number, node=link.hello.node, message=message))
+                self._core.post(
+                    NodeMessage(session_id=link.number, node=link.hello.node, message=message)
+                )

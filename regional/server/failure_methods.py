@@ -94,7 +94,7 @@ class FailureMethods:
     ) -> failure_pb2.CircuitBreakerStatus:
         """Whether the guard holds runs of silent nodes."""
         del request, context
-        return guard_to_pb(self._core().guard.status())
+        return guard_to_pb(self._core().breaker.status())
 
     async def AcknowledgeCircuitBreaker(
         self, request: pb.AcknowledgeCircuitBreakerRequest, context: Context
@@ -115,7 +115,7 @@ class FailureMethods:
             )
 
         answer = await self._pump.call(make, (REQUESTS, request.request_id, digest))
-        status = self._core().guard.status() if isinstance(answer, Replayed) else answer
+        status = self._core().breaker.status() if isinstance(answer, Replayed) else answer
         assert isinstance(status, CircuitBreakerStatus), f"a {type(status).__name__} as answer"
         return guard_to_pb(status)
 

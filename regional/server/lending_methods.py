@@ -30,11 +30,11 @@ from intertie.store.codec import decoder
 from intertie.transport.call import Context
 from intertie.wire.canonical import request_digest
 from intertie.wire.mapping import mapper
+from regional.domain.admission.lending import LENDING, ONLY, RECLAIM, RECLAIMS
+from regional.domain.admission.residency import ONLY as POLICY_KEY
+from regional.domain.admission.residency import POLICY, KnownPolicy
 from regional.domain.core import REQUESTS, SHARD
 from regional.domain.events import CreateReclaim, ReturnReclaim, SetLending
-from regional.domain.lending.lender import LENDING, ONLY, RECLAIM, RECLAIMS
-from regional.domain.residence import ONLY as POLICY_KEY
-from regional.domain.residence import POLICY, KnownPolicy
 from regional.server.paging import Pages, check_reason, check_request_id, page_size
 
 LENDING_PB = mapper(Lending, lending_pb2.Lending)

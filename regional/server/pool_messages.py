@@ -11,10 +11,10 @@ from intertie.wire.mapping import mapper
 from intertie.wire.pool import capability_to_pb, checkpoint_to_pb, token_to_pb
 from intertie.wire.tasks import stored_file_to_pb
 from regional.domain.core import RegionCore
-from regional.domain.nodes.outlook import outlook
+from regional.domain.nodes.monitor import outlook
 from regional.domain.nodes.pool import Node
-from regional.domain.nodes.rooms import Room, could
 from regional.domain.runs.run import RegionRun
+from regional.domain.scheduler.resources import Room, could
 
 _WAIT = mapper(Wait, task_pb2.Wait)
 
@@ -24,15 +24,15 @@ def node_to_pb(core: RegionCore, node: Node) -> pb.Node:
     message = pb.Node(
         name=f"nodes/{node.id}",
         reachability=f"REACHABILITY_{node.reachability.value}",
-        seen_time=_instant(node.heard_ms),
+        seen_time=_instant(node.last_seen_ms),
         capability=capability_to_pb(node.hello.capability),
         free_cpu_millis=max(0, node.free_cpu),
         free_memory_bytes=max(0, node.free_memory),
         free_disk_bytes=max(0, node.free_disk),
         free_devices=len(node.free_devices()),
-        runs=len(node.held.runs),
+        runs=len(node.allocation.runs),
         incarnation=node.hello.incarnation,
-        unfenced_runs=len(node.held.unfenced),
+        unfenced_runs=len(node.allocation.unfenced),
     )
     aside = core.quarantine.of(node.id)
     if aside is not None:
@@ -88,7 +88,9 @@ def run_to_pb(core: RegionCore, run: RegionRun) -> pb.PoolRun:
 
 def _why_queued(core: RegionCore, run: RegionRun) -> Wait:
     reason, detail = WaitReason.QUEUED_IN_REGION, "waiting for a node"
-    if not could((Room.whole(node) for node in core.nodes.values() if node.takes_work), run.shape):
+    if not could(
+        (Room.whole(node) for node in core.nodes.values() if node.is_schedulable), run.resources
+    ):
         reason, detail = WaitReason.NO_CAPACITY, "it fits on no available node, even an idle one"
     return Wait(reason=reason, detail=detail, since_ms=run.queued_ms)
 

@@ -32,8 +32,8 @@ from intertie.wire.canonical import check_size, encode_spec, request_digest
 from intertie.wire.tasks import spec_from_pb
 from intertie.wire.tokens import Tokens
 from regional.domain.core import DONE, LISTED, REQUESTS, RUN, SHARD, RegionCore
-from regional.domain.events import Adjust, CreateNative, Evict, RemoveNode
-from regional.domain.nodes.outlook import missing_nodes
+from regional.domain.events import AdjustUsage, CreateNative, EvictRun, RemoveNode
+from regional.domain.nodes.monitor import missing_nodes
 from regional.domain.runs.run import RegionRun, key_of
 from regional.server.failure_methods import FailureMethods, node_id
 from regional.server.lending_methods import LendingMethods
@@ -209,8 +209,8 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         check_reason(request.reason)
         digest = request_digest(request)
 
-        def make(correlation_id: int) -> Evict:
-            return Evict(
+        def make(correlation_id: int) -> EvictRun:
+            return EvictRun(
                 correlation_id=correlation_id,
                 task=request.task,
                 reason=request.reason,
@@ -281,8 +281,8 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
             body = await self._store.get(SHARD, DONE, key)
             closed = _decode(body) if body is not None else None
 
-            def make(correlation_id: int) -> Adjust:
-                return Adjust(
+            def make(correlation_id: int) -> AdjustUsage:
+                return AdjustUsage(
                     correlation_id=correlation_id,
                     original=original,
                     run=key,

@@ -15,9 +15,9 @@ from intertie.transport.conditions.service import StatusServicer
 from intertie.transport.server import Server
 from regional.config import Config
 from regional.domain.core import RegionCore
-from regional.domain.failures.restored import OlderCopy
-from regional.domain.nodes.outlook import missing_nodes
+from regional.domain.nodes.monitor import missing_nodes
 from regional.domain.nodes.pool import Node
+from regional.domain.restore.reconciler import RestoreMarker
 
 _MS = 1_000_000
 
@@ -84,7 +84,7 @@ def add_status(
 
     async def restored(_: Now) -> Iterable[Condition]:
         awaited = sorted(core().doubts.awaited)
-        return [_restored(id_, core().restored.copy, awaited)] if upward().links else []
+        return [_restored(id_, core().restore.marker, awaited)] if upward().links else []
 
     async def nodes(now: Now) -> Iterable[Condition]:
         found = sorted(core().nodes.values(), key=lambda node: node.id)
@@ -95,7 +95,7 @@ def add_status(
         common.certificate(id_, server.identity),
         common.clock(id_, server.agreement),
         common.backup(id_, config.state_dir, pump.store),
-        common.guard(id_, lambda: core().guard.status()),
+        common.guard(id_, lambda: core().breaker.status()),
         common.alarms(id_, metrics),
         restored,
         way,
@@ -105,8 +105,8 @@ def add_status(
     add_StatusServiceServicer_to_server(servicer, server)
 
 
-def _restored(id_: str, copy: OlderCopy | None, nodes: Sequence[str]) -> Condition:
-    awaited = "the federation" if copy is not None and copy.is_read else "the metering log"
+def _restored(id_: str, copy: RestoreMarker | None, nodes: Sequence[str]) -> Condition:
+    awaited = "the federation" if copy is not None and copy.is_replayed else "the metering log"
     if copy is None:
         awaited = ", ".join(nodes[:_NAMED]) + (" and more" if nodes[_NAMED:] else "")
     return Condition(
@@ -160,7 +160,7 @@ def _log(id_: str, publisher: Publisher | None) -> Iterable[Condition]:
 
 
 def _node(node: Node, now: Now) -> Condition:
-    reach, heard_ms = node.reachability, (now.boot_ns - node.heard_ns) // _MS
+    reach, heard_ms = node.reachability, (now.boot_ns - node.last_seen_ns) // _MS
     aside = ", set aside" if node.quarantined else ""
     owes = f", {len(node.owes)} unfenced" if node.owes else ""
     return Condition(
@@ -168,7 +168,7 @@ def _node(node: Node, now: Now) -> Condition:
         name="node",
         need="REACHABLE, and takes work",
         have=f"{reach.value}{aside}{owes}, heard {common.ago(heard_ms)} ago",
-        passed=reach is Reachability.REACHABLE and node.takes_work,
+        passed=reach is Reachability.REACHABLE and node.is_schedulable,
         runbook=_node_runbook(node),
     )
 

@@ -10,7 +10,7 @@ from intertie.model.task import Task
 from intertie.twin.world import World
 from intertie.values import changed
 from regional.domain.events import FenceRun, ReleaseNode
-from regional.domain.failures.quarantine import QUARANTINED
+from regional.domain.nodes.quarantine import QUARANTINED
 
 Submit = Callable[[TaskSpec], Task]
 

@@ -7,7 +7,7 @@ from intertie.model.spec import RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, Outcome, TaskState
 from intertie.model.task import Task
 from intertie.twin.world import World
-from regional.domain.events import Evict, RemoveNode
+from regional.domain.events import EvictRun, RemoveNode
 
 Submit = Callable[[TaskSpec], Task]
 
@@ -18,7 +18,7 @@ def _name(task: Task) -> str:
 
 def _evict(world: World, task: Task) -> None:
     world.order(
-        lambda correlation_id: Evict(
+        lambda correlation_id: EvictRun(
             correlation_id=correlation_id,
             task=_name(task),
             reason="maintenance",

@@ -12,10 +12,10 @@ from intertie.model.task import Task
 from intertie.twin.world import World
 from intertie.values import changed
 from regional.domain.core import RegionCore
-from regional.domain.events import Evict, LogRead, RemoveNode
-from regional.domain.failures.restored import ONLY, RESTORED, OlderCopy
+from regional.domain.events import EvictRun, LogReplayed, RemoveNode
 from regional.domain.nodes.removal import REMOVED, Removed
-from regional.domain.runs.relearned import Relearning
+from regional.domain.restore.reconciler import ONLY, RESTORED, RestoreMarker
+from regional.domain.restore.replay import LogReplay
 
 Submit = Callable[[TaskSpec], Task]
 Rows = Mapping[tuple[str, str], object]
@@ -24,7 +24,7 @@ Rows = Mapping[tuple[str, str], object]
 def _restore(world: World, copy: Rows) -> list[bytes]:
     """Start the region from a copy, unreachable with the federation; what was metered since."""
     pending = {key: body for key, body in world.region_rows.items() if key[0] == "pending"}
-    world.region_rows = {**copy, (RESTORED, ONLY): OlderCopy()}
+    world.region_rows = {**copy, (RESTORED, ONLY): RestoreMarker()}
     world.restart_region(links=False)
     return [body for key, body in pending.items() if key not in copy and isinstance(body, bytes)]
 
@@ -33,12 +33,14 @@ def _reach_the_federation(world: World, since: list[bytes]) -> None:
     """The log is back and read, then the region attaches, then its nodes again."""
     core = world.region.core
     assert isinstance(core, RegionCore)
-    found = Relearning(core.runs.values())
+    found = LogReplay(core.runs.values())
     for body in since:
-        found.take(json.loads(body))
+        found.add(json.loads(body))
     world.order(
-        lambda correlation_id: LogRead(
-            correlation_id=correlation_id, since=found.since(), others=found.others()
+        lambda correlation_id: LogReplayed(
+            correlation_id=correlation_id,
+            known_runs=found.known_runs(),
+            unknown_runs=found.unknown_runs(),
         )
     )
     world.link()
@@ -278,7 +280,7 @@ def test_a_run_in_doubt_is_not_given_back_before_its_forgotten_process_is_dead(
     task, (node,) = _begin_unheard(world, submit, spec)
     asked = {"reason": "", "request_id": "e", "request_digest": "d"}
     world.order(
-        lambda correlation_id: Evict(correlation_id=correlation_id, task=str(task.name), **asked)
+        lambda correlation_id: EvictRun(correlation_id=correlation_id, task=str(task.name), **asked)
     )
     world.run(60_000)
     assert world.newest_run(task.id).n == 1

@@ -26,11 +26,11 @@ from intertie.runtime.runtime import LoadedRow
 from regional.domain.core import PENDING, RUN, RegionCore
 from regional.domain.events import (
     Assigned,
-    FederationSaid,
-    FederationUp,
-    NodeDown,
-    NodeSaid,
-    NodeUp,
+    FederationConnected,
+    FederationMessage,
+    NodeConnected,
+    NodeDisconnected,
+    NodeMessage,
     RenewalSent,
     ToFederation,
     ToNode,
@@ -127,7 +127,7 @@ class Region:
 
     def attach_upward(self, lease_ms: int = 20_000) -> list[object]:
         self.link = next(self._numbers)
-        out = self.do(FederationUp(link=self.link, replica="fed-1"))
+        out = self.do(FederationConnected(session_id=self.link, replica="fed-1"))
         if lease_ms:
             out += self.renew(lease_ms)
         return out
@@ -138,7 +138,7 @@ class Region:
         return self.said(LeaseGrant(seq=seq, lease_ms=lease_ms))
 
     def said(self, message: FromFederation) -> list[object]:
-        return self.do(FederationSaid(link=self.link, message=message))
+        return self.do(FederationMessage(session_id=self.link, message=message))
 
     def assign(
         self,
@@ -167,7 +167,7 @@ class Region:
             **changes,
         }
         event = Assigned(
-            link=self.link,
+            session_id=self.link,
             assignment=Assignment(**fields),
             spec=spec,
             budget_ms=budget_ms,
@@ -206,13 +206,13 @@ class Region:
             ),
             supervisor_incarnation=supervisor,
         )
-        return self.do(NodeUp(link=link, hello=hello))
+        return self.do(NodeConnected(session_id=link, hello=hello))
 
     def detach(self, node: str = "n1") -> list[object]:
-        return self.do(NodeDown(link=self.links.pop(node), node=node))
+        return self.do(NodeDisconnected(session_id=self.links.pop(node), node=node))
 
     def says(self, node: str, message: Any) -> list[object]:
-        return self.do(NodeSaid(link=self.links[node], node=node, message=message))
+        return self.do(NodeMessage(session_id=self.links[node], node=node, message=message))
 
     def heartbeat(self, node: str = "n1") -> list[object]:
         return self.says(node, Heartbeat(seq=next(self._numbers)))

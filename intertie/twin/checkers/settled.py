@@ -21,7 +21,7 @@ from intertie.model.validate.limits import MAX_GANG
 from intertie.residency.paths import allowed
 from intertie.twin.checkers.base import Checker
 from intertie.twin.engine.history import Committed, Guarded, Healed, Joined, Lived, PutBack
-from regional.domain.runs.gangs import state_of
+from regional.domain.runs.gangs import gang_state
 from regional.domain.runs.run import RegionRun, key_of
 
 MOST_TRIES = 20
@@ -183,7 +183,7 @@ class Settled(Checker):
 
     def _state(self, region: str, run: RegionRun) -> RunState:
         """The state of the whole run."""
-        return state_of(self._ranks(region, run.task, run.token.epoch))
+        return gang_state(self._ranks(region, run.task, run.token.epoch))
 
     def _ranks(self, region: str, task: str, epoch: Epoch) -> list[RegionRun]:
         keys = (key_of(task, epoch, rank) for rank in range(MAX_GANG))

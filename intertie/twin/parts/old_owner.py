@@ -20,10 +20,10 @@ from intertie.model.states import RunState
 from intertie.model.token import Token
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.network import Stream
-from regional.domain.failures.owner import Owner
+from regional.domain.failures.owner import Leader
 
 LEASE_MS = 20_000
-OLD = Owner(generation=1, shard_epoch=1, replica="old")
+OLD = Leader(generation=1, shard_epoch=1, replica="old")
 """The first that ever was."""
 
 

@@ -33,39 +33,39 @@ from intertie.twin.engine.network import End, Network, Stream
 from intertie.twin.parts.federation import FederationPart
 from intertie.twin.parts.messages import Handed
 from intertie.twin.parts.record import Recorder
+from regional.domain.admission.lending import LENDING, POOL, RECLAIM
+from regional.domain.admission.residency import POLICY
 from regional.domain.core import DONE, GRANT, PENDING, RUN, SHARD, RegionCore
 from regional.domain.events import (
     Alarm,
     Assigned,
-    AttachAnew,
-    FederationDown,
-    FederationSaid,
-    FederationUp,
-    HangUp,
-    LogRead,
-    NodeDown,
-    NodeSaid,
-    NodeUp,
+    CloseFederationSession,
+    FederationConnected,
+    FederationDisconnected,
+    FederationMessage,
+    LogReplayed,
+    NodeConnected,
+    NodeDisconnected,
+    NodeMessage,
+    ReconnectNodes,
     RenewalSent,
     ToFederation,
     ToNode,
     UsagePending,
 )
-from regional.domain.failures.doubts import AWAITED
-from regional.domain.failures.owner import OWNER
-from regional.domain.failures.quarantine import QUARANTINED
-from regional.domain.failures.restored import RESTORED
-from regional.domain.lending.lender import LENDING, POOL, RECLAIM
+from regional.domain.failures.owner import LEADER
 from regional.domain.nodes.fencing import UNFENCED
 from regional.domain.nodes.leases import LEASED
 from regional.domain.nodes.pool import METERED
+from regional.domain.nodes.quarantine import QUARANTINED
 from regional.domain.nodes.removal import REMOVED
-from regional.domain.residence import POLICY
-from regional.domain.runs.gangs import update_of
-from regional.domain.runs.relearned import Relearning
+from regional.domain.restore.in_doubt import AWAITED
+from regional.domain.restore.reconciler import RESTORED
+from regional.domain.restore.replay import LogReplay
+from regional.domain.runs.gangs import build_update
 from regional.domain.runs.run import RegionRun, key_of
+from regional.domain.session import HIGH_WATER
 from regional.domain.settings import Site, Timing
-from regional.domain.upward import HIGH_WATER
 
 FIRST_DIAL_MS, MOST_DIAL_MS = 200, 1_000
 RENEWALS = 6
@@ -113,7 +113,7 @@ class RegionPart:
         POOL,
         POLICY,
         HIGH_WATER,
-        OWNER,
+        LEADER,
         METERED,
         LEASED,
         RESTORED,
@@ -233,7 +233,7 @@ class RegionPart:
             protocol_min=1,
             protocol_max=1,
             features=(RESTORES,),
-            high_water=core.upward.high_water,
+            high_water=core.session.high_water,
         )
         self._network.loop.after(
             self._network.delay_ms, federation.host.do, federation.accept, stream, hello
@@ -250,7 +250,7 @@ class RegionPart:
             return
         if number:
             self._dial_ms = FIRST_DIAL_MS
-            self.host.push(FederationDown(link=number))
+            self.host.push(FederationDisconnected(session_id=number))
         self._dial_again()
 
     def _heard(self, message: object) -> None:
@@ -260,12 +260,12 @@ class RegionPart:
                 self._numbers += 1
                 self._number = self._numbers
                 host.push(
-                    FederationUp(
-                        link=self._number,
+                    FederationConnected(
+                        session_id=self._number,
                         replica=message.replica,
                         generation=message.generation,
                         shard_epoch=message.shard_epoch,
-                        reminds=True,
+                        supports_resync=True,
                     )
                 )
             case _ if not self._number:
@@ -273,7 +273,7 @@ class RegionPart:
             case Handed():
                 host.push(
                     Assigned(
-                        link=self._number,
+                        session_id=self._number,
                         assignment=message.assignment,
                         spec=message.spec,
                         budget_ms=message.budget_ms,
@@ -288,21 +288,29 @@ class RegionPart:
                     self._renew_ms = max(100.0, message.lease_ms / RENEWALS)
                     self._meet_the_mirror()
                 host.push(
-                    FederationSaid(link=self._number, message=message)  # type: ignore[arg-type] # the federation sends only those
+                    FederationMessage(session_id=self._number, message=message)  # type: ignore[arg-type] # the federation sends only those
                 )
 
     def _meet_the_mirror(self) -> None:
         """The federation answers: the log is pushed, or after a restore fetched back and read."""
         self.mirrored = len(self.host.disk.rows.get(PENDING, ()))
         core = self.host.drive.core
-        if not isinstance(core, RegionCore) or not core.restored.waits or core.restored.is_read:
+        if (
+            not isinstance(core, RegionCore)
+            or not core.restore.in_progress
+            or core.restore.is_replayed
+        ):
             return
         if self._read_for is core:
             return
-        self._read_for, found = core, Relearning(core.runs.values())
+        self._read_for, found = core, LogReplay(core.runs.values())
         for body in self.fetched:
-            found.take(json.loads(body))
-        self.host.push(LogRead(correlation_id=0, since=found.since(), others=found.others()))
+            found.add(json.loads(body))
+        self.host.push(
+            LogReplayed(
+                correlation_id=0, known_runs=found.known_runs(), unknown_runs=found.unknown_runs()
+            )
+        )
 
     def _recalled(self, page: str) -> ResyncPage:
         """A page of the guests' runs that are kept, open or closed; named by the key before it."""
@@ -313,9 +321,11 @@ class RegionPart:
         for row in grants:
             assert isinstance(row.value, SignedGrant), "the row is of its kind"
             head = kept[row.key]
-            ranks = [kept[key_of(head.task, head.token.epoch, n)] for n in range(head.shape.nodes)]
+            ranks = [
+                kept[key_of(head.task, head.token.epoch, n)] for n in range(head.resources.nodes)
+            ]
             runs.append(
-                ResyncRun(update=update_of(ranks), variant=head.variant, grant=row.value.grant)
+                ResyncRun(update=build_update(ranks), variant=head.variant, grant=row.value.grant)
             )
         return ResyncPage(page=page, runs=tuple(runs), next=grants[-1].key if grants else "")
 
@@ -349,21 +359,21 @@ class RegionPart:
             before.stream.close(1)
         self._node_numbers += 1
         self._nodes[hello.node] = _NodeLink(self._node_numbers, hello, stream, now_ns)
-        self.host.push(NodeUp(link=self._node_numbers, hello=hello))
+        self.host.push(NodeConnected(session_id=self._node_numbers, hello=hello))
 
     def node_closed(self, stream: Stream) -> None:
         """A node's stream ended."""
         for node, link in list(self._nodes.items()):
             if link.stream is stream:
                 del self._nodes[node]
-                self.host.push(NodeDown(link=link.number, node=node))
+                self.host.push(NodeDisconnected(session_id=link.number, node=node))
 
     def node_heard(self, stream: Stream, message: object) -> None:
         """A node's message."""
         for node, link in self._nodes.items():
             if link.stream is stream:
                 self.host.push(
-                    NodeSaid(link=link.number, node=node, message=message)  # type: ignore[arg-type] # agents send only those
+                    NodeMessage(session_id=link.number, node=node, message=message)  # type: ignore[arg-type] # agents send only those
                 )
                 return
 
@@ -372,18 +382,18 @@ class RegionPart:
     def release(self, effect: object) -> None:
         """Carry out what the core decided."""
         match effect:
-            case ToFederation(link=number, message=message):
+            case ToFederation(session_id=number, message=message):
                 if number == self._number:
                     self._send_up(message)
                     if isinstance(message, Summary) and number != self._renewing:
                         self._renewing = number  # all runs were told of before it
                         self._renew(number)
-            case ToNode(node=node, link=number, message=to_node):
+            case ToNode(node=node, session_id=number, message=to_node):
                 self._send_down(node, number, to_node)
-            case HangUp(link=number):
+            case CloseFederationSession(session_id=number):
                 if number == self._number and self._stream is not None:
                     self._stream.close(0)
-            case AttachAnew():
+            case ReconnectNodes():
                 self._close_nodes()
             case UsagePending() | Alarm():
                 pass

@@ -299,7 +299,7 @@ class Stage:
                         self._changed(value)
             case Committed(rows=rows) if self._waiting:
                 for _, _, run in rows:
-                    if isinstance(run, RegionRun) and run.native and not run.has_begun:
+                    if isinstance(run, RegionRun) and run.native and not run.has_started:
                         self._names[self._waiting.pop(0)] = run.task.rpartition("/")[2]
                         return
             case Owned(shard=0, what="taken"):

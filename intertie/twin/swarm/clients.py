@@ -28,7 +28,7 @@ from regional.domain.core import REQUESTS as REGION_REQUESTS
 from regional.domain.events import (
     CreateNative,
     CreateReclaim,
-    Evict,
+    EvictRun,
     FenceRun,
     QuarantineNode,
     RemoveNode,
@@ -240,8 +240,8 @@ def _name_of(answer: object) -> str:
     return ""
 
 
-def _evict(correlation_id: int, task: str, name: str) -> Evict:
-    return Evict(
+def _evict(correlation_id: int, task: str, name: str) -> EvictRun:
+    return EvictRun(
         correlation_id=correlation_id,
         task=task,
         reason="asked",

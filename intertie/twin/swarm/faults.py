@@ -15,7 +15,7 @@ from intertie.twin.replicas.faults import SHARED_KINDS
 from intertie.twin.swarm.cluster import Cluster
 from intertie.twin.swarm.plan import Fault
 from intertie.twin.swarm.restores import federation_restored, region_restored
-from regional.domain.failures.owner import OWNER, Owner
+from regional.domain.failures.owner import LEADER, Leader
 
 Undo = Callable[[], None]
 Begin = Callable[[Cluster, Fault], Undo]
@@ -187,8 +187,8 @@ def _owner_frozen(cluster: Cluster, _: Fault) -> Undo:
 def _old_owner(cluster: Cluster, fault: Fault) -> Undo:
     """A region that has heard its successor reaches an old owner instead of the federation."""
     region = cluster.regions[fault.target]
-    heard = region.host.disk.get(OWNER, "only")
-    if not isinstance(heard, Owner) or not heard.is_after(OLD):
+    heard = region.host.disk.get(LEADER, "only")
+    if not isinstance(heard, Leader) or not heard.is_after(OLD):
         return _nothing
     before = region.reach([OldOwner(cluster.hosts[FEDERATION])])
 

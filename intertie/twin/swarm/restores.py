@@ -12,9 +12,9 @@ from intertie.twin.parts.federation import FEDERATION
 from intertie.twin.swarm.cluster import Cluster
 from intertie.twin.swarm.plan import Ask, Fault, Plan, RegionPlan
 from regional.domain.core import PENDING
-from regional.domain.failures import restored
 from regional.domain.nodes.pool import METERED
 from regional.domain.nodes.removal import REMOVED
+from regional.domain.restore import reconciler
 
 _DOWN_MS = 100
 """Of a database that is restored: what dead replicas had sent does not reach the copy."""
@@ -76,7 +76,7 @@ def region_restored(cluster: Cluster, fault: Fault) -> Callable[[], None]:
         since = list(host.disk.rows.get(PENDING, {}).items())[len(log) : region.mirrored]
         log.update(since)
         region.fetched = [body for _, body in since if isinstance(body, bytes)]
-        copy.rows[restored.RESTORED] = {restored.ONLY: restored.OlderCopy()}
+        copy.rows[reconciler.RESTORED] = {reconciler.ONLY: reconciler.RestoreMarker()}
         cluster.recorder.add(PutBack(cluster.loop.now_ms, host.name, host.disk.put_back(copy)))
         if was_up:
             host.start()

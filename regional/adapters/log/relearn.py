@@ -1,7 +1,7 @@
 """Tells the core of a restored region what its log says of runs since the old copy was made.
 
 The log on disk is whole again by then (`recovery`). Must not judge what it means: that is
-`regional.domain.failures.restored`.
+`regional.domain.restore.reconciler`.
 """
 
 from collections.abc import Callable, Sequence
@@ -13,8 +13,8 @@ from intertie.runtime.runtime import commit_unconfirmed_error
 from intertie.store.backup.archive import RESTORED
 from regional.adapters.log.store import LogStore
 from regional.domain.core import RegionCore
-from regional.domain.events import LogBehind, LogRead, NobodyToAsk
-from regional.domain.runs.relearned import Relearning
+from regional.domain.events import LogReplayed, NoFederation, RestoreDetected
+from regional.domain.restore.replay import LogReplay
 
 _NO_FEWER = -1
 """Records of the log, as far as anybody knows: the witness says more."""
@@ -41,8 +41,8 @@ class Relearner:
     @property
     def waits(self) -> bool:
         """Whether our store is an older copy, and the log was not read yet."""
-        copy = self._core().restored.copy
-        return copy is not None and not copy.is_read
+        copy = self._core().restore.marker
+        return copy is not None and not copy.is_replayed
 
     async def begin(self, *, is_alone: bool) -> None:
         """Before any node is let in; `is_alone`: there is no witness, and no federation."""
@@ -50,23 +50,23 @@ class Relearner:
             await self.behind(_NO_FEWER)
             self._mark.unlink()
         if is_alone:
-            self._pump.post(NobodyToAsk())
+            self._pump.post(NoFederation())
             self._go_on()
 
     async def behind(self, size: int) -> None:
         """The witness knows more of our log than this: durable before the log is any longer."""
         await self._pump.call(
-            lambda correlation_id: LogBehind(correlation_id=correlation_id, size=size)
+            lambda correlation_id: RestoreDetected(correlation_id=correlation_id, size=size)
         )
 
     async def ready(self) -> None:
         """The log is what the witness knows."""
         if self.waits:
             found = await self._read()
-            since, others = found.since(), found.others()
+            since, others = found.known_runs(), found.unknown_runs()
             await self._pump.call(
-                lambda correlation_id: LogRead(
-                    correlation_id=correlation_id, since=since, others=others
+                lambda correlation_id: LogReplayed(
+                    correlation_id=correlation_id, known_runs=since, unknown_runs=others
                 )
             )
         self._go_on()
@@ -75,16 +75,16 @@ class Relearner:
         for step in self._then:
             step()
 
-    async def _read(self) -> Relearning:
+    async def _read(self) -> LogReplay:
         core = self._core()
-        copy = core.restored.copy
+        copy = core.restore.marker
         assert copy is not None, "read for an older copy only"
-        found = Relearning(core.runs.values())
+        found = LogReplay(core.runs.values())
         if copy.size < 0:
             return found  # the witness knew no more than the copy
         async for piece in self._log.leaves(copy.size, (await self._log.load()).size):
             for leaf in piece:
-                found.take(canonical.parse(leaf))
+                found.add(canonical.parse(leaf))
         return found
 
     def _core(self) -> RegionCore:

@@ -11,7 +11,7 @@ from intertie.ports import Clock
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.store.codec import decoder
 from regional.domain.core import DONE, LISTED
-from regional.domain.forgetting import ForgetRuns
+from regional.domain.forgetting import PurgeRuns
 from regional.domain.runs.run import RegionRun
 
 STEP = 500
@@ -56,5 +56,5 @@ class RunRetention:
 
     async def _forget(self, due: tuple[str, ...]) -> None:
         await self._pump.call(
-            lambda correlation_id: ForgetRuns(correlation_id=correlation_id, runs=due)
+            lambda correlation_id: PurgeRuns(correlation_id=correlation_id, runs=due)
         )

@@ -9,7 +9,7 @@ from intertie.model.federation_session import ResyncPage, ResyncRequest, ResyncR
 from intertie.ports import Store
 from intertie.store.codec import decoder
 from regional.domain.core import DONE, GRANT, LISTED, RUN, SHARD
-from regional.domain.runs.gangs import update_of
+from regional.domain.runs.gangs import build_update
 from regional.domain.runs.run import RegionRun, key_of
 
 PAGE_ROWS = 200
@@ -39,7 +39,7 @@ async def recall(store: Store, asked: ResyncRequest) -> ResyncPage:
 async def _told(store: Store, head: RegionRun) -> ResyncRun | None:
     """A run by its first rank; None if it is being forgotten."""
     ranks = [head]
-    for rank in range(1, head.shape.nodes):
+    for rank in range(1, head.resources.nodes):
         key = key_of(head.task, head.token.epoch, rank)
         body = await store.get(SHARD, RUN, key) or await store.get(SHARD, DONE, key)
         if body is None:
@@ -48,7 +48,7 @@ async def _told(store: Store, head: RegionRun) -> ResyncRun | None:
     kept = await store.get(SHARD, GRANT, head.key)
     signed = _grant(kept) if kept is not None else _NO_GRANT
     return ResyncRun(
-        update=update_of(ranks),
+        update=build_update(ranks),
         variant=head.variant,
         grant=signed.grant,
         grant_index=signed.index,

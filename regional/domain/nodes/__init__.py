@@ -1,1 +1,1 @@
-"""The nodes of a region: what they have, what is sent to them, and what their silence means."""
+"""Nodes: sessions, leases, fencing, quarantine and the handling of unreachable nodes."""

@@ -13,7 +13,7 @@ from intertie.model.states import RunState
 from intertie.model.token import Token
 from intertie.runtime.effects import Erase, Write
 from intertie.values import changed
-from regional.domain.nodes.pool import Held
+from regional.domain.nodes.pool import NodeAllocation
 from regional.domain.runs.run import RegionRun, moved
 
 if TYPE_CHECKING:
@@ -61,9 +61,9 @@ class Fencing:
         listed = {placement_of(run.task, run.token) for run in hello.runs}
         open_: list[RegionRun] = []
         for run in list(self._held(hello.node).unfenced.values()):
-            if run.placement not in listed and is_dead(run, hello):
+            if run.placement_id not in listed and is_dead(run, hello):
                 self._drop(run)
-            elif run.placement not in listed and not run.unkillable:
+            elif run.placement_id not in listed and not run.unkillable:
                 open_.append(run)
         return open_
 
@@ -74,7 +74,8 @@ class Fencing:
         return [
             run
             for run in held
-            if _is_elsewhere(run, hello) or (run.placement not in listed and _is_hidden(run, hello))
+            if _is_elsewhere(run, hello)
+            or (run.placement_id not in listed and _is_hidden(run, hello))
         ]
 
     def entrust(self, run: RegionRun, hello: AgentHello) -> RegionRun:
@@ -96,16 +97,16 @@ class Fencing:
         return after
 
     def _drop(self, run: RegionRun) -> None:
-        self._held(run.node).let_go(run.placement)
+        self._held(run.node).let_go(run.placement_id)
         self._core.emit(Erase(SHARD, UNFENCED, _row(run)))
         self._core.scheduling.freed()
 
-    def _held(self, node: str) -> Held:
+    def _held(self, node: str) -> NodeAllocation:
         return self._core.held_by(node)
 
 
 def _row(run: RegionRun) -> str:
-    return f"{run.placement}#{run.rank}" if run.rank else run.placement
+    return f"{run.placement_id}#{run.rank}" if run.rank else run.placement_id
 
 
 def gave_up(update: AgentRunUpdate) -> bool:

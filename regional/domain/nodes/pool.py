@@ -18,7 +18,7 @@ METERED = "metered"
 """The kind of rows: one per node that a metered run has left, by its id."""
 
 
-class Metered(Value, frozen=True, kw_only=True):
+class NodeRecord(Value, frozen=True, kw_only=True):
     """No interval of a run that has left the node reaches beyond `until_ms`."""
 
     node: str
@@ -26,14 +26,14 @@ class Metered(Value, frozen=True, kw_only=True):
 
 
 @dataclass(slots=True)
-class Held:
+class NodeAllocation:
     """The live runs placed on one node, attached or not, and the sums of what they take.
 
     `unfenced` are placements that were given up and may still live there: they take as well.
     `metered_until_ms`: no interval of a run that has left reaches beyond it, so that one placed
     later is metered from there: what a node gives is never billed twice for one time (I8). It is
     kept for the whole node, for the runs of one node share its clock. `is_known`: it has attached
-    once, and so has a row `Metered`.
+    once, and so has a row `NodeRecord`.
     """
 
     is_known: bool = False
@@ -57,7 +57,7 @@ class Held:
         assert run.is_live, "an ended run holds nothing"
         assert run.node, "a run that waits holds nothing"
         before = self.runs.get(run.key)
-        assert before is None or before.shape == run.shape, "a placement keeps its shape"
+        assert before is None or before.resources == run.resources, "a placement keeps its shape"
         assert before is None or before.devices == run.devices, "a placement keeps its devices"
         if before is None:
             self._count(run, 1)
@@ -77,9 +77,9 @@ class Held:
     def keep(self, run: RegionRun) -> None:
         """Go on holding what a placement took that was given up."""
         assert run.node, "a run that waits holds nothing"
-        if run.placement not in self.unfenced:
+        if run.placement_id not in self.unfenced:
             self._count(run, 1)
-        self.unfenced[run.placement] = run
+        self.unfenced[run.placement_id] = run
 
     def let_go(self, placement: str) -> None:
         """It is known to be dead."""
@@ -91,10 +91,10 @@ class Held:
             self.devices.update(run.devices)
         else:
             self.devices.difference_update(run.devices)
-        self.unnamed_devices += sign * (run.shape.devices - len(run.devices))
-        self.cpu += sign * run.shape.cpu
-        self.memory += sign * run.shape.memory
-        self.disk += sign * run.shape.disk
+        self.unnamed_devices += sign * (run.resources.devices - len(run.devices))
+        self.cpu += sign * run.resources.cpu
+        self.memory += sign * run.resources.memory
+        self.disk += sign * run.resources.disk
         assert min(self.cpu, self.memory, self.disk) >= 0, "more was given back than was taken"
 
 
@@ -102,7 +102,7 @@ class Held:
 class Node:
     """One node that has attached in this life of the region. Instants in boot_ns.
 
-    `link` 0 = not attached now. `granted_ns` is when its lease was last granted. It was lost
+    `session_id` 0 = not attached now. `granted_ns` is when its lease was last granted. It was lost
     `faults` times since `since_ns`; `tags` are what it can do. `owes` names placements whose end it
     has to report before it gets work, for it was declared dead and came back. `quarantined`: it is
     to blame for failures and gets no work. `unclear`: it holds what an older copy of the store does
@@ -110,11 +110,11 @@ class Node:
     """
 
     hello: AgentHello
-    link: int
+    session_id: int
     granted_ns: int
-    held: Held
-    heard_ns: int = 0
-    heard_ms: int = 0
+    allocation: NodeAllocation
+    last_seen_ns: int = 0
+    last_seen_ms: int = 0
     lost_ns: int = 0
     unknown: bool = False
     since_ns: int = 0
@@ -131,9 +131,9 @@ class Node:
         self.kind = _kind(self.hello.capability, self.tags)
 
     @property
-    def takes_work(self) -> bool:
+    def is_schedulable(self) -> bool:
         """Whether runs may be placed on it."""
-        return bool(self.link) and not (
+        return bool(self.session_id) and not (
             self.owes or self.quarantined or self.unclear or self.strays
         )
 
@@ -145,30 +145,30 @@ class Node:
     @property
     def reachability(self) -> Reachability:
         """What is observed of the node."""
-        if self.link:
+        if self.session_id:
             return Reachability.REACHABLE
         return Reachability.UNKNOWN if self.unknown else Reachability.UNREACHABLE
 
     @property
     def free_cpu(self) -> int:
         """Thousandths of a core that no run holds."""
-        return self.hello.capability.cpu - self.held.cpu
+        return self.hello.capability.cpu - self.allocation.cpu
 
     @property
     def free_memory(self) -> int:
         """Bytes of memory that no run holds."""
-        return self.hello.capability.memory - self.held.memory
+        return self.hello.capability.memory - self.allocation.memory
 
     @property
     def free_disk(self) -> int:
         """Bytes of disk that no run holds."""
-        return self.hello.capability.disk - self.held.disk
+        return self.hello.capability.disk - self.allocation.disk
 
     def free_devices(self) -> list[Device]:
         """Healthy devices that no run holds."""
-        if self.held.unnamed_devices:
+        if self.allocation.unnamed_devices:
             return []
-        taken = self.held.devices
+        taken = self.allocation.devices
         return [d for d in self.hello.capability.devices if d.healthy and d.index not in taken]
 
 
@@ -179,7 +179,7 @@ def classes(nodes: Iterable[Node], declared: Iterable[str] = ()) -> tuple[NodeCl
     """
     groups: dict[tuple[str, ...], list[Node]] = {}
     for node in nodes:
-        if node.takes_work:
+        if node.is_schedulable:
             groups.setdefault(node.kind, []).append(node)
     given = frozenset(declared)
     return tuple(_class(group, given) for _, group in sorted(groups.items()))

@@ -58,7 +58,7 @@ class Removal:
         The way out for runs that never start elsewhere by silence alone.
         """
         core, node = self._core, self._core.nodes.get(event.node)
-        if node is not None and node.link:
+        if node is not None and node.session_id:
             message = f"{event.node} is attached: it lives, and can stop its runs itself."
             remedy = "Evict its runs; remove it when it is switched off."
             core.emit(Fail(event.correlation_id, error(Reason.WRONG_STATE, message, remedy=remedy)))
@@ -105,10 +105,10 @@ class Removal:
         """
         if node.id not in self._rows:
             return
-        assert not node.held.runs, "what was declared dead gets no work"
+        assert not node.allocation.runs, "what was declared dead gets no work"
         listed = [run for run in node.hello.runs if run.state is not RunState.ENDED]
         node.owes = {placement_of(run.task, run.token) for run in listed}
-        node.owes |= node.held.unfenced.keys()
+        node.owes |= node.allocation.unfenced.keys()
         self._settle(node)
 
     def was_back(self, id_: str) -> None:
@@ -138,7 +138,7 @@ class Removal:
         if node.owes:
             return
         row = self._rows.pop(node.id)
-        assert not node.held.is_taken, "a node that owes nothing holds nothing"
+        assert not node.allocation.is_taken, "a node that owes nothing holds nothing"
         self._core.emit(Erase(SHARD, REMOVED, node.id))
         self._record(node.id, {"back": life_of(node.hello), "life": row.life})
         self._core.scheduling.freed()

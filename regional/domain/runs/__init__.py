@@ -1,1 +1,1 @@
-"""Runs: how they move, what is metered of them, and how they end."""
+"""Runs: their state, lifecycle, timers, usage and checkpoints."""

@@ -9,14 +9,14 @@ from collections.abc import Mapping
 from intertie.model.agent_session import AgentRunUpdate
 from intertie.model.states import FailureClass, Outcome
 from intertie.values import Value, changed
-from regional.domain.runs.run import StopOrder
+from regional.domain.runs.run import StopRequest
 
 MAX_EVIDENCE = 2_000
 """Characters of a node's words that go upward. Cut, for a refused end would come for ever."""
-_CRASHES = frozenset({4, 6, 7, 8, 11, 31})
+_CRASH_SIGNALS = frozenset({4, 6, 7, 8, 11, 31})
 """SIGILL, SIGABRT, SIGBUS, SIGFPE, SIGSEGV, SIGSYS: the program's own doing."""
 
-_TEXT: Mapping[str, str] = {
+_ERRNO_MESSAGES: Mapping[str, str] = {
     "ENOENT": "the executable does not exist on the node",
     "ENOEXEC": "the executable has a format that the node cannot run",
     "EACCES": "the executable may not be run",
@@ -33,37 +33,41 @@ class Cause(Value, frozen=True):
     message: str
 
 
-def classify(update: AgentRunUpdate, stop: StopOrder | None, *, federation_was_away: bool) -> Cause:
+def classify(
+    update: AgentRunUpdate, stop: StopRequest | None, *, federation_was_down: bool
+) -> Cause:
     """The meaning of an ENDED update.
 
     Args:
         update: what the agent saw.
         stop: the region's own order, if there was one.
-        federation_was_away: whether the region had no lease of the federation to pass on when the
+        federation_was_down: whether the region had no lease of the federation to pass on when the
             run ended.
     """
-    seen = {name: text[:MAX_EVIDENCE] for name, text in update.evidence.items()}
-    if seen.get("unkillable") and seen.get("lost"):
+    evidence = {name: text[:MAX_EVIDENCE] for name, text in update.evidence.items()}
+    if evidence.get("unkillable") and evidence.get("lost"):
         return Cause(
             Outcome.FAILED, FailureClass.HARDWARE, "region", "its processes could not be killed"
         )
     if stop is not None and not _succeeded(update):
-        return by_order(stop)
-    for name, cause in _KERNEL.items():
-        if seen.get(name):
+        return stop_cause(stop)
+    for name, cause in _EVIDENCE_CAUSES.items():
+        if evidence.get(name):
             return cause
-    if seen.get("deadline"):
-        return _by_deadline(federation_was_away)
-    if seen.get("residency"):
-        return Cause(Outcome.REJECTED, None, "region", seen["residency"])
-    errno = seen.get("errno", "")
+    if evidence.get("deadline"):
+        return _by_deadline(federation_was_down)
+    if evidence.get("residency"):
+        return Cause(Outcome.REJECTED, None, "region", evidence["residency"])
+    errno = evidence.get("errno", "")
     if errno:
-        text = seen.get("exec") or _TEXT.get(errno, f"it could not be started ({errno})")
+        text = evidence.get("exec") or _ERRNO_MESSAGES.get(
+            errno, f"it could not be started ({errno})"
+        )
         return Cause(Outcome.FAILED, FailureClass.USER, "task", text)
-    if seen.get("staging"):
-        return Cause(Outcome.FAILED, FailureClass.ENVIRONMENT, "region", seen["staging"])
-    if seen.get("output"):
-        return Cause(Outcome.FAILED, FailureClass.USER, "task", seen["output"])
+    if evidence.get("staging"):
+        return Cause(Outcome.FAILED, FailureClass.ENVIRONMENT, "region", evidence["staging"])
+    if evidence.get("output"):
+        return Cause(Outcome.FAILED, FailureClass.USER, "task", evidence["output"])
     return _by_status(update)
 
 
@@ -75,13 +79,13 @@ def with_output_warning(cause: Cause, update: AgentRunUpdate) -> Cause:
     return changed(cause, message="; ".join(filter(None, (cause.message, warning))))
 
 
-def by_order(stop: StopOrder) -> Cause:
+def stop_cause(stop: StopRequest) -> Cause:
     """The end that an order of ours asked for."""
     failure = FailureClass.TIME_LIMIT if stop.outcome is Outcome.TIMED_OUT else stop.failure_class
     return Cause(stop.outcome, failure, stop.cause, stop.reason)
 
 
-_KERNEL: Mapping[str, Cause] = {
+_EVIDENCE_CAUSES: Mapping[str, Cause] = {
     "lost": Cause(Outcome.LOST, None, "region", "the node lost it"),
     "superseded": Cause(Outcome.SUPERSEDED, None, "federation", "a newer run replaced it"),
     "oom": Cause(
@@ -92,9 +96,9 @@ _KERNEL: Mapping[str, Cause] = {
 }
 
 
-def _by_deadline(federation_was_away: bool) -> Cause:
+def _by_deadline(federation_was_down: bool) -> Cause:
     """A lease that ended: the federation's doing only if the region itself had none any longer."""
-    if federation_was_away:
+    if federation_was_down:
         text = "its lease was over before the federation answered the region again"
         return Cause(Outcome.LOST, None, "federation", text)
     text = "its lease was over before the region answered again"
@@ -112,5 +116,5 @@ def _by_status(update: AgentRunUpdate) -> Cause:
     if update.exit_code is not None:
         text = f"it exited with code {update.exit_code}"
         return Cause(Outcome.FAILED, FailureClass.USER, "task", text)
-    blame = FailureClass.USER if update.signal in _CRASHES else FailureClass.UNKNOWN
-    return Cause(Outcome.FAILED, blame, "task", f"signal {update.signal} ended it")
+    failure_class = FailureClass.USER if update.signal in _CRASH_SIGNALS else FailureClass.UNKNOWN
+    return Cause(Outcome.FAILED, failure_class, "task", f"signal {update.signal} ended it")

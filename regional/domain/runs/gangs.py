@@ -15,7 +15,7 @@ from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.values import changed
 from regional.domain.runs.checkpoints import newest_checkpoint
 from regional.domain.runs.classify import Cause
-from regional.domain.runs.run import RegionRun, StopOrder
+from regional.domain.runs.run import RegionRun, StopRequest
 
 if TYPE_CHECKING:
     from regional.domain.core import RegionCore
@@ -26,27 +26,27 @@ _ADVANCES = (RunState.QUEUED, RunState.STAGING, RunState.STARTING, RunState.RUNN
 
 
 def gather(core: "RegionCore", run: RegionRun, cause: Cause, *, again: bool) -> None:
-    """A rank has ended, or waits `again`: the others do as it does, unless it succeeded."""
-    assert 0 <= run.rank < run.shape.nodes, "a gang has as many ranks as nodes"
-    if run.shape.nodes == 1 or (cause.outcome is Outcome.SUCCEEDED and not again):
+    """A rank has ended, or waits `requeue`: the others do as it does, unless it succeeded."""
+    assert 0 <= run.rank < run.resources.nodes, "a gang has as many ranks as nodes"
+    if run.resources.nodes == 1 or (cause.outcome is Outcome.SUCCEEDED and not again):
         return
-    order = StopOrder(
+    order = StopRequest(
         outcome=Outcome.LOST if again else cause.outcome,
         reason=f"rank {run.rank} on {run.node or 'no node'}: {cause.message}",
         cause=cause.cause,
-        follows=run.rank,
-        again=again,
+        caused_by_rank=run.rank,
+        requeue=again,
     )
     for other in core.ranks(run):
         waits = again and other.state is RunState.QUEUED
-        is_told = other.stop is not None and (again or not other.stop.again)
+        is_told = other.stop is not None and (again or not other.stop.requeue)
         if other.rank != run.rank and other.is_live and not waits and not is_told:
             core.downward.stop_rank(other, order)
 
 
 def blamed(core: "RegionCore", run: RegionRun, cause: Cause) -> Cause:
     """What a rank died of whose program gave up: another rank, if that one's node is silent."""
-    if run.shape.nodes == 1 or cause.failure_class not in _OF_PROGRAMS:
+    if run.resources.nodes == 1 or cause.failure_class not in _OF_PROGRAMS:
         return cause
     away = [other for other in core.ranks(run) if other.node in core.downward.silent]
     if not away:
@@ -67,7 +67,7 @@ def require_outputs(ranks: Sequence[RegionRun], run: RegionRun, cause: Cause) ->
     return Cause(Outcome.FAILED, FailureClass.USER, "task", missing) if missing else cause
 
 
-def state_of(ranks: Sequence[RegionRun]) -> RunState:
+def gang_state(ranks: Sequence[RegionRun]) -> RunState:
     """That of the rank that is least far; a run ends with its last rank.
 
     One of which some ranks wait again while others are on their nodes is being stopped.
@@ -80,25 +80,25 @@ def state_of(ranks: Sequence[RegionRun]) -> RunState:
     return min(live, key=_ADVANCES.index)
 
 
-def revision_of(ranks: Sequence[RegionRun]) -> int:
+def gang_revision(ranks: Sequence[RegionRun]) -> int:
     """Grows with each change of any rank."""
     return sum(run.revision for run in ranks)
 
 
-def entry_of(ranks: Sequence[RegionRun]) -> InventoryEntry:
+def inventory_entry(ranks: Sequence[RegionRun]) -> InventoryEntry:
     """The run in a digest."""
     return InventoryEntry(
         task=ranks[0].task,
         token=max(run.token for run in ranks),
-        state=state_of(ranks),
-        revision=revision_of(ranks),
+        state=gang_state(ranks),
+        revision=gang_revision(ranks),
     )
 
 
-def update_of(ranks: Sequence[RegionRun]) -> RunUpdate:
+def build_update(ranks: Sequence[RegionRun]) -> RunUpdate:
     """The whole state of a run: how it ended is how the first rank ended that did not succeed."""
     assert [run.rank for run in ranks] == list(range(len(ranks))), "all ranks, in order"
-    head, state = ranks[0], state_of(ranks)
+    head, state = ranks[0], gang_state(ranks)
     assert state is not RunState.ENDED or all(run.outcome for run in ranks), "an end has an outcome"
     telling = [r for r in ranks if r.outcome is not Outcome.SUCCEEDED and r.follows < 0]
     first = telling[0] if telling and state is RunState.ENDED else head
@@ -107,7 +107,7 @@ def update_of(ranks: Sequence[RegionRun]) -> RunUpdate:
     return RunUpdate(
         task=head.task,
         token=max(run.token for run in ranks),
-        revision=revision_of(ranks),
+        revision=gang_revision(ranks),
         state=state,
         outcome=first.outcome if state is RunState.ENDED else None,
         node=first.node,
@@ -127,7 +127,7 @@ def update_of(ranks: Sequence[RegionRun]) -> RunUpdate:
         checkpoint=newest_checkpoint(ranks),
         outputs=tuple(changed(file, rank=run.rank) for run in ranks for file in run.outputs),
         logs=head.logs,
-        excluded=excluded_by(ranks),
+        excluded=excluded_nodes(ranks),
         failures=tuple(failure for run in ranks for failure in run.failures),
         attestation=next((run.attestation for run in ranks if run.attestation), None),
         wait=next((run.wait for run in ranks if run.wait), None),
@@ -135,7 +135,7 @@ def update_of(ranks: Sequence[RegionRun]) -> RunUpdate:
     )
 
 
-def excluded_by(ranks: Sequence[RegionRun]) -> tuple[str, ...]:
+def excluded_nodes(ranks: Sequence[RegionRun]) -> tuple[str, ...]:
     """Nodes that a run is not to be tried on again: what failed one rank is shunned by all."""
     if len(ranks) == 1:
         return ranks[0].excluded

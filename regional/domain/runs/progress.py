@@ -12,7 +12,7 @@ from intertie.values import changed
 from regional.domain.nodes.pool import Node
 from regional.domain.runs import usage
 from regional.domain.runs.checkpoints import complete_round, next_checkpoint
-from regional.domain.runs.run import RegionRun, moved, passed_ms
+from regional.domain.runs.run import RegionRun, moved, placement_age_ms
 
 if TYPE_CHECKING:
     from regional.domain.core import RegionCore
@@ -31,7 +31,7 @@ class Progress:
         core = self._core
         run = core.downward.run_of(node, sample.task, sample.token)
         if run is None:
-            if not core.restored.waits:  # or it may be ours, and younger than our copy
+            if not core.restore.in_progress:  # or it may be ours, and younger than our copy
                 self._ack_usage(node.id, sample)
             return
         if sample.interval > run.intervals + 1:
@@ -46,12 +46,12 @@ class Progress:
     def _take(self, run: RegionRun, told: UsageSample, node: Node) -> None:
         core = self._core
         capability = node.hello.capability
-        sample = usage.believed(run, told, core.now, core.timing, capability)
+        sample = usage.clamp_sample(run, told, core.now, core.timing, capability)
         assert sample.boot_ms <= told.boot_ms, "what is believed is a part of what was told"
         assert sample.start_ms >= run.metered_until_ms, "intervals never overlap (I8)"
-        metered = usage.metered(run, sample, core.site.region, core.now.utc_ms)
+        metered = usage.meter_sample(run, sample, core.site.region, core.now.utc_ms)
         # A start that was reported late looks like staging, until a sample shows the run time.
-        unmetered_ms = passed_ms(run, core.now) - run.placed_ms - sample.boot_ms
+        unmetered_ms = placement_age_ms(run, core.now) - run.placed_ms - sample.boot_ms
         after = changed(
             run,
             intervals=sample.interval,
@@ -78,7 +78,7 @@ class Progress:
         """One row, which a newer token or step replaces (I4)."""
         core = self._core
         run = core.downward.run_of(node, offer.task, offer.token)
-        if run is None and core.restored.waits:
+        if run is None and core.restore.in_progress:
             return  # it is offered again
         if run is None or not run.is_live:
             self._verdict(node.id, offer, committed=False, reason="STALE_TOKEN")
@@ -87,11 +87,11 @@ class Progress:
             after = changed(run, offer=offer, offer_pending=True, revision=run.revision + 1)
             core.change(run, after)
             self._commit(after, final=offer.final)
-            core.upward.tell(after)
+            core.session.tell(after)
         elif not run.offer_pending:
             self._acknowledge(run, offer)
         elif self._commit(run, final=run.offer.final):  # The missing rank has since succeeded.
-            core.upward.tell(run)
+            core.session.tell(run)
 
     def _commit(self, run: RegionRun, *, final: bool) -> bool:
         """Commit the pending offers of all ranks; False if one is still missing."""
@@ -105,7 +105,7 @@ class Progress:
         for rank, offer in zip(ranks, offers, strict=True):
             if not rank.is_live:
                 continue
-            longest_ms = usage.longest_ms(rank, core.now, core.timing)
+            longest_ms = usage.max_run_ms(rank, core.now, core.timing)
             after = changed(
                 rank,
                 checkpoint=ref or rank.checkpoint,

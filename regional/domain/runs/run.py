@@ -23,20 +23,20 @@ from intertie.values import Value, changed, field
 MS = 1_000_000
 
 
-class StopOrder(Value, frozen=True, kw_only=True):
+class StopRequest(Value, frozen=True, kw_only=True):
     """Why a run is being stopped, and what its end will count as.
 
     `notice_ms`: how long it has to save its work; -1 = as long as the region gives by itself.
-    `follows`: the rank whose end ends this one, -1 = none; `again`: that rank starts elsewhere, and
-    this one with it.
+    `caused_by_rank`: the rank whose end ends this one, -1 = none; `requeue`: that rank starts
+    elsewhere, and this one with it.
     """
 
     outcome: Outcome
     reason: str
     cause: str
     notice_ms: int = -1
-    follows: int = -1
-    again: bool = False
+    caused_by_rank: int = -1
+    requeue: bool = False
     failure_class: FailureClass | None = None
 
 
@@ -53,17 +53,17 @@ class RegionRun(Value, frozen=True, kw_only=True):
     0 if no budget limits the run. `staging_ms` is the unbilled time between the present placement
     and the start of its process. `machine` is the one that its node was when it was placed, empty
     if that is not known. `placed_at` is `placement_ms` by the boot clock of the region, see
-    `passed_ms`. `places`: where its data come from, as the assignment said; `until_ms`: when its
-    deadline passes, by this region's clock, 0 = never. `usage_lost`: of an earlier placement not
-    all usage has come. `unkillable`: its node has said that it could not kill the present placement
-    in time. `failures` are those of its placements, oldest first; `attestation`: who vouched for
-    the death of one, if somebody did. `wait`: what it waits for while its node is unreachable, or a
-    gang for its nodes. `rank` counts from 0; all ranks of a run stand in equal rows but for what
-    their nodes have said. `master` is host:port at which they meet. `follows`: the rank whose end
-    ended this one, -1 = none. `may_skip`: the store was restored; samples before the next may be
-    acknowledged and gone. `in_doubt`: it may be on a node of which nobody knows
-    (`failures.doubts`); `is_end_logged`: not so, for the log had its end. `spent_sub`: forgotten
-    placements may have had sub-epochs up to it.
+    `placement_age_ms`. `places`: where its data come from, as the assignment said; `until_ms`: when
+    its deadline passes, by this region's clock, 0 = never. `usage_lost`: of an earlier placement
+    not all usage has come. `unkillable`: its node has said that it could not kill the present
+    placement in time. `failures` are those of its placements, oldest first; `attestation`: who
+    vouched for the death of one, if somebody did. `wait`: what it waits for while its node is
+    unreachable, or a gang for its nodes. `rank` counts from 0; all ranks of a run stand in equal
+    rows but for what their nodes have said. `master` is host:port at which they meet.
+    `caused_by_rank`: the rank whose end ended this one, -1 = none. `may_skip`: the store was
+    restored; samples before the next may be acknowledged and gone. `in_doubt`: it may be on a node
+    of which nobody knows (`failures.doubts`); `is_end_logged`: not so, for the log had its end.
+    `spent_sub`: forgotten placements may have had sub-epochs up to it.
     """
 
     task: str
@@ -71,7 +71,7 @@ class RegionRun(Value, frozen=True, kw_only=True):
     token: Token
     native: bool
     spec: TaskSpec
-    shape: ResourceRequest
+    resources: ResourceRequest
     variant: int = -1
     index: int = 0
     principal: str = ""
@@ -92,7 +92,7 @@ class RegionRun(Value, frozen=True, kw_only=True):
     placements: int = 0
     local_retries: int = 0
     excluded: tuple[str, ...] = ()
-    stop: StopOrder | None = None
+    stop: StopRequest | None = None
     queued_ms: int = 0
     placement_ms: int = 0
     placed_at: str = ""
@@ -137,7 +137,7 @@ class RegionRun(Value, frozen=True, kw_only=True):
     spent_sub: int = 0
 
     @property
-    def placement(self) -> str:
+    def placement_id(self) -> str:
         """Names the present placement on its node."""
         return f"{self.task}@{self.token}"
 
@@ -164,17 +164,17 @@ class RegionRun(Value, frozen=True, kw_only=True):
         return self.state is not RunState.ENDED
 
     @property
-    def has_begun(self) -> bool:
+    def has_started(self) -> bool:
         """Whether its node has said anything that shows that the present placement ran."""
         return bool(self.started_ms or self.intervals)
 
     @property
-    def is_relearned(self) -> bool:
+    def is_replayed(self) -> bool:
         """Whether the present placement was made before a restore, and learned of after it."""
         return bool(self.node) and self.usage_lost and not self.placed_at
 
     @property
-    def precedence(self) -> int:
+    def priority(self) -> int:
         """Order in the queue: native, guaranteed, normal, opportunistic."""
         if self.native:
             return 0
@@ -186,7 +186,7 @@ class RegionRun(Value, frozen=True, kw_only=True):
         return self.done_ms + self.placed_ms
 
 
-def passed_ms(run: RegionRun, now: Now) -> int:
+def placement_age_ms(run: RegionRun, now: Now) -> int:
     """How long ago the present placement began, whatever was done to our wall clock since.
 
     Only after another boot of the region's host nothing else than the wall clock can say.
@@ -210,7 +210,7 @@ def key_of(task: str, epoch: Epoch, rank: int = 0) -> str:
 
 def ranks_of(run: RegionRun) -> Iterator[RegionRun]:
     """The rows that a new run begins with; what its grant allows is for all of them alike."""
-    nodes = run.shape.nodes
+    nodes = run.resources.nodes
     assert run.state is RunState.QUEUED, "all ranks begin to wait at once"
     assert nodes > 0 == run.rank, "a gang is made of its first rank"
     for rank in range(nodes):
@@ -243,7 +243,7 @@ def placed(
     """
     assert run.state is RunState.QUEUED, "only what waits is placed"
     assert node not in run.excluded, "an excluded node is never chosen again (I10)"
-    assert len(devices) == run.shape.devices, "devices are given whole, all or none"
+    assert len(devices) == run.resources.devices, "devices are given whole, all or none"
     assert run.stop is None, "what is being stopped is not placed"
     return moved(
         run,
@@ -277,7 +277,7 @@ def requeued(run: RegionRun, message: str, *, cause: str, exclude: bool) -> Regi
     """The run back in the queue after its node was lost or failed it; what it did since is lost."""
     assert run.node, "what waits already is not queued again"
     assert run.local_retries > 0, "the federation gave no further try"
-    assert run.stop is None or run.stop.again, "what is being stopped starts nowhere else"
+    assert run.stop is None or run.stop.requeue, "what is being stopped starts nowhere else"
     excluded = tuple(sorted({*run.excluded, run.node})) if exclude else run.excluded
     return moved(
         run,
@@ -296,7 +296,7 @@ def requeued(run: RegionRun, message: str, *, cause: str, exclude: bool) -> Regi
         unkillable=False,
         stop=None,
         wait=None,
-        usage_lost=run.usage_lost or (run.has_begun and not run.usage_complete),
+        usage_lost=run.usage_lost or (run.has_started and not run.usage_complete),
         lost_ms=run.lost_ms + max(0, run.placed_ms - run.kept_ms),
         exit_code=None,
         signal=0,
@@ -319,7 +319,7 @@ def ended(
     """The run at its end, with its time told apart by the rule of metering.md.
 
     `exclude`: the node failed it and is not to be tried again, by whoever tries the task again.
-    `follows`: the rank whose end ended this one.
+    `caused_by_rank`: the rank whose end ended this one.
     """
     after_checkpoint_ms = max(0, run.placed_ms - run.kept_ms)
     time = split_run_time(run.placed_ms, after_checkpoint_ms, outcome, cause)

@@ -19,7 +19,7 @@ from intertie.model.pool import NodeCapability
 from intertie.ports import Now
 from intertie.residency import Ruling
 from intertie.values import Value, changed
-from regional.domain.runs.run import RegionRun, passed_ms
+from regional.domain.runs.run import RegionRun, placement_age_ms
 from regional.domain.settings import Timing
 
 MIB = 1 << 20
@@ -49,24 +49,24 @@ def run_key(run: RegionRun, region: str) -> RunKey:
     )
 
 
-class Metered(Value, frozen=True):
+class MeteredSample(Value, frozen=True):
     """What one sample comes to: its records and the run's new sums."""
 
     bodies: list[Body]
     billed: Mapping[str, int]
 
 
-def longest_ms(run: RegionRun, now: Now, timing: Timing) -> int:
+def max_run_ms(run: RegionRun, now: Now, timing: Timing) -> int:
     """The longest that the present placement can have run, by the region's own clock.
 
     A node that counts too fast, or lies, is believed no more time than has passed since its
     placement, a drift and a delay allowed.
     """
-    return int(passed_ms(run, now) * (1 + 2 * timing.drift)) + timing.delta_ms
+    return int(placement_age_ms(run, now) * (1 + 2 * timing.drift)) + timing.delta_ms
 
 
-def believed(
-    run: RegionRun, told: UsageSample, now: Now, timing: Timing, node: NodeCapability
+def clamp_sample(
+    run: RegionRun, reported: UsageSample, now: Now, timing: Timing, node: NodeCapability
 ) -> UsageSample:
     """The sample, as far as the region can believe it.
 
@@ -75,18 +75,18 @@ def believed(
     run, and of a node, follow each other whatever their clocks say, and a clock that is wrong by
     more than a verifier lets pass counts as wrong by that much.
     """
-    boot_ms = max(0, min(told.boot_ms, longest_ms(run, now, timing) - run.placed_ms))
+    boot_ms = max(0, min(reported.boot_ms, max_run_ms(run, now, timing) - run.placed_ms))
     latest_ms = now.utc_ms + MAX_SKEW_MS - INTERVAL_MS - boot_ms
     floor_ms = max(run.metered_until_ms, run.placement_ms - MAX_SKEW_MS)
-    start_ms = _within_hour(max(min(told.start_ms, latest_ms), floor_ms), boot_ms, floor_ms)
+    start_ms = _within_hour(max(min(reported.start_ms, latest_ms), floor_ms), boot_ms, floor_ms)
     assert start_ms >= floor_ms, "no interval begins before the last one was over (I8)"
     return changed(
-        told,
+        reported,
         start_ms=start_ms,
         end_ms=start_ms + boot_ms,
         boot_ms=boot_ms,
-        cpu_used_ms=min(told.cpu_used_ms, _USED_SLACK * boot_ms * node.cpu // 1000),
-        memory_peak=min(told.memory_peak, node.memory),
+        cpu_used_ms=min(reported.cpu_used_ms, _USED_SLACK * boot_ms * node.cpu // 1000),
+        memory_peak=min(reported.memory_peak, node.memory),
     )
 
 
@@ -102,31 +102,31 @@ def _within_hour(start_ms: int, boot_ms: int, floor_ms: int) -> int:
     return hour_ms - boot_ms if hour_ms - boot_ms >= floor_ms else hour_ms
 
 
-def metered(run: RegionRun, sample: UsageSample, region: str, now_ms: int) -> Metered:
+def meter_sample(run: RegionRun, sample: UsageSample, region: str, now_ms: int) -> MeteredSample:
     """The records of one interval, one per meter that applies, within what the grant allows."""
-    assert not sample_fault(sample), "the shell has checked the sample"
+    assert not sample_error(sample), "the shell has checked the sample"
     assert sample.interval == run.intervals + 1, "intervals are metered once and in order"
     key = run_key(run, region)
     span = Span(sample.start_ms, sample.end_ms, sample.boot_ms)
-    held, billed = _within_limits(run, sample, now_ms)
+    allocated, billed = _within_limits(run, sample, now_ms)
     used = {
         "cpu.used_core_ms": sample.cpu_used_ms,
         "mem.used_mib_ms": sample.boot_ms * (sample.memory_peak // MIB),
     }
     bodies = [
         records.usage(key, span, meter=meter, interval=sample.interval, quantity=quantity)
-        for meter, quantity in (held | used).items()
+        for meter, quantity in (allocated | used).items()
         if quantity
     ]
     if not bodies and span.start_ms < span.end_ms:  # or a complete log would show a gap here
-        nothing = records.usage(
+        empty = records.usage(
             key, span, meter="cpu.used_core_ms", interval=sample.interval, quantity=0
         )
-        bodies.append(nothing)
-    return Metered(bodies, billed)
+        bodies.append(empty)
+    return MeteredSample(bodies, billed)
 
 
-def limits(run: RegionRun, now_ms: int) -> dict[str, int]:
+def billing_limits(run: RegionRun, now_ms: int) -> dict[str, int]:
     """Return the largest net quantity of each meter that this rank may be billed.
 
     The time from acceptance to end lies within what the federation observes. Under a budget only
@@ -137,24 +137,24 @@ def limits(run: RegionRun, now_ms: int) -> dict[str, int]:
     else:
         limit_ms = max(run.run_ms, with_tolerance((run.ended_ms or now_ms) - run.queued_ms))
     timeout_ms = timeout_limit_ms(run.spec.run.timeout, run.placements)
-    return _held(run, min(limit_ms, timeout_ms or limit_ms))
+    return _allocated_quantities(run, min(limit_ms, timeout_ms or limit_ms))
 
 
-def _held(run: RegionRun, duration_ms: int) -> dict[str, int]:
-    resources = resources_of(run.shape).items()
-    return {meter: rate // run.shape.nodes * duration_ms // 1000 for meter, rate in resources}
+def _allocated_quantities(run: RegionRun, duration_ms: int) -> dict[str, int]:
+    resources = resources_of(run.resources).items()
+    return {meter: rate // run.resources.nodes * duration_ms // 1000 for meter, rate in resources}
 
 
 def _within_limits(
     run: RegionRun, sample: UsageSample, now_ms: int
 ) -> tuple[dict[str, int], Mapping[str, int]]:
     """Return the billable quantities of a sample, and the run's new sums."""
-    held = _held(run, sample.boot_ms)
+    allocated = _allocated_quantities(run, sample.boot_ms)
     if run.native:  # the owner's own: no grant, never priced
-        return held, run.billed
-    caps = limits(changed(run, placed_ms=run.placed_ms + sample.boot_ms), now_ms)
+        return allocated, run.billed
+    caps = billing_limits(changed(run, placed_ms=run.placed_ms + sample.boot_ms), now_ms)
     billed, allowed = dict(run.billed), dict[str, int]()
-    for meter, quantity in held.items():
+    for meter, quantity in allocated.items():
         before = billed.get(meter, 0)
         allowed[meter] = min(quantity, max(0, caps[meter] - before))
         if allowed[meter]:
@@ -162,7 +162,7 @@ def _within_limits(
     return allowed, billed
 
 
-def sample_fault(sample: UsageSample) -> str:
+def sample_error(sample: UsageSample) -> str:
     """Why a sample can be no record, empty if it can: an agent's fault, found before it is kept."""
     if sample.interval < 1:
         return "interval: is not counted from 1"

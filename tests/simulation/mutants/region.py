@@ -2,20 +2,20 @@
 
 from tests.simulation.mutants.rewriting import Cut, Mutant
 
-_DOWN = "regional.domain.nodes.downward:Downward"
+_DOWN = "regional.domain.nodes.controller:Downward"
 
 MUTANTS = (
     Mutant(
         "renews_over_what_was_given_up",
         "a node gets no lease until what was given up when its last one ended is dead",
         ("I2a", "I2b"),
-        (Cut("regional.domain.nodes.downward:Downward._renew", "if not left:", "if True:"),),
+        (Cut("regional.domain.nodes.controller:Downward._renew", "if not left:", "if True:"),),
     ),
     Mutant(
         "begins_what_was_vouched_dead",
         "a guest's run begins only under a lease, which follows the word of what was replaced",
         ("I2a",),
-        (Cut("regional.domain.upward:Upward.may_begin", "self.lease_left_ms() > 0", "True"),),
+        (Cut("regional.domain.session:Upward.may_begin", "self.lease_left_ms() > 0", "True"),),
     ),
     Mutant(
         "listens_to_an_old_owner",
@@ -35,7 +35,7 @@ MUTANTS = (
         ("I2a", "I6"),
         (
             Cut(
-                "regional.domain.failures.restored:Restored.judged",
+                "regional.domain.restore.reconciler:Restored.judged",
                 "self._core.doubts.begin()",
                 "pass",
             ),
@@ -107,7 +107,7 @@ MUTANTS = (
         ("OWN", "I10"),
         (
             Cut(
-                "regional.domain.scheduling:Scheduling.place",
+                "regional.domain.scheduler.loop:Scheduling.place",
                 "best(left, shape, demand.excluded)",
                 "best(left, shape, ())",
             ),
@@ -124,13 +124,13 @@ MUTANTS = (
         ("I12", "OWN"),
         (
             Cut(
-                "regional.domain.nodes.pool:Node.takes_work",
+                "regional.domain.nodes.pool:Node.is_schedulable",
                 "self.owes or self.quarantined or ",
                 "",
             ),
             Cut(
-                "regional.domain.failures.quarantine:Quarantine._mark",
-                "not (node.quarantined and node.takes_work)",
+                "regional.domain.nodes.quarantine:Quarantine._mark",
+                "not (node.quarantined and node.is_schedulable)",
                 "node",
             ),
         ),
@@ -202,7 +202,7 @@ MUTANTS = (
         ("I8",),
         (
             Cut(
-                "regional.domain.runs.ends:Ends._finish",
+                "regional.domain.runs.completion:Ends._finish",
                 "core.change(before, after, [usage.run_end_body(after, core.site.region)])",
                 "core.change(before, after)",
             ),
@@ -214,7 +214,7 @@ MUTANTS = (
         ("L2",),
         (
             Cut(
-                "regional.domain.failures.stranded:Stranded.tick",
+                "regional.domain.scheduler.unschedulable:Stranded.tick",
                 "for line, keys in waiting.items():",
                 "for line, keys in ():",
             ),
@@ -226,7 +226,7 @@ MUTANTS = (
         ("I9",),
         (
             Cut(
-                "regional.domain.lending.lender:Lender._ask_to_go",
+                "regional.domain.admission.lending:Lender._ask_to_go",
                 "placed = {run.key: run for run in self._guests()}",
                 "return 0",
             ),
@@ -243,12 +243,12 @@ MUTANTS = (
                 "True",
             ),
             Cut(
-                "regional.domain.residence:Residence.ruling",
+                "regional.domain.admission.residency:Residence.ruling",
                 "return decide(self.policy, asked, place, self._today())",
                 "return decide(NONE, want(Residency()), place, self._today())",
             ),
             Cut(
-                "regional.domain.residence:Residence.offers",
+                "regional.domain.admission.residency:Residence.offers",
                 "return decide(self.policy, want(bounds), ",
                 "return decide(NONE, want(Residency()), ",
             ),
@@ -265,7 +265,7 @@ MUTANTS = (
         ("L3",),
         (
             Cut(
-                "regional.domain.assignments:Assignments.closed",
+                "regional.domain.admission.assignments:Assignments.closed",
                 "self._core.close(run)",
                 "pass",
             ),
@@ -277,7 +277,7 @@ MUTANTS = (
         ("I11",),
         (
             Cut(
-                "regional.domain.queue:Pass.__init__",
+                "regional.domain.scheduler.queue:Pass.__init__",
                 "(d.precedence, *line[0], i, d)",
                 "(0, *line[0], i, d)",
             ),

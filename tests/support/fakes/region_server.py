@@ -399,7 +399,7 @@ def start_order(
     env: Mapping[str, str] | None = None,
     **changes: Any,  # noqa: ANN401 - fields of StartRun
 ) -> StartRun:
-    """A StartRun with the defaults of a small task, as `regional.domain.nodes.orders` makes it."""
+    """A StartRun with the defaults of a small task, as `regional.domain.runs.commands` makes it."""
     fields: dict[str, Any] = {
         "task": task,
         "run": n,

@@ -50,8 +50,8 @@ class Capacity(Checker):
         self._hold(entry)
         for placement, ranks in self._new(entry).items():
             nodes = {run.node for run in ranks}
-            if len(nodes) != ranks[0].shape.nodes:
-                text = f"{placement} holds {sorted(nodes)} of {ranks[0].shape.nodes} nodes"
+            if len(nodes) != ranks[0].resources.nodes:
+                text = f"{placement} holds {sorted(nodes)} of {ranks[0].resources.nodes} nodes"
                 self.fail("I6", entry.at_ms, text)
             for node in nodes & self._placed.keys():
                 self._check(entry.at_ms, node, self._placed[node].values(), "placed on")
@@ -73,7 +73,7 @@ class Capacity(Checker):
                 and value.node
                 and (value.is_live or kind == "unfenced")
             ):
-                shape = value.shape
+                shape = value.resources
                 taken = (shape.cpu, shape.memory, value.devices)
                 self._placed.setdefault(value.node, {})[slot] = taken
                 self._at[entry.store, slot] = value.node
@@ -85,8 +85,8 @@ class Capacity(Checker):
             if kind == "run" and isinstance(value, RegionRun) and value.node:
                 before = self._tokens.get((entry.store, key))
                 self._tokens[entry.store, key] = value.token
-                if before != value.token and not value.is_relearned:
-                    placed.setdefault(value.placement, []).append(value)
+                if before != value.token and not value.is_replayed:
+                    placed.setdefault(value.placement_id, []).append(value)
         return placed
 
     def _lived(self, entry: Lived) -> None:

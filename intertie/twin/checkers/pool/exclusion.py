@@ -77,7 +77,7 @@ class Exclusion(Checker):
         is_new = self._tokens.get(key) != run.token
         self._tokens[key] = run.token
         shunned = self._shunned.setdefault((region, run.task), set())
-        if run.node and run.is_live and is_new and not run.is_relearned:
+        if run.node and run.is_live and is_new and not run.is_replayed:
             if run.node in shunned:
                 self.fail("I10", at_ms, f"{key} was placed on {run.node}, which it shuns")
             for why, nodes in self._aside.items():

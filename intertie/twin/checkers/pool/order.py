@@ -44,7 +44,7 @@ class Order(Checker):
         before, placed = dict(waiting), []
         for key, run in rows:
             waiting.pop(key, None)
-            if not isinstance(run, RegionRun) or run.shape.nodes > 1:
+            if not isinstance(run, RegionRun) or run.resources.nodes > 1:
                 continue
             if run.state is RunState.QUEUED and not run.node and not run.in_doubt:
                 waiting[key] = run
@@ -53,14 +53,14 @@ class Order(Checker):
                 self._tokens[entry.store, key] = run.token
         for run in placed:
             for key in before.keys() & waiting.keys():
-                if not run.is_relearned and _passes(run, waiting[key]):
+                if not run.is_replayed and _passes(run, waiting[key]):
                     text = f"{run.key} got {run.node} before {key}, which is of a higher class"
                     self.fail("I11", entry.at_ms, text)
 
 
 def _passes(run: RegionRun, other: RegionRun) -> bool:
     """Whether a run got a place that another one of a higher class could have had."""
-    if other.precedence >= run.precedence or run.node in other.excluded:
+    if other.priority >= run.priority or run.node in other.excluded:
         return False
     if other.is_move and not run.is_move:  # it may wait for a lease to live on
         return False
@@ -68,6 +68,6 @@ def _passes(run: RegionRun, other: RegionRun) -> bool:
         return False  # it may wait for a restored federation to know of its successors
     if not other.native and other.project != run.project:  # projects have shares of a pool
         return False
-    wants, got = other.shape, run.shape
+    wants, got = other.resources, run.resources
     is_smaller = wants.cpu <= got.cpu and wants.memory <= got.memory and wants.disk <= got.disk
     return is_smaller and got == changed(wants, cpu=got.cpu, memory=got.memory, disk=got.disk)

@@ -14,7 +14,7 @@ from intertie.model.pool import NodeCapability
 from intertie.model.token import Token
 from intertie.twin.checkers.base import Checker
 from intertie.twin.engine.history import Committed, Joined, PutBack
-from regional.domain.failures.restored import OlderCopy
+from regional.domain.restore.reconciler import RestoreMarker
 from regional.domain.runs.run import RegionRun, key_of
 
 SLACK = 1.01
@@ -26,7 +26,7 @@ class Usage(Checker):
     """See the module's text."""
 
     invariants = ("I8",)
-    of_rows = frozenset({bytes, RegionRun, OlderCopy})
+    of_rows = frozenset({bytes, RegionRun, RestoreMarker})
 
     def __init__(self) -> None:
         super().__init__()
@@ -67,7 +67,7 @@ class Usage(Checker):
                 text = f"{key} has ended with {self._ended.get(key, 0)} end records"
                 self.fail("I8", entry.at_ms, text)
         self._closed.clear()
-        if any(isinstance(row, OlderCopy) and row.is_read for _, _, row in entry.rows):
+        if any(isinstance(row, RestoreMarker) and row.is_replayed for _, _, row in entry.rows):
             self._logged.clear()
 
     def _record(self, at_ms: int, rid: str, body: Mapping[str, Any]) -> None:

@@ -135,7 +135,7 @@ class Durable(Checker):
     def _ranks(self, region: str, task: str, epoch: Epoch) -> list[RegionRun]:
         """The rows of all ranks of a run."""
         head = self._run(region, key_of(task, epoch))
-        keys = [key_of(task, epoch, rank) for rank in range(head.shape.nodes if head else 0)]
+        keys = [key_of(task, epoch, rank) for rank in range(head.resources.nodes if head else 0)]
         return [run for key in keys if (run := self._run(region, key)) is not None]
 
     def _run(self, region: str, key: str) -> RegionRun | None:

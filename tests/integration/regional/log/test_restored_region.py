@@ -56,10 +56,10 @@ async def test_a_region_restored_before_the_federation_is_back_runs_and_ends_not
     application = await place.start()
     await eventually(lambda: agent.is_attached, what="the node is back")
     await consistently(lambda: not agent.runs, 1.0)
-    assert _core(application).restored.waits
+    assert _core(application).restore.in_progress
 
     place.federation.refuses_links, place.witness.is_away = None, False
-    await eventually(lambda: not _core(application).restored.waits, what="the comparison")
+    await eventually(lambda: not _core(application).restore.in_progress, what="the comparison")
     third = place.federation.assign("eu", WHOLE_NODE).task
     await _run_to_its_end(agent, place, third)
     assert sorted(_ends(place)) == sorted(t.rpartition("/")[2] for t in (first, second, third))

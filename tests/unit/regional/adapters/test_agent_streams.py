@@ -13,7 +13,7 @@ from intertie.pki.identity import Identity
 from intertie.pki.spiffe import Role
 from intertie.transport.call import set_caller
 from intertie.wire.agent import agent_message_to_pb
-from regional.domain.events import NodeDown, NodeUp
+from regional.domain.events import NodeConnected, NodeDisconnected
 from regional.server.agent_link import AgentSessionServicer
 from regional.server.node_links import NodeLinks
 from tests.support.waiting import eventually
@@ -67,7 +67,7 @@ async def test_a_node_is_gone_also_when_its_stream_is_cancelled_twice() -> None:
     await asyncio.sleep(0)  # it waits for its reader now
     serving.cancel()
     await asyncio.wait([serving])
-    assert [type(event) for event in ears.told] == [NodeUp, NodeDown]
+    assert [type(event) for event in ears.told] == [NodeConnected, NodeDisconnected]
     assert len(links) == 0
 
 

@@ -14,11 +14,11 @@ def update(task: str, state: RunState, revision: int, link: int = 1) -> ToFedera
     message = RunUpdate(
         task=task, token=Token(EPOCH, 1), revision=revision, state=state, outcome=outcome
     )
-    return ToFederation(link=link, message=message)
+    return ToFederation(session_id=link, message=message)
 
 
 def test_a_later_state_replaces_the_stages_before_it() -> None:
-    ack = ToFederation(link=1, message=AssignAck(task="a", epoch=EPOCH, accepted=True))
+    ack = ToFederation(session_id=1, message=AssignAck(task="a", epoch=EPOCH, accepted=True))
     stages = [RunState.QUEUED, RunState.STAGING, RunState.STARTING]
     told = [update("a", state, n) for n, state in enumerate(stages)]
     other = update("b", RunState.STAGING, 7)

@@ -51,7 +51,7 @@ def test_a_move_run_that_its_node_gave_up_killing_goes_on_elsewhere_and_keeps_wh
     assert len(ask.sent(out, StartRun, "n2")) == 1, "the run itself goes on"
     assert linked.run(task).excluded == ("n1",)
     assert _free(linked) == before
-    assert len(linked.core.nodes["n1"].held.unfenced) == 1
+    assert len(linked.core.nodes["n1"].allocation.unfenced) == 1
 
 
 def test_no_lease_lets_live_again_what_was_given_up_when_the_last_one_ended(

@@ -10,7 +10,7 @@ from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, Reachability, RunState
 from intertie.runtime.effects import Tick
 from intertie.values import changed
-from regional.domain.events import RenewalSent, TurnAway
+from regional.domain.events import RejectNode, RenewalSent
 from regional.domain.nodes.leases import LEASED, Leased
 from tests.support.regional import Ask, Region
 
@@ -55,7 +55,7 @@ def test_the_core_asks_to_be_woken_when_a_lease_is_over(linked: Region, ask: Ask
     _running(linked, ask, ask.moving())
     granted_ns = linked.now_ns
     linked.detach("n1")
-    linked.core.upward._link = 0
+    linked.core.session._link = 0
     assert linked.core.deadline == granted_ns + 3_000 * 1_000_000
     linked.pass_ms(3_000)
     linked.do(Tick())
@@ -154,7 +154,7 @@ def test_a_supervisor_with_another_journal_proves_nothing_and_gets_no_work(
         linked.runs_on("n1", order)
     linked.detach("n1")
     out = linked.attach("n1", supervisor="journal-2/1")
-    assert out == [TurnAway(node="n1", link=linked.links["n1"], run=order.task)]
+    assert out == [RejectNode(node="n1", session_id=linked.links["n1"], run=order.task)]
     assert linked.run(order.task).token == order.token
     assert linked.run(order.task).is_live
     again = linked.attach("n1", supervisor="journal-1/1", runs=[order])
@@ -192,7 +192,7 @@ def test_another_machine_with_the_identity_of_a_node_proves_nothing(
     out = linked.attach(
         "n1", boot=boot, supervisor="k2", machine="m2", runs=listed, state=RunState.ENDED
     )
-    assert out == [TurnAway(node="n1", link=linked.links["n1"], run=task)]
+    assert out == [RejectNode(node="n1", session_id=linked.links["n1"], run=task)]
     assert linked.run(task).state is RunState.RUNNING
 
 
@@ -330,13 +330,13 @@ def test_a_lease_counts_from_when_its_renewal_was_sent(region: Region) -> None:
     region.pass_ms(1_000)
     region.said(LeaseGrant(seq=1, lease_ms=10_000))
     region.do(Tick())
-    assert region.core.upward.lease_left_ms() == 10_000 - 4_000 - 1_000
+    assert region.core.session.lease_left_ms() == 10_000 - 4_000 - 1_000
 
 
 def test_a_grant_for_a_renewal_that_was_never_sent_is_nothing(region: Region) -> None:
     region.attach_upward(lease_ms=0)
     region.said(LeaseGrant(seq=42, lease_ms=10_000))
-    assert region.core.upward.lease_left_ms() == 0
+    assert region.core.session.lease_left_ms() == 0
 
 
 def test_messages_of_an_older_stream_of_a_node_are_not_heard(

@@ -1,0 +1,1 @@
+"""Admission: assignments from the federation, the residency policy and the lending policy."""

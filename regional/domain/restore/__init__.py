@@ -1,0 +1,1 @@
+"""Reconciliation after the region's store was restored from a backup (ADR 10)."""

@@ -1,0 +1,1 @@
+"""The regional scheduler: the run queue, placement decisions and capacity offers."""
