@@ -32,7 +32,7 @@ from federation.adapters.mirror.reads import Reads
 from federation.adapters.mirror.rows import SHARD as SHARD_OF_LOGS
 from federation.adapters.mirror.rows import put_entry
 from federation.domain.core import GRANT
-from federation.domain.ledger import SETTLEMENT, Reservation
+from federation.domain.tasks.ledger import SETTLEMENT, Reservation
 from federation.server.metering.logs import MeteringLogs, Origins
 from federation.server.metering.statements import Statements
 from intertie.billing.prices import PriceList

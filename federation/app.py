@@ -25,7 +25,6 @@ from federation.adapters.restoring.evidence import EtcdEvidence
 from federation.adapters.session import seek_session
 from federation.adapters.sweeping import sweepers
 from federation.config import Config
-from federation.domain.blobs import BLOB
 from federation.domain.core import (
     DONE,
     GRANT,
@@ -34,13 +33,14 @@ from federation.domain.core import (
     FederationCore,
 )
 from federation.domain.events import PolicyChanged
-from federation.domain.learning import HISTORY
-from federation.domain.ledger import RESERVATION, SETTLEMENT, SPENT
-from federation.domain.region_record import RegionRecord
+from federation.domain.regions.registry import RegionRecord
+from federation.domain.regions.states import AdmitRegion
 from federation.domain.routing.decisions import DECISION
-from federation.domain.routing.known.latency import UNMEASURED
-from federation.domain.routing.known.prices import Prices
-from federation.domain.states import AdmitRegion
+from federation.domain.routing.history_writer import HISTORY
+from federation.domain.routing.latency import UNMEASURED
+from federation.domain.routing.prices import Prices
+from federation.domain.tasks.blobs import BLOB
+from federation.domain.tasks.ledger import RESERVATION, SETTLEMENT, SPENT
 from federation.server.blob.rights import Rights
 from federation.server.enrollment.office import Access, Office
 from federation.server.enrollment.serving import add_enrollment

@@ -8,7 +8,7 @@ from pathlib import Path
 from pydantic import Field, model_validator
 from pydantic_settings import SettingsConfigDict
 
-from federation.domain.fleet import MAX_GRANT_MS, Timing
+from federation.domain.regions.fleet import MAX_GRANT_MS, Timing
 from intertie.blobs.store import BlobLimits
 from intertie.config import AuditSection, Bytes, EtcdSection, Millis, Section, Settings, of_text
 from intertie.model.jurisdiction import path_fault

@@ -6,7 +6,7 @@
 Standing by, it passes every call on to the owner (`server.standby`). Owning, it is an `Application`
 with all shards: their epochs are bumped in the store before anything is read, so whatever the last
 owner still writes is refused, and its leases are waited for as after a restart (safety.md).
-Must not decide what comes next: that is in `federation.domain.recovery.election`.
+Must not decide what comes next: that is in `federation.domain.election`.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ from federation.adapters.replica_locations import register_location
 from federation.adapters.session import seek_session
 from federation.app import Application
 from federation.config import Config
-from federation.domain.recovery.election import (
+from federation.domain.election import (
     Event,
     Look,
     Over,

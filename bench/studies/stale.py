@@ -31,8 +31,7 @@ from pathlib import Path
 import numpy as np
 
 from bench.harness import Figure, Report, report
-from federation.domain.routing import draw, weights
-from federation.domain.routing.expected import rank
+from federation.domain.routing import ranking, sampling, weights
 from intertie.model.decision import OfferPart
 
 REGIONS, SLOTS, ROUTERS = 16, 16, 4
@@ -167,7 +166,7 @@ class Study:
         free = np.array(self.seen[router])
         under_way = np.array(self.inflight[router], dtype=float)
         room = weights.room(free, under_way, np.full(REGIONS, float(SLOTS)))
-        drawn = draw.draw(room.tolist(), self.rng.getrandbits(draw.SEED_BITS), 2)
+        drawn = sampling.draw(room.tolist(), self.rng.getrandbits(sampling.SEED_BITS), 2)
         offers: dict[int, tuple[bool, int]] = {}
         for region in drawn:
             delay = self.rtts[router][region]
@@ -217,7 +216,7 @@ class Study:
             lots.append(
                 OfferPart(region="", units=1, wait_ms=wait_ms, expected_ms=wait_ms, success=1.0)
             )
-        return bool(rank.bearable(lots, len(offers)))
+        return bool(ranking.bearable(lots, len(offers)))
 
     def let_go(self, region: int) -> None:
         """A promise is not needed any more."""

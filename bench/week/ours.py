@@ -12,12 +12,12 @@ from functools import partial
 from bench.week.place import Attempt
 from bench.week.simulate import CHECKPOINT_S, REPLICAS, Week
 from bench.week.world import EU, NODE_DEVICES, Job, Site, is_near, may_be
-from federation.domain.fleet import Fleet, Timing
-from federation.domain.routing.demand import SchedulingClass
-from federation.domain.routing.expected.rank import bearable, ranked
-from federation.domain.routing.known.latency import KnownLatencies, Measured
-from federation.domain.routing.known.prices import Prices
+from federation.domain.regions.fleet import Fleet, Timing
+from federation.domain.routing.latency import KnownLatencies, Measured
+from federation.domain.routing.prices import Prices
+from federation.domain.routing.ranking import bearable, ranked
 from federation.domain.routing.router import Router
+from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.billing.prices import PriceList
 from intertie.model.federation_session import Offer, RegionHello
 from intertie.model.money import Money
@@ -44,7 +44,7 @@ from intertie.values import changed
 PROJECT = "study"
 EPOCH_UTC_MS = 1_506_000_000_000
 BACKOFF_S, BACKOFF_MOST_S = 0.2, 10.0
-"""As in `federation.domain.offers`."""
+"""As in `federation.domain.routing.offers`."""
 CPU, MEMORY = 4_000, 16 << 30
 """Per device; what bounds a job here is devices alone."""
 

@@ -11,7 +11,7 @@ direction that the file leaves out is unmeasured; the other direction says nothi
 import json
 from pathlib import Path
 
-from federation.domain.routing.known.latency import UNMEASURED, Estimated, KnownLatencies
+from federation.domain.routing.latency import UNMEASURED, Estimated, KnownLatencies
 from intertie.errors import Reason, error
 from intertie.model.names import REGION
 

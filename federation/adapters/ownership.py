@@ -1,11 +1,11 @@
 """The key by which replicas find out who serves the shards: read, taken, held, given up.
 
-Carries out what `federation.domain.recovery.election` decides, and tells what came of it.
+Carries out what `federation.domain.election` decides, and tells what came of it.
 """
 
 import asyncio
 
-from federation.domain.recovery.election import (
+from federation.domain.election import (
     KEY,
     Beaten,
     Election,

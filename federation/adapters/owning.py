@@ -7,7 +7,7 @@ memory that has stood still since another took over.
 import asyncio
 from contextlib import suppress
 
-from federation.domain.recovery.stopping import PlannedStop
+from federation.domain.regions.leases import PlannedStop
 from intertie.errors import IntertieError
 from intertie.ports import FencedError, ShardCommit, StoreUnavailableError
 from intertie.runtime.commit_loop import CommitLoop

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from federation.adapters.mirror.rows import SHARD
-from federation.domain.routing.known.prices import NO_PRICES, Prices
+from federation.domain.routing.prices import NO_PRICES, Prices
 from intertie.billing.prices import PAYLOAD_TYPE, PriceList, SignedPrices
 from intertie.errors import IntertieError, Reason, error
 from intertie.metering import canonical

@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 
 from federation.adapters.assign import SpecForms, assign_all
 from federation.domain.events import ReadGrant, Send, SendAssignment
-from federation.domain.recovery.generation import FederationAlarm, KeepMark
-from federation.domain.states import HangUp
+from federation.domain.regions.states import HangUp
+from federation.domain.restore.generation import FederationAlarm, KeepMark
 from intertie.metering.dsse import StatementSigner
 from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.federation_session import FromFederation, HighWater

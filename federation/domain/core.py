@@ -9,9 +9,6 @@ region that still speaks of it may close its run.
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
-from federation.domain import forgetting, lifecycle
-from federation.domain.blobs import Blobs
-from federation.domain.deadlines import Deadlines
 from federation.domain.events import (
     AdoptBlobs,
     AskPlan,
@@ -27,28 +24,31 @@ from federation.domain.events import (
     Send,
     SendAssignment,
 )
-from federation.domain.fleet import MS, Fleet, Timing
-from federation.domain.forgetting import ForgetDecisions, ForgetTasks
-from federation.domain.learning import Learning
-from federation.domain.ledger import Ledger
-from federation.domain.offers import Offers
-from federation.domain.origins import unknown_origin
 from federation.domain.payers import ProjectRecord, project_refusal
-from federation.domain.plans import Plans
-from federation.domain.price_changes import ANNOUNCED, AnnouncedPrices, describe_change
-from federation.domain.queue import Queue, SentBack
-from federation.domain.recovery.fence import FenceRun
-from federation.domain.recovery.generation import GENERATION
 from federation.domain.recovery.recovery import Recovery
-from federation.domain.recovery.retries import RetryTask
-from federation.domain.region_record import RegionRecord, attached
-from federation.domain.regions import Regions
-from federation.domain.resume import resuming
-from federation.domain.routing.demand import SchedulingClass
-from federation.domain.routing.known.latency import UNMEASURED, Latencies
-from federation.domain.routing.known.prices import Prices
+from federation.domain.regions.fleet import MS, Fleet, Timing
+from federation.domain.regions.registry import RegionRecord, attached
+from federation.domain.regions.sessions import Regions
+from federation.domain.regions.states import States
+from federation.domain.restore.generation import GENERATION
+from federation.domain.routing.history_writer import Learning
+from federation.domain.routing.latency import UNMEASURED, Latencies
+from federation.domain.routing.offers import Offers
+from federation.domain.routing.plans import Plans
+from federation.domain.routing.prices import Prices
 from federation.domain.routing.router import Router
-from federation.domain.states import States
+from federation.domain.routing.scheduling_class import SchedulingClass
+from federation.domain.tasks import lifecycle, purge
+from federation.domain.tasks.admission import unknown_origin
+from federation.domain.tasks.blobs import Blobs
+from federation.domain.tasks.deadlines import Deadlines
+from federation.domain.tasks.fence import FenceRun
+from federation.domain.tasks.ledger import Ledger
+from federation.domain.tasks.price_changes import ANNOUNCED, AnnouncedPrices, describe_change
+from federation.domain.tasks.purge import ForgetDecisions, ForgetTasks
+from federation.domain.tasks.queue import Queue, SentBack
+from federation.domain.tasks.resume import resuming
+from federation.domain.tasks.retries import RetryTask
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import RegionHello
 from intertie.model.inputs import FEDERATION, items_of
@@ -241,7 +241,7 @@ class FederationCore:
             case AskPlan():
                 self.plans.ask(event)
             case ForgetTasks() | ForgetDecisions():
-                forgetting.forget(self, event, DONE, SPEC)
+                purge.forget(self, event, DONE, SPEC)
             case GrantRead():
                 self.offers.grant_read(event)
             case LinkUp():

@@ -7,7 +7,7 @@ that they came by.
 
 from collections.abc import Mapping
 
-from federation.domain.routing.supposing import NOTHING, WhatIf
+from federation.domain.routing.what_if import NOTHING, WhatIf
 from intertie.model.federation_session import (
     FederationHello,
     FromFederation,

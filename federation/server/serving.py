@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 
-from federation.domain.routing.known.prices import Prices
+from federation.domain.routing.prices import Prices
 from federation.server.blob.rights import Rights
 from federation.server.metering.grants import Grants
 from federation.server.metering.logs import MeteringLogs, Origins

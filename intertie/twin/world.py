@@ -8,7 +8,6 @@ import json
 import random
 from collections.abc import Callable, Iterable
 
-from federation.domain.answers import wait_of
 from federation.domain.core import FederationCore
 from federation.domain.events import (
     GrantRead,
@@ -19,7 +18,8 @@ from federation.domain.events import (
     Send,
     SendAssignment,
 )
-from federation.domain.fleet import Timing as FederationTiming
+from federation.domain.regions.fleet import Timing as FederationTiming
+from federation.domain.tasks.explain import wait_of
 from intertie.metering.grant import parse_grant
 from intertie.model.agent_session import (
     AckRun,

@@ -6,8 +6,6 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-from federation.domain.answers import wait_of
-from federation.domain.blobs import blobs_of
 from federation.domain.core import DONE, GRANT, LIVE, FederationCore
 from federation.domain.events import (
     CancelTask,
@@ -20,9 +18,11 @@ from federation.domain.events import (
     Send,
     SendAssignment,
 )
-from federation.domain.fleet import Timing
-from federation.domain.lifecycle import wants_another
-from federation.domain.routing.known.prices import NO_PRICES, Prices
+from federation.domain.regions.fleet import Timing
+from federation.domain.routing.prices import NO_PRICES, Prices
+from federation.domain.tasks.blobs import blobs_of
+from federation.domain.tasks.explain import wait_of
+from federation.domain.tasks.lifecycle import wants_another
 from intertie.billing.prices import PriceList
 from intertie.model.federation_session import (
     AssignAck,
@@ -42,7 +42,7 @@ from intertie.model.spec import RunSpec, TaskSpec, Tolerance
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.task import Task, TaskEvent, Wait
 from intertie.model.token import Token
-from intertie.runtime.effects import Erase, Fail, Record, Reply, Tick, Write
+from intertie.runtime.effects import Erase, Record, Reply, Tick, Write
 from intertie.runtime.runtime import LoadedRow
 from intertie.wire.canonical import spec_sha256
 from tests.support.clock import FakeClock, SeededIds
@@ -188,7 +188,7 @@ class Room:
 
     def submit(self, spec: TaskSpec | None = None, **more: Any) -> Task:
         """Create a task; the first one of an array."""
-        return one(self.create(spec, **more), Reply).value  # type: ignore[return-value]  # a task
+        return reply(self.create(spec, **more), Task)
 
     def cancel(self, task: Task, *, etag: str = "", project: str = PROJECT) -> list[object]:
         self._count += 1
@@ -390,5 +390,8 @@ def sends(effects: Iterable[object], of: type[T]) -> list[tuple[str, T]]:
     return [(s.region, s.message) for s in some(effects, Send) if isinstance(s.message, of)]
 
 
-def fail_of(effects: Iterable[object]) -> Fail:
-    return one(effects, Fail)
+def reply(effects: Iterable[object], of: type[T]) -> T:
+    """Return the value of the only reply, which must have the given type."""
+    value = one(effects, Reply).value
+    assert isinstance(value, of), value
+    return value

@@ -15,8 +15,8 @@ from federation.adapters.etcd import connect_etcd
 from federation.adapters.restoring.evidence import KEY, mark_of
 from federation.config import Config
 from federation.domain.core import REGION
-from federation.domain.recovery.generation import GENERATION, ONLY, Generation, next_generation
-from federation.domain.region_record import RegionRecord
+from federation.domain.regions.registry import RegionRecord
+from federation.domain.restore.generation import GENERATION, ONLY, Generation, next_generation
 from intertie.audit.entry import AuditEntry, Kind
 from intertie.audit.log import AuditLog
 from intertie.clock import SystemClock

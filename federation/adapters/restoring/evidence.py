@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from federation.domain.events import EtcdSeen
-from federation.domain.recovery.generation import is_given
+from federation.domain.restore.generation import is_given
 from intertie.enrollment.ledger import Ledger
 from intertie.errors import InfrastructureError
 from intertie.etcd.claims import swap

@@ -11,8 +11,8 @@ from contextlib import aclosing
 from itertools import islice
 
 from federation.domain.core import DONE, SPEC
-from federation.domain.forgetting import ForgetDecisions, ForgetTasks, created_ms_of
 from federation.domain.routing.decisions import DECISION, KEEP_MS
+from federation.domain.tasks.purge import ForgetDecisions, ForgetTasks, created_ms_of
 from intertie.model.decision import Decision
 from intertie.model.task import Task
 from intertie.ports import Clock, Row

@@ -3,14 +3,14 @@
 from typing import TYPE_CHECKING
 
 from federation.domain.events import EtcdSeen
-from federation.domain.recovery.duplicates import Duplicates
-from federation.domain.recovery.fence import FenceRun, fence
-from federation.domain.recovery.generation import Generations
-from federation.domain.recovery.guard import AcknowledgeCircuitBreaker, RegionGuard
-from federation.domain.recovery.recall import Recalling
-from federation.domain.recovery.reminders import Reminders
-from federation.domain.recovery.retries import RetryTask, retry
-from federation.domain.recovery.stopping import PlannedStop, Stopping
+from federation.domain.regions.circuit_breaker import AcknowledgeCircuitBreaker, RegionGuard
+from federation.domain.regions.leases import PlannedStop, Stopping
+from federation.domain.restore.federation_resync import Recalling
+from federation.domain.restore.generation import Generations
+from federation.domain.restore.region_resync import Reminders
+from federation.domain.tasks.duplicates import Duplicates
+from federation.domain.tasks.fence import FenceRun, fence
+from federation.domain.tasks.retries import RetryTask, retry
 
 if TYPE_CHECKING:
     from federation.domain.core import FederationCore

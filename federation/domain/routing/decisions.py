@@ -6,9 +6,9 @@ asked, and its lots stand in the order of choice. Both need nothing but the row.
 
 from collections.abc import Iterable, Mapping
 
-from federation.domain.fleet import Member
-from federation.domain.routing.draw import draw
-from federation.domain.routing.expected.rank import ranked
+from federation.domain.regions.fleet import Member
+from federation.domain.routing.ranking import ranked
+from federation.domain.routing.sampling import draw
 from intertie.model.decision import Decision
 from intertie.model.spec import Objective
 

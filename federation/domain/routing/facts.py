@@ -2,10 +2,10 @@
 explain, routing, and a question of the form "what if".
 """
 
-from federation.domain.fleet import Timing
-from federation.domain.routing.known.history import History
-from federation.domain.routing.known.latency import UNMEASURED, Latencies
-from federation.domain.routing.known.prices import Prices
+from federation.domain.regions.fleet import Timing
+from federation.domain.routing.history import History
+from federation.domain.routing.latency import UNMEASURED, Latencies
+from federation.domain.routing.prices import Prices
 from intertie.ports import Now
 from intertie.residency import NONE, Policy
 from intertie.values import Value, field

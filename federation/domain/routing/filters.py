@@ -7,14 +7,14 @@ filter is a row here and a column there.
 
 from collections.abc import Callable
 
-from federation.domain.fleet import MS, Member
-from federation.domain.routing.demand import SchedulingClass, unreachable
-from federation.domain.routing.expected.duration import closes_ms, expected, in_time
-from federation.domain.routing.expected.quote import Quote, quote
+from federation.domain.regions.fleet import MS, Member
+from federation.domain.routing.duration import closes_ms, expected, in_time
 from federation.domain.routing.facts import Facts
 from federation.domain.routing.fitting import show_classes, show_shape
-from federation.domain.routing.known.latency import Estimated, round_trip
-from federation.domain.routing.known.lent import refusal
+from federation.domain.routing.latency import Estimated, round_trip
+from federation.domain.routing.lending import refusal
+from federation.domain.routing.quote import Quote, quote
+from federation.domain.routing.scheduling_class import SchedulingClass, unreachable
 from intertie.model.money import Money
 from intertie.model.pool import NodeClass
 from intertie.model.states import RegionState, WaitReason

@@ -8,12 +8,12 @@ away.
 import math
 from collections.abc import Collection, Mapping, Sequence
 
-from federation.domain.fleet import Member
+from federation.domain.regions.fleet import Member
 from federation.domain.routing import fitting
-from federation.domain.routing.demand import SchedulingClass
 from federation.domain.routing.filters import NOT_ADMITTED, SUPPOSED_DOWN, UNMEASURED
-from federation.domain.routing.known.lent import left_units
+from federation.domain.routing.lending import left_units
 from federation.domain.routing.mismatch import capability_remedy
+from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.model.pool import NodeClass, ResourceRequest
 from intertie.model.position import position
 from intertie.model.spec import Latency

@@ -9,22 +9,22 @@ from collections.abc import Collection, Mapping, Sequence
 
 import numpy as np
 
-from federation.domain.fleet import Fleet, Member, Timing
-from federation.domain.routing import draw, fitting
-from federation.domain.routing.demand import Classes, SchedulingClass, work_name
-from federation.domain.routing.expected.duration import closes_ms, expected
-from federation.domain.routing.expected.loss import lost_at, patience_ms
-from federation.domain.routing.expected.quote import Quote, quote
+from federation.domain.regions.fleet import Fleet, Member, Timing
+from federation.domain.routing import fitting, sampling
+from federation.domain.routing.duration import closes_ms, expected
 from federation.domain.routing.facts import Facts
-from federation.domain.routing.known.history import History, counts_against
-from federation.domain.routing.known.latency import UNMEASURED, Latencies
-from federation.domain.routing.known.prices import Prices
-from federation.domain.routing.known.rejections import Rejections
-from federation.domain.routing.supposing import NOTHING, WhatIf
-from federation.domain.routing.table.candidates import Candidates, CandidateSet
-from federation.domain.routing.table.columns import Columns
-from federation.domain.routing.table.slices import BIT, Rows
+from federation.domain.routing.history import History, counts_against
+from federation.domain.routing.latency import UNMEASURED, Latencies
+from federation.domain.routing.loss import lost_at, patience_ms
+from federation.domain.routing.prices import Prices
+from federation.domain.routing.quote import Quote, quote
+from federation.domain.routing.rejections import Rejections
+from federation.domain.routing.scheduling_class import Classes, SchedulingClass, work_name
+from federation.domain.routing.vectorized.candidates import Candidates, CandidateSet
+from federation.domain.routing.vectorized.columns import Columns
+from federation.domain.routing.vectorized.slices import BIT, Rows
 from federation.domain.routing.verdicts import verdict
+from federation.domain.routing.what_if import NOTHING, WhatIf
 from intertie.model.decision import Candidate, OfferPart
 from intertie.model.federation_session import Offer
 from intertie.model.inputs import FEDERATION, items_of
@@ -163,7 +163,7 @@ class Router:
         """
         found, index = self.set_of(scheduling_class, now), self._columns.index
         rows, ends = found.rows, found.ends
-        seed = self._rng.getrandbits(draw.SEED_BITS)
+        seed = self._rng.getrandbits(sampling.SEED_BITS)
         if not len(rows):
             return Drawn(seed, (), ())
         factors = dict(self.rejections.factors(scheduling_class, now.boot_ns))
@@ -180,7 +180,7 @@ class Router:
                     weight[index[region]] *= factor
             rows = rows[weight[rows] > 0.0]
             ends = weight[rows].cumsum().data
-        drawn = draw.draw_cumulated(ends, seed, scheduling_class.draws)
+        drawn = sampling.draw_cumulated(ends, seed, scheduling_class.draws)
         names = tuple(self.regions[rows[at]] for at in drawn)
         return Drawn(seed, names, self._kept(rows.tolist(), ends, drawn), spared)
 

@@ -5,16 +5,16 @@ What plan and explain print, and what the columns of `candidates` must agree wit
 
 from collections.abc import Iterator, Sequence
 
-from federation.domain.fleet import Member
+from federation.domain.regions.fleet import Member
 from federation.domain.routing import fitting, weights
-from federation.domain.routing.demand import SchedulingClass, bytes_to_move
-from federation.domain.routing.expected.duration import Expected, bandwidth_of, closes_ms, expected
-from federation.domain.routing.expected.loss import lost_at
-from federation.domain.routing.expected.quote import Quote, quote
+from federation.domain.routing.duration import Expected, bandwidth_of, closes_ms, expected
 from federation.domain.routing.facts import Facts
 from federation.domain.routing.filters import FILTERS, Subject, reason_of
-from federation.domain.routing.known.latency import round_trip
-from federation.domain.routing.known.lent import left_units
+from federation.domain.routing.latency import round_trip
+from federation.domain.routing.lending import left_units
+from federation.domain.routing.loss import lost_at
+from federation.domain.routing.quote import Quote, quote
+from federation.domain.routing.scheduling_class import SchedulingClass, bytes_to_move
 from intertie.model.states import WaitReason
 from intertie.model.task import Verdict, Weight
 

@@ -8,8 +8,8 @@ submission and the task that needs a blob, the blob cannot go. Must not touch by
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 
-from federation.domain.blobs import ADOPTED, BLOB, BlobOwner, blob_key, blob_shard
 from federation.domain.events import AdoptBlobs, ForgetBlob, KeepBlob
+from federation.domain.tasks.blobs import ADOPTED, BLOB, BlobOwner, blob_key, blob_shard
 from federation.server.task.reads import Tasks
 from intertie.blobs.store import BlobStore
 from intertie.model.task import Task

@@ -6,7 +6,7 @@ A replica without a signer serves WhoAmI and bans, and says at every other metho
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from federation.domain.region_record import RegionRecord
+from federation.domain.regions.registry import RegionRecord
 from federation.server.enrollment.signing import Signer
 from intertie.api.federation.v1 import join_pb2 as pb
 from intertie.enrollment.bans import BanList

@@ -5,7 +5,7 @@ from uuid import UUID
 from google.protobuf.duration_pb2 import Duration
 
 from federation.domain.core import REGION
-from federation.domain.drains import (
+from federation.domain.regions.drains import (
     DRAIN,
     CancelDrain,
     CreateDrain,
@@ -13,8 +13,8 @@ from federation.domain.drains import (
     DrainState,
     newest_first,
 )
-from federation.domain.region_record import RegionRecord, missing
-from federation.domain.states import ChangeRegion
+from federation.domain.regions.registry import RegionRecord, missing
+from federation.domain.regions.states import ChangeRegion
 from federation.server.enrollment.approvals import Approvals
 from federation.server.enrollment.office import Office
 from federation.server.enrollment.service import check_reason

@@ -7,8 +7,8 @@ A region that left or was removed does not come back this way, nor one that is b
 
 from collections.abc import Sequence
 
-from federation.domain.region_record import RegionRecord
-from federation.domain.states import gone
+from federation.domain.regions.registry import RegionRecord
+from federation.domain.regions.states import gone
 from federation.server.enrollment.office import Office
 from intertie.api.federation.v1 import enrollment_service_pb2 as pb
 from intertie.api.federation.v1 import join_pb2

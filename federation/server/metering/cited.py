@@ -5,7 +5,7 @@ another record is judged again. Must not judge.
 """
 
 from federation.domain.core import GRANT
-from federation.domain.ledger import RESERVATION, RESYNCED, SETTLEMENT, Reservation
+from federation.domain.tasks.ledger import RESERVATION, RESYNCED, SETTLEMENT, Reservation
 from intertie.metering.grant import Grant, grant_sha256, parse_grant
 from intertie.metering.observation import Observation
 from intertie.model.names import shard_of_id

@@ -7,7 +7,7 @@ Entries of other payers are opened as hashes only: enough to verify a log, nothi
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from typing import Any, Protocol
 
-from federation.domain.region_record import RegionRecord
+from federation.domain.regions.registry import RegionRecord
 from federation.server.region.checks import origin_of
 from intertie.errors import IntertieError, Reason, error
 from intertie.metering import canonical

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Mapping
 
-from federation.domain.routing.known.prices import Prices
+from federation.domain.routing.prices import Prices
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.billing.prices import SignedPrices
 from intertie.errors import Reason, error

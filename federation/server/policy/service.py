@@ -6,7 +6,7 @@ Must not hold a policy of its own: the book does.
 from collections.abc import Iterator
 
 from federation.domain.core import LIVE, REGION
-from federation.domain.region_record import RegionRecord
+from federation.domain.regions.registry import RegionRecord
 from federation.server.policy.book import PolicyBook, Version
 from intertie.api.federation.v1 import policy_service_pb2 as pb
 from intertie.api.federation.v1 import policy_service_pb2_grpc as pb_grpc

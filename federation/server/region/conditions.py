@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Iterator
 
 from federation.domain.core import REGION
-from federation.domain.fleet import Member
-from federation.domain.region_record import RegionRecord
+from federation.domain.regions.fleet import Member
+from federation.domain.regions.registry import RegionRecord
 from federation.server.metering.logs import MeteringLogs
 from federation.server.region.checks import origin_of
 from federation.server.region.links import Links

@@ -13,7 +13,7 @@ import asyncio
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from federation.domain.routing.known.latency import Estimated, Latencies, Measured
+from federation.domain.routing.latency import Estimated, Latencies, Measured
 from intertie.latency import Matrix, Measurement, Stats, estimated_ms
 from intertie.latency.coordinates import LEAST_NEIGHBOURS, NOWHERE, fit
 from intertie.model.federation_session import BandwidthReport, RttReport

@@ -5,7 +5,7 @@ repeated word after a restart is told that nothing is frozen.
 """
 
 from federation.domain.core import FederationCore
-from federation.domain.recovery.guard import AcknowledgeCircuitBreaker
+from federation.domain.regions.circuit_breaker import AcknowledgeCircuitBreaker
 from federation.server.task.submit import MAX_REASON, check_request_id
 from intertie.api.federation.v1 import failure_pb2
 from intertie.api.federation.v1 import region_service_pb2 as pb

@@ -1,7 +1,7 @@
 """RegionService: the regions as this replica knows and sees them. Reads only."""
 
 from federation.domain.core import REGION
-from federation.domain.region_record import RegionRecord, missing
+from federation.domain.regions.registry import RegionRecord, missing
 from federation.server.region.distances import Distances
 from federation.server.region.guard_methods import GuardMethods
 from federation.server.task.lists import page_size

@@ -6,10 +6,10 @@ From a request to an event, and from its durable answer back. Checks here are of
 import asyncio
 from weakref import WeakValueDictionary
 
-from federation.domain.blobs import digests_of
 from federation.domain.core import REQUESTS
-from federation.domain.recovery.fence import FenceRun
-from federation.domain.recovery.retries import RetryTask
+from federation.domain.tasks.blobs import digests_of
+from federation.domain.tasks.fence import FenceRun
+from federation.domain.tasks.retries import RetryTask
 from federation.server.task.checkpoints import Checkpoints
 from federation.server.task.reads import Tasks
 from federation.server.task.submit import MAX_REASON, Uploads, check_request_id

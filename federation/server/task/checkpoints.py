@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator
 
-from federation.domain.resume import check_residency
+from federation.domain.tasks.resume import check_residency
 from federation.server.policy.egress import Egress
 from federation.server.task.files import CHUNK, Relay
 from federation.server.task.reads import Tasks, not_found

@@ -5,9 +5,9 @@ What a caller may not see is not found. Must not change anything.
 
 from collections.abc import Sequence
 
-from federation.domain import answers
 from federation.domain.core import DONE, LIVE, SPEC, FederationCore
 from federation.domain.routing.decisions import DECISION
+from federation.domain.tasks import explain
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.decision import Decision
 from intertie.model.names import PROJECT, TaskName, shard_of_id
@@ -84,7 +84,7 @@ class Tasks:
         core = self._pump.runtime.core
         if task.is_final or not isinstance(core, FederationCore):
             return task
-        return changed(task, wait=answers.wait_of(core, task, self._clock.now()))
+        return changed(task, wait=explain.wait_of(core, task, self._clock.now()))
 
     async def page(self, project: str, before: str, limit: int) -> Sequence[tuple[str, Task]]:
         """Tasks of a project, newest first, each with its order; live and final ones together."""

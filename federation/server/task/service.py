@@ -2,9 +2,9 @@
 
 from collections.abc import AsyncIterator, Callable
 
-from federation.domain import answers
 from federation.domain.events import AskPlan
-from federation.domain.origins import unknown_regions
+from federation.domain.tasks import explain
+from federation.domain.tasks.admission import unknown_regions
 from federation.server.policy.ingress import Ingress
 from federation.server.task.after_failure import AfterFailure
 from federation.server.task.checkpoints import Checkpoints
@@ -137,12 +137,12 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         task = await self._tasks.get(TaskName.parse(request.name))
         if request.decision:
             decision = await self._tasks.decision(task, request.decision)
-            return plan_to_pb(answers.explain_decision(self._tasks.core, task, decision))
+            return plan_to_pb(explain.explain_decision(self._tasks.core, task, decision))
         if task.is_final:
             ending = task.cancel_reason if task.state is TaskState.CANCELLED else task.message
             plan = Plan(verdicts=(), chosen=task.region, state=task.state, progress=ending)
             return plan_to_pb(plan)
-        return plan_to_pb(answers.explain(self._tasks.core, task, self._clock.now()))
+        return plan_to_pb(explain.explain(self._tasks.core, task, self._clock.now()))
 
     async def ListTaskEvents(
         self, request: pb.ListTaskEventsRequest, context: Context

@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterable, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Protocol, TypeVar
 
-from federation.domain.blobs import blobs_of, digests_of
 from federation.domain.core import REQUESTS
 from federation.domain.events import CancelTask, CreateTask
+from federation.domain.tasks.blobs import blobs_of, digests_of
 from federation.server.policy.ingress import Ingress
 from federation.server.task.checkpoints import Checkpoints
 from federation.server.task.reads import Tasks, parse_project

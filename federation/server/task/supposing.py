@@ -1,6 +1,6 @@
 """What a plan supposes, from the wire: at most so much, and each part by its name."""
 
-from federation.domain.routing.supposing import WhatIf
+from federation.domain.routing.what_if import WhatIf
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import invalid
 from intertie.residency.reading import decode_policy

@@ -7,8 +7,8 @@ other get nothing done.
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from federation.domain.recovery.election import AGAIN_MS
-from federation.domain.recovery.generation import GENERATION
+from federation.domain.election import AGAIN_MS
+from federation.domain.restore.generation import GENERATION
 from intertie.twin.checkers.base import Checker
 from intertie.twin.engine.history import Owned, PutBack
 

@@ -8,9 +8,7 @@ import random
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from federation.domain.blobs import BLOB
 from federation.domain.core import DONE, GRANT, LIVE, PROJECT, REGION, SPEC, FederationCore
-from federation.domain.drains import DRAIN
 from federation.domain.events import (
     GrantRead,
     Heard,
@@ -20,12 +18,14 @@ from federation.domain.events import (
     Send,
     SendAssignment,
 )
-from federation.domain.fleet import Timing
-from federation.domain.learning import HISTORY
-from federation.domain.ledger import RESERVATION, SETTLEMENT, SPENT
-from federation.domain.recovery.generation import GENERATION, FederationAlarm, KeepMark
+from federation.domain.regions.drains import DRAIN
+from federation.domain.regions.fleet import Timing
+from federation.domain.regions.states import HangUp
+from federation.domain.restore.generation import GENERATION, FederationAlarm, KeepMark
 from federation.domain.routing.decisions import DECISION
-from federation.domain.states import HangUp
+from federation.domain.routing.history_writer import HISTORY
+from federation.domain.tasks.blobs import BLOB
+from federation.domain.tasks.ledger import RESERVATION, SETTLEMENT, SPENT
 from intertie.errors import IntertieError
 from intertie.metering.grant import parse_grant
 from intertie.model.circuit_breaker import CircuitBreakerChanged

@@ -8,8 +8,7 @@ it passes calls and the links of regions on to whoever has the key. Must not dec
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from federation.domain.fleet import Timing
-from federation.domain.recovery.election import (
+from federation.domain.election import (
     KEY,
     Beaten,
     Election,
@@ -24,7 +23,8 @@ from federation.domain.recovery.election import (
     StandBy,
     Won,
 )
-from federation.domain.recovery.stopping import PlannedStop
+from federation.domain.regions.fleet import Timing
+from federation.domain.regions.leases import PlannedStop
 from intertie.errors import InfrastructureError, IntertieError, Reason, error
 from intertie.etcd.claims import body_of
 from intertie.model.federation_session import RegionHello

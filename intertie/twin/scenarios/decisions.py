@@ -5,8 +5,8 @@ decide cordon|open|remove|admit|drain|leave REGION
 
 from collections.abc import Callable, Mapping
 
-from federation.domain.drains import CreateDrain
-from federation.domain.states import AdmitRegion, ChangeRegion
+from federation.domain.regions.drains import CreateDrain
+from federation.domain.regions.states import AdmitRegion, ChangeRegion
 from intertie.model.states import RegionState
 from regional.domain.events import QuarantineNode
 

@@ -28,8 +28,8 @@ from collections.abc import Callable
 from typing import Any
 
 from federation.domain.events import CancelTask
-from federation.domain.recovery.fence import FenceRun
-from federation.domain.recovery.retries import RetryTask
+from federation.domain.tasks.fence import FenceRun
+from federation.domain.tasks.retries import RetryTask
 from intertie.model.spec import (
     Accelerators,
     CheckpointSpec,

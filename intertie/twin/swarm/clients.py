@@ -8,11 +8,11 @@ from functools import partial
 from itertools import count
 
 from federation.domain.core import LIVE, REQUESTS
-from federation.domain.drains import CreateDrain
 from federation.domain.events import CancelTask, CreateTask
-from federation.domain.recovery.fence import FenceRun as FenceTask
-from federation.domain.recovery.retries import RetryTask
-from federation.domain.states import ChangeRegion
+from federation.domain.regions.drains import CreateDrain
+from federation.domain.regions.states import ChangeRegion
+from federation.domain.tasks.fence import FenceRun as FenceTask
+from federation.domain.tasks.retries import RetryTask
 from intertie.errors import InfrastructureError
 from intertie.model.lending import Quantity
 from intertie.model.names import TaskName, shard_of, task_id

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from federation.domain.core import REGION
-from federation.domain.recovery.generation import GENERATION, ONLY, Generation, next_generation
+from federation.domain.restore.generation import GENERATION, ONLY, Generation, next_generation
 from intertie.model.spec import Residency, Resources, RunSpec, TaskSpec
 from intertie.twin.engine.history import PutBack
 from intertie.twin.parts.federation import FEDERATION

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from federation.app import Application
-from federation.domain.blobs import ADOPTED
+from federation.domain.tasks.blobs import ADOPTED
 from intertie.api.federation.v1 import blob_service_pb2 as blob_pb
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub

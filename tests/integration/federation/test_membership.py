@@ -11,7 +11,7 @@ import pytest
 from federation.adapters.restoring.__main__ import restore
 from federation.adapters.restoring.evidence import KEY
 from federation.domain.core import REGION
-from federation.domain.region_record import RegionRecord
+from federation.domain.regions.registry import RegionRecord
 from intertie.api.federation.v1 import region_service_pb2 as region_pb
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub

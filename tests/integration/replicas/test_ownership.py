@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator
 import pytest
 
 from federation.adapters.ownership import Ownership
-from federation.domain.recovery import election as module
-from federation.domain.recovery.election import KEY, Event, Look, Ready, Seek
+from federation.domain import election as module
+from federation.domain.election import KEY, Event, Look, Ready, Seek
 from intertie.etcd.model.memory import MemoryEtcd
 from tests.support.clock import FakeClock
 from tests.support.waiting import WAIT_TIMEOUT_S, consistently, eventually

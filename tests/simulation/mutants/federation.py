@@ -2,7 +2,7 @@
 
 from tests.simulation.mutants.rewriting import Cut, Mutant
 
-_REGIONS = "federation.domain.regions"
+_REGIONS = "federation.domain.regions.sessions"
 _CORE = "federation.domain.core:FederationCore"
 
 MUTANTS = (
@@ -109,7 +109,7 @@ MUTANTS = (
         ("I2a",),
         (
             Cut(
-                "federation.domain.fleet:Timing.lease_over_ms",
+                "federation.domain.regions.fleet:Timing.lease_over_ms",
                 "return int(lease_ms * (1 + 2 * self.drift)) + self.delta_ms",
                 "return lease_ms // 2",
             ),
@@ -121,7 +121,7 @@ MUTANTS = (
         ("I2a",),
         (
             Cut(
-                "federation.domain.fleet:Fleet.granted_before",
+                "federation.domain.regions.fleet:Fleet.granted_before",
                 "self._granted(region, self.started_ns, max(lease_ms, self._timing.lease_ms))",
                 "self._lease_over[region] = self.started_ns",
             ),
@@ -145,7 +145,7 @@ MUTANTS = (
         ("OWN", "I2a"),
         (
             Cut(
-                "federation.domain.lifecycle:wants_another",
+                "federation.domain.tasks.lifecycle:wants_another",
                 "is_doubted and task.other is None",
                 "is_doubted",
             ),
@@ -205,12 +205,12 @@ MUTANTS = (
         ("I4",),
         (
             Cut(
-                "federation.domain.lifecycle:_best",
+                "federation.domain.tasks.lifecycle:_best",
                 "if new is None or (old is not None and",
                 "if new is None or (old is None and old is not None and",
             ),
             Cut(
-                "federation.domain.regions:Regions._is_late",
+                "federation.domain.regions.sessions:Regions._is_late",
                 "is_late = told < newest.get(update.task, told)",
                 "is_late = False",
             ),
@@ -222,12 +222,12 @@ MUTANTS = (
         ("OWN", "I10"),
         (
             Cut(
-                "federation.domain.routing.demand:Demand.__post_init__",
+                "federation.domain.routing.scheduling_class:Demand.__post_init__",
                 "frozenset((*self.never, *self.excluded))",
                 "frozenset(self.never)",
             ),
             Cut(
-                "federation.domain.offers:Offers._assign",
+                "federation.domain.routing.offers:Offers._assign",
                 "assert region not in task.excluded",
                 "assert True",
             ),
@@ -239,7 +239,7 @@ MUTANTS = (
         ("I5", "OWN"),
         (
             Cut(
-                "federation.domain.lifecycle:assigned",
+                "federation.domain.tasks.lifecycle:assigned",
                 "assert epoch > task.epoch",
                 "assert [epoch := task.epoch if task.epoch.n else epoch]",
             ),

@@ -238,7 +238,7 @@ MUTANTS = (
         ("I7",),
         (
             Cut(
-                "federation.domain.routing.table.candidates:Candidates._allowed",
+                "federation.domain.routing.vectorized.candidates:Candidates._allowed",
                 "decide(policy, want, path, day).allowed",
                 "True",
             ),

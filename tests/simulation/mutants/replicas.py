@@ -55,6 +55,6 @@ MUTANTS = (
         "grants_a_lease_without_its_shard",
         "a lease leaves only with a commit that holds the shard's row",
         ("I2a", "I13"),
-        (Cut("federation.domain.regions:Regions._renew", "core.emit(Hold(0))", "pass"),),
+        (Cut("federation.domain.regions.sessions:Regions._renew", "core.emit(Hold(0))", "pass"),),
     ),
 )

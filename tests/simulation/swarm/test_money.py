@@ -8,8 +8,8 @@ from functools import partial
 import pytest
 
 from federation.domain.core import FederationCore
-from federation.domain.ledger import Reservation
-from federation.domain.routing.known.prices import Prices
+from federation.domain.routing.prices import Prices
+from federation.domain.tasks.ledger import Reservation
 from intertie.billing.prices import PriceList
 from intertie.metering.grant import parse_grant
 from intertie.model.money import Money

@@ -1,6 +1,5 @@
 """Whatever happens in whatever order: the promises that hold for every history."""
 
-from collections.abc import Callable
 from typing import Any
 
 from hypothesis import settings
@@ -24,7 +23,7 @@ from intertie.model.federation_session import (
     OfferRequest,
     RunInventory,
 )
-from intertie.model.spec import FileRef, RunSpec, TaskSpec
+from intertie.model.spec import FileRef, RunSpec
 from intertie.model.states import (
     TASK_FINAL,
     TASK_TRANSITIONS,
@@ -36,7 +35,7 @@ from intertie.model.states import (
 from intertie.model.task import Task
 from intertie.model.token import Token
 from intertie.runtime.effects import Write
-from tests.support.federation import Room
+from tests.support.federation import Room, make_spec, sends
 
 REGIONS = ("eu", "us")
 LIVE = [RunState.QUEUED, RunState.STAGING, RunState.STARTING, RunState.RUNNING, RunState.STOPPING]
@@ -45,12 +44,9 @@ LIVE = [RunState.QUEUED, RunState.STAGING, RunState.STARTING, RunState.RUNNING, 
 class AnyHistory(RuleBasedStateMachine):
     """Regions that lie about nothing but answer late, twice, or never."""
 
-    make: Any
-    make_spec: Any
-
     @initialize()
     def begin(self) -> None:
-        self.room = type(self).make()
+        self.room = Room()
         self.known: list[Task] = []
         self.seen = 0
         self.states: dict[str, Any] = {}
@@ -71,7 +67,7 @@ class AnyHistory(RuleBasedStateMachine):
     def submit(self, kind: OnDisconnect, attempts: int, array: int, blobs: set[str]) -> None:
         files = tuple(FileRef(path=b, sha256=b * 64) for b in sorted(blobs))
         run = RunSpec(command=("true",), files=files)
-        spec = type(self).make_spec(on_disconnect=kind, max_attempts=attempts, array=array, run=run)
+        spec = make_spec(on_disconnect=kind, max_attempts=attempts, array=array, run=run)
         self.known.append(self.room.submit(spec))
 
     @rule(seconds=st.sampled_from([0.001, 0.5, 1.1, 5.0, 25.0]))
@@ -105,11 +101,7 @@ class AnyHistory(RuleBasedStateMachine):
     @rule(data=st.data(), units=st.integers(0, 3))
     def offer(self, data: st.DataObject, units: int) -> None:
         region = self._region(data)
-        asked = [
-            s.message
-            for s in self.room.said[-60:]
-            if isinstance(getattr(s, "message", None), OfferRequest) and s.region == region
-        ]
+        asked = [m for to, m in sends(self.room.said[-60:], OfferRequest) if to == region]
         if asked:
             request = data.draw(st.sampled_from(asked))
             self.room.offer(request, region, units=units, units_now=units)
@@ -153,11 +145,7 @@ class AnyHistory(RuleBasedStateMachine):
     @rule(data=st.data(), state=st.sampled_from([*LIVE, RunState.ENDED]))
     def digest(self, data: st.DataObject, state: RunState) -> None:
         region = self._region(data)
-        asked = [
-            s.message
-            for s in self.room.said
-            if isinstance(getattr(s, "message", None), InventoryRequest) and s.region == region
-        ]
+        asked = [m for to, m in sends(self.room.said, InventoryRequest) if to == region]
         mine = [(task, token) for at, task, token in self.runs if at == region]
         chosen = data.draw(st.lists(st.sampled_from(mine), unique=True)) if mine else []
         entries = tuple(
@@ -234,9 +222,6 @@ class AnyHistory(RuleBasedStateMachine):
         return task
 
 
-def test_no_history_breaks_a_promise(
-    make_room: Callable[..., Room], spec: Callable[..., TaskSpec]
-) -> None:
-    machine = type("Machine", (AnyHistory,), {"make": make_room, "make_spec": staticmethod(spec)})
+def test_no_history_breaks_a_promise() -> None:
     run: Any = run_state_machine_as_test  # hypothesis has no type for it
-    run(machine, settings=settings(max_examples=200, stateful_step_count=80))
+    run(AnyHistory, settings=settings(max_examples=200, stateful_step_count=80))

@@ -2,8 +2,8 @@
 
 import pytest
 
-from federation.domain.ledger import RESERVATION, SETTLEMENT, Reservation
-from federation.domain.recovery.retries import RetryTask
+from federation.domain.tasks.ledger import RESERVATION, SETTLEMENT, Reservation
+from federation.domain.tasks.retries import RetryTask
 from intertie.billing.prices import PriceList
 from intertie.metering.grant import parse_grant
 from intertie.metering.observation import Observation
@@ -13,7 +13,7 @@ from intertie.model.retry import RetryLimits
 from intertie.model.spec import Budget, RunSpec
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, TaskState, WaitReason
 from intertie.model.task import Run
-from tests.unit.federation.conftest import Room, make_spec, sends
+from tests.support.federation import Room, make_spec, sends
 
 DAY_MS = 86_400_000
 

@@ -1,54 +1,47 @@
 """Cancelling in every state."""
 
-from collections.abc import Callable
-from typing import Any
-
 from intertie.errors import Reason
 from intertie.model.federation_session import CancelRun, OfferRelease, OfferRequest
-from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState, TaskState
+from intertie.model.task import Task
 from intertie.runtime.effects import Erase, Fail, Reply, Reserve, Write
-from tests.support.federation import Room
+from tests.support.federation import Room, make_spec, one, reply, sends, some
 
 
-def test_a_waiting_task_is_cancelled_at_once(room: Room, pick: Any) -> None:
+def test_a_waiting_task_is_cancelled_at_once(room: Room) -> None:
     task = room.submit()
     effects = room.cancel(task)
-    assert pick.one(effects, Reply).value.state is TaskState.CANCELLED
-    assert not pick.sends(effects, CancelRun)
-    assert pick.one(effects, Erase).key == task.id
-    assert pick.one(effects, Reserve).name.startswith("demo/")
+    assert reply(effects, Task).state is TaskState.CANCELLED
+    assert not sends(effects, CancelRun)
+    assert one(effects, Erase).key == task.id
+    assert one(effects, Reserve).name.startswith("demo/")
     room.check()
 
 
-def test_a_task_that_is_cancelled_between_offer_and_assignment_is_sent_nowhere(
-    room: Room, pick: Any
-) -> None:
+def test_a_task_that_is_cancelled_between_offer_and_assignment_is_sent_nowhere(room: Room) -> None:
     room.attach()
     task = room.submit()
-    ((_, asked),) = pick.sends(room.wait(0.001), OfferRequest)
+    ((_, asked),) = sends(room.wait(0.001), OfferRequest)
     room.cancel(task)
     effects = room.offer(asked)
-    assert not pick.some(effects, Write), "neither an assignment nor its grant"
-    assert pick.sends(effects, OfferRelease)
+    assert not some(effects, Write), "neither an assignment nor its grant"
+    assert sends(effects, OfferRelease)
     assert room.state(task) is TaskState.CANCELLED
 
 
-def test_a_task_in_backoff_is_cancelled_at_once_and_never_placed(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
-    task = room.running(spec())
+def test_a_task_in_backoff_is_cancelled_at_once_and_never_placed(room: Room) -> None:
+    task = room.running(make_spec())
     room.end(task, Outcome.EVICTED)
     room.cancel(task)
     assert room.state(task) is TaskState.CANCELLED
     assert not room.place_again()
 
 
-def test_a_running_task_is_cancelling_until_its_region_confirms(room: Room, pick: Any) -> None:
+def test_a_running_task_is_cancelling_until_its_region_confirms(room: Room) -> None:
     task = room.running()
     effects = room.cancel(task)
-    assert pick.one(effects, Reply).value.state is TaskState.CANCELLING
-    ((to, stop),) = pick.sends(effects, CancelRun)
+    assert reply(effects, Task).state is TaskState.CANCELLING
+    ((to, stop),) = sends(effects, CancelRun)
     assert (to, stop.reason, stop.superseded) == ("eu", "enough", False)
     room.end(task, Outcome.CANCELLED)
     assert room.state(task) is TaskState.CANCELLED
@@ -68,17 +61,15 @@ def test_a_cancelling_task_whose_run_fails_is_cancelled_not_retried(room: Room) 
     assert room.state(task) is TaskState.CANCELLED
 
 
-def test_cancelling_twice_changes_nothing(room: Room, pick: Any) -> None:
+def test_cancelling_twice_changes_nothing(room: Room) -> None:
     task = room.running()
     room.cancel(task)
     effects = room.cancel(task)
-    assert pick.one(effects, Reply).value.state is TaskState.CANCELLING
-    assert not pick.some(effects, Write)
+    assert reply(effects, Task).state is TaskState.CANCELLING
+    assert not some(effects, Write)
 
 
-def test_a_task_of_unknown_state_stays_cancelling_until_its_region_is_back(
-    room: Room, pick: Any
-) -> None:
+def test_a_task_of_unknown_state_stays_cancelling_until_its_region_is_back(room: Room) -> None:
     task = room.running()
     room.lose()
     room.wait(5)
@@ -100,29 +91,29 @@ def test_a_cancelling_task_says_whom_it_waits_for(room: Room) -> None:
     assert "hears of the cancellation when it is back" in room.wait_of(task).detail
 
 
-def test_a_late_update_of_a_cancelling_task_repeats_the_cancel(room: Room, pick: Any) -> None:
+def test_a_late_update_of_a_cancelling_task_repeats_the_cancel(room: Room) -> None:
     task = room.running()
     room.cancel(task)
     effects = room.update(task, RunState.STOPPING)
     assert room.state(task) is TaskState.CANCELLING
-    assert len(pick.sends(effects, CancelRun)) == 1
+    assert len(sends(effects, CancelRun)) == 1
 
 
-def test_a_task_that_is_over_is_not_found_by_the_core(room: Room, pick: Any) -> None:
+def test_a_task_that_is_over_is_not_found_by_the_core(room: Room) -> None:
     task = room.running()
     room.end(task)
-    assert pick.one(room.cancel(task), Fail).error.reason is Reason.NOT_FOUND
+    assert one(room.cancel(task), Fail).error.reason is Reason.NOT_FOUND
 
 
-def test_a_task_of_another_project_is_not_found(room: Room, pick: Any) -> None:
+def test_a_task_of_another_project_is_not_found(room: Room) -> None:
     task = room.submit()
-    refused = pick.one(room.cancel(task, project="other"), Fail)
+    refused = one(room.cancel(task, project="other"), Fail)
     assert refused.error.reason is Reason.NOT_FOUND
 
 
-def test_an_etag_that_is_not_the_present_one_cancels_nothing(room: Room, pick: Any) -> None:
+def test_an_etag_that_is_not_the_present_one_cancels_nothing(room: Room) -> None:
     task = room.running()
-    refused = pick.one(room.cancel(task, etag=str(task.version - 1)), Fail)
+    refused = one(room.cancel(task, etag=str(task.version - 1)), Fail)
     assert refused.error.reason is Reason.ETAG_MISMATCH
     assert room.state(task) is TaskState.RUNNING
-    assert pick.some(room.cancel(task, etag=str(task.version)), Reply)
+    assert some(room.cancel(task, etag=str(task.version)), Reply)

@@ -1,35 +1,29 @@
 """One task from its submission to its end, as a list of instructions."""
 
-from collections.abc import Callable
-from typing import Any
-
 import pytest
 
 from federation.domain.events import SendAssignment
 from intertie.errors import Reason
 from intertie.metering.grant import grant_sha256, parse_grant
 from intertie.model.federation_session import CancelRun, RunClosed
-from intertie.model.pool import NodeClass
-from intertie.model.spec import Residency, TaskSpec
+from intertie.model.spec import Residency
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState, WaitReason
-from intertie.model.task import CheckpointRef
+from intertie.model.task import CheckpointRef, Task
 from intertie.model.token import Token
 from intertie.runtime.effects import Erase, Fail, Record, Reply, Reserve, Write
-from tests.support.federation import Room
+from tests.support.federation import Room, make_class, make_spec, one, reply, sends, some
 
 
-def test_a_submission_is_written_logged_reserved_and_then_answered(room: Room, pick: Any) -> None:
+def test_a_submission_is_written_logged_reserved_and_then_answered(room: Room) -> None:
     room.create()  # the first of a project writes the project down as well
     effects = room.create()
     assert [type(effect) for effect in effects] == [Write, Record, Reserve, Reply]
-    reserved = pick.one(effects, Reserve)
+    reserved = one(effects, Reserve)
     assert (reserved.space, reserved.name) == ("request", "demo/request-2")
-    assert reserved.result == str(pick.one(effects, Reply).value.name)
+    assert reserved.result == str(reply(effects, Task).name)
 
 
-def test_a_task_is_assigned_under_a_new_epoch_with_a_grant_that_cites_it(
-    room: Room, pick: Any
-) -> None:
+def test_a_task_is_assigned_under_a_new_epoch_with_a_grant_that_cites_it(room: Room) -> None:
     room.attach()
     task = room.submit()
     (sent,) = room.place()
@@ -53,31 +47,29 @@ def test_the_assignment_is_written_before_it_is_sent(room: Room) -> None:
     assert order[:sent].count(Write) >= 3  # the region, the task twice, and its grant
 
 
-def test_a_task_that_succeeds_leaves_memory_in_the_commit_that_ends_it(
-    room: Room, pick: Any
-) -> None:
+def test_a_task_that_succeeds_leaves_memory_in_the_commit_that_ends_it(room: Room) -> None:
     task = room.running()
     effects = room.end(task, exit_code=0)
     assert room.state(task) is TaskState.SUCCEEDED
-    assert task.id in [erased.key for erased in pick.some(effects, Erase)]
+    assert task.id in [erased.key for erased in some(effects, Erase)]
     assert task.id not in room.core.tasks
-    assert pick.sends(effects, RunClosed) == [
+    assert sends(effects, RunClosed) == [
         ("eu", RunClosed(task=str(task.name), token=Token(task.epoch, 1)))
     ]
     room.check()
 
 
-def test_the_end_told_again_is_closed_again_and_changes_nothing(room: Room, pick: Any) -> None:
+def test_the_end_told_again_is_closed_again_and_changes_nothing(room: Room) -> None:
     task = room.running()
     room.end(task)
     effects = room.end(task)
-    assert not pick.some(effects, Write)
-    assert len(pick.sends(effects, RunClosed)) == 1
+    assert not some(effects, Write)
+    assert len(sends(effects, RunClosed)) == 1
 
 
-def test_an_update_told_twice_is_written_once(room: Room, pick: Any) -> None:
+def test_an_update_told_twice_is_written_once(room: Room) -> None:
     task = room.running()
-    assert not pick.some(room.update(task, RunState.RUNNING), Write)
+    assert not some(room.update(task, RunState.RUNNING), Write)
 
 
 @pytest.mark.parametrize(
@@ -90,10 +82,8 @@ def test_a_failure_that_would_repeat_is_not_retried(room: Room, failure: Failure
     assert room.task(task).failure_class is failure
 
 
-def test_a_failure_of_the_place_is_retried_until_the_attempts_are_used(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
-    task = room.running(spec(max_attempts=2))
+def test_a_failure_of_the_place_is_retried_until_the_attempts_are_used(room: Room) -> None:
+    task = room.running(make_spec(max_attempts=2))
     room.end(task, Outcome.FAILED, FailureClass.HARDWARE)
     assert room.state(task) is TaskState.PENDING
     room.place_again()
@@ -112,19 +102,15 @@ def test_a_time_limit_ends_the_task_as_failed_for_time(room: Room) -> None:
 
 
 @pytest.mark.parametrize("outcome", [Outcome.EVICTED, Outcome.RECLAIMED, Outcome.PREEMPTED])
-def test_what_an_owner_took_back_counts_as_no_attempt(
-    room: Room, spec: Callable[..., TaskSpec], outcome: Outcome
-) -> None:
-    task = room.running(spec(max_attempts=1))
+def test_what_an_owner_took_back_counts_as_no_attempt(room: Room, outcome: Outcome) -> None:
+    task = room.running(make_spec(max_attempts=1))
     room.end(task, outcome)
     assert room.state(task) is TaskState.PENDING
     assert room.task(task).attempts == 0
 
 
-def test_a_task_that_is_sent_back_waits_longer_each_time(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
-    task = room.running(spec(max_attempts=1))
+def test_a_task_that_is_sent_back_waits_longer_each_time(room: Room) -> None:
+    task = room.running(make_spec(max_attempts=1))
     room.end(task, Outcome.EVICTED)
     wait = room.core.queue.wait_of(task.id)
     assert wait.reason is WaitReason.BACKOFF
@@ -165,10 +151,10 @@ def test_a_new_run_is_given_the_committed_checkpoint_of_the_one_before(room: Roo
     ],
 )
 def test_a_checkpoint_goes_to_another_region_only_if_the_law_lets_it_leave(
-    room: Room, spec: Callable[..., TaskSpec], residency: Residency, given: bool
+    room: Room, residency: Residency, given: bool
 ) -> None:
     """No rule of the policy lets data of that class go anywhere, though the task itself may."""
-    task = room.running(spec(residency=residency))
+    task = room.running(make_spec(residency=residency))
     saved = CheckpointRef(
         step=7, manifest="a" * 64, size=1, token=Token(task.epoch, 1), committed_ms=1
     )
@@ -180,46 +166,40 @@ def test_a_checkpoint_goes_to_another_region_only_if_the_law_lets_it_leave(
     assert sent.task.checkpoint == (saved if given else None)
 
 
-def test_an_array_shares_one_spec_and_counts_its_members(
-    room: Room, spec: Callable[..., TaskSpec], pick: Any
-) -> None:
-    effects = room.create(spec(array=5))
-    tasks = [w.value for w in pick.some(effects, Write) if w.kind == "task"]
+def test_an_array_shares_one_spec_and_counts_its_members(room: Room) -> None:
+    effects = room.create(make_spec(array=5))
+    tasks = [
+        w.value for w in some(effects, Write) if w.kind == "task" and isinstance(w.value, Task)
+    ]
     assert [task.index for task in tasks] == [0, 1, 2, 3, 4]
     assert {task.group for task in tasks} == {tasks[0].id}
     assert all(task.spec is None and task.spec_ref for task in tasks)
-    assert len([w for w in pick.some(effects, Write) if w.kind == "spec"]) == 1
+    assert len([w for w in some(effects, Write) if w.kind == "spec"]) == 1
     room.restart()
     room.check()
     room.attach()
     assert len(room.place()) == 5
 
 
-def test_a_project_at_its_limit_of_open_tasks_is_refused_until_one_ends(
-    make_room: Callable[..., Room], pick: Any
-) -> None:
-    room = make_room(max_open=1)
+def test_a_project_at_its_limit_of_open_tasks_is_refused_until_one_ends() -> None:
+    room = Room(max_open=1)
     task = room.running()
-    refused = pick.one(room.create(), Fail)
+    refused = one(room.create(), Fail)
     assert refused.error.reason is Reason.QUOTA_EXCEEDED
     assert isinstance(room.submit(project="other").id, str)
     room.end(task)
-    assert pick.some(room.create(), Reply)
+    assert some(room.create(), Reply)
 
 
-def test_fail_if_unmatched_refuses_what_no_region_could_ever_run(
-    room: Room, node_class: Callable[..., NodeClass], pick: Any
-) -> None:
-    room.attach(classes=(node_class(max_cpu=500, free_cpu=500),))
-    refused = pick.one(room.create(fail_if_unmatched=True), Fail)
+def test_fail_if_unmatched_refuses_what_no_region_could_ever_run(room: Room) -> None:
+    room.attach(classes=(make_class(max_cpu=500, free_cpu=500),))
+    refused = one(room.create(fail_if_unmatched=True), Fail)
     assert refused.error.reason is Reason.NO_MATCHING_REGION
     assert "capability" in refused.error.message
 
 
-def test_only_the_newest_runs_of_a_task_are_remembered(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
-    task = room.running(spec(max_attempts=1))
+def test_only_the_newest_runs_of_a_task_are_remembered(room: Room) -> None:
+    task = room.running(make_spec(max_attempts=1))
     for _ in range(40):
         room.end(task, Outcome.EVICTED)
         room.place_again()
@@ -229,12 +209,12 @@ def test_only_the_newest_runs_of_a_task_are_remembered(
     assert runs[-1].n == room.task(task).epoch.n
 
 
-def test_cancelling_a_superseded_run_names_a_newer_one(room: Room, pick: Any) -> None:
+def test_cancelling_a_superseded_run_names_a_newer_one(room: Room) -> None:
     task = room.running()
     old = Token(task.epoch, 1)
     room.end(task, Outcome.EVICTED)
     effects = room.update(task, RunState.RUNNING, token=old)
-    ((_, stop),) = pick.sends(effects, CancelRun)
+    ((_, stop),) = sends(effects, CancelRun)
     assert stop.superseded
     assert stop.epoch == old.epoch
 

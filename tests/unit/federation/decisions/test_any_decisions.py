@@ -1,17 +1,15 @@
 """Whatever is decided about regions, in whatever order: no work where none may go, no false end."""
 
-from collections.abc import Callable
 from typing import Any
 
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from federation.domain.drains import CancelDrain, CreateDrain, DrainState
 from federation.domain.events import SendAssignment
-from federation.domain.states import AdmitRegion, ChangeRegion, HangUp
-from intertie.model.spec import TaskSpec
+from federation.domain.regions.drains import CancelDrain, CreateDrain, DrainState
+from federation.domain.regions.states import AdmitRegion, ChangeRegion, HangUp
 from intertie.model.states import OnDisconnect, Outcome, RegionState, RunState, TaskState
-from tests.support.federation import Room
+from tests.support.federation import Room, make_spec
 
 REGIONS = ("eu", "us")
 WORK = ("submit", "stay", "move", "attach", "run", "end", "evicted", "wait")
@@ -29,8 +27,8 @@ STEPS = st.lists(
 class History:
     """Runs steps on a core and checks what must hold after each."""
 
-    def __init__(self, room: Room, spec: Callable[..., TaskSpec]) -> None:
-        self.wait_for_backlog, self.spec, self.count, self.seen = room, spec, 0, 0
+    def __init__(self, room: Room) -> None:
+        self.wait_for_backlog, self.count, self.seen = room, 0, 0
 
     def do(self, step: str, region: str) -> None:
         self.count += 1
@@ -42,7 +40,7 @@ class History:
         self.look_at_assignments()
 
     def submit(self, _: str) -> None:
-        self.wait_for_backlog.submit(self.spec())
+        self.wait_for_backlog.submit(make_spec())
 
     def stay(self, _: str) -> None:
         self.busy(OnDisconnect.STAY)
@@ -52,7 +50,7 @@ class History:
 
     def busy(self, on_disconnect: OnDisconnect) -> None:
         """A task that is placed, where there is a place for it."""
-        self.wait_for_backlog.submit(self.spec(on_disconnect=on_disconnect))
+        self.wait_for_backlog.submit(make_spec(on_disconnect=on_disconnect))
         for region in REGIONS:
             if self.linked(region):
                 self.place(region)
@@ -67,7 +65,7 @@ class History:
 
     def offer_late(self, region: str) -> None:
         """Regions are asked for offers, and a decision comes before the answer."""
-        self.wait_for_backlog.submit(self.spec())
+        self.wait_for_backlog.submit(make_spec())
         self.wait_for_backlog.wait(0.001)
         self.look_at_assignments()
         self.cordon(region)
@@ -185,9 +183,9 @@ class History:
 )
 @given(steps=STEPS)
 def test_no_order_of_decisions_gives_work_to_a_closed_region_or_ends_a_drain_early(
-    make_room: Callable[..., Room], spec: Callable[..., TaskSpec], steps: list[tuple[str, str]]
+    steps: list[tuple[str, str]],
 ) -> None:
-    history = History(make_room(), spec)
+    history = History(Room())
     for region in REGIONS:
         history.do("attach", region)
     for step, region in steps:

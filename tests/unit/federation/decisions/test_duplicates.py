@@ -1,17 +1,14 @@
 """`duplicate`: a second run beside one that may have died, and the first result counts."""
 
-from collections.abc import Callable
-from typing import Any
-
 import pytest
 
-from federation.domain.answers import wait_of
 from federation.domain.events import SendAssignment
-from federation.domain.routing.known.prices import Prices
+from federation.domain.routing.prices import Prices
+from federation.domain.tasks.explain import wait_of
 from intertie.billing.prices import PriceList
 from intertie.model.federation_session import CancelRun, InventoryEntry, RunClosed
 from intertie.model.money import Money
-from intertie.model.spec import Budget, Resources, TaskSpec
+from intertie.model.spec import Budget, Resources
 from intertie.model.states import (
     FailureClass,
     OnDisconnect,
@@ -23,7 +20,7 @@ from intertie.model.states import (
 from intertie.model.task import CheckpointRef, Task, Wait
 from intertie.model.token import Epoch, Token
 from intertie.values import changed
-from tests.support.federation import Room
+from tests.support.federation import Room, make_spec, sends, some
 
 PRICES = PriceList("p1", "EUR", 2, {"cpu.held_core_ms": Money("EUR", 1)})
 ONE_CORE = Resources(cpu=1_000, memory=1 << 27, disk=1 << 20)
@@ -34,9 +31,9 @@ SILENT = Wait(reason=WaitReason.STALE, detail="n1 is unreachable")
 
 
 @pytest.fixture
-def silent(room: Room, spec: Callable[..., TaskSpec]) -> Task:
+def silent(room: Room) -> Task:
     """A task whose region, eu, has just become UNKNOWN; us is well."""
-    task: Task = room.running(spec(on_disconnect=DUPLICATE))
+    task: Task = room.running(make_spec(on_disconnect=DUPLICATE))
     room.attach("us")
     room.lose("eu")
     room.wait(SUSPECTED_S)
@@ -85,7 +82,7 @@ def test_a_cut_that_heals_before_the_second_run_is_assigned_starts_nothing(
 
 @pytest.mark.parametrize(("wins", "loses"), [("eu", "us"), ("us", "eu")])
 def test_the_first_result_counts_and_the_other_run_is_superseded(
-    room: Room, pick: Any, doubled: Task, wins: str, loses: str
+    room: Room, doubled: Task, wins: str, loses: str
 ) -> None:
     tokens = {"eu": FIRST, "us": SECOND}
     room.attach("eu")
@@ -93,17 +90,17 @@ def test_the_first_result_counts_and_the_other_run_is_superseded(
     assert room.state(doubled) is TaskState.SUCCEEDED
     assert room.task(doubled).run.region == wins
     assert runs_of(room, doubled)[loses] == ("ENDED", "SUPERSEDED")
-    ((to, stop),) = pick.sends(effects, CancelRun)
+    ((to, stop),) = sends(effects, CancelRun)
     assert (to, stop.superseded, stop.epoch) == (loses, True, tokens[loses].epoch)
 
 
-def test_a_second_result_changes_nothing(room: Room, pick: Any, doubled: Task) -> None:
+def test_a_second_result_changes_nothing(room: Room, doubled: Task) -> None:
     room.end(doubled, region="us", token=SECOND, exit_code=0)
     room.attach("eu")
     before = room.task(doubled)
     effects = room.end(doubled, Outcome.FAILED, FailureClass.USER, region="eu", token=FIRST)
     assert room.task(doubled) == before
-    assert [to for to, _ in pick.sends(effects, RunClosed)] == ["eu"]
+    assert [to for to, _ in sends(effects, RunClosed)] == ["eu"]
 
 
 def test_a_run_that_ends_without_a_result_leaves_the_task_to_the_other(
@@ -118,7 +115,7 @@ def test_a_run_that_ends_without_a_result_leaves_the_task_to_the_other(
 
 
 def test_the_second_run_is_replaced_but_there_is_never_a_third_beside_two(
-    room: Room, pick: Any, doubled: Task
+    room: Room, doubled: Task
 ) -> None:
     room.attach("jp")
     assert not room.place("jp")
@@ -136,8 +133,8 @@ def test_the_second_run_is_replaced_but_there_is_never_a_third_beside_two(
     }
 
 
-def test_attempts_are_counted_over_both(room: Room, spec: Callable[..., TaskSpec]) -> None:
-    task = room.running(spec(on_disconnect=DUPLICATE, max_attempts=2))
+def test_attempts_are_counted_over_both(room: Room) -> None:
+    task = room.running(make_spec(on_disconnect=DUPLICATE, max_attempts=2))
     room.attach("us")
     room.lose("eu")
     room.wait(SUSPECTED_S)
@@ -150,9 +147,9 @@ def test_attempts_are_counted_over_both(room: Room, spec: Callable[..., TaskSpec
     assert room.state(task) is TaskState.UNKNOWN, "it waits for its first run"
 
 
-def test_a_cancel_ends_both_and_waits_for_both(room: Room, pick: Any, doubled: Task) -> None:
+def test_a_cancel_ends_both_and_waits_for_both(room: Room, doubled: Task) -> None:
     room.attach("eu")
-    stops = pick.sends(room.cancel(doubled), CancelRun)
+    stops = sends(room.cancel(doubled), CancelRun)
     assert {(to, stop.epoch) for to, stop in stops} == {("eu", FIRST.epoch), ("us", SECOND.epoch)}
     room.end(doubled, Outcome.CANCELLED, region="us", token=SECOND)
     assert room.state(doubled) is TaskState.CANCELLING
@@ -161,13 +158,13 @@ def test_a_cancel_ends_both_and_waits_for_both(room: Room, pick: Any, doubled: T
 
 
 def test_a_digest_stops_neither_and_finds_what_was_lost_on_the_way(
-    room: Room, pick: Any, doubled: Task
+    room: Room, doubled: Task
 ) -> None:
     effects = room.attach("eu")
     entry = InventoryEntry(task=str(doubled.name), token=FIRST, state=RunState.STOPPING, revision=9)
     effects = room.digest(effects, [entry], "eu")
-    assert not pick.sends(effects, CancelRun)
-    (again,) = pick.some(effects, SendAssignment)
+    assert not sends(effects, CancelRun)
+    (again,) = some(effects, SendAssignment)
     assert (again.task.run.region, again.task.run.token.epoch) == ("eu", FIRST.epoch)
 
 
@@ -181,10 +178,8 @@ def test_the_checkpoint_of_the_first_run_never_replaces_one_of_the_second(
 
 
 @pytest.mark.parametrize("is_back", [False, True], ids=["silent", "back"])
-def test_a_node_unreachable_is_reason_enough(
-    room: Room, spec: Callable[..., TaskSpec], is_back: bool
-) -> None:
-    task = room.running(spec(on_disconnect=DUPLICATE))
+def test_a_node_unreachable_is_reason_enough(room: Room, is_back: bool) -> None:
+    task = room.running(make_spec(on_disconnect=DUPLICATE))
     room.attach("us")
     room.update(task, RunState.RUNNING, "eu", wait=SILENT)
     if is_back:
@@ -193,10 +188,8 @@ def test_a_node_unreachable_is_reason_enough(
     assert bool(room.place("us")) is not is_back
 
 
-def test_a_gang_that_waits_for_its_nodes_is_not_taken_for_lost(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
-    task = room.running(spec(on_disconnect=DUPLICATE))
+def test_a_gang_that_waits_for_its_nodes_is_not_taken_for_lost(room: Room) -> None:
+    task = room.running(make_spec(on_disconnect=DUPLICATE))
     room.attach("us")
     waits = Wait(reason=WaitReason.GANG_WAIT, detail="2 nodes are needed at once")
     room.update(task, RunState.RUNNING, "eu", wait=waits)
@@ -204,10 +197,8 @@ def test_a_gang_that_waits_for_its_nodes_is_not_taken_for_lost(
     assert not room.place("us")
 
 
-def test_after_a_refusal_another_region_is_sought_for_the_second_run(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
-    task = room.running(spec(on_disconnect=DUPLICATE))
+def test_after_a_refusal_another_region_is_sought_for_the_second_run(room: Room) -> None:
+    task = room.running(make_spec(on_disconnect=DUPLICATE))
     room.attach("us")
     room.update(task, RunState.RUNNING, "eu", wait=SILENT)
     room.summarise("us")
@@ -220,10 +211,8 @@ def test_after_a_refusal_another_region_is_sought_for_the_second_run(
     assert room.place("jp")
 
 
-def test_the_deadline_of_both_runs_takes_no_result_from_the_first(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
-    limited = spec(on_disconnect=DUPLICATE)
+def test_the_deadline_of_both_runs_takes_no_result_from_the_first(room: Room) -> None:
+    limited = make_spec(on_disconnect=DUPLICATE)
     limited = changed(limited, tolerance=changed(limited.tolerance, deadline=60_000))
     task = room.running(limited)
     room.attach("us")
@@ -250,15 +239,15 @@ def test_a_second_run_at_a_silent_region_is_doubted_when_the_first_is_lost(
     assert (room.state(doubled), room.task(doubled).region) == (TaskState.UNKNOWN, "us")
 
 
-def test_the_second_run_gets_what_the_first_leaves_of_the_budget(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
+def test_the_second_run_gets_what_the_first_leaves_of_the_budget(room: Room) -> None:
     """An hour costs 1 EUR anywhere: 2 EUR an hour pay for two runs, 1.5 EUR for one."""
     room.core.router.prices = Prices(common=PRICES)
     bounds = {"enough": Money("EUR", 2), "short": Money("EUR", 1, 500_000_000)}
     tasks = {}
     for name, per_hour in bounds.items():
-        task = spec(on_disconnect=DUPLICATE, budget=Budget(per_hour=per_hour), resources=ONE_CORE)
+        task = make_spec(
+            on_disconnect=DUPLICATE, budget=Budget(per_hour=per_hour), resources=ONE_CORE
+        )
         tasks[name] = room.running(task)
     room.attach("us")
     room.lose("eu")
@@ -290,10 +279,8 @@ def test_people_are_told_what_happens_next(room: Room, silent: Task) -> None:
     assert "runs 1 at eu and 2 at us may both live" in both.detail
 
 
-def test_three_silent_regions_of_five_start_no_second_runs(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
-    task = room.running(spec(on_disconnect=DUPLICATE))
+def test_three_silent_regions_of_five_start_no_second_runs(room: Room) -> None:
+    task = room.running(make_spec(on_disconnect=DUPLICATE))
     for region in ("us", "jp", "au", "br"):
         room.attach(region)
     for region in ("eu", "jp", "au"):

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from itertools import pairwise
 
-from federation.domain.recovery.election import (
+from federation.domain.election import (
     AGAIN_MOST_MS,
     AGAIN_MS,
     CALM_MS,

@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 
 from federation.domain.events import SendAssignment
-from federation.domain.recovery.fence import FenceRun
-from federation.domain.recovery.generation import GENERATION, ONLY, next_generation
-from federation.domain.recovery.reminders import ROUNDS
+from federation.domain.restore.generation import GENERATION, ONLY, next_generation
+from federation.domain.restore.region_resync import ROUNDS
+from federation.domain.tasks.fence import FenceRun
 from federation.server.region.checks import is_granted
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.grant import grant_sha256, sign_grants
@@ -26,7 +26,7 @@ from intertie.model.spec import RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, Outcome, RegionState, RunState, TaskState
 from intertie.model.token import Token
 from intertie.values import changed
-from tests.support.federation import Room
+from tests.support.federation import Room, sends, some
 
 
 def _spec(**tolerance: Any) -> TaskSpec:
@@ -73,7 +73,7 @@ def _assigned_since(room: Room, spec: TaskSpec | None = None) -> SendAssignment:
     ],
 )
 def test_a_task_that_waits_in_the_copy_becomes_what_its_region_tells(
-    room: Room, pick: Any, outcome: Outcome | None, state: TaskState
+    room: Room, outcome: Outcome | None, state: TaskState
 ) -> None:
     sent = _assigned_since(room)
     run = _run(sent, outcome, cause="submitter")
@@ -81,7 +81,7 @@ def test_a_task_that_waits_in_the_copy_becomes_what_its_region_tells(
     room.hear(run.update)
     room.hear(ResyncPage(runs=(run, run)))
     assert room.state(sent.task) is state
-    assert not pick.sends(room.said, CancelRun)
+    assert not sends(room.said, CancelRun)
     assert room.rows["grant", grant_sha256(sent.grant)] == sent.grant
 
 
@@ -132,9 +132,7 @@ def test_a_deadline_does_not_fail_a_task_that_has_ended_in_time(room: Room) -> N
     assert room.state(sent.task) is TaskState.SUCCEEDED
 
 
-def test_an_assignment_that_was_refused_since_is_not_repeated_beside_the_next(
-    room: Room, pick: Any
-) -> None:
+def test_an_assignment_that_was_refused_since_is_not_repeated_beside_the_next(room: Room) -> None:
     room.hello("us")
     room.attach()
     task = room.submit()
@@ -145,23 +143,21 @@ def test_an_assignment_that_was_refused_since_is_not_repeated_beside_the_next(
     (sent,) = room.place_again("us")
     _restore(room, copy)
     room.attach()
-    assert not pick.some(room.digest(room.hear(ResyncPage())), SendAssignment)
+    assert not some(room.digest(room.hear(ResyncPage())), SendAssignment)
     room.attach("us")
     room.hear(ResyncPage(runs=(_run(sent),)), "us")
     assert (room.state(task), room.task(task).regions) == (TaskState.RUNNING, ("us",))
 
 
-def test_pages_are_asked_for_until_they_come_and_once_in_a_generation(
-    room: Room, pick: Any
-) -> None:
+def test_pages_are_asked_for_until_they_come_and_once_in_a_generation(room: Room) -> None:
     _assigned_since(room)
-    assert not pick.sends(room.attach(), InventoryRequest)
+    assert not sends(room.attach(), InventoryRequest)
     room.hear(ResyncPage(next="2"))
     assert not room.hear(ResyncPage(next="2"))
-    assert pick.sends(room.wait(61), ResyncRequest) == [("eu", ResyncRequest(page="2"))]
-    assert pick.sends(room.hear(ResyncPage(page="2")), InventoryRequest)
+    assert sends(room.wait(61), ResyncRequest) == [("eu", ResyncRequest(page="2"))]
+    assert sends(room.hear(ResyncPage(page="2")), InventoryRequest)
     room.restart()
-    assert not pick.sends(room.attach(), ResyncRequest)
+    assert not sends(room.attach(), ResyncRequest)
 
 
 def test_only_our_own_grant_for_this_run_at_this_region_is_believed(room: Room) -> None:
@@ -179,16 +175,14 @@ def test_only_our_own_grant_for_this_run_at_this_region_is_believed(room: Room) 
     assert room.state(sent.task) is TaskState.PENDING
 
 
-def test_a_run_that_a_restored_region_never_takes_back_can_be_vouched_for(
-    room: Room, pick: Any
-) -> None:
+def test_a_run_that_a_restored_region_never_takes_back_can_be_vouched_for(room: Room) -> None:
     task = room.running()
     for _ in range(ROUNDS + 1):
-        assert not pick.sends(room.said, ResyncDone)
-        _, asked = pick.sends(room.said, InventoryRequest)[-1]
+        assert not sends(room.said, ResyncDone)
+        _, asked = sends(room.said, InventoryRequest)[-1]
         room.hear(RunInventory(id=asked.id, entries=(), last=True, restored=True))
         room.wait(1)
-    assert pick.sends(room.said, ResyncDone)
+    assert sends(room.said, ResyncDone)
     room.digest(room.wait(61))
     words = {"reason": "off", "actor": "olga", "request_id": "f", "request_digest": "d"}
     room.give(FenceRun(correlation_id=1, id=task.id, project=task.project, **words))

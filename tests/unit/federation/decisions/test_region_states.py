@@ -1,17 +1,16 @@
 """What is decided about regions: admitted, cordoned, removed, and what late words are worth."""
 
-from typing import Any
-
 import pytest
 
-from federation.domain.answers import wait_of
-from federation.domain.drains import CreateDrain
-from federation.domain.states import AdmitRegion, ChangeRegion, HangUp
+from federation.domain.regions.drains import CreateDrain
+from federation.domain.regions.registry import RegionRecord
+from federation.domain.regions.states import AdmitRegion, ChangeRegion, HangUp
+from federation.domain.tasks.explain import wait_of
 from intertie.errors import Reason
 from intertie.model.federation_session import OfferRequest
 from intertie.model.states import RegionState, RunState, TaskState
 from intertie.runtime.effects import Fail, Reply
-from tests.support.federation import Room
+from tests.support.federation import Room, one, reply, sends, some
 
 
 def admit(room: Room, region: str = "eu", jurisdiction: str = "DE/DE-HE/fra1") -> list[object]:
@@ -26,18 +25,16 @@ def change(room: Room, to: RegionState, region: str = "eu") -> list[object]:
     return effects
 
 
-def test_a_region_that_was_admitted_attaches_where_it_was_admitted(room: Room, pick: Any) -> None:
-    record = pick.one(admit(room), Reply).value
+def test_a_region_that_was_admitted_attaches_where_it_was_admitted(room: Room) -> None:
+    record = reply(admit(room), RegionRecord)
     assert (record.state, record.jurisdiction) == (RegionState.ACTIVE, "DE/DE-HE/fra1")
-    assert pick.one(room.hello("eu", "FR/FR-IDF/par1"), Fail).error.reason is (
-        Reason.PERMISSION_DENIED
-    )
-    assert pick.some(room.hello("eu"), Reply)
+    assert one(room.hello("eu", "FR/FR-IDF/par1"), Fail).error.reason is (Reason.PERMISSION_DENIED)
+    assert some(room.hello("eu"), Reply)
 
 
-def test_a_cordoned_region_keeps_its_runs_and_gets_no_new_ones(room: Room, pick: Any) -> None:
+def test_a_cordoned_region_keeps_its_runs_and_gets_no_new_ones(room: Room) -> None:
     task = room.running()
-    record = pick.one(change(room, RegionState.CORDONED), Reply).value
+    record = reply(change(room, RegionState.CORDONED), RegionRecord)
     assert (record.state_reason, record.state_actor) == ("maintenance", "root")
     waiting = room.submit()
     room.wait(5)
@@ -87,9 +84,7 @@ def test_a_cordon_without_an_end_overrules_one_with(room: Room) -> None:
     assert room.core.records["eu"].state is RegionState.CORDONED
 
 
-def test_a_region_that_there_is_not_is_not_found_and_the_nearest_is_named(
-    room: Room, pick: Any
-) -> None:
+def test_a_region_that_there_is_not_is_not_found_and_the_nearest_is_named(room: Room) -> None:
     room.attach("suzhou-edge")
     drain = CreateDrain(
         correlation_id=1,
@@ -101,19 +96,17 @@ def test_a_region_that_there_is_not_is_not_found_and_the_nearest_is_named(
         leave=False,
     )
     for effects in (change(room, RegionState.CORDONED, "suzhou-egde"), room.give(drain)):
-        error = pick.one(effects, Fail).error
+        error = one(effects, Fail).error
         assert error.reason is Reason.NOT_FOUND
         assert "regions/suzhou-egde; the nearest is suzhou-edge." in error.message
 
 
 @pytest.mark.parametrize("to", [RegionState.CORDONED, RegionState.REMOVED])
-def test_an_offer_that_comes_after_the_decision_is_not_taken(
-    room: Room, pick: Any, to: RegionState
-) -> None:
+def test_an_offer_that_comes_after_the_decision_is_not_taken(room: Room, to: RegionState) -> None:
     room.attach()
     task = room.submit()
     room.wait(0.001)
-    [(_, asked)] = pick.sends(room.said, OfferRequest)
+    [(_, asked)] = sends(room.said, OfferRequest)
     change(room, to)
     room.offer(asked)
     room.wait(5)
@@ -129,23 +122,23 @@ def test_a_cordon_outlives_the_process_and_a_new_link(room: Room) -> None:
     assert not room.place()
 
 
-def test_a_removed_region_loses_its_link_and_stays_removed(room: Room, pick: Any) -> None:
+def test_a_removed_region_loses_its_link_and_stays_removed(room: Room) -> None:
     room.attach()
     effects = change(room, RegionState.REMOVED)
-    assert pick.one(effects, HangUp).region == "eu"
+    assert one(effects, HangUp).region == "eu"
     for refused in (room.hello("eu"), admit(room), change(room, RegionState.ACTIVE)):
-        assert pick.some(refused, Fail)
+        assert some(refused, Fail)
     room.restart()
-    assert pick.one(room.hello("eu"), Fail).error.reason is Reason.PERMISSION_DENIED
+    assert one(room.hello("eu"), Fail).error.reason is Reason.PERMISSION_DENIED
 
 
-def test_a_heartbeat_in_flight_does_not_revive_a_removed_region(room: Room, pick: Any) -> None:
+def test_a_heartbeat_in_flight_does_not_revive_a_removed_region(room: Room) -> None:
     room.attach()
     change(room, RegionState.REMOVED)
     room.submit()
     assert room.renew() == []
     assert room.summarise() == []
-    assert not pick.sends(room.wait(5), OfferRequest)
+    assert not sends(room.wait(5), OfferRequest)
     assert room.core.records["eu"].state is RegionState.REMOVED
 
 
@@ -164,16 +157,16 @@ def test_a_run_that_a_removed_region_left_behind_waits_for_somebody_who_vouches(
     assert "task fence" in wait.next
 
 
-def test_what_cannot_follow_is_refused_and_says_what_can(room: Room, pick: Any) -> None:
-    assert pick.one(change(room, RegionState.CORDONED), Fail).error.reason is Reason.NOT_FOUND
+def test_what_cannot_follow_is_refused_and_says_what_can(room: Room) -> None:
+    assert one(change(room, RegionState.CORDONED), Fail).error.reason is Reason.NOT_FOUND
     admit(room)
-    problem = pick.one(change(room, RegionState.LEFT), Fail).error
+    problem = one(change(room, RegionState.LEFT), Fail).error
     assert problem.reason is Reason.WRONG_STATE
     assert "CORDONED, DRAINING, REMOVED" in problem.remedy
 
 
 @pytest.mark.parametrize("to", [RegionState.CORDONED, RegionState.ACTIVE])
-def test_the_same_decision_twice_is_no_harm(room: Room, pick: Any, to: RegionState) -> None:
+def test_the_same_decision_twice_is_no_harm(room: Room, to: RegionState) -> None:
     admit(room)
     change(room, to)
-    assert pick.one(change(room, to), Reply).value.state is to
+    assert reply(change(room, to), RegionRecord).state is to

@@ -2,7 +2,7 @@
 
 import pytest
 
-from federation.domain.routing.known.latency import Estimated, KnownLatencies, Measured
+from federation.domain.routing.latency import Estimated, KnownLatencies, Measured
 from federation.server.region.checks import check_hello, check_message
 from federation.server.region.distances import Distances
 from intertie.errors import IntertieError, Reason

@@ -5,7 +5,8 @@ from typing import Any
 import pytest
 
 from federation.domain.events import EtcdSeen, LinkUp
-from federation.domain.recovery.generation import (
+from federation.domain.regions.states import HangUp
+from federation.domain.restore.generation import (
     GENERATION,
     ONLY,
     FederationAlarm,
@@ -13,18 +14,17 @@ from federation.domain.recovery.generation import (
     KeepMark,
     next_generation,
 )
-from federation.domain.states import HangUp
 from intertie.errors import Reason
 from intertie.model.federation_session import FederationHello, HighWater, LeaseGrant, RegionHello
 from intertie.model.states import Outcome, TaskState
 from intertie.runtime.effects import CheckOwnership, Fail, Reply, Write
 from intertie.values import changed
-from tests.support.federation import Room
+from tests.support.federation import Room, one, sends, some
 
 
-def _mark(room: Room, pick: Any, region: str = "eu") -> HighWater:
+def _mark(room: Room, region: str = "eu") -> HighWater:
     """What a region is told with its next lease."""
-    ((_, grant),) = pick.sends(room.renew(region), LeaseGrant)
+    ((_, grant),) = sends(room.renew(region), LeaseGrant)
     assert grant.high_water is not None
     return grant.high_water  # type: ignore[no-any-return]  # of a message
 
@@ -47,58 +47,58 @@ def _attach(room: Room, mark: HighWater | None, region: str = "eu") -> list[obje
 
 
 @pytest.fixture
-def restored(room: Room, pick: Any) -> tuple[Any, HighWater]:
+def restored(room: Room) -> tuple[Any, HighWater]:
     """A federation whose store was set back to before a mark that a region was given."""
     room.running()
     old = dict(room.rows)
     room.wait(60)
-    mark = _mark(room, pick)
+    mark = _mark(room)
     room.rows = old
     room.restart()
     return room, mark
 
 
-def test_a_mark_is_durable_in_the_commit_of_the_lease_that_tells_it(room: Room, pick: Any) -> None:
+def test_a_mark_is_durable_in_the_commit_of_the_lease_that_tells_it(room: Room) -> None:
     room.attach()
     effects = room.renew()
-    kinds = [e.kind for e in pick.some(effects, Write)]
+    kinds = [e.kind for e in some(effects, Write)]
     assert GENERATION in kinds
-    mark = _mark(room, pick)
+    mark = _mark(room)
     assert room.rows[GENERATION, ONLY].mark_ms == mark.mark_ms
-    assert GENERATION not in [e.kind for e in pick.some(room.renew(), Write)], "not each time"
+    assert GENERATION not in [e.kind for e in some(room.renew(), Write)], "not each time"
 
 
-def test_a_store_that_is_what_it_was_takes_its_regions_back(room: Room, pick: Any) -> None:
+def test_a_store_that_is_what_it_was_takes_its_regions_back(room: Room) -> None:
     room.attach()
-    mark = _mark(room, pick)
+    mark = _mark(room)
     room.restart()
-    assert pick.some(_attach(room, mark), Reply)
+    assert some(_attach(room, mark), Reply)
     assert not room.core.recovery.generations.behind
 
 
 def test_a_store_behind_a_mark_refuses_the_region_and_alarms(
-    restored: tuple[Any, HighWater], pick: Any
+    restored: tuple[Any, HighWater],
 ) -> None:
     room, mark = restored
     effects = _attach(room, mark)
-    assert pick.one(effects, Fail).error.reason is Reason.STORE_BEHIND
-    (alarm,) = pick.some(effects, FederationAlarm)
+    assert one(effects, Fail).error.reason is Reason.STORE_BEHIND
+    (alarm,) = some(effects, FederationAlarm)
     assert alarm.kind == "store_behind"
 
 
-def test_a_store_that_is_behind_only_reads(restored: tuple[Any, HighWater], pick: Any) -> None:
+def test_a_store_that_is_behind_only_reads(restored: tuple[Any, HighWater]) -> None:
     room, mark = restored
     room.attach("us")
     effects = _attach(room, mark)
-    assert {e.region for e in pick.some(effects, HangUp)} >= {"us"}
-    assert pick.one(room.create(), Fail).error.reason is Reason.STORE_BEHIND
-    assert not pick.some(room.wait(86_400), Write)
-    assert pick.one(room.hello("us"), Fail).error.reason is Reason.STORE_BEHIND
+    assert {e.region for e in some(effects, HangUp)} >= {"us"}
+    assert one(room.create(), Fail).error.reason is Reason.STORE_BEHIND
+    assert not some(room.wait(86_400), Write)
+    assert one(room.hello("us"), Fail).error.reason is Reason.STORE_BEHIND
     assert room.core.deadline is None
 
 
 def test_the_next_generation_takes_regions_back_and_gives_epochs_beyond_all_before(
-    restored: tuple[Any, HighWater], pick: Any
+    restored: tuple[Any, HighWater],
 ) -> None:
     room, mark = restored
     room.rows[GENERATION, ONLY] = next_generation(
@@ -106,8 +106,8 @@ def test_the_next_generation_takes_regions_back_and_gives_epochs_beyond_all_befo
     )
     room.restart()
     effects = _attach(room, mark)
-    assert pick.some(effects, Reply)
-    ((_, welcome),) = pick.sends(effects, FederationHello)
+    assert some(effects, Reply)
+    ((_, welcome),) = sends(effects, FederationHello)
     assert (welcome.generation, welcome.shard_epoch) == (2, 1)
     (task,) = room.core.tasks.values()
     room.summarise("eu")
@@ -118,36 +118,34 @@ def test_the_next_generation_takes_regions_back_and_gives_epochs_beyond_all_befo
     assert str(after.epoch) == "2-2"
 
 
-def test_a_mark_that_was_never_given_halts_nothing(room: Room, pick: Any) -> None:
+def test_a_mark_that_was_never_given_halts_nothing(room: Room) -> None:
     room.attach()
-    mark = _mark(room, pick)
+    mark = _mark(room)
     effects = _attach(room, changed(mark, mark_ms=mark.mark_ms + 10**9))
-    assert pick.some(effects, Reply)
-    assert [alarm.kind for alarm in pick.some(effects, FederationAlarm)] == ["region_lies"]
+    assert some(effects, Reply)
+    assert [alarm.kind for alarm in some(effects, FederationAlarm)] == ["region_lies"]
     assert not room.core.recovery.generations.behind
 
 
 def test_a_mark_that_etcd_kept_is_as_good_as_that_of_a_region(
-    restored: tuple[Any, HighWater], pick: Any
+    restored: tuple[Any, HighWater],
 ) -> None:
     room, mark = restored
-    assert pick.one(room.give(EtcdSeen(mark=mark)), FederationAlarm).kind == "store_behind"
-    assert pick.one(room.create(), Fail).error.reason is Reason.STORE_BEHIND
+    assert one(room.give(EtcdSeen(mark=mark)), FederationAlarm).kind == "store_behind"
+    assert one(room.create(), Fail).error.reason is Reason.STORE_BEHIND
 
 
-def test_what_a_client_asks_for_makes_a_mark_though_no_region_is_attached(
-    room: Room, pick: Any
-) -> None:
-    kept = pick.one(room.create(), KeepMark).mark
+def test_what_a_client_asks_for_makes_a_mark_though_no_region_is_attached(room: Room) -> None:
+    kept = one(room.create(), KeepMark).mark
     assert room.rows[GENERATION, ONLY].mark_ms == kept.mark_ms
-    assert not pick.some(room.create(), KeepMark), "not each time"
+    assert not some(room.create(), KeepMark), "not each time"
     assert not room.give(EtcdSeen(mark=kept)), "it is our own"
 
 
-def test_a_forged_mark_in_etcd_halts_nothing(room: Room, pick: Any) -> None:
+def test_a_forged_mark_in_etcd_halts_nothing(room: Room) -> None:
     forged = HighWater(generation=9, mark_ms=0, proof="x")
-    assert pick.one(room.give(EtcdSeen(mark=forged)), FederationAlarm).kind == "mark_forged"
-    assert pick.some(room.create(), Reply)
+    assert one(room.give(EtcdSeen(mark=forged)), FederationAlarm).kind == "mark_forged"
+    assert some(room.create(), Reply)
 
 
 def test_generations_are_counted_from_one() -> None:
@@ -163,10 +161,8 @@ def test_a_new_generation_is_beyond_one_that_the_copy_never_knew() -> None:
 
 
 def test_only_the_owner_of_a_shared_store_says_that_it_is_behind(
-    restored: tuple[Any, HighWater], pick: Any
+    restored: tuple[Any, HighWater],
 ) -> None:
     room, mark = restored
     room.core.is_shared = True
-    assert pick.some(_attach(room, mark), CheckOwnership), (
-        "who was followed is fenced before its alarm"
-    )
+    assert some(_attach(room, mark), CheckOwnership), "who was followed is fenced before its alarm"

@@ -1,19 +1,18 @@
 """Many regions that fall silent at once move nothing: the fault may be ours."""
 
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from federation.domain.events import EtcdSeen
-from federation.domain.recovery.guard import AcknowledgeCircuitBreaker
+from federation.domain.regions.circuit_breaker import AcknowledgeCircuitBreaker
 from intertie.errors import Reason
 from intertie.model.circuit_breaker import CircuitBreakerChanged, CircuitBreakerStatus
-from intertie.model.spec import Placement, TaskSpec
+from intertie.model.spec import Placement
 from intertie.model.states import OnDisconnect, TaskState
 from intertie.model.task import Task
 from intertie.runtime.effects import Fail, Reply
-from tests.support.federation import Room
+from tests.support.federation import Room, make_spec, one
 
 REGIONS = ("r1", "r2", "r3", "r4", "r5")
 LEASE_OVER_S = 21.1
@@ -34,11 +33,11 @@ def _status(room: Room) -> CircuitBreakerStatus:
 
 
 @pytest.fixture
-def only(spec: Callable[..., TaskSpec]) -> Any:
+def only() -> Any:
     """A `move` task that runs at one region."""
 
     def make(region: str) -> Any:
-        return spec(on_disconnect=OnDisconnect.MOVE, placement=Placement(only=(region,)))
+        return make_spec(on_disconnect=OnDisconnect.MOVE, placement=Placement(only=(region,)))
 
     return make
 
@@ -87,18 +86,18 @@ def test_half_back_lets_the_rest_move(room: Room, placed: list[Task]) -> None:
     assert _states(room, placed[:2]) == [TaskState.UNKNOWN] * 2, "their digests say more"
 
 
-def test_an_administrator_lets_all_move(room: Room, placed: list[Task], pick: Any) -> None:
+def test_an_administrator_lets_all_move(room: Room, placed: list[Task]) -> None:
     _lose(room, 5)
     room.wait(LEASE_OVER_S + 5)
     answer = _acknowledge(room)
-    assert pick.one(answer, Reply).value == CircuitBreakerStatus()
+    assert one(answer, Reply).value == CircuitBreakerStatus()
     assert _changes(answer) == [False]
     room.wait(2)
     assert _states(room, placed) == [TaskState.PENDING] * 5
 
 
-def test_nothing_to_acknowledge_is_said(room: Room, pick: Any) -> None:
-    assert pick.one(_acknowledge(room), Fail).error.reason is Reason.WRONG_STATE
+def test_nothing_to_acknowledge_is_said(room: Room) -> None:
+    assert one(_acknowledge(room), Fail).error.reason is Reason.WRONG_STATE
 
 
 def test_after_two_leases_they_move_one_hundredth_a_second(room: Room, placed: list[Task]) -> None:

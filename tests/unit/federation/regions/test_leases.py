@@ -1,6 +1,5 @@
 """The longest lease ever granted is durable: a restart with a shorter one waits for the old one."""
 
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -8,21 +7,20 @@ import pytest
 from federation.domain.core import REGION
 from federation.domain.events import Send
 from intertie.model.federation_session import InventoryEntry, LeaseGrant
-from intertie.model.spec import TaskSpec
 from intertie.model.states import OnDisconnect, RunState, TaskState
 from intertie.model.token import Token
 from intertie.runtime.effects import CheckOwnership, Write
 from intertie.values import changed
-from tests.support.federation import Room
+from tests.support.federation import Room, make_spec, some
 
 MOVE = OnDisconnect.MOVE
 LONG_MS, SHORT_MS = 20_000, 6_000
 
 
 @pytest.fixture
-def moving(room: Room, spec: Callable[..., TaskSpec]) -> Any:
+def moving(room: Room) -> Any:
     """A task that moves when its region is silent, under a lease of 20 s."""
-    task = room.running(spec(on_disconnect=MOVE, move_after=1_000))
+    task = room.running(make_spec(on_disconnect=MOVE, move_after=1_000))
     room.renew()
     return task
 
@@ -47,10 +45,10 @@ def test_a_longer_lease_is_durable_before_it_is_granted(room: Room) -> None:
     assert room.rows[REGION, "eu"].lease_ms == LONG_MS
 
 
-def test_a_renewal_by_the_same_lease_writes_nothing(room: Room, pick: Any) -> None:
+def test_a_renewal_by_the_same_lease_writes_nothing(room: Room) -> None:
     room.attach()
     room.renew()
-    assert not pick.some(room.renew(seq=2), Write)
+    assert not some(room.renew(seq=2), Write)
 
 
 def test_a_lease_is_granted_only_while_the_shards_are_ours(room: Room) -> None:

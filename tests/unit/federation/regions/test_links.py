@@ -1,7 +1,6 @@
 """Messages leave by the link for which they were decided; the welcome is the first on each."""
 
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
 
@@ -14,7 +13,7 @@ from intertie.model.federation_session import (
     LeaseGrant,
     RegionHello,
 )
-from tests.support.federation import Room
+from tests.support.federation import Room, some
 
 WELCOME = FederationHello(replica="r1", software="0.1.0", protocol=1, generation=1)
 GRANT = LeaseGrant(seq=1, lease_ms=1_000)
@@ -82,7 +81,7 @@ def numbers(effects: list[object]) -> Iterator[int]:
     return (e.link for e in effects if isinstance(e, Send | SendAssignment))
 
 
-def test_each_message_names_the_link_that_stood_when_it_was_decided(room: Room, pick: Any) -> None:
+def test_each_message_names_the_link_that_stood_when_it_was_decided(room: Room) -> None:
     first = room.attach()
     old = room._links["eu"]
     assert set(numbers(first)) == {old}
@@ -92,12 +91,12 @@ def test_each_message_names_the_link_that_stood_when_it_was_decided(room: Room, 
     new = room._links["eu"]
     assert new != old
     assert set(numbers(again)) == {new}
-    welcome, asked, *_ = pick.some(again, Send)
+    welcome, asked, *_ = some(again, Send)
     assert isinstance(welcome.message, FederationHello)
     assert isinstance(asked.message, InventoryRequest)
 
 
-def test_a_message_to_a_region_that_is_away_names_no_link(room: Room, pick: Any) -> None:
+def test_a_message_to_a_region_that_is_away_names_no_link(room: Room) -> None:
     task = room.running()
     room.lose()
     assert list(numbers(room.cancel(task))) == [0]

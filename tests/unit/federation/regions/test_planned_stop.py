@@ -1,23 +1,17 @@
 """Before a planned stop the leases of the regions are made longer, durably."""
 
-from collections.abc import Callable
-from typing import Any
-
-from federation.domain.recovery.stopping import PlannedStop
+from federation.domain.regions.leases import PlannedStop
 from intertie.model.federation_session import LeaseGrant
-from intertie.model.spec import TaskSpec
 from intertie.model.states import OnDisconnect, TaskState
 from intertie.runtime.effects import Reply
-from tests.support.federation import Room
+from tests.support.federation import Room, make_spec, one, sends
 
 
 def _stop(room: Room) -> list[object]:
     return list(room.give(PlannedStop(correlation_id=5)))
 
 
-def test_each_attached_region_gets_a_longer_lease_for_its_newest_renewal(
-    room: Room, pick: Any
-) -> None:
+def test_each_attached_region_gets_a_longer_lease_for_its_newest_renewal(room: Room) -> None:
     room.attach("eu")
     room.attach("us")
     room.attach("cn")
@@ -26,9 +20,9 @@ def test_each_attached_region_gets_a_longer_lease_for_its_newest_renewal(
     room.renew("cn", seq=9)
     room.lose("cn")
     effects = _stop(room)
-    granted = {to: (grant.seq, grant.lease_ms) for to, grant in pick.sends(effects, LeaseGrant)}
+    granted = {to: (grant.seq, grant.lease_ms) for to, grant in sends(effects, LeaseGrant)}
     assert granted == {"eu": (3, 40_000), "us": (7, 40_000)}
-    assert pick.one(effects, Reply).value == 2
+    assert one(effects, Reply).value == 2
     assert room.rows["region", "eu"].lease_ms == 40_000
     kinds = [type(effect).__name__ for effect in effects]
     assert kinds.index("Write") < kinds.index("Send"), "durable before it leaves"
@@ -44,10 +38,8 @@ def test_a_replica_makes_leases_longer_only_while_the_shards_are_its_own(room: R
     assert kinds.index("Hold") < kinds.index("Send"), "yet it leaves only with a commit"
 
 
-def test_whoever_starts_next_waits_for_the_longer_lease(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
-    task = room.running(spec(on_disconnect=OnDisconnect.MOVE))
+def test_whoever_starts_next_waits_for_the_longer_lease(room: Room) -> None:
+    task = room.running(make_spec(on_disconnect=OnDisconnect.MOVE))
     room.renew()
     _stop(room)
     room.restart()
@@ -57,13 +49,13 @@ def test_whoever_starts_next_waits_for_the_longer_lease(
     assert room.state(task) is TaskState.PENDING
 
 
-def test_the_lease_is_as_long_as_ever_once_the_longer_one_is_over(room: Room, pick: Any) -> None:
+def test_the_lease_is_as_long_as_ever_once_the_longer_one_is_over(room: Room) -> None:
     room.attach()
     room.renew()
     _stop(room)
     room.restart()
     room.attach()
     room.wait(42)
-    ((_, grant),) = pick.sends(room.renew(), LeaseGrant)
+    ((_, grant),) = sends(room.renew(), LeaseGrant)
     assert grant.lease_ms == 20_000
     assert room.rows["region", "eu"].lease_ms == 20_000

@@ -8,7 +8,7 @@ import pytest
 
 from federation.adapters.prices import adopt_prices, read_prices
 from federation.config import Config
-from federation.domain.routing.known.prices import NO_PRICES, Prices
+from federation.domain.routing.prices import NO_PRICES, Prices
 from federation.server.metering.price_lists import PriceLists
 from intertie.config import load
 from intertie.errors import IntertieError, Reason

@@ -1,7 +1,6 @@
 """What a region may not bring about: more than it was asked, or the end of the core."""
 
 import math
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -18,13 +17,13 @@ from intertie.model.federation_session import (
     RunUpdate,
 )
 from intertie.model.pool import LendingTerms, NodeClass, Summary
-from intertie.model.spec import Residency, TaskSpec
+from intertie.model.spec import Residency
 from intertie.model.states import OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.task import CheckpointRef, Snapshot
 from intertie.model.token import Epoch, Token
 from intertie.values import changed
 from intertie.wire.tasks import task_to_pb
-from tests.support.federation import Room
+from tests.support.federation import Room, make_spec, sends, some
 
 PLACE = "DE/DE-HE/fra1"
 HELLO = RegionHello(
@@ -49,34 +48,30 @@ def offer(id_: str, region: str, variant: int = 0) -> Offer:
     )
 
 
-def test_a_region_that_was_not_asked_gets_nothing(
-    room: Room, spec: Callable[..., TaskSpec], pick: Any
-) -> None:
+def test_a_region_that_was_not_asked_gets_nothing(room: Room) -> None:
     room.attach("eu")
     room.attach("cn", jurisdiction="CN/CN-JS/park")
-    room.submit(spec(residency=Residency(within=("DE",))))
+    room.submit(make_spec(residency=Residency(within=("DE",))))
     room.wait(0.001)
-    ((asked, request),) = pick.sends(room.said, OfferRequest)
+    ((asked, request),) = sends(room.said, OfferRequest)
     out = room.hear(offer(request.id, "cn"), "cn")
     assert asked == "eu"
-    assert not pick.some(out, SendAssignment)
-    assert [to for to, _ in pick.sends(out, OfferRelease)] == ["cn"]
+    assert not some(out, SendAssignment)
+    assert [to for to, _ in sends(out, OfferRelease)] == ["cn"]
 
 
-def test_an_offer_for_a_variant_that_does_not_exist_is_no_offer(room: Room, pick: Any) -> None:
+def test_an_offer_for_a_variant_that_does_not_exist_is_no_offer(room: Room) -> None:
     room.attach("eu")
     task = room.submit()
     room.wait(0.001)
-    ((_, request),) = pick.sends(room.said, OfferRequest)
+    ((_, request),) = sends(room.said, OfferRequest)
     out = room.hear(offer(request.id, "eu", variant=7))
-    assert not pick.some(out, SendAssignment)
+    assert not some(out, SendAssignment)
     assert room.state(task) is TaskState.PENDING
 
 
-def test_a_refused_repetition_of_an_assignment_frees_no_live_run(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
-    task = room.running(spec())
+def test_a_refused_repetition_of_an_assignment_frees_no_live_run(room: Room) -> None:
+    task = room.running(make_spec())
     room.reject(task, "GRANT_INVALID")
     assert room.state(task) is TaskState.RUNNING
 
@@ -192,7 +187,7 @@ def test_a_malformed_checkpoint_does_not_reach_another_region(changes: dict[str,
         check_message(changed(UPDATE, checkpoint=changed(CHECKPOINT, **changes)), HELLO)
 
 
-def test_a_region_cannot_overflow_the_counters_of_a_task(room: Any) -> None:
+def test_a_region_cannot_overflow_the_counters_of_a_task(room: Room) -> None:
     task = room.running()
     for _ in range(2):
         checkpoint = changed(CHECKPOINT, step=2**53 - 1)
@@ -219,9 +214,9 @@ def test_a_word_that_comes_after_a_newer_one_changes_nothing(room: Room) -> None
 
 
 def test_nodes_that_a_given_up_run_shunned_are_shunned_when_its_region_says_so_late(
-    room: Room, spec: Callable[..., TaskSpec]
+    room: Room,
 ) -> None:
-    moves = spec(on_disconnect=OnDisconnect.MOVE, move_after=1_000)
+    moves = make_spec(on_disconnect=OnDisconnect.MOVE, move_after=1_000)
     task = room.running(moves)
     token = Token(room.task(task).epoch, 1)
     room.lose()

@@ -1,6 +1,5 @@
 """Data and where they may come from: copies draw a task, and a class needs a rule to be moved."""
 
-from collections.abc import Callable
 from typing import Any
 
 from federation.domain.events import PolicyChanged
@@ -8,7 +7,7 @@ from intertie.model.inputs import FEDERATION
 from intertie.model.spec import DataItem, Residency, TaskSpec
 from intertie.residency import Policy, TransferRule
 from intertie.values import changed
-from tests.support.federation import Room
+from tests.support.federation import Room, make_spec
 
 SHA = "ab" * 32
 RULE = TransferRule(name="eu", data_classes=("personal",), source=("DE",), to=("FR",))
@@ -29,12 +28,10 @@ def factor(verdict: Any, name: str) -> Any:
     return next(w for w in verdict.weights if w.name == name)
 
 
-def test_a_copy_at_a_region_draws_the_task_and_what_is_assumed_is_said(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
+def test_a_copy_at_a_region_draws_the_task_and_what_is_assumed_is_said(room: Room) -> None:
     room.attach("eu")
     room.attach("fr", jurisdiction="FR")
-    told = verdicts(room, with_data(spec(), "eu"))
+    told = verdicts(room, with_data(make_spec(), "eu"))
     assert factor(told["eu"], "gravity").value == 1.0
     assert factor(told["fr"], "gravity").value < 0.95
     assert "bandwidth 1 Gbit/s" in told["fr"].assumed
@@ -42,47 +39,41 @@ def test_a_copy_at_a_region_draws_the_task_and_what_is_assumed_is_said(
     assert told["eu"].success_ms < told["fr"].success_ms
 
 
-def test_classed_data_go_from_the_federation_by_a_rule_or_stay_where_a_copy_is(
-    make_room: Callable[..., Room], spec: Callable[..., TaskSpec]
-) -> None:
-    room = make_room()
+def test_classed_data_go_from_the_federation_by_a_rule_or_stay_where_a_copy_is() -> None:
+    room = Room()
     room.core.router.places[FEDERATION] = "DE"
     for region, place in (("de", "DE/DE-HE/fra1"), ("fr", "FR"), ("us", "US")):
         room.attach(region, jurisdiction=place)
     room.give(PolicyChanged(policy=POLICY))
-    told = verdicts(room, with_data(spec(), "us", data_class="personal"))
+    told = verdicts(room, with_data(make_spec(), "us", data_class="personal"))
     held = {region: v.feasible for region, v in told.items()}
     assert held == {"de": False, "fr": True, "us": True}
-    told = verdicts(room, changed(with_data(spec()), residency=Residency(data_class="personal")))
+    told = verdicts(
+        room, changed(with_data(make_spec()), residency=Residency(data_class="personal"))
+    )
     assert [region for region, v in told.items() if v.feasible] == ["fr"]
 
 
-def test_classed_data_do_not_leave_a_federation_that_declared_no_place(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
+def test_classed_data_do_not_leave_a_federation_that_declared_no_place(room: Room) -> None:
     room.attach("fr", jurisdiction="FR")
     room.give(PolicyChanged(policy=POLICY))
-    (verdict,) = verdicts(room, with_data(spec(), data_class="personal")).values()
+    (verdict,) = verdicts(room, with_data(make_spec(), data_class="personal")).values()
     failed = [check for check in verdict.checks if not check.passed]
     assert [check.name for check in failed] == ["residency"]
     assert "'the federation' is not known" in failed[0].have
 
 
-def test_an_assignment_says_where_its_data_are_for_the_region_to_judge(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
+def test_an_assignment_says_where_its_data_are_for_the_region_to_judge(room: Room) -> None:
     room.core.router.places[FEDERATION] = "DE"
     room.attach("fr", jurisdiction="FR")
-    room.submit(with_data(spec(), "fr", "gone"))
+    room.submit(with_data(make_spec(), "fr", "gone"))
     (sent,) = room.place("fr")
     assert sent.places == {FEDERATION: "DE", "fr": "FR"}
 
 
-def test_a_region_that_joins_with_a_copy_is_judged_by_its_place(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
+def test_a_region_that_joins_with_a_copy_is_judged_by_its_place(room: Room) -> None:
     room.give(PolicyChanged(policy=POLICY))
-    task = room.submit(with_data(spec(), "us", data_class="personal"))
+    task = room.submit(with_data(make_spec(), "us", data_class="personal"))
     room.wait(1)
     assert not room.place("us")
     room.attach("us", jurisdiction="US")

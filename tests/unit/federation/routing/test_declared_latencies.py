@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from federation.adapters.latencies import TYPE, read_latencies
-from federation.domain.routing.known.latency import UNMEASURED, Estimated
+from federation.domain.routing.latency import UNMEASURED, Estimated
 from intertie.errors import IntertieError, Reason
 
 PAIR = {"from": "eu", "to": "cn", "p95_ms": 195}

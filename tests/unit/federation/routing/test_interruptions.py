@@ -1,6 +1,5 @@
 """Checkpoints and hours in what is expected: writing, reading, owners who end before the work."""
 
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -8,7 +7,7 @@ import pytest
 from intertie.model.pool import LendingTerms
 from intertie.model.spec import CheckpointSpec, Estimate, TaskSpec, Tolerance
 from intertie.values import changed
-from tests.support.federation import Room
+from tests.support.federation import Room, make_spec
 
 HOUR = 3_600_000
 
@@ -35,46 +34,40 @@ def lent(**terms: Any) -> LendingTerms:
     return LendingTerms(**(amount | terms))
 
 
-def test_writing_checkpoints_and_reading_them_again_take_time(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
+def test_writing_checkpoints_and_reading_them_again_take_time(room: Room) -> None:
     room.attach()
-    plain = verdict(room, long(spec(), interval=HOUR)).success_ms
-    writing = verdict(room, long(spec(), interval=HOUR, write_time=HOUR // 10)).success_ms
+    plain = verdict(room, long(make_spec(), interval=HOUR)).success_ms
+    writing = verdict(room, long(make_spec(), interval=HOUR, write_time=HOUR // 10)).success_ms
     assert writing / plain == pytest.approx(1.1, rel=1e-3)
-    large = verdict(room, long(spec(), interval=HOUR, size=1 << 40)).success_ms
+    large = verdict(room, long(make_spec(), interval=HOUR, size=1 << 40)).success_ms
     assert large > plain
 
 
 def test_an_owner_that_closes_before_the_work_is_done_is_left_to_what_may_be_interrupted(
-    room: Room, spec: Callable[..., TaskSpec]
+    room: Room,
 ) -> None:
     room.attach(lending=lent(closes_in_ms=2 * HOUR))
-    failed = [c for c in verdict(room, long(spec())).checks if not c.passed]
+    failed = [c for c in verdict(room, long(make_spec())).checks if not c.passed]
     assert [c.name for c in failed] == ["lending"]
     assert failed[0].have == (
         "lends for 120 min more, and the work takes longer and is not interruptible"
     )
-    assert verdict(room, long(spec(), interruptible=True)).feasible
+    assert verdict(room, long(make_spec(), interruptible=True)).feasible
 
 
-def test_a_certain_interruption_costs_the_work_since_the_last_checkpoint(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
+def test_a_certain_interruption_costs_the_work_since_the_last_checkpoint(room: Room) -> None:
     room.attach(lending=lent(closes_in_ms=2 * HOUR))
-    bare = verdict(room, long(spec(), interruptible=True)).success_ms
-    saved = verdict(room, long(spec(), interruptible=True, interval=HOUR // 2)).success_ms
+    bare = verdict(room, long(make_spec(), interruptible=True)).success_ms
+    saved = verdict(room, long(make_spec(), interruptible=True, interval=HOUR // 2)).success_ms
     room.summarise(lending=lent())
-    whole = verdict(room, long(spec(), interruptible=True)).success_ms
-    kept = verdict(room, long(spec(), interruptible=True, interval=HOUR // 2)).success_ms
+    whole = verdict(room, long(make_spec(), interruptible=True)).success_ms
+    kept = verdict(room, long(make_spec(), interruptible=True, interval=HOUR // 2)).success_ms
     assert bare - whole == pytest.approx(2 * HOUR + 30_000, abs=2)
     assert saved - kept == pytest.approx(HOUR // 4 + 30_000, abs=2)
 
 
-def test_notice_that_is_too_short_for_a_checkpoint_fails_the_lending_filter(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
+def test_notice_that_is_too_short_for_a_checkpoint_fails_the_lending_filter(room: Room) -> None:
     room.attach(lending=lent(notice_ms=10_000))
-    found = verdict(room, long(spec(), interval=HOUR, write_time=60_000))
+    found = verdict(room, long(make_spec(), interval=HOUR, write_time=60_000))
     (failed,) = [c for c in found.checks if not c.passed]
     assert failed.have == "gives notice of 10s, and writing a checkpoint takes 1m"

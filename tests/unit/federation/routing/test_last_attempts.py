@@ -1,6 +1,5 @@
 """Where a task goes that may be lost there: by its last attempts, and by how long it has run."""
 
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -8,14 +7,15 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from federation.domain.events import AskPlan
-from federation.domain.fleet import Timing
-from federation.domain.routing.demand import ASSUMED_WORK_MS
-from federation.domain.routing.known.history import ANYWHERE, Record
+from federation.domain.regions.fleet import Timing
+from federation.domain.routing.history import ANYWHERE, Record
+from federation.domain.routing.scheduling_class import ASSUMED_WORK_MS
 from intertie.model.federation_session import OfferRequest
-from intertie.model.spec import Estimate, Kind, Placement, TaskSpec
+from intertie.model.spec import Estimate, Kind, Placement
 from intertie.model.states import FailureClass, Outcome, TaskState
-from intertie.runtime.effects import Reply
-from tests.support.federation import Room
+from intertie.model.task import Plan
+from tests.support import reference_router
+from tests.support.federation import Room, make_spec, reply, sends
 
 HOUR_MS = 3_600_000
 GOOD, POOR = (200, 0, 4_000.0), (60, 20, 900.0)
@@ -32,15 +32,15 @@ def remember(room: Room, pasts: dict[str, tuple[int, int, float]]) -> None:
         room.core.router.history.load(record)
 
 
-def asked(room: Room, pick: Any, seconds: float = 0.001) -> set[str]:
+def asked(room: Room, seconds: float = 0.001) -> set[str]:
     """Which regions are asked for an offer within a time."""
-    return {region for region, _ in pick.sends(room.wait(seconds), OfferRequest)}
+    return {region for region, _ in sends(room.wait(seconds), OfferRequest)}
 
 
 @pytest.fixture
-def two(make_room: Callable[..., Room]) -> Any:
+def two() -> Any:
     """A good region and a poor one; both are heard of without end, and neither has offers."""
-    room = make_room(timing=Timing(summary_max_age_ms=100 * HOUR_MS))
+    room = Room(timing=Timing(summary_max_age_ms=100 * HOUR_MS))
     for region in ("good", "poor"):
         room.attach(region)
     remember(room, {"good": GOOD, "poor": POOR})
@@ -61,90 +61,70 @@ def two(make_room: Callable[..., Room]) -> Any:
     attempts=st.integers(1, 4),
     waited_h=st.sampled_from([0, 1, 24]),
 )
-def test_it_agrees_with_a_dumb_router(
-    dumb: Any,
-    make_room: Callable[..., Room],
-    spec: Callable[..., TaskSpec],
-    pasts: Any,
-    hours: int,
-    attempts: int,
-    waited_h: int,
-) -> None:
-    room = make_room()
+def test_it_agrees_with_a_dumb_router(pasts: Any, hours: int, attempts: int, waited_h: int) -> None:
+    room = Room()
     names = ("eu", "us", "cn", "edge")
     for name in names:
         room.attach(name)
     remember(room, dict(zip(names, pasts, strict=True)))
     router, now = room.core.router, room.clock.now()
-    wanted = spec(estimate=Estimate(duration=hours * HOUR_MS), max_attempts=attempts)
+    wanted = make_spec(estimate=Estimate(duration=hours * HOUR_MS), max_attempts=attempts)
     demand = router.classes.of(wanted)
-    told = [dumb.Past(*past) for past in pasts]
+    told = [reference_router.Past(*past) for past in pasts]
     work_h = demand.work.ms / HOUR_MS
     chances = {
-        name: dumb.lost(past, told, work_h, attempts)
+        name: reference_router.lost(past, told, work_h, attempts)
         for name, past in zip(names, told, strict=True)
     }
     by_verdict = {v.region: v.factor("lost") for v in router.verdicts(demand, now)}
     assert by_verdict == pytest.approx(chances)
     drawn = router.draw(demand, now, waited_ms=waited_h * HOUR_MS)
-    safe = dumb.safe(chances, work_h, waited_h)
+    safe = reference_router.safe(chances, work_h, waited_h)
     assert {candidate.region for candidate in drawn.candidates} == safe
     assert drawn.spared == len(names) - len(safe)
 
 
-def test_a_last_attempt_waits_for_a_better_region_as_long_as_that_is_worth(
-    two: Any, spec: Callable[..., TaskSpec], pick: Any
-) -> None:
-    task = two.submit(spec(max_attempts=1, estimate=Estimate(duration=10 * HOUR_MS)))
-    assert asked(two, pick, 2 * 3_600) == {"good"}
+def test_a_last_attempt_waits_for_a_better_region_as_long_as_that_is_worth(two: Any) -> None:
+    task = two.submit(make_spec(max_attempts=1, estimate=Estimate(duration=10 * HOUR_MS)))
+    assert asked(two, 2 * 3_600) == {"good"}
     assert "1 more" in two.wait_of(task).detail
-    assert asked(two, pick, 2 * 3_600) == {"good", "poor"}, "0.3 more of 10 h"
+    assert asked(two, 2 * 3_600) == {"good", "poor"}, "0.3 more of 10 h"
 
 
-def test_a_first_attempt_of_short_work_goes_anywhere(
-    two: Any, spec: Callable[..., TaskSpec], pick: Any
-) -> None:
-    two.submit(spec(max_attempts=3))
-    assert asked(two, pick) == {"good", "poor"}
+def test_a_first_attempt_of_short_work_goes_anywhere(two: Any) -> None:
+    two.submit(make_spec(max_attempts=3))
+    assert asked(two) == {"good", "poor"}
 
 
-def test_a_wall_clock_that_is_set_back_keeps_no_task_from_a_good_region(
-    two: Any, spec: Callable[..., TaskSpec], pick: Any
-) -> None:
-    two.submit(spec(max_attempts=1, estimate=Estimate(duration=10 * HOUR_MS)))
+def test_a_wall_clock_that_is_set_back_keeps_no_task_from_a_good_region(two: Any) -> None:
+    two.submit(make_spec(max_attempts=1, estimate=Estimate(duration=10 * HOUR_MS)))
     two.clock.step_utc(-1_800)
-    assert asked(two, pick) == {"good"}
+    assert asked(two) == {"good"}
 
 
-def test_a_plan_of_a_single_attempt_would_rather_wait(
-    two: Any, spec: Callable[..., TaskSpec], pick: Any
-) -> None:
+def test_a_plan_of_a_single_attempt_would_rather_wait(two: Any) -> None:
     def chosen(attempts: int) -> str:
-        effects = two.give(AskPlan(correlation_id=99, spec=spec(max_attempts=attempts)))
-        for region, request in pick.sends(effects, OfferRequest):
+        effects = two.give(AskPlan(correlation_id=99, spec=make_spec(max_attempts=attempts)))
+        for region, request in sends(effects, OfferRequest):
             has_room = region == "poor"
             units = {} if has_room else {"units": 0, "units_now": 0, "refusal": "full"}
             effects = two.offer(request, region, **units)
-        found: str = pick.one(effects, Reply).value.chosen
+        found: str = reply(effects, Plan).chosen
         return found
 
     assert (chosen(3), chosen(1)) == ("poor", "")
 
 
-def test_a_plan_compares_a_preferred_region_with_no_other(
-    two: Any, spec: Callable[..., TaskSpec], pick: Any
-) -> None:
-    asked_for = spec(max_attempts=1, placement=Placement(prefer=("poor",)))
+def test_a_plan_compares_a_preferred_region_with_no_other(two: Any) -> None:
+    asked_for = make_spec(max_attempts=1, placement=Placement(prefer=("poor",)))
     effects = two.give(AskPlan(correlation_id=99, spec=asked_for))
-    for region, request in pick.sends(effects, OfferRequest):
+    for region, request in sends(effects, OfferRequest):
         effects = two.offer(request, region)
-    assert pick.one(effects, Reply).value.chosen == "poor", "as the router asks it first"
+    assert reply(effects, Plan).chosen == "poor", "as the router asks it first"
 
 
-def test_work_is_taken_for_as_long_as_a_run_of_it_has_lasted(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
-    task = room.running(spec())
+def test_work_is_taken_for_as_long_as_a_run_of_it_has_lasted(room: Room) -> None:
+    task = room.running(make_spec())
     demand = room.core.router.classes.of_task(room.task(task))
     assert (demand.work.ms, demand.attempts) == (ASSUMED_WORK_MS, 2)
     now_ms = room.clock.now().utc_ms

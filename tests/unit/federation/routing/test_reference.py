@@ -1,18 +1,17 @@
 """The router in columns, the router of single verdicts, and a dumb one agree on every region."""
 
 import random
-from collections.abc import Callable
 from typing import Any
 
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from federation.domain.fleet import MS, Fleet, Timing
-from federation.domain.routing.known.history import Record
-from federation.domain.routing.known.latency import Estimated, KnownLatencies, Measured
-from federation.domain.routing.known.prices import Prices
+from federation.domain.regions.fleet import MS, Fleet, Timing
+from federation.domain.routing.history import Record
+from federation.domain.routing.latency import Estimated, KnownLatencies, Measured
+from federation.domain.routing.prices import Prices
 from federation.domain.routing.router import Router
-from federation.domain.routing.table.slices import BIT
+from federation.domain.routing.vectorized.slices import BIT
 from intertie.billing.prices import PriceList
 from intertie.model.federation_session import RegionHello
 from intertie.model.money import Money
@@ -38,6 +37,7 @@ from intertie.model.spec import (
 from intertie.model.states import RegionState
 from intertie.ports import Now
 from intertie.values import changed
+from tests.support import reference_router
 
 NAMES = ("eu", "us", "cn", "edge")
 PLACES = ("DE/DE-HE/fra1", "US/US-VA/iad1", "CN/CN-JS/suzhou-park", "CN/CN-GZ/guian")
@@ -169,7 +169,7 @@ def hello(region: str, place: str) -> RegionHello:
     )
 
 
-def build(dumb: Any, drawn: Any, where: Any, known: Any, list_: PriceList) -> tuple[Any, Router]:
+def build(drawn: Any, where: Any, known: Any, list_: PriceList) -> tuple[Any, Router]:
     """The same world for both."""
     timing = Timing(summary_max_age_ms=30_000)
     fleet = Fleet(NOW, timing)
@@ -196,13 +196,15 @@ def build(dumb: Any, drawn: Any, where: Any, known: Any, list_: PriceList) -> tu
             link=number + 1 if linked else 0,
             state=RegionState.ACTIVE if active else RegionState.CORDONED,
         )
-        told.append(dumb.Region(region, place, active, linked, age_ms, inflight, summary))
+        told.append(
+            reference_router.Region(region, place, active, linked, age_ms, inflight, summary)
+        )
     pairs = {("edge", r): Estimated(p) if e else Measured(p) for r, (p, e) in known.items()}
     router = Router(fleet, timing, random.Random(1))
     router.latencies = KnownLatencies(pairs, {"us": 1e9})
     router.prices = Prices(list_)
     rtt = {("edge", region): value for region, value in known.items()}
-    return dumb.World(told, rtt, {"us": 1e9}, list_), router
+    return reference_router.World(told, rtt, {"us": 1e9}, list_), router
 
 
 @settings(
@@ -218,28 +220,22 @@ def build(dumb: Any, drawn: Any, where: Any, known: Any, list_: PriceList) -> tu
     list_=prices,
 )
 def test_columns_and_verdicts_agree_with_a_dumb_router(
-    dumb: Any,
-    spec: Callable[..., TaskSpec],
-    drawn: Any,
-    where: Any,
-    known: Any,
-    excluded: Any,
-    list_: Any,
+    drawn: Any, where: Any, spec: TaskSpec, known: Any, excluded: Any, list_: Any
 ) -> None:
-    world, router = build(dumb, drawn, where, known, list_)
+    world, router = build(drawn, where, known, list_)
     demand = router.classes.of(spec, excluded)
     found = router.set_of(demand, NOW)
     verdicts = {v.region: v for v in router.verdicts(demand, NOW)}
     for row, region in enumerate(router.regions):
         told = next(r for r in world.regions if r.id == region)
-        wanted = dumb.failing(world, spec, told, excluded)
+        wanted = reference_router.failing(world, spec, told, excluded)
         by_verdict = {c.name for c in verdicts[region].checks if not c.passed}
         by_column = {name for name, bit in BIT.items() if found.fails[row] & bit}
         assert by_verdict == wanted, region
         assert by_column == wanted, region
         assert verdicts[region].feasible == (not wanted)
         if not wanted:
-            expected = dumb.weight(world, spec, told)
+            expected = reference_router.weight(world, spec, told)
             assert abs(verdicts[region].weights[-1].value - expected) <= 1e-9 * max(1, expected)
             assert abs(float(found.weight[row]) - expected) <= 1e-9 * max(1, expected)
 
@@ -255,9 +251,9 @@ def test_columns_and_verdicts_agree_with_a_dumb_router(
     known=rtts,
 )
 def test_a_set_that_follows_changes_is_the_set_made_anew(
-    dumb: Any, specs_: Any, drawn: Any, changes: Any, known: Any
+    specs_: Any, drawn: Any, changes: Any, known: Any
 ) -> None:
-    _, router = build(dumb, drawn, PLACES, known, NO_PRICES)
+    _, router = build(drawn, PLACES, known, NO_PRICES)
     demands = [router.classes.of(spec) for spec in specs_]
     for number, (_, _, age_ms, inflight, has, accepting), only_load in changes:
         fleet = router._fleet
@@ -287,10 +283,10 @@ def test_a_set_that_follows_changes_is_the_set_made_anew(
             assert now_ == by_region
 
 
-def test_nodes_whose_tags_always_change_are_not_remembered_for_ever(dumb: Any) -> None:
+def test_nodes_whose_tags_always_change_are_not_remembered_for_ever() -> None:
     had = (NodeClass(architecture="x86_64", nodes=1, max_cpu=8_000, max_memory=GIB, max_disk=GIB),)
     drawn = [(True, True, 0, 0, had, True)] * 4
-    _, router = build(dumb, drawn, PLACES, {}, NO_PRICES)
+    _, router = build(drawn, PLACES, {}, NO_PRICES)
     asked = Resources(cpu=1_000, memory=GIB, disk=GIB)
     demand = router.classes.of(TaskSpec(run=RunSpec(command=("true",)), resources=asked))
     for revision in range(500):
@@ -303,9 +299,9 @@ def test_nodes_whose_tags_always_change_are_not_remembered_for_ever(dumb: Any) -
     assert len(router._columns.kinds) < 100
 
 
-def test_a_summary_that_says_nothing_new_has_no_region_judged_anew(dumb: Any) -> None:
+def test_a_summary_that_says_nothing_new_has_no_region_judged_anew() -> None:
     had = (NodeClass(architecture="x86_64", nodes=1, max_cpu=8_000, max_memory=GIB, max_disk=GIB),)
-    _, router = build(dumb, [(True, True, 0, 0, had, True)] * 4, PLACES, {}, NO_PRICES)
+    _, router = build([(True, True, 0, 0, had, True)] * 4, PLACES, {}, NO_PRICES)
     demand = router.classes.of(TaskSpec(run=RunSpec(command=("true",))))
     now, judged = NOW, []
     for _ in range(100):

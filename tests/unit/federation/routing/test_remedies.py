@@ -1,15 +1,14 @@
 """What a plan advises when nothing can take a task: what would help, and never past the law."""
 
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from federation.domain import answers
 from federation.domain.events import AskPlan, PolicyChanged
-from federation.domain.routing.known.prices import Prices
-from federation.domain.routing.supposing import WhatIf
-from federation.domain.states import ChangeRegion
+from federation.domain.regions.states import ChangeRegion
+from federation.domain.routing.prices import Prices
+from federation.domain.routing.what_if import WhatIf
+from federation.domain.tasks import explain
 from intertie.billing.prices import PriceList
 from intertie.model.federation_session import OfferRequest
 from intertie.model.money import Money
@@ -22,12 +21,11 @@ from intertie.model.spec import (
     Placement,
     Residency,
     Resources,
-    TaskSpec,
 )
 from intertie.model.states import RegionState, WaitReason
+from intertie.model.task import Plan
 from intertie.residency import Policy, Zone
-from intertie.runtime.effects import Reply
-from tests.support.federation import Room
+from tests.support.federation import Room, make_spec, reply, sends
 
 DOWN = WhatIf(regions_down=frozenset({"eu"}))
 
@@ -66,39 +64,30 @@ DOWN = WhatIf(regions_down=frozenset({"eu"}))
     ],
 )
 def test_a_remedy_is_what_a_colleague_would_say(
-    room: Room,
-    spec: Callable[..., TaskSpec],
-    pick: Any,
-    asked: dict[str, Any],
-    what_if: WhatIf,
-    remedy: str,
+    room: Room, asked: dict[str, Any], what_if: WhatIf, remedy: str
 ) -> None:
     room.attach("eu")
-    effects = room.give(AskPlan(correlation_id=9, spec=spec(**asked), what_if=what_if))
-    assert pick.one(effects, Reply).value.remedy == remedy
+    effects = room.give(AskPlan(correlation_id=9, spec=make_spec(**asked), what_if=what_if))
+    assert reply(effects, Plan).remedy == remedy
 
 
-def test_what_an_owner_lends_no_more_of_is_not_called_full(
-    room: Room, spec: Callable[..., TaskSpec], pick: Any
-) -> None:
+def test_what_an_owner_lends_no_more_of_is_not_called_full(room: Room) -> None:
     room.attach("eu", lending=LendingTerms(left_cpu=0, left_memory=1 << 40, notice_ms=60_000))
-    effects = room.give(AskPlan(correlation_id=9, spec=spec()))
-    for region, request in pick.sends(effects, OfferRequest):
+    effects = room.give(AskPlan(correlation_id=9, spec=make_spec()))
+    for region, request in sends(effects, OfferRequest):
         effects = room.offer(request, region, units=0, units_now=0)
-    assert pick.one(effects, Reply).value.remedy == (
+    assert reply(effects, Plan).remedy == (
         "The owner of eu lends too little now: it starts when more is lent, or if it asks for less."
     )
 
 
-def test_where_guests_have_all_that_is_lent_it_starts_when_one_ends(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
+def test_where_guests_have_all_that_is_lent_it_starts_when_one_ends(room: Room) -> None:
     room.attach("eu")
-    room.submit(spec())
+    room.submit(make_spec())
     assert room.place("eu")
     room.summarise(lending=LendingTerms(left_cpu=0, left_memory=1 << 40, notice_ms=60_000))
-    waiting = room.submit(spec())
-    remedy = answers.explain(room.core, room.core.tasks[waiting.id], room.clock.now()).remedy
+    waiting = room.submit(make_spec())
+    remedy = explain.explain(room.core, room.core.tasks[waiting.id], room.clock.now()).remedy
     assert remedy.endswith("it starts when a guest there ends, or more is lent.")
 
 
@@ -111,75 +100,63 @@ def test_where_guests_have_all_that_is_lent_it_starts_when_one_ends(
     ],
 )
 def test_a_region_that_is_only_full_can_run_it_later(
-    room: Room,
-    spec: Callable[..., TaskSpec],
-    pick: Any,
-    refusal: str,
-    variant: int,
-    feasible: bool,
-    remedy: str,
+    room: Room, refusal: str, variant: int, feasible: bool, remedy: str
 ) -> None:
     room.attach("eu")
-    ((region, request),) = pick.sends(
-        room.give(AskPlan(correlation_id=9, spec=spec())), OfferRequest
+    ((region, request),) = sends(
+        room.give(AskPlan(correlation_id=9, spec=make_spec())), OfferRequest
     )
     effects = room.offer(request, region, units=0, units_now=0, variant=variant, refusal=refusal)
-    plan = pick.one(effects, Reply).value
+    plan = reply(effects, Plan)
     assert (plan.chosen, plan.verdicts[0].feasible) == ("", feasible)
     assert plan.remedy.startswith(remedy)
 
 
 @pytest.mark.parametrize("units", [0, 1])
-def test_a_region_that_offers_a_variant_that_there_is_not_refuses(
-    room: Room, spec: Callable[..., TaskSpec], pick: Any, units: int
-) -> None:
+def test_a_region_that_offers_a_variant_that_there_is_not_refuses(room: Room, units: int) -> None:
     room.attach("eu")
-    ((region, request),) = pick.sends(
-        room.give(AskPlan(correlation_id=9, spec=spec())), OfferRequest
+    ((region, request),) = sends(
+        room.give(AskPlan(correlation_id=9, spec=make_spec())), OfferRequest
     )
     effects = room.offer(request, region, units=units, units_now=units, variant=99)
-    plan = pick.one(effects, Reply).value
+    plan = reply(effects, Plan)
     assert plan.remedy == "eu is nearest. It refuses: no variant of the task."
 
 
-def test_who_cordoned_a_region_may_end_it_and_the_reason_is_told(
-    room: Room, spec: Callable[..., TaskSpec], pick: Any
-) -> None:
+def test_who_cordoned_a_region_may_end_it_and_the_reason_is_told(room: Room) -> None:
     room.attach("eu")
     room.give(
         ChangeRegion(
             correlation_id=1, region="eu", to=RegionState.CORDONED, reason="fan", actor="her"
         )
     )
-    plan = pick.one(room.give(AskPlan(correlation_id=9, spec=spec())), Reply).value
+    plan = reply(room.give(AskPlan(correlation_id=9, spec=make_spec())), Plan)
     assert plan.verdicts[0].checks[0].have == "one that is cordoned (fan)"
     assert plan.remedy == (
         "eu is nearest. Its operator or an administrator decides when it takes tasks again."
     )
 
 
-def test_a_budget_in_another_currency_is_not_to_be_raised(
-    room: Room, spec: Callable[..., TaskSpec], pick: Any
-) -> None:
+def test_a_budget_in_another_currency_is_not_to_be_raised(room: Room) -> None:
     room.core.router.prices = Prices(
         PriceList("p1", "EUR", 2, {"cpu.held_core_ms": Money("EUR", 3)})
     )
     room.attach("eu")
-    dear = spec(budget=Budget(total=Money("CNY", 500)), estimate=Estimate(duration=1_000))
-    remedy = pick.one(room.give(AskPlan(correlation_id=9, spec=dear)), Reply).value.remedy
+    dear = make_spec(budget=Budget(total=Money("CNY", 500)), estimate=Estimate(duration=1_000))
+    remedy = reply(room.give(AskPlan(correlation_id=9, spec=dear)), Plan).remedy
     assert "EUR" in remedy
     assert remedy.endswith("give the budget in that currency.")
 
 
 def test_a_zone_that_a_new_policy_empties_leaves_its_tasks_waiting_until_it_has_a_place_again(
-    room: Room, spec: Callable[..., TaskSpec]
+    room: Room,
 ) -> None:
     def zone(*paths: str) -> PolicyChanged:
         return PolicyChanged(policy=Policy(zones=(Zone("west", paths),)))
 
     room.give(zone("FR"))
     room.attach("eu")
-    task = room.submit(spec(residency=Residency(within=("west",))))
+    task = room.submit(make_spec(residency=Residency(within=("west",))))
     room.wait(1)
     assert room.wait_of(task).reason is WaitReason.RESIDENCY
     room.give(zone("DE"))

@@ -1,6 +1,5 @@
 """The federation's own check of egress: every replica on the way counts."""
 
-from collections.abc import Callable
 from contextvars import copy_context
 from typing import Any
 
@@ -9,13 +8,13 @@ import pytest
 from federation.server.policy.egress import Egress
 from intertie.errors import IntertieError, Reason
 from intertie.model.inputs import digest_of
-from intertie.model.spec import DataItem, Residency, TaskSpec
+from intertie.model.spec import DataItem, Residency
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import parse
 from intertie.residency import NONE, Policy, TransferRule
 from intertie.transport.call import set_passed_by
 from tests.support.clock import FakeClock
-from tests.support.federation import Room
+from tests.support.federation import Room, make_spec
 
 TD = "intertie.example"
 ANN = Identity.of(
@@ -56,26 +55,24 @@ def refused(check: Egress, task: Any, passing: str | None) -> str:
     [(None, ""), ("DE/DE-BY", ""), ("US", "within DE"), ("", "undeclared relay")],
 )
 def test_a_replica_that_passes_the_call_on_relays_too(
-    room: Room, spec: Callable[..., TaskSpec], passing: str | None, rule: str
+    room: Room, passing: str | None, rule: str
 ) -> None:
-    assert refused(egress(), room.submit(spec(residency=WITHIN)), passing) == rule
-    assert refused(egress(), room.submit(spec()), passing) == "", "nothing is asked for"
+    assert refused(egress(), room.submit(make_spec(residency=WITHIN)), passing) == rule
+    assert refused(egress(), room.submit(make_spec()), passing) == "", "nothing is asked for"
 
 
 @pytest.mark.parametrize(("link", "rule"), [("DE", ""), ("CN", "within DE")])
 def test_a_replica_that_passes_the_region_s_link_on_relays_too(
-    room: Room, spec: Callable[..., TaskSpec], link: str, rule: str
+    room: Room, link: str, rule: str
 ) -> None:
-    assert refused(egress(link), room.submit(spec(residency=WITHIN)), None) == rule
+    assert refused(egress(link), room.submit(make_spec(residency=WITHIN)), None) == rule
 
 
-def test_a_blob_of_classed_data_goes_by_no_replica_that_may_not_have_it(
-    room: Room, spec: Callable[..., TaskSpec]
-) -> None:
+def test_a_blob_of_classed_data_goes_by_no_replica_that_may_not_have_it(room: Room) -> None:
     rule = TransferRule(name="x", data_classes=("personal",), source=("DE",), to=("DE",))
     law = Policy(data_classes=(("personal", "of people"),), rules=(rule,))
     item = DataItem(name="d", uri=f"sha256:{A}", size=5, at=("eu",))
-    task = room.submit(spec(data=(item,), residency=Residency(data_class="personal")))
+    task = room.submit(make_spec(data=(item,), residency=Residency(data_class="personal")))
     assert digest_of(item) == A
 
     def may_send(passing: str | None) -> bool:

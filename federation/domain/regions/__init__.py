@@ -1,0 +1,1 @@
+"""Regions: membership, sessions, leases, run reports and the handling of unreachable regions."""

@@ -1,1 +1,0 @@
-"""What the router knows beside summaries: round trips, history, prices, refusals."""

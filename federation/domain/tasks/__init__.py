@@ -1,0 +1,1 @@
+"""Tasks: the task store, the queue, client requests, assignment and budgets."""

@@ -1,0 +1,406 @@
+"""The run time granted to each run, and the money that it reserves (ADR 12).
+
+An assignment opens a reservation, renewals extend it, and the end of the run settles it. Statements
+bill no more than a reservation allows, so keeping spent plus reserved money within a budget keeps
+the bill within it. All runs of a task, and all members of an array, share one account.
+"""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+
+from federation.domain.regions.fleet import MAX_GRANT_MS, MS
+from intertie.billing.prices import PriceList
+from intertie.metering.grant import Grant
+from intertie.metering.observation import Observation, timeout_limit_ms, with_tolerance
+from intertie.model.meters import HOUR_MS
+from intertie.model.money import NANOS, Money
+from intertie.model.names import shard_of_id
+from intertie.model.spec import Budget, TaskSpec
+from intertie.model.states import FailureClass, OnDisconnect
+from intertie.model.task import Task
+from intertie.model.token import Epoch
+from intertie.ports import Now
+from intertie.runtime.effects import Erase, Write
+from intertie.values import Value, changed
+
+RESERVATION, SETTLEMENT, SPENT = "reservation", "settlement", "spent"
+"""Row kinds: open and settled reservations by grant digest, and spent money by account."""
+RESYNCED = "/resynced"
+"""Key suffix of a settlement rebuilt after a restore, which must not replace the original."""
+
+MIN_START_MS = 1_000
+"""A run does not start with less run time than this."""
+_GRACE_MS, _MAX_GRACE_MS = 10_000, 600_000
+
+
+class Reservation(Value, frozen=True, kw_only=True):
+    """The run time granted to one run.
+
+    Args:
+        task: task ID.
+        epoch: the run's epoch.
+        region: where it was assigned.
+        grant_sha256: digest of its grant.
+        assigned_ms: UTC time of the assignment.
+        boot_id: the boot during which it was assigned, if known.
+        boot_ns: time of the assignment on that boot's clock.
+        granted_ms: run time that may be billed; final once `ended_ms` is set.
+        max_ms: the limit that follows from `run.timeout`, 0 if there is none.
+        ended_ms: UTC time of the settlement, 0 while it is open.
+        account: the budget that pays, empty if there is none.
+        hourly_nanos: price of one hour, if there is an account.
+        limited: whether `budget.total` applies. Other runs are granted time retroactively.
+        resynced: whether it was rebuilt from a region's report after a restore.
+    """
+
+    task: str
+    epoch: Epoch
+    region: str
+    grant_sha256: str
+    assigned_ms: int
+    boot_id: str = ""
+    boot_ns: int = 0
+    granted_ms: int
+    max_ms: int = 0
+    ended_ms: int = 0
+    account: str = ""
+    hourly_nanos: int = 0
+    limited: bool = False
+    resynced: bool = False
+
+    @property
+    def nanos(self) -> int:
+        """The price of the granted time. One extra millisecond covers a statement's rounding."""
+        return -(-self.hourly_nanos * (self.granted_ms + 1) // HOUR_MS) if self.granted_ms else 0
+
+    def elapsed_ms(self, now: Now) -> int:
+        """Time since the assignment, by the boot clock where possible: wall clocks can step."""
+        if now.boot_id == self.boot_id:
+            return (now.boot_ns - self.boot_ns) // MS
+        return max(0, now.utc_ms - self.assigned_ms)
+
+    def observed_ms(self, now: Now) -> int:
+        """The longest that the run can have run so far."""
+        observed_ms = with_tolerance(self.elapsed_ms(now))
+        return min(observed_ms, self.max_ms or observed_ms)
+
+    def observe(self, grant: Grant, now: Now) -> Observation:
+        """Return what can be billed at this moment. Time granted in advance does not count yet."""
+        billable_ms = self.granted_ms
+        if not self.ended_ms:
+            billable_ms = min(billable_ms, self.observed_ms(now))
+        return Observation(
+            grant=grant,
+            until_ms=self.ended_ms or now.utc_ms,
+            ended=bool(self.ended_ms),
+            billable_ms=billable_ms,
+        )
+
+
+class Spent(Value, frozen=True):
+    """The price of an account's settled runs. It outlives them, because tasks can be retried."""
+
+    account: str
+    nanos: int
+
+
+class Shortfall(Value, frozen=True):
+    """Why a budget cannot pay for a run. Unless it is `final`, other runs may release money."""
+
+    message: str
+    final: bool
+
+
+@dataclass(slots=True)
+class _Account:
+    """Sums in nanos, the live tasks, and those among them that wait for money, oldest first."""
+
+    spent: int = 0
+    reserved: int = 0
+    hourly: int = 0
+    tasks: set[str] = field(default_factory=set)
+    waiting: dict[str, None] = field(default_factory=dict)
+
+
+class Ledger:
+    """Owns the open reservations and the accounts of budgets.
+
+    Args:
+        emit: receives the writes to the store.
+        ahead_ms: how much run time is granted in advance.
+    """
+
+    def __init__(self, emit: Callable[[object], None], ahead_ms: int) -> None:
+        self._emit = emit
+        self._ahead_ms = ahead_ms
+        self._open: dict[str, dict[tuple[str, Epoch], Reservation]] = {}
+        self._accounts: dict[str, _Account] = {}
+        self._woken: list[str] = []
+
+    def load(self, row: object) -> None:
+        """Take over a stored row, if it belongs to the ledger."""
+        if isinstance(row, Reservation) and not row.ended_ms:
+            self._add(row)
+        elif isinstance(row, Spent):
+            self._account(row.account).spent = row.nanos
+
+    def track(self, task: Task) -> None:
+        """Keep count of the live tasks that share a budget."""
+        if _spec(task).budget is None:
+            return
+        account = self._account(_account_of(task))
+        if task.is_final:
+            account.tasks.discard(task.id)
+            account.waiting.pop(task.id, None)
+            self._wake(account)
+        else:
+            account.tasks.add(task.id)
+
+    def purge(self, tasks: Iterable[str], arrays: Iterable[str]) -> None:
+        """Delete the accounts of purged tasks and arrays, given by task ID and group ID."""
+        for name in (*tasks, *(f"{group}/array" for group in arrays)):
+            account = self._accounts.get(name)
+            if account is not None and not account.tasks and not account.reserved:
+                del self._accounts[name]
+                if account.spent:
+                    self._emit(Erase(shard_of_id(name.partition("/")[0]), SPENT, name))
+
+    def find(self, region: str, task: str, epoch: Epoch) -> Reservation | None:
+        """Return the open reservation of a run."""
+        return self._open.get(region, {}).get((task, epoch))
+
+    def at(self, region: str) -> list[Reservation]:
+        """Return the open reservations of a region."""
+        return list(self._open.get(region, {}).values())
+
+    # --- budgets ---------------------------------------------------------------------------------
+
+    def shortfall(self, task: Task, hourly_nanos: int, prices: PriceList) -> Shortfall | None:
+        """Return why the task's budget cannot pay for another run at this price, if it cannot."""
+        budget = _spec(task).budget
+        if budget is None or not hourly_nanos:
+            return None
+        account = self._account(_account_of(task))
+        if budget.total is not None:
+            # Do not start a run only to stop it again, unless this is the last chance to run.
+            is_last_chance = not account.reserved and not _stopped_for_budget(task)
+            needed_ms = MIN_START_MS if is_last_chance else _min_grant_ms(task)
+            if self._affordable_ms(task, hourly_nanos, prices) < needed_ms:
+                return _total_shortfall(task, budget.total, account)
+        per_hour = budget.per_hour
+        if per_hour and account.hourly and account.hourly + hourly_nanos > per_hour.total_nanos:
+            used = Money.of_nanos(per_hour.currency, account.hourly)
+            return Shortfall(f"other runs use {used} of budget.per_hour ({per_hour})", final=False)
+        return None
+
+    def first_grant_ms(self, task: Task, hourly_nanos: int, prices: PriceList) -> int:
+        """Return the run time to reserve at assignment, or 0 if no total limits the run."""
+        if _total(task) is None or not hourly_nanos:
+            return 0
+        affordable_ms = self._affordable_ms(task, hourly_nanos, prices)
+        return min(affordable_ms, self._share_ms(task, affordable_ms))
+
+    def wait(self, task: Task) -> None:
+        """Remember a task that waits for money; `take_woken` returns it when its turn comes."""
+        self._account(_account_of(task)).waiting[task.id] = None
+
+    def take_woken(self) -> list[str]:
+        """Return, once, the IDs of the waiting tasks that should try again."""
+        woken, self._woken = self._woken, []
+        return woken
+
+    def _wake(self, account: _Account) -> None:
+        # Each task that starts or ends wakes two more, so a large array is not rescanned each time.
+        for _ in range(min(2, len(account.waiting))):
+            self._woken.append(next(iter(account.waiting)))
+            del account.waiting[self._woken[-1]]
+
+    def _affordable_ms(self, task: Task, hourly_nanos: int, prices: PriceList) -> int:
+        total, account = _total(task), self._account(_account_of(task))
+        if total is None:
+            return MAX_GRANT_MS
+        # A statement rounds to the currency's minor unit, which must not lift it over the budget.
+        step = NANOS // pow(10, prices.minor_digits)
+        limit: int = min(total.total_nanos, total.total_nanos // step * step + (step - 1) // 2)
+        return max(0, (limit - account.spent - account.reserved) * HOUR_MS // hourly_nanos - 1)
+
+    def _share_ms(self, task: Task, affordable_ms: int) -> int:
+        """Leave money for the other members of an array, and for a duplicate run."""
+        runs = len(self._account(_account_of(task)).tasks)
+        if _spec(task).tolerance.on_disconnect is OnDisconnect.DUPLICATE:
+            runs *= 2
+        return min(self._ahead_ms, max(affordable_ms // runs, _min_grant_ms(task)))
+
+    # --- reservations ----------------------------------------------------------------------------
+
+    def open(
+        self, task: Task, grant: Grant, sha256: str, hourly_nanos: int, now: Now, *, placements: int
+    ) -> None:
+        """Reserve the first period of a new grant, for a run of at most so many `placements`."""
+        reservation = Reservation(
+            task=task.id,
+            epoch=task.epoch,
+            region=grant.region,
+            grant_sha256=sha256,
+            assigned_ms=grant.assigned_ms,
+            boot_id=now.boot_id,
+            boot_ns=now.boot_ns,
+            granted_ms=grant.budget_ms or self._ahead_ms,
+            max_ms=timeout_limit_ms(_spec(task).run.timeout, placements),
+            account=_account_of(task) if hourly_nanos else "",
+            hourly_nanos=hourly_nanos,
+            limited=bool(grant.budget_ms),
+        )
+        self._write(reservation)
+        if reservation.account:
+            self._wake(self._account(reservation.account))
+
+    def resync(
+        self, task: Task | None, grant: Grant, epoch: Epoch, prices: PriceList, now: Now
+    ) -> None:
+        """Reopen a grant after a restore. Pass `task` if its budget has not paid for the run."""
+        if self.find(grant.region, grant.task, epoch) is not None:
+            return
+        granted_ms = max(0, now.utc_ms - grant.assigned_ms) + (grant.budget_ms or self._ahead_ms)
+        account, hourly_nanos = "", prices.hourly_nanos(grant.resources)
+        if task is not None and _spec(task).budget is not None and hourly_nanos:
+            account = _account_of(task)
+            granted_ms = min(granted_ms, self._affordable_ms(task, hourly_nanos, prices))
+        reservation = Reservation(
+            task=grant.task,
+            epoch=epoch,
+            region=grant.region,
+            grant_sha256=grant.sha256,
+            assigned_ms=grant.assigned_ms,
+            granted_ms=granted_ms,
+            account=account,
+            hourly_nanos=hourly_nanos if account else 0,
+            limited=bool(grant.budget_ms),
+            resynced=True,
+        )
+        self._write(reservation)
+
+    def keep_ahead(self, reservation: Reservation, now: Now) -> None:
+        """Renew the grant of a live run that no total limits, once half of it is used."""
+        elapsed_ms = reservation.elapsed_ms(now)
+        if not reservation.limited and reservation.granted_ms - elapsed_ms < self._ahead_ms // 2:
+            self._remove(reservation)
+            self._write(changed(reservation, granted_ms=elapsed_ms + self._ahead_ms))
+
+    def renew(
+        self, task: Task, reservation: Reservation, needed_ms: int, prices: PriceList, now: Now
+    ) -> int:
+        """Extend a grant past `needed_ms` as far as the budget allows; return its run time."""
+        if not reservation.limited or not reservation.account:
+            return reservation.granted_ms
+        affordable_ms = self._affordable_ms(task, reservation.hourly_nanos, prices)
+        unused_ms = max(0, reservation.granted_ms - needed_ms)
+        granted_ms = min(
+            needed_ms + self._share_ms(task, affordable_ms + unused_ms),
+            reservation.granted_ms + affordable_ms,
+            reservation.elapsed_ms(now) + MAX_GRANT_MS,
+        )
+        if granted_ms <= reservation.granted_ms:
+            return reservation.granted_ms
+        self._remove(reservation)
+        self._write(changed(reservation, granted_ms=granted_ms))
+        return granted_ms
+
+    def settle(
+        self, reservation: Reservation, now: Now, *, run_ms: int | None, retroactive: bool
+    ) -> None:
+        """Fix for good what an ended run may be billed, and release the remaining money.
+
+        Args:
+            reservation: the run's open reservation.
+            now: when the federation learned of the end.
+            run_ms: the run time that its region reported, if it did.
+            retroactive: whether to grant time beyond the last renewal, if no total limits it.
+        """
+        billable_ms = reservation.observed_ms(now)
+        if reservation.limited or not retroactive:
+            billable_ms = min(billable_ms, reservation.granted_ms)
+        if run_ms is not None and (reservation.limited or reservation.resynced):
+            billable_ms = min(billable_ms, run_ms)
+        self._close(reservation, billable_ms, now)
+
+    def release(self, reservation: Reservation, now: Now) -> None:
+        """Settle a run that its region refused: nothing of it is billable."""
+        self._close(reservation, 0, now)
+
+    def _close(self, reservation: Reservation, billable_ms: int, now: Now) -> None:
+        settled = changed(reservation, granted_ms=billable_ms, ended_ms=now.utc_ms)
+        shard, key = shard_of_id(settled.task), settled.grant_sha256
+        self._remove(reservation)
+        self._emit(Erase(shard, RESERVATION, key))
+        self._emit(Write(shard, SETTLEMENT, key + RESYNCED if settled.resynced else key, settled))
+        if settled.account:
+            account = self._account(settled.account)
+            account.spent += settled.nanos
+            if settled.nanos:
+                spent = Spent(settled.account, account.spent)
+                self._emit(Write(shard, SPENT, settled.account, spent))
+            self._wake(account)
+
+    def _write(self, reservation: Reservation) -> None:
+        self._add(reservation)
+        shard = shard_of_id(reservation.task)
+        self._emit(Write(shard, RESERVATION, reservation.grant_sha256, reservation))
+
+    def _add(self, reservation: Reservation) -> None:
+        at_region = self._open.setdefault(reservation.region, {})
+        at_region[reservation.task, reservation.epoch] = reservation
+        self._count(reservation, 1)
+
+    def _remove(self, reservation: Reservation) -> None:
+        del self._open[reservation.region][reservation.task, reservation.epoch]
+        self._count(reservation, -1)
+
+    def _count(self, reservation: Reservation, sign: int) -> None:
+        if reservation.account:
+            account = self._account(reservation.account)
+            account.reserved += sign * reservation.nanos
+            account.hourly += sign * reservation.hourly_nanos
+
+    def _account(self, name: str) -> _Account:
+        if name not in self._accounts:
+            self._accounts[name] = _Account()
+        return self._accounts[name]
+
+
+def _account_of(task: Task) -> str:
+    return f"{task.group}/array" if task.group else task.id
+
+
+def _spec(task: Task) -> TaskSpec:
+    assert task.spec is not None, "a live task holds its spec"
+    return task.spec
+
+
+def _total(task: Task) -> Money | None:
+    return (_spec(task).budget or Budget()).total
+
+
+def _min_grant_ms(task: Task) -> int:
+    """Three grace periods: enough to work, to ask for a renewal, and to save a checkpoint."""
+    checkpoint = _spec(task).checkpoint
+    return 3 * min(max(_GRACE_MS, checkpoint.write_time if checkpoint else 0), _MAX_GRACE_MS)
+
+
+def _stopped_for_budget(task: Task) -> bool:
+    run = task.run
+    return run is not None and run.failure_class is FailureClass.BUDGET and run.n > task.retried_run
+
+
+def _total_shortfall(task: Task, total: Money, account: _Account) -> Shortfall:
+    name = f"budget.total ({total}{', shared by the array' if task.group else ''})"
+    spent = Money.of_nanos(total.currency, account.spent)
+    if account.reserved:
+        reserved = Money.of_nanos(total.currency, account.reserved)
+        return Shortfall(f"{name}: {spent} is spent and other runs reserve {reserved}", final=False)
+    return Shortfall(
+        f"{name} is exhausted: {spent} is spent, and the rest is too little to run and stop "
+        f"gracefully. To continue: intertie task retry {task.id} "
+        f"--set 'budget.total=AMOUNT {total.currency}'",
+        final=True,
+    )

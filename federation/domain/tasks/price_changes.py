@@ -1,0 +1,40 @@
+"""Describe to a task how prices have changed since the federation last started."""
+
+from collections.abc import Mapping
+
+from federation.domain.routing.prices import NO_PRICES
+from intertie.billing.prices import PriceList
+from intertie.metering.grant import resources_of
+from intertie.model.money import Money
+from intertie.model.spec import TaskSpec
+from intertie.model.validate import resource_requests
+from intertie.values import Value, field
+
+ANNOUNCED = "announced_prices"
+"""Row kind of `AnnouncedPrices`, in shard 0."""
+_MAX_LISTED = 5
+
+
+class AnnouncedPrices(Value, frozen=True):
+    """The price lists that every live task was submitted under, or has been notified of."""
+
+    common: PriceList = NO_PRICES
+    by_region: Mapping[str, PriceList] = field(default_factory=dict)
+
+
+def describe_change(spec: TaskSpec, old: AnnouncedPrices, new: AnnouncedPrices) -> str:
+    """Return the message of a PRICE_CHANGED event, or "" if the task costs the same everywhere."""
+    changes: dict[str, None] = {}
+    for region in ("", *sorted({*old.by_region, *new.by_region})):
+        lists = old.by_region.get(region, old.common), new.by_region.get(region, new.common)
+        for resources in map(resources_of, resource_requests(spec)):
+            before, after = (Money.of_nanos(p.currency, p.hourly_nanos(resources)) for p in lists)
+            if before != after:
+                where = f"in {region}" if region else "by default"
+                changes[f"{after} instead of {before} {where} (list {lists[1].version})"] = None
+    if not changes:
+        return ""
+    listed = list(changes)[:_MAX_LISTED]
+    if len(changes) > _MAX_LISTED:
+        listed.append(f"{len(changes) - _MAX_LISTED} more changes, see `intertie bill prices`")
+    return f"prices changed: an hour of any new run costs {'; '.join(listed)}"
