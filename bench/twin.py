@@ -12,7 +12,7 @@ import time
 from collections.abc import Sequence
 
 from bench.harness import Figure, Report, quantile
-from intertie.twin.swarm.draw import draw
+from intertie.twin.swarm.generate import draw
 from intertie.twin.swarm.run import simulate
 
 SEEDS = 40

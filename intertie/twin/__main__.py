@@ -1,11 +1,11 @@
-"""`python -m intertie.twin`: fuzz many seeds, replay one, or look for what a mutant violates."""
+"""Run the simulator: fuzz a range of seeds, or replay one seed."""
 
 import argparse
 import sys
 from collections.abc import Sequence
 
-from intertie.twin.swarm.draw import draw
 from intertie.twin.swarm.fuzz import fuzz, replay, report
+from intertie.twin.swarm.generate import draw
 
 EXIT_VIOLATED = 1
 
@@ -15,17 +15,21 @@ def _say(line: str) -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run one command; 1 = something was violated (or a mutant lived)."""
+    """Run the command line. Return 1 if an invariant was violated, otherwise 0."""
     parser = argparse.ArgumentParser(prog="python -m intertie.twin", description=__doc__)
     commands = parser.add_subparsers(dest="command", required=True)
-    fuzzing = commands.add_parser("fuzz", help="run seeds and report what they violate")
-    fuzzing.add_argument("--seeds", type=int, default=100, help="how many")
+    fuzzing = commands.add_parser(
+        "fuzz", help="run a range of seeds and report invariant violations"
+    )
+    fuzzing.add_argument("--seeds", type=int, default=100, help="number of seeds")
     fuzzing.add_argument("--first-seed", type=int, default=0)
     fuzzing.add_argument("--jobs", type=int, default=1, help="processes")
-    again = commands.add_parser("replay", help="run one seed again")
+    again = commands.add_parser("replay", help="run a single seed")
     again.add_argument("seed", type=int)
-    again.add_argument("--trace", action="store_true", help="show its history")
-    again.add_argument("--shrink", action="store_true", help="show what it takes to fail")
+    again.add_argument("--trace", action="store_true", help="print the history")
+    again.add_argument(
+        "--shrink", action="store_true", help="on failure, find the smallest set of faults"
+    )
     chosen = parser.parse_args(arguments)
     if chosen.command == "fuzz":
         seeds = range(chosen.first_seed, chosen.first_seed + chosen.seeds)

@@ -1,4 +1,4 @@
-"""A world of one region, a plain spec, and what submits it."""
+"""Fixtures for the single-region harness."""
 
 from collections.abc import Callable
 
@@ -8,7 +8,7 @@ from federation.domain.events import CreateTask
 from intertie.model.names import task_id
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.task import Task
-from intertie.twin.world import World
+from tests.simulation.single_region import World
 
 Submit = Callable[[TaskSpec], Task]
 

@@ -1,4 +1,4 @@
-"""What follows failures, in virtual time: blame, parking, retries, and vouched deaths."""
+"""Failure handling in virtual time: held tasks, retries, node quarantine and force-fencing."""
 
 from collections.abc import Callable
 
@@ -7,10 +7,10 @@ from intertie.model.names import TaskName
 from intertie.model.spec import TaskSpec, Tolerance
 from intertie.model.states import RunState, TaskState
 from intertie.model.task import Task
-from intertie.twin.world import World
 from intertie.values import changed
 from regional.domain.events import FenceRun, ReleaseNode
 from regional.domain.nodes.quarantine import QUARANTINED
+from tests.simulation.single_region import World
 
 Submit = Callable[[TaskSpec], Task]
 
@@ -34,19 +34,19 @@ def _retry(world: World, task: Task) -> object:
 
 
 def _fails(world: World, task: Task, evidence: dict[str, str]) -> str:
-    """The run of a task fails where it runs; the node's name."""
+    """Fail the task's current run, and return the name of its node."""
     [node] = world.where(_name(task))
     world.end(node, _name(task), signal=9, evidence=evidence)
     return node
 
 
-def test_a_task_that_fails_alike_on_two_nodes_is_held_and_runs_again_by_a_persons_word(
+def test_task_with_the_same_failure_on_two_nodes_is_held_until_retried(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
     world.run(500)
     first = _fails(world, task, {"staging": "cannot open /data/1/x: no such file", "tail": "ab"})
-    world.kill(first)  # so that the next try is on the other one
+    world.kill(first)  # Forces the retry onto the other node.
     world.run(5_000)
     second = _fails(world, task, {"staging": "cannot open /data/2/x: no such file", "tail": "ab"})
     after = world.task(task.id)
@@ -65,7 +65,7 @@ def test_a_task_that_fails_alike_on_two_nodes_is_held_and_runs_again_by_a_person
     assert len(world.records("run_end")) == 3
 
 
-def test_different_tasks_that_fail_on_one_node_leave_it_without_work(
+def test_node_is_quarantined_after_different_tasks_fail_on_it(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     good, bad = world.nodes
@@ -94,7 +94,7 @@ def test_different_tasks_that_fail_on_one_node_leave_it_without_work(
     assert world.where(_name(waiting)) == [bad]
 
 
-def test_a_fenced_run_starts_elsewhere_and_the_old_one_is_stopped_when_its_node_is_back(
+def test_force_fenced_run_restarts_elsewhere_and_is_stopped_when_its_node_returns(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)

@@ -1,4 +1,4 @@
-"""Nodes that fail in bad ways: both cores in virtual time; no task runs twice by itself."""
+"""Misbehaving nodes must not cause duplicate runs or excess usage."""
 
 from collections.abc import Callable
 
@@ -6,8 +6,8 @@ from intertie.model.names import TaskName
 from intertie.model.spec import RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, Outcome, TaskState
 from intertie.model.task import Task
-from intertie.twin.world import World
 from regional.domain.events import EvictRun, RemoveNode
+from tests.simulation.single_region import World
 
 Submit = Callable[[TaskSpec], Task]
 
@@ -41,11 +41,11 @@ def _remove(world: World, node: str) -> object:
 
 
 def _processes(world: World, task: Task) -> int:
-    """How many processes were ever started for a task."""
+    """Return how many processes were started for a task in total."""
     return sum(name == _name(task) for n in world.nodes.values() for name, _ in n.processes)
 
 
-def test_a_stay_run_that_its_node_cannot_kill_starts_nowhere_else_until_it_is_dead(
+def test_unkillable_stay_run_is_not_restarted_until_it_exits(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
@@ -65,7 +65,7 @@ def test_a_stay_run_that_its_node_cannot_kill_starts_nowhere_else_until_it_is_de
     assert _processes(world, task) == 2
 
 
-def test_a_start_that_is_sent_again_after_a_loss_starts_no_second_process(
+def test_resent_start_command_does_not_start_a_second_process(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     for node in world.nodes.values():
@@ -88,7 +88,7 @@ def test_a_start_that_is_sent_again_after_a_loss_starts_no_second_process(
     assert len(world.records("run_end")) == 1
 
 
-def test_a_removed_node_that_comes_back_is_stopped_before_it_gets_work(
+def test_removed_node_gets_no_work_until_its_old_run_stops(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
@@ -115,9 +115,7 @@ def test_a_removed_node_that_comes_back_is_stopped_before_it_gets_work(
     assert world.task(task.id).state is TaskState.SUCCEEDED
 
 
-def test_a_node_that_claims_too_much_time_is_believed_what_has_passed(
-    world: World, submit: Submit
-) -> None:
+def test_reported_run_time_is_capped_at_the_elapsed_time(world: World, submit: Submit) -> None:
     tolerance = Tolerance(on_disconnect=OnDisconnect.MOVE)
     task = submit(TaskSpec(run=RunSpec(command=("train",)), tolerance=tolerance))
     world.run(500)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from intertie.twin.scenarios.stage import Stage
+from intertie.twin.scenarios.runner import Stage
 from intertie.twin.scenarios.transcript import played
 from tests.simulation.mutants.all import MUTANTS
 from tests.simulation.mutants.hunting import hunt, noticed

@@ -1,4 +1,4 @@
-"""Both production cores over the wire's values, in virtual time: the main path and its failures."""
+"""The federation core and a region core together: the normal task lifecycle and its failures."""
 
 from collections.abc import Callable
 
@@ -14,7 +14,7 @@ from intertie.model.states import (
     WaitReason,
 )
 from intertie.model.task import Plan, Task
-from intertie.twin.world import World
+from tests.simulation.single_region import World
 
 Submit = Callable[[TaskSpec], Task]
 
@@ -28,7 +28,7 @@ def _name(task: Task) -> str:
     return str(TaskName("vision", task.id))
 
 
-def test_a_task_goes_from_submission_to_a_result_with_complete_usage(
+def test_task_succeeds_with_complete_usage_records(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
@@ -51,7 +51,7 @@ def test_a_task_goes_from_submission_to_a_result_with_complete_usage(
     assert len(world.records("placement")) == 1
 
 
-def test_a_user_error_is_not_tried_again(world: World, submit: Submit, spec: TaskSpec) -> None:
+def test_user_error_is_not_retried(world: World, submit: Submit, spec: TaskSpec) -> None:
     task = submit(spec)
     world.run(500)
     world.end(world.where(_name(task))[0], _name(task), exit_code=3)
@@ -62,7 +62,7 @@ def test_a_user_error_is_not_tried_again(world: World, submit: Submit, spec: Tas
     assert world.where(_name(task)) == []
 
 
-def test_more_tasks_than_room_all_run_in_the_end(
+def test_tasks_beyond_capacity_all_run_eventually(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     tasks = [submit(spec) for _ in range(20)]
@@ -104,7 +104,7 @@ def test_a_move_run_waits_for_the_lease_and_resumes_from_its_checkpoint(
     assert world.newest_run(task.id).placements == 2
 
 
-def test_a_stay_run_is_never_started_elsewhere_by_silence_alone(
+def test_stay_run_is_not_rescheduled_while_its_node_is_unreachable(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
@@ -116,7 +116,7 @@ def test_a_stay_run_is_never_started_elsewhere_by_silence_alone(
     assert world.task(task.id).state is TaskState.RUNNING
 
 
-def test_a_stay_run_starts_again_when_its_node_comes_back_without_it(
+def test_stay_run_restarts_when_its_node_returns_without_it(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
@@ -129,7 +129,7 @@ def test_a_stay_run_starts_again_when_its_node_comes_back_without_it(
     assert world.newest_run(task.id).token.sub == 2
 
 
-def test_a_region_killed_and_restarted_adopts_what_runs(
+def test_restarted_region_adopts_running_tasks(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
@@ -143,7 +143,7 @@ def test_a_region_killed_and_restarted_adopts_what_runs(
     assert len(world.task(task.id).runs) == 1
 
 
-def test_a_federation_killed_and_restarted_learns_what_ended_meanwhile(
+def test_restarted_federation_receives_results_from_its_downtime(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
@@ -156,7 +156,7 @@ def test_a_federation_killed_and_restarted_learns_what_ended_meanwhile(
     assert world.task(task.id).state is TaskState.SUCCEEDED
 
 
-def test_a_cut_shorter_than_the_lease_moves_nothing(world: World, submit: Submit) -> None:
+def test_partition_shorter_than_the_lease_reschedules_nothing(world: World, submit: Submit) -> None:
     task = submit(_moving())
     world.run(500)
     [node] = world.where(_name(task))
@@ -169,7 +169,7 @@ def test_a_cut_shorter_than_the_lease_moves_nothing(world: World, submit: Submit
     assert world.where(_name(task)) == [node]
 
 
-def test_a_cut_longer_than_the_lease_gives_a_move_task_back(world: World, submit: Submit) -> None:
+def test_partition_longer_than_the_lease_requeues_a_move_task(world: World, submit: Submit) -> None:
     task = submit(_moving())
     world.run(500)
     world.unlink()
@@ -179,9 +179,7 @@ def test_a_cut_longer_than_the_lease_gives_a_move_task_back(world: World, submit
     assert after.runs[0].outcome is Outcome.LOST
 
 
-def test_a_run_that_was_replaced_is_stopped_when_the_cut_heals(
-    world: World, submit: Submit
-) -> None:
+def test_superseded_run_is_stopped_when_the_partition_heals(world: World, submit: Submit) -> None:
     task = submit(_moving())
     world.run(500)
     world.unlink()
@@ -212,7 +210,7 @@ def _cancel(world: World, task: Task) -> Task:
     return answer
 
 
-def test_a_stay_run_on_a_dead_node_stays_cancelling_and_says_what_it_waits_for(
+def test_stay_run_on_a_dead_node_remains_cancelling_with_a_wait_reason(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
@@ -233,7 +231,7 @@ def test_a_stay_run_on_a_dead_node_stays_cancelling_and_says_what_it_waits_for(
     assert world.where(_name(task)) == []
 
 
-def test_a_cancellation_outlives_restarts_of_both_while_the_node_is_away(
+def test_cancellation_survives_restarts_while_the_node_is_down(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
@@ -251,7 +249,7 @@ def test_a_cancellation_outlives_restarts_of_both_while_the_node_is_away(
     assert world.task(task.id).state is TaskState.CANCELLED
 
 
-def test_a_cancelled_run_whose_node_was_only_cut_off_is_stopped_when_it_is_back(
+def test_cancelled_run_is_stopped_when_its_node_reconnects(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
@@ -267,7 +265,7 @@ def test_a_cancelled_run_whose_node_was_only_cut_off_is_stopped_when_it_is_back(
     assert world.task(task.id).state is TaskState.CANCELLED
 
 
-def test_cancel_stops_a_running_task_and_says_so(
+def test_cancel_stops_a_running_task_and_records_the_cause(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
@@ -293,7 +291,7 @@ def test_a_plan_names_the_region_and_every_check(world: World) -> None:
     assert {c.name for c in answer.verdicts[0].checks} >= {"reachable", "residency", "capability"}
 
 
-def test_a_plan_for_too_much_says_what_would_have_to_change(world: World) -> None:
+def test_plan_for_an_oversized_task_suggests_a_remedy(world: World) -> None:
     world.run(3_000)
     big = TaskSpec(run=RunSpec(command=("x",)), resources=Resources(memory=1 << 40))
     answer = world.ask(lambda correlation_id: AskPlan(correlation_id=correlation_id, spec=big))
@@ -302,7 +300,7 @@ def test_a_plan_for_too_much_says_what_would_have_to_change(world: World) -> Non
     assert "memory" in answer.remedy
 
 
-def test_a_task_that_fits_nowhere_waits_and_says_why(world: World, submit: Submit) -> None:
+def test_oversized_task_stays_pending_with_a_wait_reason(world: World, submit: Submit) -> None:
     big = TaskSpec(run=RunSpec(command=("x",)), resources=Resources(memory=1 << 40))
     task = submit(big)
     world.run(2_000)
@@ -312,7 +310,7 @@ def test_a_task_that_fits_nowhere_waits_and_says_why(world: World, submit: Submi
     assert wait.reason.value == "NO_MATCHING_REGION"
 
 
-def test_an_old_sample_repeated_changes_no_usage(
+def test_repeated_sample_does_not_change_usage(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)

@@ -1,4 +1,4 @@
-"""An owner takes the pool back: guests leave in time, with what they lost told as reclaimed."""
+"""When an owner reclaims the pool, guests stop in time and their lost work counts as reclaimed."""
 
 from collections.abc import Callable
 from typing import Any
@@ -8,8 +8,8 @@ from intertie.model.names import TaskName
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, TaskState
 from intertie.model.task import Task
-from intertie.twin.world import World
 from regional.domain.events import CreateReclaim
+from tests.simulation.single_region import World
 
 Submit = Callable[[TaskSpec], Task]
 DEADLINE_MS = 10_000
@@ -21,7 +21,7 @@ def _name(task: Task) -> str:
 
 
 def _reclaim(world: World) -> Reclaim:
-    """All of the pool, for a while."""
+    """Reclaim the whole pool for a limited time."""
     answer = world.order(
         lambda correlation_id: CreateReclaim(
             correlation_id=correlation_id,
@@ -46,7 +46,7 @@ def test_guests_leave_by_the_deadline_and_run_again_when_the_pool_is_lent_again(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     for node in world.nodes.values():
-        node.stop_takes_ms = 60_000  # they save their work as long as they may
+        node.stop_takes_ms = 60_000  # Checkpointing uses the whole notice period.
     tasks = [submit(spec) for _ in range(3)]
     world.run(5_000)
     [saved] = world.where(_name(tasks[0]))

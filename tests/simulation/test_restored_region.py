@@ -1,4 +1,4 @@
-"""A region that starts from an older copy of its store, beside the real core of the federation."""
+"""A region that is restored from a backup, together with the real federation core."""
 
 import json
 from collections.abc import Callable, Mapping
@@ -9,20 +9,20 @@ from federation.domain.events import CancelTask
 from intertie.model.spec import Gang, OutputSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, TaskState
 from intertie.model.task import Task
-from intertie.twin.world import World
 from intertie.values import changed
 from regional.domain.core import RegionCore
 from regional.domain.events import EvictRun, LogReplayed, RemoveNode
 from regional.domain.nodes.removal import REMOVED, Removed
 from regional.domain.restore.reconciler import ONLY, RESTORED, RestoreMarker
 from regional.domain.restore.replay import LogReplay
+from tests.simulation.single_region import World
 
 Submit = Callable[[TaskSpec], Task]
 Rows = Mapping[tuple[str, str], object]
 
 
 def _restore(world: World, copy: Rows) -> list[bytes]:
-    """Start the region from a copy, unreachable with the federation; what was metered since."""
+    """Restart the region from a backup, disconnected. Return the newer metering records."""
     pending = {key: body for key, body in world.region_rows.items() if key[0] == "pending"}
     world.region_rows = {**copy, (RESTORED, ONLY): RestoreMarker()}
     world.restart_region(links=False)
@@ -30,7 +30,7 @@ def _restore(world: World, copy: Rows) -> list[bytes]:
 
 
 def _reach_the_federation(world: World, since: list[bytes]) -> None:
-    """The log is back and read, then the region attaches, then its nodes again."""
+    """Replay the metering log, then reconnect the region and its nodes."""
     core = world.region.core
     assert isinstance(core, RegionCore)
     found = LogReplay(core.runs.values())
@@ -57,18 +57,18 @@ def _end_all(world: World, tasks: list[Task]) -> None:
 
 
 def _settle(world: World, tasks: list[Task]) -> None:
-    """Let all of them have their turn on the nodes, and end."""
+    """Run all tasks to completion."""
     for _ in range(20):
         world.run(300)
         _end_all(world, tasks)
 
 
 def _begun(world: World) -> list[str]:
-    """The task of each process that ever began."""
+    """Return the task name of every process that was started."""
     return sorted(task for node in world.nodes.values() for task, _ in node.processes)
 
 
-def test_what_has_ended_or_was_cancelled_since_the_copy_never_begins_again(
+def test_runs_that_ended_after_the_backup_do_not_restart(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     tasks = [submit(spec) for _ in range(8)]
@@ -100,7 +100,7 @@ def test_what_has_ended_or_was_cancelled_since_the_copy_never_begins_again(
     assert len(names) == len(set(names)), "each run has one end"
 
 
-def test_what_lives_when_the_copy_is_restored_goes_on_to_its_end(
+def test_runs_that_are_active_during_the_restore_continue(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     tasks = [submit(spec) for _ in range(8)]
@@ -119,7 +119,7 @@ def test_what_lives_when_the_copy_is_restored_goes_on_to_its_end(
 
 
 @pytest.mark.parametrize("has_log", [True, False], ids=["log", "no-log"])
-def test_runs_that_came_after_the_copy_are_taken_back_and_begin_once(
+def test_runs_assigned_after_the_backup_are_recovered_and_start_once(
     world: World, submit: Submit, spec: TaskSpec, has_log: bool
 ) -> None:
     copy = dict(world.region_rows)
@@ -133,7 +133,7 @@ def test_runs_that_came_after_the_copy_are_taken_back_and_begin_once(
     assert _begun(world) == sorted(str(task.name) for task in tasks)
 
 
-def test_a_placement_that_only_its_node_knows_goes_on(
+def test_placement_known_only_to_its_node_continues(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     copy = dict(world.region_rows)
@@ -151,7 +151,7 @@ def test_a_placement_that_only_its_node_knows_goes_on(
 
 
 @pytest.mark.parametrize(("outputs", "runs"), [((), 1), ((OutputSpec(path="out"),), 2)])
-def test_an_end_that_only_the_log_knows_counts_unless_its_outputs_are_gone(
+def test_result_known_only_to_the_log_counts_unless_its_outputs_are_lost(
     world: World, submit: Submit, spec: TaskSpec, outputs: tuple[OutputSpec, ...], runs: int
 ) -> None:
     copy = dict(world.region_rows)
@@ -164,7 +164,7 @@ def test_an_end_that_only_the_log_knows_counts_unless_its_outputs_are_gone(
     assert (world.task(task.id).state, len(_begun(world))) == (TaskState.SUCCEEDED, runs)
 
 
-def test_a_forgotten_run_on_a_node_that_is_away_waits_for_that_node(
+def test_run_missing_from_the_backup_waits_for_its_unreachable_node(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     copy = dict(world.region_rows)
@@ -183,7 +183,7 @@ def test_a_forgotten_run_on_a_node_that_is_away_waits_for_that_node(
     assert world.task(task.id).state is TaskState.SUCCEEDED
 
 
-def test_a_forgotten_run_that_was_cancelled_meanwhile_is_stopped_and_has_its_end(
+def test_cancelled_run_missing_from_the_backup_is_stopped_and_recorded(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     copy = dict(world.region_rows)
@@ -202,7 +202,7 @@ def test_a_forgotten_run_that_was_cancelled_meanwhile_is_stopped_and_has_its_end
     assert [end["outcome"] for end in world.records("run_end")] == ["CANCELLED"]
 
 
-def test_a_forgotten_gang_is_stopped_before_it_begins_again(
+def test_gang_missing_from_the_backup_is_stopped_before_it_restarts(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     copy = dict(world.region_rows)
@@ -214,7 +214,7 @@ def test_a_forgotten_gang_is_stopped_before_it_begins_again(
     assert world.task(task.id).state is TaskState.SUCCEEDED
 
 
-def test_a_node_that_is_dead_in_the_copy_keeps_what_it_was_given_since(
+def test_node_removed_in_the_backup_keeps_its_newer_runs(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     copy = world.region_rows | {(REMOVED, node): Removed(node=node) for node in world.nodes}
@@ -225,7 +225,7 @@ def test_a_node_that_is_dead_in_the_copy_keeps_what_it_was_given_since(
     assert (world.task(task.id).state, len(_begun(world))) == (TaskState.SUCCEEDED, 1)
 
 
-def test_a_forgotten_move_run_is_not_given_up_while_the_log_is_awaited(
+def test_move_run_missing_from_the_backup_continues_until_the_log_is_replayed(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     copy = dict(world.region_rows)
@@ -242,7 +242,7 @@ def test_a_forgotten_move_run_is_not_given_up_while_the_log_is_awaited(
 
 
 def _begin_unheard(world: World, submit: Submit, spec: TaskSpec) -> tuple[Task, list[str]]:
-    """A task begins while the region is cut off, which is restored while its nodes are away."""
+    """Start a task during a partition, then restore the region while the task's nodes are down."""
     before = [submit(spec)]
     world.run(300)
     while world.where(str(before[-1].name)):
@@ -260,7 +260,7 @@ def _begin_unheard(world: World, submit: Submit, spec: TaskSpec) -> tuple[Task, 
     return task, nodes
 
 
-def test_a_run_that_only_a_late_node_knows_begins_nowhere_else_and_holds_up_no_other(
+def test_run_known_only_to_a_late_node_is_not_duplicated_and_blocks_no_other_run(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     task, (node,) = _begin_unheard(world, submit, spec)
@@ -274,7 +274,7 @@ def test_a_run_that_only_a_late_node_knows_begins_nowhere_else_and_holds_up_no_o
     assert _begun(world).count(str(task.name)) == 1
 
 
-def test_a_run_in_doubt_is_not_given_back_before_its_forgotten_process_is_dead(
+def test_run_in_doubt_is_not_requeued_until_its_process_is_dead(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     task, (node,) = _begin_unheard(world, submit, spec)
@@ -290,7 +290,7 @@ def test_a_run_in_doubt_is_not_given_back_before_its_forgotten_process_is_dead(
     assert len(world.where(str(task.name))) == 1
 
 
-def test_a_run_in_doubt_begins_under_an_unused_token_when_the_node_is_declared_dead(
+def test_run_in_doubt_starts_with_a_new_token_when_its_node_is_removed(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     task, (node,) = _begin_unheard(world, submit, spec)
@@ -303,7 +303,7 @@ def test_a_run_in_doubt_begins_under_an_unused_token_when_the_node_is_declared_d
     assert world.newest_run(task.id).token > forgotten.token
 
 
-def test_a_move_run_is_in_doubt_no_longer_than_the_lease_of_a_node(
+def test_move_run_is_in_doubt_for_at_most_one_node_lease(
     world: World, submit: Submit, spec: TaskSpec
 ) -> None:
     moving = changed(spec, tolerance=Tolerance(on_disconnect=OnDisconnect.MOVE))

@@ -1,4 +1,4 @@
-"""Many processes in one etcd: what a new leader, a freeze and a lost history do to them."""
+"""Many etcd clients under leader changes, process pauses and lost history."""
 
 import pytest
 
@@ -8,16 +8,16 @@ from intertie.twin.engine.clock import HostClock
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.loop import MS
 from intertie.twin.replicas.etcd import ETCD, Etcd, EtcdClient
-from intertie.twin.replicas.later import run
-from intertie.twin.replicas.paced import Paced
+from intertie.twin.replicas.future import run
 from intertie.twin.replicas.registration import Registration
+from tests.support.realtime_twin import Paced
 
 TTL_S = 5
 REGIONS = 50
 
 
 class Sessions:
-    """Regions that each hold `regions/N/session`."""
+    """Simulated regions that each hold the key `regions/NAME/session`."""
 
     def __init__(self) -> None:
         self.world = world = Paced()
@@ -60,7 +60,7 @@ def sessions() -> Sessions:
     return made
 
 
-def test_a_change_of_leader_costs_no_region_its_session(sessions: Sessions) -> None:
+def test_etcd_leader_change_expires_no_session(sessions: Sessions) -> None:
     for _ in range(5):
         sessions.etcd.lose_quorum()
         sessions.run(2.5)
@@ -70,7 +70,7 @@ def test_a_change_of_leader_costs_no_region_its_session(sessions: Sessions) -> N
     assert sessions.changes == 0, "nobody doubted that it is held"
 
 
-def test_a_process_that_renews_no_more_is_noticed_by_etcd_and_by_itself(
+def test_frozen_process_loses_its_key_and_detects_it_locally(
     sessions: Sessions,
 ) -> None:
     frozen, registration = sessions.hosts[7], sessions.held[7]
@@ -82,7 +82,7 @@ def test_a_process_that_renews_no_more_is_noticed_by_etcd_and_by_itself(
     assert not registration.is_held
 
 
-def test_after_an_old_snapshot_was_restored_every_session_is_taken_again(
+def test_sessions_are_reacquired_after_a_snapshot_restore(
     sessions: Sessions,
 ) -> None:
     sessions.etcd.restore(Keyspace())
@@ -92,7 +92,7 @@ def test_after_an_old_snapshot_was_restored_every_session_is_taken_again(
     assert all(registration.is_held for registration in sessions.held)
 
 
-def test_a_watch_misses_nothing_that_lost_answers_and_forgotten_history_hide() -> None:
+def test_watch_converges_despite_lost_responses_and_compaction() -> None:
     world = Paced()
     etcd = Etcd(world.loop, world.network, HostClock(world.loop, ETCD), world.rng)
     told: list[WatchEvent] = []

@@ -9,8 +9,8 @@ from intertie.etcd.channels import Limits
 from intertie.etcd.client import EtcdClient
 from intertie.etcd.model.memory import MemoryEtcd
 from intertie.etcd.port import Membership
-from intertie.twin.replicas.paced import PacedEtcd
 from tests.support.etcd_server import EtcdServers
+from tests.support.realtime_twin import PacedEtcd
 
 
 def _real(request: pytest.FixtureRequest) -> Membership:

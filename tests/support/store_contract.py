@@ -8,8 +8,8 @@ from intertie.ports import Store
 from intertie.store.journal import JournalStore
 from intertie.store.memory import MemoryStore
 from intertie.store.open import open_store
-from intertie.twin.replicas.paced_store import PacedDatabase
 from tests.support.faulty_store import FaultyStore
+from tests.support.realtime_twin_store import PacedDatabase
 
 
 class Backend(Protocol):

@@ -1,5 +1,5 @@
-"""The invariants of safety.md as checkers over a recorded history.
+"""Checkers that verify the invariants of docs/safety.md against a recorded history.
 
-A checker sees entries of `intertie.twin.engine.history` one by one and says what they violate. None
-of them knows the simulator: a history of real processes will do.
+A checker receives `intertie.twin.engine.history` entries in order and reports violations. Checkers
+do not depend on the simulator, so they also work on histories recorded from real processes.
 """

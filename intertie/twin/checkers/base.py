@@ -1,4 +1,4 @@
-"""What all checkers share: they see entries by type, and report violations."""
+"""Base class for checkers, and dispatch of history entries to them."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -9,7 +9,7 @@ from intertie.twin.engine.history import Committed, Entry, Sent
 
 @dataclass(frozen=True, slots=True)
 class Violation:
-    """What was broken, when, and how."""
+    """An invariant violation: the ID of the invariant, the time, and a description."""
 
     invariant: str
     at_ms: int
@@ -20,45 +20,47 @@ class Violation:
 
 
 class Checker:
-    """One checker. A subclass names its `invariants` and the entries that it `watches`."""
+    """Base class. A subclass lists the IDs that it checks in `invariants`, and defines `handlers`."""
 
     invariants: tuple[str, ...] = ()
     of_rows: frozenset[type] | None = None
-    """It sees only commits with a row of one of these, `NoneType` if one is erased; None = all."""
+    """Only pass commits that contain a row of one of these types (`NoneType` for a deleted row).
+    None passes all commits.
+    """
 
     def __init__(self) -> None:
         self.violations: list[Violation] = []
 
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        """Which entries it sees, and by what. The type of a message stands for a `Sent` of it."""
+        """Handlers by entry type. A message type selects the `MessageSent` entries of that type."""
         raise NotImplementedError
 
     def finish(self, at_ms: int) -> None:
-        """The history is over."""
+        """Run the checks that need the complete history."""
 
     def fail(self, invariant: str, at_ms: int, text: str) -> None:
-        """Report."""
+        """Record a violation."""
         assert invariant in self.invariants, f"{type(self).__name__} does not check {invariant}"
         self.violations.append(Violation(invariant, at_ms, text))
 
 
 class Judge:
-    """All checkers at once. `found` is what they reported, in order."""
+    """Dispatches each history entry to the checkers that handle its type."""
 
     def __init__(self, checkers: Iterable[Checker]) -> None:
         self.checkers = tuple(checkers)
         self._seeing: dict[type, list[Callable[[Any], None]]] = {}
         self._of_types: dict[frozenset[type], list[Callable[[Any], None]]] = {}
         self.violations: list[Violation] = []
-        """What was found so far, in the order in which it was."""
+        """Violations in the order in which they were reported."""
         for checker in self.checkers:
             checker.violations = self.violations
             for kind, see in checker.watches.items():
                 self._seeing.setdefault(kind, []).append(see)
 
     def see(self, entry: Entry) -> None:
-        """One more entry."""
+        """Pass one history entry to the checkers."""
         seeing = self._seeing
         if type(entry) is Committed:
             for see in self._seeing_rows(frozenset([type(value) for _, _, value in entry.rows])):
@@ -71,7 +73,7 @@ class Judge:
                 see(entry)
 
     def _seeing_rows(self, rows: frozenset[type]) -> Sequence[Callable[[Any], None]]:
-        """What sees a commit with rows of these types."""
+        """Return the handlers for a commit that contains rows of these types."""
         found = self._of_types.get(rows)
         if found is None:
             found = self._of_types[rows] = [
@@ -83,11 +85,11 @@ class Judge:
         return found
 
     def finish(self, at_ms: int) -> None:
-        """The history is over."""
+        """Run the final checks of all checkers."""
         for checker in self.checkers:
             checker.finish(at_ms)
 
     @property
     def found(self) -> list[Violation]:
-        """All violations so far, the earliest first."""
+        """All violations so far, sorted by time."""
         return sorted(self.violations, key=lambda v: v.at_ms)

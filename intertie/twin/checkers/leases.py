@@ -1,7 +1,12 @@
-"""I2b: a `move` run's deadline is within the lease of its region, and what its region gave up gets
-no other one. I13: who grants the lease of a region still had the shards when it was asked.
+"""Lease invariants.
 
-All are broken long before a second run begins: that takes another region with room for it.
+I2b: the deadline of a `move` run is within its region's lease, and a node gets no new lease while
+it may still have a run that the region has abandoned.
+
+I13: a replica that grants a lease still owned the shards when the region requested it.
+
+These violations appear long before a duplicate run does, because a duplicate also needs another
+region with free resources.
 """
 
 from collections.abc import Callable, Mapping
@@ -16,7 +21,7 @@ from regional.domain.runs.run import RegionRun
 
 
 class Leases(Checker):
-    """See the module's text."""
+    """Checks lease grants against shard ownership, abandoned runs and process deadlines."""
 
     invariants = ("I2b", "I13")
     of_rows = frozenset({RegionRun, NoneType})
@@ -30,7 +35,6 @@ class Leases(Checker):
 
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        """What is asked and granted, who has the shards, what is given up, processes."""
         return {
             LeaseRenew: self._renewed,
             LeaseGrant: self._granted,
@@ -42,15 +46,15 @@ class Leases(Checker):
         }
 
     def _renewed(self, entry: Sent) -> None:
-        assert isinstance(entry.message, LeaseRenew), "it watches those"
+        assert isinstance(entry.message, LeaseRenew), "registered for LeaseRenew only"
         self._asked.setdefault((entry.source, entry.message.seq), entry.at_ms)
 
     def _lent(self, entry: Sent) -> None:
-        """To a node."""
+        """Check a lease that a region grants to a node."""
         for run in self._given_up.values():
             if run.node == entry.target and run.is_move and not run.unkillable:
-                text = f"{run.node} got a lease, and may go on with {run.key}"
-                self.fail("I2b", entry.at_ms, f"{text}, which was given up")
+                text = f"{run.node} received a lease and may continue to run {run.key}"
+                self.fail("I2b", entry.at_ms, f"{text}, which the region has abandoned")
 
     def _commit(self, entry: Committed) -> None:
         for kind, key, value in entry.rows:
@@ -61,21 +65,21 @@ class Leases(Checker):
 
     def _granted(self, entry: Sent) -> None:
         grant = entry.message
-        assert isinstance(grant, LeaseGrant), "it watches those"
+        assert isinstance(grant, LeaseGrant), "registered for LeaseGrant only"
         region, until_ms = entry.target, entry.at_ms + grant.lease_ms
         self._until[region] = max(until_ms, self._until.get(region, 0))
         held_ms, asked_ms = self._held.get(entry.source), self._asked[region, grant.seq]
         if held_ms is not None and held_ms < asked_ms:
             text = f"{entry.source} granted {region} a lease {entry.at_ms - held_ms} ms after it"
-            self.fail("I13", entry.at_ms, f"{text} had the shards for the last time that is known")
+            self.fail("I13", entry.at_ms, f"{text} was last known to own the shards")
 
     def _owned(self, entry: Owned) -> None:
-        """Only who shares its shards is seen here."""
+        """Record when a replica last owned the shards. Only replicated federations report this."""
         if entry.shard == 0 and entry.what != "refused to":
             self._held[entry.process.partition("/")[0]] = entry.at_ms
 
     def _lived(self, entry: Lived) -> None:
         late_ms = entry.until_ms - self._until.get(entry.region, 0)
         if entry.what in ("begin", "end") and entry.until_ms and late_ms > 0:
-            text = f"{entry.task} may live on {entry.node} {late_ms} ms longer than the lease"
+            text = f"{entry.task} may run on {entry.node} {late_ms} ms longer than the lease"
             self.fail("I2b", entry.at_ms, f"{text} of {entry.region}")

@@ -1,1 +1,1 @@
-"""What a simulated federation stands on: time, disks, a network, hosts, and what is recorded."""
+"""Simulation engine: virtual time, clocks, disks, the network, processes and the history."""

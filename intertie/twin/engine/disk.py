@@ -1,8 +1,8 @@
-"""What a store holds: rows, change numbers and unique names that survive their process.
+"""Durable contents of a simulated store: rows, shard heads and claims on unique names.
 
-Follows the contract of `intertie.ports.Store` (fences first, then claims, then changes; all or
-nothing) on plain dictionaries, without a loop of its own. When a commit arrives here, and what
-becomes of one that is under way, is up to `storage` and to `intertie.twin.replicas.database`.
+Implements the commit rules of `intertie.ports.Store` synchronously on dictionaries: check fences,
+check claims, then apply all changes atomically. Latency and failures are simulated by
+`intertie.twin.engine.storage` and `intertie.twin.replicas.database`.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -22,20 +22,20 @@ Rows = Sequence[tuple[str, str, object]]
 
 
 class Body(bytes):
-    """Stands for an encoded value: holds the value itself."""
+    """Replaces an encoded value with a reference to the value, which avoids serialization."""
 
     value: object
 
 
 def keep(value: object) -> bytes:
-    """Stands for the codec."""
+    """Wrap a value in a `Body`. Replaces the production codec."""
     body = Body()
     body.value = value
     return body
 
 
 class Disk:
-    """See the module's text. `wrote` is told what each commit changed."""
+    """In-memory store contents. `on_commit` receives the rows and events of each commit."""
 
     def __init__(self, wrote: Callable[[Rows, Sequence[object]], None]) -> None:
         self.rows: dict[str, dict[str, object]] = {}
@@ -44,9 +44,10 @@ class Disk:
         self._wrote = wrote
 
     def acquire(self, shard: int, held: int = 0) -> ShardHead:
-        """Bump the epoch: whoever held the shard before is fenced.
+        """Increment the shard's epoch, which fences its previous owner.
 
-        Raises FencedError if `held` is given and the shard is not at that epoch any more.
+        Raises:
+            FencedError: `expected_epoch` is not 0 and differs from the shard's epoch.
         """
         self.check_held(shard, held)
         before = self.heads.get(shard, ShardHead(shard, 0, 0))
@@ -54,19 +55,19 @@ class Disk:
         return head
 
     def check_held(self, shard: int, held: int) -> None:
-        """Raise FencedError unless the shard is at this epoch; 0 = at any."""
+        """Raise `FencedError` unless the shard is at the expected epoch. 0 accepts any epoch."""
         epoch = self.heads[shard].epoch if shard in self.heads else 0
         if held not in (0, epoch):
             raise FencedError(f"shard {shard} is at epoch {epoch}, not {held}")
 
     def copy(self) -> "Disk":
-        """A backup."""
+        """Return a backup."""
         copy = Disk(self._wrote)
         copy.put_back(self)
         return copy
 
     def put_back(self, copy: "Disk") -> Rows:
-        """Become what a backup holds; returns the rows that differ, None = it lacks them."""
+        """Restore a backup. Return the rows that changed, with the value None for deleted rows."""
         rows = [
             (kind, key, copy.get(kind, key))
             for kind in {**self.rows, **copy.rows}
@@ -78,7 +79,7 @@ class Disk:
         return rows
 
     def load(self, kinds: Sequence[str]) -> list[LoadedRow]:
-        """All rows of these kinds, in the order of their keys."""
+        """Return all rows of these kinds, sorted by key within each kind."""
         return [
             LoadedRow(kind, key, value)
             for kind in kinds
@@ -86,25 +87,25 @@ class Disk:
         ]
 
     def get(self, kind: str, key: str) -> object | None:
-        """One committed row."""
+        """Return a committed value, or None."""
         return self.rows.get(kind, {}).get(key)
 
     def claims(self, names: Sequence[tuple[str, str]]) -> Mapping[tuple[str, str], Claim]:
-        """Those that stand."""
+        """Return the existing claims for these (space, name) pairs."""
         return {name: self.claimed[name] for name in names if name in self.claimed}
 
     def commit(self, commits: Sequence[ShardCommit]) -> None:
-        """Apply all, or none.
+        """Apply the commits atomically.
 
         Raises:
-            FencedError: somebody else owns a shard.
-            ConflictError: a name is taken.
+            FencedError: Another process owns one of the shards.
+            ConflictError: A name is already claimed.
         """
         self.check(commits)
         self.apply(commits)
 
     def check(self, commits: Sequence[ShardCommit]) -> None:
-        """The first half of a commit; raises what `commit` does."""
+        """Validate the commits without applying them. Raises the same errors as `commit`."""
         last: dict[int, int] = {}
         for each in commits:
             self._check_fence(each, last)
@@ -113,7 +114,7 @@ class Disk:
             self._check_claims(each, made)
 
     def apply(self, commits: Sequence[ShardCommit]) -> None:
-        """The second half: whoever does them apart keeps everybody else out between them."""
+        """Apply validated commits. The caller must prevent other writes since `check`."""
         rows: list[tuple[str, str, object]] = []
         events: list[object] = []
         for each in commits:
@@ -121,7 +122,7 @@ class Disk:
         self._wrote(rows, events)
 
     def _check_fence(self, commit: ShardCommit, last: dict[int, int]) -> None:
-        """`last`: the numbers that shards will have after the commits before this one."""
+        """`last_seqs` has the sequence numbers after the earlier commits of the same batch."""
         head = self.heads.get(commit.shard)
         if head is None or head.epoch != commit.epoch:
             epoch = head.epoch if head is not None else 0
@@ -133,7 +134,7 @@ class Disk:
             last[commit.shard] = seq + len(commit.events)
 
     def _check_claims(self, commit: ShardCommit, made: dict[tuple[str, str], Claim]) -> None:
-        """`made`: the claims before this one."""
+        """`new_claims` has the earlier claims of the same batch."""
         for change in commit.changes:
             if type(change) is Claim:
                 name = (change.space, change.name)
@@ -147,7 +148,7 @@ class Disk:
     ) -> None:
         for change in commit.changes:
             if isinstance(change, Put):
-                assert isinstance(change.body, Body), "bodies are made by `keep`"
+                assert isinstance(change.body, Body), "bodies must be created by wrap_body"
                 value = change.body.value
                 self.rows.setdefault(change.kind, {})[change.key] = value
                 rows.append((change.kind, change.key, value))
@@ -157,7 +158,7 @@ class Disk:
             else:
                 self.claimed[change.space, change.name] = change
         for event in commit.events:
-            assert isinstance(event.body, Body), "bodies are made by `keep`"
+            assert isinstance(event.body, Body), "bodies must be created by wrap_body"
             events.append(event.body.value)
         head = self.heads[commit.shard]
         last_seq = head.last_seq + len(commit.events)

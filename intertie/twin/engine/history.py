@@ -1,9 +1,10 @@
-"""What happened in a world, in order: the only thing that checkers see.
+"""History entries, which are the only input of the checkers.
 
-Each entry is what a process outside of the simulator can record as well: what a store committed,
-which processes lived when, what a client was answered, what was sent. So the same checkers can read
-the history of real processes. `at_ms` is one clock for the whole history: true time here, the clock
-of whoever records there.
+Entries describe only what can also be observed outside the simulator: commits, process lifetimes,
+client responses and sent messages. The same checkers can therefore verify real processes.
+
+All `at_ms` values of a history come from one clock: the true time in the simulator, or the
+recorder's clock for real processes.
 """
 
 from collections.abc import Mapping, Sequence
@@ -15,7 +16,7 @@ from intertie.values import Value, field
 
 
 class Joined(Value, frozen=True):
-    """A node and what it has; `site` is the jurisdiction path where it stands."""
+    """A node joined the cluster. `site` is its jurisdiction path."""
 
     at_ms: int
     region: str
@@ -25,7 +26,7 @@ class Joined(Value, frozen=True):
 
 
 class Promised(Value, frozen=True):
-    """A client was told that this task is accepted, under this request_id."""
+    """A client received the acknowledgement that its request created this task."""
 
     at_ms: int
     task: str
@@ -33,7 +34,7 @@ class Promised(Value, frozen=True):
 
 
 class Committed(Value, frozen=True):
-    """One commit of a store: rows as (kind, key, value), None = erased; and the log entries."""
+    """A store committed rows and log events. A row is (kind, key, value); None means deleted."""
 
     at_ms: int
     store: str
@@ -42,7 +43,7 @@ class Committed(Value, frozen=True):
 
 
 class PutBack(Value, frozen=True):
-    """A host's store is an older copy now; `rows`: those that differ, as in `Committed`."""
+    """A store was restored from a backup. `rows` are the changed rows, as in `Committed`."""
 
     at_ms: int
     host: str
@@ -50,19 +51,20 @@ class PutBack(Value, frozen=True):
 
     @property
     def as_commit(self) -> Committed:
-        """The commit that would leave the same rows."""
+        """A commit with the same effect on the rows."""
         return Committed(self.at_ms, self.host, self.rows, ())
 
     @property
     def tasks(self) -> list[Task]:
-        """The tasks that are as they were before."""
+        """The tasks that were reset to their state in the backup."""
         return [value for _, _, value in self.rows if isinstance(value, Task)]
 
 
 class Owned(Value, frozen=True):
-    """What became of a shard that several processes share.
+    """A replica accessed a shard of the shared database.
 
-    `what` is taken, written, or refused to; `epoch` is the one of `process`, which names one life.
+    `kind` is "acquired", "written" or "fenced". `process` identifies one incarnation of the
+    replica, and `epoch` is the shard epoch that it used.
     """
 
     at_ms: int
@@ -73,7 +75,7 @@ class Owned(Value, frozen=True):
 
 
 class Sent(Value, frozen=True):
-    """A message left a process."""
+    """A process sent a message."""
 
     at_ms: int
     source: str
@@ -82,10 +84,11 @@ class Sent(Value, frozen=True):
 
 
 class Lived(Value, frozen=True, kw_only=True):
-    """A process of a task began, ended, froze with its host, or went on.
+    """The state of a task's process changed.
 
-    `what` is begin, end, freeze, thaw, or unkillable (a kill that nobody could verify: C3 broke).
-    `until_ms`: for a `move` run, until when its lease lets it live, in `at_ms` time; 0 = for ever.
+    `kind` is "start", "end", "suspend", "resume" or "unkillable" (a kill had no effect, which
+    breaks assumption C3). `until_ms` is the lease deadline of a `move` run on the history's clock,
+    or 0 if the run has no deadline.
     """
 
     at_ms: int
@@ -103,7 +106,7 @@ class Lived(Value, frozen=True, kw_only=True):
 
 
 class Faulted(Value, frozen=True, kw_only=True):
-    """A fault was injected (`is_over`: it ended)."""
+    """An injected fault started, or ended if `is_over` is set."""
 
     at_ms: int
     kind: str
@@ -113,7 +116,7 @@ class Faulted(Value, frozen=True, kw_only=True):
 
 
 class Healed(Value, frozen=True):
-    """From here on the core of the federation, these regions and nodes, has no faults."""
+    """From now on the federation and the listed regions and nodes have no faults."""
 
     at_ms: int
     regions: frozenset[str]
@@ -121,7 +124,7 @@ class Healed(Value, frozen=True):
 
 
 class Guarded(Value, frozen=True):
-    """A host's guard against mass expiry froze what would be given elsewhere, or let go."""
+    """A mass-expiry circuit breaker opened, which pauses rescheduling, or closed."""
 
     at_ms: int
     host: str
@@ -129,7 +132,7 @@ class Guarded(Value, frozen=True):
 
 
 class Broke(Value, frozen=True):
-    """A process of ours met a fault of its own: an assertion, or an error that nobody expects."""
+    """A service failed an assertion or raised an unexpected exception."""
 
     at_ms: int
     host: str

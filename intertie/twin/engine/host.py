@@ -1,9 +1,8 @@
-"""One process of a service: a production drive over a simulated store, in virtual time.
+"""A simulated service process: the production runtime on a simulated store, in virtual time.
 
-Turns the crank as `intertie.runtime.commit_loop` does: take, decide, commit, release; after a
-failed or unknown commit it loads again. It may die at any point of that, freeze and go on, and
-start again; what it had in memory is gone then. Parts say what their service's shell does beyond
-it.
+`Host` follows the production commit loop: take a batch of events, decide, commit, then dispatch the
+effects. If a commit fails or its outcome is unknown, it reloads the state. The process can crash or
+freeze at any step. A crash loses everything in memory.
 """
 
 import random
@@ -22,43 +21,45 @@ from intertie.twin.engine.loop import MS, Loop
 from intertie.twin.engine.storage import DiskState, OwnDisk, Storage
 
 Make = Callable[[int], object]
-"""Makes an event from the ticket of its caller."""
+"""Creates a request event from a correlation ID."""
 Answered = Callable[[object], None]
 Named = tuple[str, str, str] | None
-"""A request_id: (space, name, payload digest)."""
+"""Idempotency key of a request: (space, name, payload digest)."""
 MAX_BATCH = 8
-"""Events of a batch: so few that a full one often waits, and is decided ahead."""
+"""Maximum events per batch. It is small so that full batches, which are decided while the previous
+commit is still in progress, occur often.
+"""
 
 
 class Part(Protocol):
-    """What a service's shell adds."""
+    """The service-specific code around a core. Replaces the production servers and adapters."""
 
     kinds: Sequence[str]
     shards: Sequence[int]
     unseen: frozenset[str]
 
     def make_core(self, loaded: Iterable[LoadedRow], now: Now) -> Core:
-        """Make the core; links of the core before are over."""
+        """Create the core from the loaded rows, and close the sessions of the previous core."""
         ...
 
     def release(self, effect: object) -> None:
-        """Carry out an outward effect."""
+        """Execute an external effect."""
         ...
 
     def started(self) -> None:
-        """The process has begun; what does not share its shards has loaded its core."""
+        """Handle the process start. Unless the store is shared, loading has already started."""
         ...
 
     def ended(self) -> None:
-        """What was served is over: its sockets too."""
+        """Close all connections, because the process has stopped serving."""
         ...
 
 
 class Host:
-    """See the module's text.
+    """Runs one `Service`, and simulates its timers, crashes and pauses.
 
-    Args:
-        broke: told of an assertion or an unexpected error; the process is dead then.
+    `on_internal_error` receives the host name and the traceback if the core raises an exception.
+    The process then crashes.
     """
 
     def __init__(
@@ -78,15 +79,16 @@ class Host:
         self.rng = rng
         self.disk_state = DiskState()
         self.fenced: Callable[[], None] | None = None
-        """Of a host that shares its store: told when its shards are somebody else's. It begins to
-        serve when it is told to."""
+        """Set if the store is shared. Called when another replica takes the shards. Such a host
+        does not load its state until `serve` is called.
+        """
         self.storage: Storage = OwnDisk(disk, self.disk_state, rng, self.later)
         self.is_up = False
         self.is_frozen = False
         self.life = 0
         self.starts = 0
         self.events = 0
-        """Handled so far, over all lives."""
+        """Number of events handled, across all restarts."""
         self.drive: Runtime
         self.part: Part
         self._broke = broke
@@ -95,16 +97,16 @@ class Host:
         self._busy = False
         self._turning = False
         self._ahead: Sequence[ShardCommit] | StoreUnavailableError | None = None
-        """What was decided while a commit is written, or why it was not."""
+        """The batch that was decided during the current commit, or the error that prevented it."""
         self._holding: ShardOwnership
         self._timer_ns = self._due_ns = 0
         self._backlog: list[tuple[Callable[..., None], tuple[object, ...]]] = []
 
-    # --- life ------------------------------------------------------------------------------------
+    # --- Lifecycle ---
 
     def start(self) -> None:
-        """Begin, with what the store holds."""
-        assert not self.is_up, f"{self.name} runs already"
+        """Start the process."""
+        assert not self.is_up, f"{self.name} is already running"
         self.is_up, self.starts = True, self.starts + 1
         self._begin()
         if self.fenced is None:
@@ -113,7 +115,7 @@ class Host:
             self.part.started()
 
     def serve(self) -> None:
-        """Take the shards and make the core."""
+        """Acquire the shards and load the core."""
         self._guard(self._load)
 
     def _begin(self) -> None:
@@ -127,13 +129,13 @@ class Host:
         self._holding = ShardOwnership(self.part.shards, yields_to_leader=self.fenced is not None)
 
     def retire(self) -> None:
-        """End what is served; the process lives on."""
+        """Stop serving, but keep the process running."""
         self._waiting.clear()
         self.part.ended()
         self._begin()
 
     def crash(self) -> None:
-        """Kill -9. A commit that is under way may still reach the store, or not."""
+        """Simulate SIGKILL. A commit in progress may or may not reach the store."""
         if not self.is_up:
             return
         self.is_up = self.is_frozen = False
@@ -144,12 +146,12 @@ class Host:
         self.part.ended()
 
     def freeze(self) -> None:
-        """SIGSTOP, or a suspended host: nothing runs, time passes."""
+        """Simulate SIGSTOP or a suspended host: time passes, but nothing runs."""
         if self.is_up and not self.is_frozen:
             self.is_frozen = True
 
     def thaw(self) -> None:
-        """Go on, with what has come meanwhile."""
+        """Resume, and run the callbacks that arrived while the process was frozen."""
         if not self.is_frozen:
             return
         self.is_frozen = False
@@ -159,19 +161,19 @@ class Host:
         self._wake()
 
     def do(self, act: Callable[..., None], *arguments: object) -> None:
-        """Have the process do something: now, when it thaws, or never if it is dead."""
+        """Run a callback in the process. It is deferred if the process is frozen, dropped if down."""
         if self.is_frozen:
             self._backlog.append((act, arguments))
         elif self.is_up:
             act(*arguments)
 
     def later(self, ms: float, act: Callable[..., None], *arguments: object) -> None:
-        """A timer of this life of the process."""
+        """Schedule a callback. It is dropped if the process restarts or stops serving first."""
         at_ns = self.loop.now_ns + int(ms * MS)
         self.loop.at(at_ns, self.in_life, self.life, act, *arguments)
 
     def in_life(self, life: int, act: Callable[..., None], *arguments: object) -> None:
-        """Do as `do` does, if the process still is in that life."""
+        """Like `call`, but drop the callback if the incarnation has changed."""
         if life != self.life:
             return
         if self.is_frozen:
@@ -181,25 +183,25 @@ class Host:
 
     @property
     def is_writing(self) -> bool:
-        """Whether it waits for a commit."""
+        """Whether a commit is in progress."""
         return self.is_up and self._busy
 
     @property
     def heads(self) -> Iterable[ShardHead]:
-        """The shards as they were when they were taken last."""
+        """The shard heads from the most recent acquisition."""
         return self._holding.heads.values()
 
-    # --- events ----------------------------------------------------------------------------------
+    # --- Events ---
 
     def push(self, event: object, request: Request | None = None) -> None:
-        """Queue an event; lost if the process is dead."""
+        """Queue an event. It is dropped if the process is down."""
         if self.is_up:
             self.drive.push(event, request)
             if not self._turning:
                 self._wake()
 
     def ask(self, make: Make, answered: Answered, named: Named = None) -> None:
-        """Queue an event and have its answer told: a value, or an IntertieError."""
+        """Queue a request. `on_response` receives the result or an `IntertieError`."""
         if not self.is_up:
             return
         self._tickets += 1
@@ -215,7 +217,7 @@ class Host:
             self.loop.soon(self._turn, self.life)
 
     def _turn(self, life: int) -> None:
-        """As `in_life` does, for there is one for each batch."""
+        """Process the next batch. Inlines `call_if_current` because this is the hot path."""
         if life != self.life or not self.is_up:
             return
         if self.is_frozen:
@@ -297,7 +299,7 @@ class Host:
         self._again(fault)
 
     def _again(self, fault: Exception) -> None:
-        """Load again, unless the shards are to be left to somebody else."""
+        """Schedule a reload, or step down if another replica should own the shards."""
         if self.fenced is not None and self._holding.is_lost(fault):
             self.fenced()
         else:
@@ -307,7 +309,7 @@ class Host:
         self._go_on(self._holding.load_steps(), ())
 
     def _go_on(self, steps: Iterator[AcquireShards | ReadRows], rows: Sequence[LoadedRow]) -> None:
-        """Carry out the next step of loading; these rows were read so far."""
+        """Execute the next loading step. `rows` are the rows read so far."""
         step = next(steps, None)
         if isinstance(step, AcquireShards):
             self._take(step, steps, rows)
@@ -323,7 +325,7 @@ class Host:
         steps: Iterator[AcquireShards | ReadRows],
         rows: Sequence[LoadedRow],
     ) -> None:
-        """Take all shards at once; a fault of one counts when all have answered."""
+        """Acquire all shards concurrently. Handle errors after all responses have arrived."""
         answers: list[ShardHead | Exception] = []
 
         def took(answer: ShardHead | Exception) -> None:
@@ -364,7 +366,7 @@ class Host:
         self._wake()
 
     def _guard(self, act: Callable[[], None]) -> None:
-        """Whatever the core raises is a fault of ours: the process ends, as the pump has it."""
+        """Run a callback. Report any exception and crash, as the production commit loop does."""
         try:
             act()
         except Exception as fault:  # noqa: BLE001 - every one of them is a finding

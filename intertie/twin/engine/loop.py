@@ -1,6 +1,6 @@
-"""Virtual time: a queue of what happens next. Nothing sleeps, and one order of draws is one run.
+"""Deterministic event loop in virtual time.
 
-Must not know what it calls. Things due at the same instant happen in the order they were asked for.
+Callbacks that are due at the same time run in the order in which they were scheduled.
 """
 
 from collections import deque
@@ -9,13 +9,13 @@ from heapq import heappop, heappush
 from typing import Any
 
 MS = 1_000_000
-"""Nanoseconds of a millisecond."""
+"""Nanoseconds per millisecond."""
 
 Act = Callable[..., Any]
 
 
 class Loop:
-    """See the module's text. `now_ns` is the true time of the world, which no host can read."""
+    """Runs callbacks in time order. `now_ns` is the true time, which the cores cannot read."""
 
     def __init__(self) -> None:
         self.now_ns = 0
@@ -26,11 +26,11 @@ class Loop:
 
     @property
     def now_ms(self) -> int:
-        """The true time in ms since the beginning."""
+        """True time since the start of the simulation."""
         return self.now_ns // MS
 
     def at(self, at_ns: int, act: Act, *arguments: object) -> None:
-        """Have something happen at an instant, at once if it is past."""
+        """Schedule a callback at an absolute time. If that time has passed, run it soon."""
         if at_ns <= self.now_ns:
             self._at_once.append((act, arguments))
         else:
@@ -38,16 +38,16 @@ class Loop:
             heappush(self._queue, (at_ns, self._count, act, arguments))
 
     def after(self, ms: float, act: Act, *arguments: object) -> None:
-        """Have something happen after a while."""
-        assert ms >= 0, "nothing happens before it is asked for"
+        """Schedule a callback after a delay."""
+        assert ms >= 0, "the delay must not be negative"
         self.at(self.now_ns + int(ms * MS), act, *arguments)
 
     def soon(self, act: Act, *arguments: object) -> None:
-        """Have something happen at this instant, after all that was asked for before."""
+        """Schedule a callback at the current time, after those already scheduled."""
         self._at_once.append((act, arguments))
 
     def run_until(self, until_ns: int) -> None:
-        """Let time pass; ends early if somebody says that it is over."""
+        """Advance the time to `until_ns`, or until `is_stopped` is set."""
         queue, at_once = self._queue, self._at_once
         while not self.is_over:
             if at_once:
@@ -55,7 +55,7 @@ class Loop:
             elif queue and queue[0][0] <= until_ns:
                 now_ns, _, act, arguments = heappop(queue)
                 self.now_ns = now_ns
-                # What was asked for before this instant comes before what is asked for within it.
+                # Run callbacks that were scheduled earlier before those scheduled during this step.
                 while queue and queue[0][0] == now_ns:
                     at_once.append(heappop(queue)[2:])
             else:

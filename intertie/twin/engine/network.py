@@ -1,10 +1,12 @@
-"""Streams between hosts, and the weather on the way: delay, loss, cuts, and worse.
+"""Simulated streams between hosts, with delay, packet loss and partitions.
 
-A stream keeps order and loses nothing while it stands, as gRPC's do over TCP: what is lost on the
-way comes later, and so does all behind it; what is sent into a cut waits, and is lost with the
-stream. An end hears that the other closed, or finds out by silence; in between the link is half
-open. On top of that, `drop`, `duplicate` and `reorder` do to single messages what no stream may do:
-the domains promise that digests and re-sends repair it, so they are held to that.
+An open stream is ordered and reliable, like gRPC over TCP. A lost packet delays its message and all
+later ones. Messages sent during a partition are buffered, and are lost if the stream closes. An
+endpoint detects a close by a notification or by its idle timeout; until then the stream is
+half-open.
+
+The `drop`, `duplicate` and `reorder` conditions affect single messages, which cannot happen on a
+real stream. They test the guarantee that run inventories and retransmissions repair such errors.
 """
 
 import random
@@ -15,18 +17,18 @@ from intertie.twin.engine.host import Host
 from intertie.twin.engine.loop import MS, Loop
 
 LOOK_MS = 500
-"""How often it is looked whether a frozen end has thawed."""
+"""Polling interval of the idle check while a host is frozen."""
 LOOK_MOST_MS = 2_500
-"""An end looks this often at least: how long it bears silence may have changed."""
+"""Maximum interval between idle checks, because the idle timeout can change."""
 RESENT_MS = 200
-"""What one lost packet costs: the time after which TCP sends it again, doubled each time."""
+"""TCP retransmission timeout. It doubles with each consecutive loss."""
 LATE_MS = 5_000
-"""The most by which a message comes out of its order: few are later than the next of their kind."""
+"""Maximum extra delay of a reordered message. Most delays are much shorter."""
 
 
 @dataclass(slots=True)
 class Weather:
-    """What happens to what one host sends to another; shares of messages, and ms."""
+    """Conditions of one direction between two hosts. All fields but `delay_ms` are probabilities."""
 
     delay_ms: float = 0.0
     loss: float = 0.0
@@ -39,7 +41,7 @@ CLEAR = Weather()
 
 
 class Network:
-    """See the module's text."""
+    """Tracks partitions, network conditions and open streams. `delay_ms` is the mean latency."""
 
     def __init__(self, loop: Loop, rng: random.Random, *, delay_ms: float) -> None:
         self.loop = loop
@@ -48,17 +50,17 @@ class Network:
         self.weather: dict[tuple[str, str], Weather] = {}
         self.lost = 0
         self.cuts: dict[tuple[str, str], int] = {}
-        """How many cuts there are from one host to another."""
+        """Number of active partitions for each (source, target) pair."""
         self._streams: list[Stream] = []
 
     def cut(self, source: str, target: str) -> None:
-        """Nothing gets from one to the other; cuts add up."""
+        """Block traffic in one direction. Overlapping partitions are counted."""
         self.cuts[source, target] = self.cuts.get((source, target), 0) + 1
 
     def mend(self, source: str, target: str) -> None:
-        """Take one cut away; what waited in streams that still stand goes on."""
+        """Remove one partition. If it was the last one, deliver the buffered messages."""
         left = self.cuts.get((source, target), 0) - 1
-        assert left >= 0, "only what is cut is mended"
+        assert left >= 0, "there is no partition to heal"
         if left:
             self.cuts[source, target] = left
             return
@@ -67,23 +69,23 @@ class Network:
             stream.flush()
 
     def is_cut(self, source: str, target: str) -> bool:
-        """Whether nothing gets through."""
+        """Return whether traffic from `source` to `target` is blocked."""
         return (source, target) in self.cuts
 
     def connects(self, one: str, other: str) -> bool:
-        """Whether a connection can be made: both ways are open."""
+        """Return whether traffic can pass in both directions."""
         return not self.is_cut(one, other) and not self.is_cut(other, one)
 
     def open(self, stream: "Stream") -> None:
-        """A stream begins."""
+        """Register a new stream."""
         self._streams.append(stream)
 
     def over(self, stream: "Stream") -> None:
-        """Both ends of a stream are closed."""
+        """Unregister a stream after both endpoints have closed."""
         self._streams.remove(stream)
 
     def streams_of(self, host: Host) -> list[tuple["Stream", int]]:
-        """The streams that a host has an end of, and which."""
+        """Return the (stream, endpoint index) pairs of a host's open endpoints."""
         return [
             (stream, index)
             for stream in self._streams
@@ -107,13 +109,13 @@ class End:
 
 
 class Stream:
-    """Messages both ways between two hosts. `ends[0]` dialled."""
+    """A bidirectional stream. `endpoints[0]` is the client and `endpoints[1]` is the server."""
 
     def __init__(self, network: Network, dialler: End, acceptor: End) -> None:
         self.ends = (dialler, acceptor)
         one, other = dialler.host.name, acceptor.host.name
         self._paths = ((one, other), (other, one))
-        """The way that messages of each end take."""
+        """The (source, target) pair for messages sent from each endpoint."""
         self._network = network
         network.open(self)
         for index in (0, 1):
@@ -121,13 +123,13 @@ class Stream:
             self._look(index)
 
     def joins(self, source: str, target: str) -> bool:
-        """Whether it carries messages from one to the other."""
+        """Return whether the stream connects these two hosts."""
         return (source, target) in self._paths
 
-    # --- messages --------------------------------------------------------------------------------
+    # --- Messages ---
 
     def send(self, index: int, message: object) -> None:
-        """Send from one end; lost if that end is closed."""
+        """Send a message from an endpoint. It is dropped if that endpoint is closed."""
         end = self.ends[index]
         if not end.is_open:
             return
@@ -170,7 +172,7 @@ class Stream:
             end.heard(message)
 
     def flush(self) -> None:
-        """A cut is mended: what waits goes on, if that way is open."""
+        """Send the buffered messages in each direction that is no longer partitioned."""
         for index in (0, 1):
             end = self.ends[index]
             if end.waiting and not self._network.is_cut(*self._paths[index]):
@@ -178,10 +180,10 @@ class Stream:
                 for message in waiting:
                     self.send(index, message)
 
-    # --- ends ------------------------------------------------------------------------------------
+    # --- Closing ---
 
     def close(self, index: int) -> None:
-        """One side hangs up, and is told so at once; the other hears of it unless it is cut off."""
+        """Close an endpoint, and notify the peer unless the path is partitioned."""
         end = self.ends[index]
         if not end.is_open:
             return
@@ -191,7 +193,7 @@ class Stream:
             self._network.loop.at(max(at_ns, end.last_ns), self._hung_up, 1 - index)
 
     def vanish(self, index: int) -> None:
-        """One side is gone without a word: its machine lost power."""
+        """Close an endpoint without notifying the peer, as after a power loss."""
         if self.ends[index].is_open:
             self._shut(index)
 
@@ -209,7 +211,7 @@ class Stream:
             end.host.do(self.close, index)
 
     def _look(self, index: int) -> None:
-        """Close an end that has heard nothing for too long; else look when that could be so."""
+        """Close the endpoint if its idle timeout has expired, otherwise schedule the next check."""
         end, loop = self.ends[index], self._network.loop
         if not end.is_open:
             return

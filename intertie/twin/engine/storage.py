@@ -1,7 +1,7 @@
-"""How a host reaches its store: its own disk here, a database that it shares elsewhere.
+"""The interface between a simulated host and its store, and the local-disk implementation.
 
-`intertie.twin.replicas.database` is the other one. Answers come at once or later; a fault of the
-store is an answer as well. Must not know cores.
+`intertie.twin.replicas.database` implements the same interface for a shared database. Results and
+errors are passed to a callback, immediately or later.
 """
 
 import random
@@ -21,14 +21,14 @@ from intertie.runtime.runtime import LoadedRow
 from intertie.twin.engine.disk import Disk
 
 Stored = Callable[[Exception | None], None]
-"""Told what became of a commit: None = it is durable."""
+"""Receives the outcome of a commit: None if it is durable, otherwise the error."""
 Took = Callable[[ShardHead | Exception], None]
 Read = Callable[[Sequence[LoadedRow] | Exception], None]
 
 
 @dataclass(slots=True)
 class DiskState:
-    """How a disk behaves now: ms that a commit takes, and how often it fails or is unknown."""
+    """Mean commit latency, and the probabilities that a commit fails or has an unknown outcome."""
 
     commit_ms: float = 2.0
     fail: float = 0.0
@@ -36,18 +36,18 @@ class DiskState:
 
 
 class Storage(Protocol):
-    """See the module's text."""
+    """Callback-based access to a store."""
 
     def claims(self, names: Sequence[tuple[str, str]]) -> Mapping[tuple[str, str], Claim]:
-        """Those that stand. Raises StoreUnavailableError."""
+        """Return the existing claims for these names, or raise `StoreUnavailableError`."""
         ...
 
     def commit(self, commits: Sequence[ShardCommit], stored: Stored) -> None:
-        """Make it durable."""
+        """Write the commits atomically."""
         ...
 
     def take(self, shard: int, held: int, took: Took) -> None:
-        """Bump the epoch of a shard."""
+        """Increment a shard's epoch, if it is at `expected_epoch` (0 accepts any epoch)."""
         ...
 
     def load(self, kinds: Sequence[str], read: Read) -> None:
@@ -55,12 +55,12 @@ class Storage(Protocol):
         ...
 
     def crashed(self) -> None:
-        """The host's process has died, whatever it was doing."""
+        """Handle a crash of the host's process."""
         ...
 
 
 class OwnDisk:
-    """The disk of one service, which nobody else can use. A crash may tear a commit off, or not."""
+    """A disk that only one service uses. A commit in progress may or may not survive a crash."""
 
     def __init__(
         self,
@@ -90,11 +90,11 @@ class OwnDisk:
         draw = self._rng.random()
         fault: Exception | None = None
         if draw < self._state.fail:
-            fault = StoreUnavailableError("the disk fails")
+            fault = StoreUnavailableError("disk failure")
         elif draw < self._state.fail + self._state.unknown:
             if self._rng.random() < 0.5:
                 self._apply(commits)
-            fault = StoreUnavailableError("nobody knows")
+            fault = StoreUnavailableError("commit outcome unknown")
         else:
             fault = self._apply(commits)
         stored(fault)

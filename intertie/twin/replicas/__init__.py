@@ -1,1 +1,1 @@
-"""What several federation replicas share and seek: etcd, a database, and who serves."""
+"""Simulation of a replicated federation: etcd, the shared database and leader election."""

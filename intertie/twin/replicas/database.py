@@ -1,11 +1,13 @@
-"""A SQL database that several replicas share, in virtual time, as PostgreSQL behaves.
+"""A model of the PostgreSQL database that federation replicas share.
 
-Each commit is a transaction: it locks the rows of its shards, compares their epochs under the lock,
-writes, and is durable when its COMMIT has been flushed. A bump of an epoch waits for the same lock,
-so whoever takes a shard finds all that was committed before, and nothing comes after it. An answer
-may be lost on its way; its caller gives up after a while and cannot know. Also modelled: a server
-that fails over, no connection left, slow and failing disks, and clients that die or freeze inside
-of a transaction. `tests/contract/store` holds it to what PostgreSQL does.
+Each commit is a transaction. It locks its shards, checks their epochs under the lock, writes, and
+is durable once COMMIT is flushed. Acquiring a shard takes the same lock, so a new leader sees all
+earlier commits and the old leader cannot commit afterwards. If a response is lost, the client times
+out without knowing the outcome.
+
+The model also covers failover, connection exhaustion, slow and failing disks, and clients that
+crash or freeze during a transaction. `tests/contract/store` runs against both this model and
+PostgreSQL.
 """
 
 import random
@@ -28,18 +30,18 @@ from intertie.twin.engine.network import Network
 from intertie.twin.engine.storage import DiskState, Read, Stored, Took
 
 STORE = "store"
-"""Its name on the network."""
+"""Host name of the database in the simulated network."""
 COMMAND_MS = 30_000
-"""How long a client waits for an answer, as `intertie.store.sql.postgres.server.COMMAND_S`."""
+"""Client timeout. Matches the command timeout of the production PostgreSQL store."""
 OnOwned = Callable[[str, int, int, str], None]
-"""Told what became of a shard, as `intertie.twin.engine.history.Owned` has it."""
+"""Receives the kind, shard, epoch and process of a `ShardAccessed` history entry."""
 IDLE_MS = 5_000
-"""After this a transaction whose client says nothing more is rolled back."""
+"""A transaction is rolled back if its client is idle for this long."""
 
 
 @dataclass(eq=False, slots=True)
 class _Transaction:
-    """`check` runs under the lock and may refuse, `apply` when the COMMIT is flushed."""
+    """`check` runs under the lock and may raise. `apply` runs when COMMIT is flushed."""
 
     host: Host
     life: int
@@ -50,7 +52,7 @@ class _Transaction:
 
 
 class Database:
-    """See the module's text."""
+    """The database server: shard locks, transactions and injected failures."""
 
     def __init__(
         self, loop: Loop, network: Network, disk: Disk, rng: random.Random, owned: OnOwned
@@ -59,7 +61,7 @@ class Database:
         self.owned = owned
         self.state = DiskState()
         self.is_full = False
-        """Whether it refuses connections: none is left."""
+        """Whether the server refuses connections because it has reached its limit."""
         self._loop = loop
         self._network = network
         self._rng = rng
@@ -68,31 +70,31 @@ class Database:
         self._waiting: list[_Transaction] = []
         self._outages = 0
 
-    # --- what goes wrong -------------------------------------------------------------------------
+    # --- Faults ---
 
     def fail_over(self) -> None:
-        """The server dies: what is not flushed is rolled back, and nobody is answered."""
+        """Crash the primary. Open transactions are rolled back and get no response."""
         self._outages += 1
         self._running.clear()
         self._locked.clear()
         self._waiting.clear()
 
     def take_over(self) -> None:
-        """Its standby has every commit that was answered, and serves."""
+        """Promote the standby, which has every acknowledged commit."""
         self._outages -= 1
-        assert self._outages >= 0, "only what died is followed"
+        assert self._outages >= 0, "the primary has not crashed"
 
     @property
     def is_committing(self) -> bool:
-        """Whether a transaction holds its locks."""
+        """Whether any transaction holds locks."""
         return bool(self._running)
 
     def answers(self, host: Host) -> bool:
-        """Whether a process gets an answer to a question at this moment."""
+        """Return whether a host can query the database now."""
         is_cut = not self._network.connects(host.name, STORE)
         return not is_cut and not self._outages and not self.is_full
 
-    # --- transactions ----------------------------------------------------------------------------
+    # --- Transactions ---
 
     def run(
         self,
@@ -102,7 +104,7 @@ class Database:
         apply: Callable[[], object],
         answered: Callable[[object], None],
     ) -> None:
-        """Run a transaction for a process: it is answered with what `apply` returns, or a fault."""
+        """Run a transaction. `on_response` receives the result of `apply`, or an exception."""
         answers: list[object] = []
 
         def answer(value: object) -> None:
@@ -110,7 +112,7 @@ class Database:
                 answers.append(value)
                 answered(value)
 
-        host.later(COMMAND_MS, answer, StoreUnavailableError("no answer"))
+        host.later(COMMAND_MS, answer, StoreUnavailableError("timeout"))
         work = _Transaction(host, host.life, frozenset(shards), check, apply, answer)
         if not self._network.is_cut(host.name, STORE):
             self._loop.after(self._delay_ms(), self._arrived, work)
@@ -126,7 +128,7 @@ class Database:
         self._let_in()
 
     def _let_in(self) -> None:
-        """Begin what waits for no lock, in the order in which it came."""
+        """Start the waiting transactions whose locks are free, in arrival order."""
         wanted: set[int] = set()
         for work in list(self._waiting):
             if self._is_locked(work.shards) or work.shards & wanted:
@@ -151,21 +153,21 @@ class Database:
 
     def _commit(self, work: _Transaction) -> None:
         if work not in self._running:
-            return  # the server died meanwhile
+            return  # The primary crashed in the meantime.
         if work.host.is_frozen and self._rng.random() < 0.5:
-            # It froze before it sent its COMMIT: the lock is held until the server has enough.
-            self._loop.after(IDLE_MS, self._end, work, StoreUnavailableError("idle too long"))
+            # The client froze before it sent COMMIT. The locks stay held until the idle timeout.
+            self._loop.after(IDLE_MS, self._end, work, StoreUnavailableError("idle timeout"))
             return
         if work.host.life != work.life and self._rng.random() < 0.5:
-            self._end(work, StoreUnavailableError("the client is gone"))
+            self._end(work, StoreUnavailableError("client disconnected"))
             return
         draw = self._rng.random()
         if draw < self.state.fail:
-            self._end(work, StoreUnavailableError("the disk fails"))
+            self._end(work, StoreUnavailableError("disk failure"))
         elif draw < self.state.fail + self.state.unknown:
             if self._rng.random() < 0.5:
                 work.apply()
-            self._end(work, StoreUnavailableError("the connection was lost"))
+            self._end(work, StoreUnavailableError("connection lost"))
         else:
             self._end(work, work.apply())
 
@@ -182,7 +184,7 @@ class Database:
 
 
 class Session:
-    """`intertie.twin.engine.storage.Storage` for one process that shares a database."""
+    """Implements `Storage` for one process on the shared database."""
 
     def __init__(self, database: Database, host: Host) -> None:
         self._database = database
@@ -221,7 +223,7 @@ class Session:
         disk, owned = self._database.disk, self._owned()
 
         def answered(answer: object) -> None:
-            assert isinstance(answer, ShardHead | Exception), "a bump brings a head"
+            assert isinstance(answer, ShardHead | Exception), "unexpected response type"
             took(answer)
 
         def apply() -> ShardHead:
@@ -238,7 +240,7 @@ class Session:
         )
 
     def _owned(self) -> Callable[[str, int, int], None]:
-        """Tells of this life of the process: its last words may be carried out in the next one."""
+        """Bind the current incarnation now, because a transaction may finish after a restart."""
         process = f"{self._host.name}/{self._host.starts}"
         return lambda what, shard, epoch: self._database.owned(what, shard, epoch, process)
 
@@ -252,4 +254,4 @@ class Session:
         self._host.later(self._database.state.commit_ms, read, rows)
 
     def crashed(self) -> None:
-        """See `Storage.crashed`: what was sent goes on without us."""
+        """Do nothing, because transactions that were already sent continue on the server."""

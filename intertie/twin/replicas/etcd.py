@@ -1,9 +1,8 @@
-"""An etcd cluster in virtual time, as its clients see it, and a client for each process.
+"""A model of an etcd cluster, and a client for simulated processes.
 
-The rules are those of `intertie.etcd.model.keyspace`, over which the contract suite runs. On
-top of that: leases that end by the cluster's own clock, no answer while there is no quorum, a new
-leader that renews every lease, answers that are lost after a write was applied, a history that is
-compacted, and a snapshot of long ago that is restored.
+Key and lease semantics come from `Keyspace`, which the etcd contract suite verifies. This module
+adds lease expiry on the cluster's own clock, loss of quorum, lease renewal by a new etcd leader,
+responses that are lost after a write was applied, compaction, and restore from an old snapshot.
 """
 
 import random
@@ -32,29 +31,29 @@ from intertie.twin.engine.clock import HostClock
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.loop import MS, Loop
 from intertie.twin.engine.network import Network
-from intertie.twin.replicas.later import Later
+from intertie.twin.replicas.future import Later
 
 ETCD = "etcd"
-"""Its name on the network."""
+"""Host name of etcd in the simulated network."""
 CALL_MS, ATTEMPT_MS, PAUSE_MS = 6_000, 2_000, 100
-"""As `intertie.etcd.channels.Limits`: one operation, one attempt, the pause between two."""
+"""Operation timeout, attempt timeout and retry delay. They match the production client."""
 LOOK_MS = 500
-"""How often the cluster looks for leases that are over."""
+"""Interval at which the cluster checks for expired leases."""
 
 T = TypeVar("T")
 Act = Callable[[Keyspace, int], T]
-"""What a request does with the keys, at a reading of the cluster's clock."""
+"""An operation on the keyspace. The second argument is the cluster's clock in ns."""
 
 
 class _Nothing:
-    """No answer came in time."""
+    """Marks an attempt that timed out."""
 
 
 _NOTHING = _Nothing()
 
 
 class Etcd:
-    """See the module's text. `loses` is the share of answers that get lost."""
+    """The etcd cluster. `response_loss_rate` is the probability that a response is lost."""
 
     def __init__(self, loop: Loop, network: Network, clock: HostClock, rng: random.Random) -> None:
         self.keys = Keyspace()
@@ -66,29 +65,29 @@ class Etcd:
         self._outages = 0
         loop.after(LOOK_MS, self._look)
 
-    # --- what goes wrong -------------------------------------------------------------------------
+    # --- Faults ---
 
     def lose_quorum(self) -> None:
-        """No answer from here on; outages add up."""
+        """Stop responding. Overlapping outages are counted."""
         self._outages += 1
 
     def elect(self) -> None:
-        """An outage is over, and there is a new leader: it renews every lease."""
+        """End one outage. The new etcd leader renews every lease."""
         self._outages -= 1
-        assert self._outages >= 0, "only what was lost comes back"
+        assert self._outages >= 0, "there is no outage to end"
         self.keys.extend(self._clock.boot_ns)
 
     def restore(self, snapshot: Keyspace) -> None:
-        """Begin again from a snapshot: what was written since is gone, leases are renewed."""
+        """Restore a snapshot. Later writes are lost and all leases are renewed."""
         cluster = self.keys.cluster + 1
         self.keys = snapshot.copied()
         self.keys.cluster = cluster
         self.keys.extend(self._clock.boot_ns)
 
-    # --- requests --------------------------------------------------------------------------------
+    # --- Requests ---
 
     def ask(self, host: Host, act: Act[T], answer: "Later[T | Exception | _Nothing]") -> None:
-        """Have a process ask for something; the answer may never come."""
+        """Send a request from a host. The response may never arrive."""
         if not self._network.is_cut(host.name, ETCD):
             self._loop.after(self._delay_ms(), self._arrived, host, host.life, act, answer)
 
@@ -116,7 +115,7 @@ class Etcd:
 
 
 class EtcdClient:
-    """`intertie.etcd.port.Membership` for one process, to be awaited by `later.run`."""
+    """Implements `Membership` for one process. Run its coroutines with `run_coroutine`."""
 
     def __init__(self, etcd: Etcd, host: Host) -> None:
         self._etcd = etcd
@@ -194,7 +193,7 @@ class EtcdClient:
         changes: bool = False,
         repeatable: bool = True,
     ) -> T:
-        """Try until there is an answer, as `intertie.etcd.attempts` does."""
+        """Retry a request until it gets a response or times out, like the production client."""
         until_ns = self._host.loop.now_ns + within_ms * MS
         while True:
             answer: Later[T | Exception | _Nothing] = Later()
@@ -206,9 +205,9 @@ class EtcdClient:
             if not isinstance(came, _Nothing):
                 return came
             if changes and not repeatable:
-                raise OutcomeUnknownError(doing, "the answer was lost")
+                raise OutcomeUnknownError(doing, "the response was lost")
             if self._host.loop.now_ns >= until_ns:
-                raise EtcdUnavailableError(doing, "no answer")
+                raise EtcdUnavailableError(doing, "timeout")
             await self._pause(PAUSE_MS)
 
     async def _pause(self, ms: int) -> None:
@@ -220,7 +219,7 @@ class EtcdClient:
 def _news(
     prefix: str, seen: tuple[int, int], keys: Keyspace, _: int
 ) -> tuple[tuple[int, int], list[WatchEvent]]:
-    """What a watch is told that knows a cluster up to a revision, and what it knows then."""
+    """Return the new (cluster ID, revision) position of a watch, and the events since the old one."""
     cluster, revision = seen
     now = (keys.cluster, keys.revision)
     changes = keys.since(prefix, revision + 1) if cluster == keys.cluster else None

@@ -1,24 +1,24 @@
-"""What can go wrong with what several replicas share, by name; see `intertie.twin.swarm.faults`."""
+"""Faults of a replicated federation. See `intertie.twin.swarm.faults` for all other faults."""
 
 from collections.abc import Callable, Mapping
 
 from intertie.twin.replicas.database import STORE
 from intertie.twin.replicas.etcd import ETCD
-from intertie.twin.replicas.shared import Shared
+from intertie.twin.replicas.replica_set import Shared
 
 Undo = Callable[[], None]
 Begin = Callable[[Shared, str, float], Undo]
-"""Begins a fault at a replica, by so much; returns how to end it."""
+"""Injects a fault, given a replica name and a magnitude. Returns a function that heals it."""
 
 
 def _etcd_away(shared: Shared, _: str, __: float) -> Undo:
-    """No quorum; then a new leader."""
+    """Lose the quorum. Healing elects a new etcd leader."""
     shared.etcd.lose_quorum()
     return shared.etcd.elect
 
 
 def _etcd_answers_lost(shared: Shared, _: str, share: float) -> Undo:
-    """Requests are carried out, and nobody is told."""
+    """Apply requests, but drop some responses."""
     shared.etcd.loses = share
 
     def undo() -> None:
@@ -28,7 +28,7 @@ def _etcd_answers_lost(shared: Shared, _: str, share: float) -> Undo:
 
 
 def _etcd_restored(shared: Shared, _: str, __: float) -> Undo:
-    """When it is over, etcd begins again with what it knew at its beginning."""
+    """Take a snapshot now, and restore it when the fault ends."""
     snapshot = shared.etcd.keys.copied()
     return lambda: shared.etcd.restore(snapshot)
 
@@ -39,7 +39,7 @@ def _store_fails_over(shared: Shared, _: str, __: float) -> Undo:
 
 
 def _store_full(shared: Shared, _: str, __: float) -> Undo:
-    """No connection is left."""
+    """Refuse all connections."""
     shared.database.is_full = True
 
     def undo() -> None:
@@ -57,7 +57,7 @@ def _store(field: str, normal: float) -> Begin:
 
 
 def _cut(other: str) -> Begin:
-    """One replica alone does not reach it."""
+    """Partition one replica from the host `other`."""
 
     def begin(shared: Shared, replica: str, _: float) -> Undo:
         return shared.cut(replica, other)
@@ -66,7 +66,7 @@ def _cut(other: str) -> Begin:
 
 
 def _stop(shared: Shared, replica: str, _: float) -> Undo:
-    """SIGTERM, and a new process when it is over: a rolling restart."""
+    """Simulate a rolling restart: send SIGTERM now, and start a new process when the fault ends."""
     host = shared.parts[replica].host
     if host.is_up and not host.is_frozen:
         shared.parts[replica].stop()

@@ -1,7 +1,7 @@
-"""Holds a key of etcd for as long as a simulated process lives.
+"""Keeps an etcd key registered while a simulated process runs.
 
-`intertie.etcd.registration` in virtual time: the tenure that decides and the steps that it
-asks for are production code. Must not decide.
+This is the virtual-time version of the production registration loop. The lease session state
+machine and its etcd operations are production code.
 """
 
 from collections.abc import Callable, Collection
@@ -11,13 +11,13 @@ from intertie.etcd import lease_session
 from intertie.etcd.port import Membership
 from intertie.etcd.steps import Steps
 from intertie.twin.engine.host import Host
-from intertie.twin.replicas.later import run
+from intertie.twin.replicas.future import run
 
 AT_THE_END = frozenset({lease_session.State.REFUSED, lease_session.State.CLOSED})
 
 
 class Registration:
-    """See the module's text. `changed` is told whenever `is_held` or `rival` may have changed."""
+    """Acquires and renews one key. Calls `on_change` when `is_held` or `rival` may have changed."""
 
     def __init__(
         self,
@@ -47,21 +47,21 @@ class Registration:
 
     @property
     def is_held(self) -> bool:
-        """Whether the key is surely ours now."""
+        """Whether this process is certain to hold the key now."""
         return self._tenure.is_held(self._host.clock.now())
 
     @property
     def rival(self) -> bytes | None:
-        """What a live rival has put there; then it is given up."""
+        """The value written by another live holder, if registration was refused for that reason."""
         refused = self._tenure.state is lease_session.State.REFUSED and self._steps.rival
         return refused.holder.value if refused else None
 
     def start(self) -> None:
-        """Begin to seek the key."""
+        """Start acquiring the key."""
         self._carry_out(self._tenure.begin(self._host.clock.now()))
 
     def close(self) -> None:
-        """Give the key up now."""
+        """Release the key."""
         self._happened(lease_session.Close())
 
     def _happened(self, event: lease_session.Event | None) -> None:
@@ -90,5 +90,5 @@ class Registration:
 
 
 def _unheard(fault: InfrastructureError) -> None:
-    """A service logs it."""
+    """Ignore an error that a real service would log."""
     del fault

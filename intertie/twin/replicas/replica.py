@@ -1,8 +1,8 @@
-"""One of several federation replicas: it stands by, or owns the shards.
+"""A simulated federation replica, which is either the leader or a standby.
 
-What `federation.replica` does, without a wire: the election is production code, and so are the
-tenure of its key, the claims by which it is taken, and how shards are taken and left. Standing by,
-it passes calls and the links of regions on to whoever has the key. Must not decide.
+Replaces `federation.replica` and contains no decision logic: leader election, the etcd lease
+session and shard ownership are production code. A standby forwards requests and region sessions to
+the leader.
 """
 
 from collections.abc import Mapping
@@ -31,31 +31,33 @@ from intertie.model.federation_session import RegionHello
 from intertie.ports import FencedError, ShardCommit
 from intertie.twin.engine.host import Answered, Host, Make, Named
 from intertie.twin.engine.network import End, Network, Stream
-from intertie.twin.parts.federation import FederationPart
-from intertie.twin.parts.record import Recorder
+from intertie.twin.engine.recorder import Recorder
 from intertie.twin.replicas.database import Database, Session
 from intertie.twin.replicas.etcd import Etcd, EtcdClient
-from intertie.twin.replicas.later import run
+from intertie.twin.replicas.future import run
 from intertie.twin.replicas.registration import Registration
+from intertie.twin.services.federation import FederationPart
 
 TTL_S = 3
-"""How long the key outlives an owner that dies."""
+"""TTL of the leader key."""
 ASK_STORE_MS = 1_000
-"""As `federation.adapters.owning`: how often an owner asks the store whether it still is one."""
+"""Interval at which the leader checks its epoch in the store, as in production."""
 EXTEND_MS = 2_000
-"""As there: how long a planned stop waits for longer leases."""
+"""Maximum time that a graceful shutdown waits for lease extensions, as in production."""
 
 
 @dataclass(eq=False, slots=True)
 class _Passed:
-    """A region's link that is passed on: its stream to us, and ours to the owner."""
+    """A forwarded region session: the stream from the region and the stream to the leader."""
 
     region: Stream
     onward: Stream
 
 
 class ReplicaPart(FederationPart):
-    """See the module's text. `peers` are all replicas by name, this one among them."""
+    """A federation server with leader election. `peers` has all replicas by name, including this
+    one.
+    """
 
     def __init__(
         self,
@@ -79,16 +81,16 @@ class ReplicaPart(FederationPart):
         host.storage = Session(database, host)
         host.fenced = self._over
 
-    # --- the election ----------------------------------------------------------------------------
+    # --- Leader election ---
 
     def started(self) -> None:
-        """Stand by."""
+        """Start as a standby."""
         self.election = Election(self.host.name)
         self._registration, self._serves = None, False
         self._next(Ready())
 
     def ended(self) -> None:
-        """All streams break."""
+        """Close all sessions, including forwarded ones."""
         super().ended()
         for passed in list(self._passed):
             passed.region.close(1)
@@ -148,7 +150,7 @@ class ReplicaPart(FederationPart):
         self.host.later(ASK_STORE_MS, self._ask_store)
 
     def _over(self) -> None:
-        """We serve no more: the store refuses us, or another replica has the key."""
+        """Step down, because the store has fenced this replica or another one has the leader key."""
         if self._serves:
             self._serves = False
             self._next(Overtaken(self._network.loop.now_ms - self._since_ms))
@@ -177,10 +179,10 @@ class ReplicaPart(FederationPart):
             self.host.storage.commit([ShardCommit(head.shard, head.epoch, 0)], answered)
         self.host.later(ASK_STORE_MS, self._ask_store)
 
-    # --- calls -----------------------------------------------------------------------------------
+    # --- Requests ---
 
     def call(self, make: Make, answered: Answered, named: Named) -> None:
-        """A client calls: answer, or pass it on to the owner."""
+        """Handle a client request, or forward it to the leader."""
         if self._serves:
             self.take_call(make, answered, named)
             return
@@ -197,7 +199,7 @@ class ReplicaPart(FederationPart):
         network.loop.after(network.delay_ms, owner.host.do, owner.take_call, make, back, named)
 
     def take_call(self, make: Make, answered: Answered, named: Named) -> None:
-        """Answer a call; what was passed on to us is not passed on again."""
+        """Handle a request without forwarding it. Fail it if this replica is not the leader."""
         if self._serves and self.host.drive.core is not None:
             self.host.ask(make, answered, named)
         else:
@@ -209,10 +211,10 @@ class ReplicaPart(FederationPart):
             return None
         return owner
 
-    # --- links -----------------------------------------------------------------------------------
+    # --- Sessions ---
 
     def accept(self, stream: Stream, hello: RegionHello) -> None:
-        """A region dials: it is ours, or its link is passed on."""
+        """Accept a region's session, or forward it to the leader."""
         if self._serves:
             self.take_link(stream, hello)
             return
@@ -232,14 +234,14 @@ class ReplicaPart(FederationPart):
         )
 
     def take_link(self, stream: Stream, hello: RegionHello) -> None:
-        """Serve a region's link; what was passed on to us is not passed on again."""
+        """Accept a session without forwarding it. Close it if this replica is not the leader."""
         if self._serves and self.host.drive.core is not None:
             super().accept(stream, hello)
         else:
             stream.close(1)
 
     def heard(self, stream: Stream, message: object) -> None:
-        """A region's message."""
+        """Handle or forward a region's message."""
         passed = self._passed_of(stream)
         if passed is not None:
             passed.onward.send(0, message)
@@ -247,7 +249,7 @@ class ReplicaPart(FederationPart):
             super().heard(stream, message)
 
     def closed(self, stream: Stream) -> None:
-        """A region's stream ended."""
+        """Handle the end of a region's session."""
         passed = self._passed_of(stream)
         if passed is not None:
             self._break(passed)
@@ -263,10 +265,10 @@ class ReplicaPart(FederationPart):
             passed.onward.close(0)
             passed.region.close(1)
 
-    # --- a planned stop --------------------------------------------------------------------------
+    # --- Graceful shutdown ---
 
     def stop(self) -> None:
-        """SIGTERM: make leases longer, end what is served, give the key up, end."""
+        """Handle SIGTERM: extend the leases, stop serving, release the leader key and exit."""
         done: list[None] = []
 
         def end(_: object) -> None:
@@ -286,4 +288,4 @@ class ReplicaPart(FederationPart):
 
 
 def _no_owner() -> IntertieError:
-    return error(Reason.NOT_LEADER, "No replica owns the shards at the moment.", remedy="Retry.")
+    return error(Reason.NOT_LEADER, "The federation has no leader at the moment.", remedy="Retry.")

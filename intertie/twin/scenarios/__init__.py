@@ -1,1 +1,1 @@
-"""Scenarios as text: commands to a simulated federation, and what came of each."""
+"""Text scenarios: commands for a simulated federation, each with its expected output."""

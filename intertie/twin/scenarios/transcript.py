@@ -1,11 +1,11 @@
-"""The form of a scenario file: commands with their recorded outputs, as in etcd's raft.
+"""The scenario file format, modelled on the data-driven tests of etcd's raft library.
 
     # a comment
     command argument key=value
     ----
     output
 
-A blank line ends an output. Rewriting a file keeps its comments and replaces the outputs.
+A blank line ends the output. Rewriting a file keeps its comments and replaces the outputs.
 """
 
 from collections.abc import Callable, Iterator
@@ -16,7 +16,7 @@ _RULE = "----"
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """Lines before the command (comments), the command, and what it printed."""
+    """A command, the comment lines before it, and its recorded output."""
 
     before: tuple[str, ...]
     command: str
@@ -24,7 +24,7 @@ class Step:
 
 
 def parse(text: str) -> Iterator[Step]:
-    """The steps of a file; lines after the last command are comments of a step without one."""
+    """Yield the steps of a file. Trailing comments become a step with an empty command."""
     before: list[str] = []
     lines = iter(text.splitlines())
     for line in lines:
@@ -33,7 +33,7 @@ def parse(text: str) -> Iterator[Step]:
             continue
         output: list[str] = []
         rule = next(lines, "")
-        assert rule == _RULE, f"{line!r} is followed by {rule!r}, not by {_RULE}"
+        assert rule == _RULE, f"expected {_RULE} after {line!r}, got {rule!r}"
         for printed in lines:
             if not printed.strip():
                 break
@@ -45,10 +45,10 @@ def parse(text: str) -> Iterator[Step]:
 
 
 def played(text: str, play: Callable[[str], list[str]]) -> str:
-    """The file with the outputs that its commands print now."""
+    """Execute all commands, and return the file's text with the new outputs."""
     parts: list[str] = []
     for step in parse(text):
         parts += step.before
         if step.command:
-            parts += [step.command, _RULE, *(play(step.command) or ["nothing happens"]), ""]
+            parts += [step.command, _RULE, *(play(step.command) or ["(no output)"]), ""]
     return "\n".join(parts).rstrip() + "\n"

@@ -1,1 +1,1 @@
-"""Whole federations under faults that a seed draws: layout, requests, faults, and the run."""
+"""Swarm testing: generate a cluster, requests and faults from a seed, and simulate them."""

@@ -1,7 +1,7 @@
-"""Who asks: submitters that retry until they are answered, and operators.
+"""Simulated users and operators, who retry each request until they get a response.
 
-A retry carries the request_id of the first try, as the SDK does: whatever happened to the answers,
-one request makes one thing.
+Retries reuse the request ID, as the SDK does. A request must therefore take effect only once, even
+if responses are lost.
 """
 
 from functools import partial
@@ -21,7 +21,7 @@ from intertie.model.task import Task
 from intertie.runtime.effects import Replayed
 from intertie.twin.engine.history import Promised
 from intertie.twin.engine.host import Answered, Make, Named
-from intertie.twin.parts.federation import FEDERATION
+from intertie.twin.services.federation import FEDERATION
 from intertie.twin.swarm.cluster import Cluster
 from intertie.twin.swarm.plan import Ask, number_of
 from regional.domain.core import REQUESTS as REGION_REQUESTS
@@ -41,20 +41,20 @@ MIB = 1 << 20
 
 
 class Clients:
-    """See the module's text."""
+    """Sends the requests of a plan at their scheduled times."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.tasks: list[str] = []
-        """Ids of the tasks that clients know of."""
+        """IDs of the acknowledged tasks."""
         self.unanswered = 0
-        """Requests to the federation that somebody still repeats."""
+        """Number of requests to the federation that are still being retried."""
         self._cluster = cluster
         self._natives = 0
         for number, ask in enumerate(cluster.plan.asks):
             cluster.loop.after(ask.at_ms, self.ask, number, ask)
 
     def ask(self, number: int, ask: Ask) -> None:
-        """Somebody asks for something; `number` tells the request from all others."""
+        """Send a request. `number` must be unique within the simulation."""
         name = f"ask{number}"
         match ask.kind:
             case "submit":
@@ -82,7 +82,7 @@ class Clients:
             case "cordon":
                 self._cordon(ask)
 
-    # --- submitters ------------------------------------------------------------------------------
+    # --- Users ---
 
     def _submit(self, number: int, ask: Ask) -> None:
         assert ask.spec is not None, "a submission has a spec"
@@ -122,7 +122,7 @@ class Clients:
         self._try(FEDERATION, make, answered, named)
 
     def _end(self, number: int, ask: Ask) -> None:
-        """A service is needed no more; its client waits for the answer to its submission."""
+        """Cancel a long-running task, as soon as its submission has been acknowledged."""
         made = next((id_ for id_ in self.tasks if number_of(id_) == ask.n), "")
         if made:
             self._of_task(CancelTask, f"ask{number}", made)
@@ -143,7 +143,7 @@ class Clients:
 
         self._try(FEDERATION, make, _done, (REQUESTS, f"{PROJECT}/{name}", name))
 
-    # --- operators -------------------------------------------------------------------------------
+    # --- Operators ---
 
     def _native(self, number: int, ask: Ask) -> None:
         task = f"projects/{ask.region}/tasks/00-01890000-{number:04x}-7000-9000-{number:012x}"
@@ -166,7 +166,7 @@ class Clients:
         self._try(region, make, _done, (REGION_REQUESTS, name, name))
 
     def _remove(self, name: str, ask: Ask) -> None:
-        """An operator attests only what is true: the node has no power, and gets none now."""
+        """Remove a node, but only if it has no power. Operators never attest something false."""
         machine = self._cluster.machines[ask.node]
         if not machine.is_off:
             return
@@ -176,7 +176,7 @@ class Clients:
         self._operator(machine.region, name, make)
 
     def _fence(self, name: str, region: str) -> None:
-        """People vouch only for what is true, and only once: later it may be true no more."""
+        """Force-fence a region's runs if all its nodes are off. No retries: power may return."""
         cluster = self._cluster
         if not all(m.is_off for m in cluster.machines.values() if m.region == region):
             return
@@ -184,7 +184,7 @@ class Clients:
         unordered = [f for f in cluster.plan.faults if f.kind in ("drop", "reorder")]
         links = [{region, replica} for replica in cluster.plan.federations]
         if host == FEDERATION and any({f.target, f.other} in links for f in unordered):
-            return  # that rests on what a stream promises: no lease overtakes word of the fence
+            return  # Fencing needs ordered streams: no lease grant may overtake the fence message.
         for task in cluster.hosts[FEDERATION].disk.rows.get(LIVE, {}).values():
             if isinstance(task, Task) and task.region == region:
                 cluster.ask(host, 0, partial(fence, task, f"{name}/{task.id}"), _done, None)
@@ -200,10 +200,10 @@ class Clients:
             ask.ms, self._try, FEDERATION, change(RegionState.ACTIVE), _done, None
         )
 
-    # --- asking ----------------------------------------------------------------------------------
+    # --- Retries ---
 
     def _try(self, host: str, make: Make, answered: Answered, named: Named) -> None:
-        """Ask until there is an answer; a server's own trouble is no answer."""
+        """Send a request until it gets a response. Transient server errors are retried."""
         state = {"done": False}
         cluster, loop = self._cluster, self._cluster.loop
         tries = count()
@@ -228,7 +228,6 @@ class Clients:
 
 
 def _done(answer: object) -> None:
-    """Nobody looks at it."""
     del answer
 
 

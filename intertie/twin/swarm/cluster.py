@@ -1,4 +1,4 @@
-"""One federation in one process: all hosts of a plan, wired, before anything goes wrong."""
+"""Builds and connects all hosts of a plan."""
 
 import random
 from collections.abc import Callable, Sequence
@@ -14,13 +14,13 @@ from intertie.twin.engine.history import Broke, Entry, Joined
 from intertie.twin.engine.host import Answered, Host, Make, Named
 from intertie.twin.engine.loop import Loop
 from intertie.twin.engine.network import Network
-from intertie.twin.parts.agent import AgentPart
-from intertie.twin.parts.federation import FEDERATION, FederationPart
-from intertie.twin.parts.record import Recorder
-from intertie.twin.parts.region import RegionPart
-from intertie.twin.parts.scripts import Behaviour, behaviour
-from intertie.twin.parts.supervisor import Supervisor
-from intertie.twin.replicas.shared import Shared
+from intertie.twin.engine.recorder import Recorder
+from intertie.twin.replicas.replica_set import Shared
+from intertie.twin.services.agent import AgentPart
+from intertie.twin.services.federation import FEDERATION, FederationPart
+from intertie.twin.services.region import RegionPart
+from intertie.twin.services.supervisor import Supervisor
+from intertie.twin.services.workload import Behaviour, behaviour
 from intertie.twin.swarm.plan import NodePlan, Plan, RegionPlan, number_of
 from regional.domain.settings import Timing as RegionTiming
 
@@ -39,7 +39,7 @@ Behave = Callable[[str, Token], Behaviour]
 
 @dataclass(slots=True)
 class Machine:
-    """A node: its agent and its supervisor, which share a host."""
+    """A worker node: an agent and a supervisor on the same host."""
 
     plan: NodePlan
     region: str
@@ -51,7 +51,14 @@ class Machine:
 
 
 class Cluster:
-    """See the module's text. `see` gets the history; `behave` says what tasks do."""
+    """A running simulated federation.
+
+    Args:
+        plan: The cluster layout and the seed.
+        observe: Receives each history entry.
+        behaviour_of: Returns the behaviour of a run. By default it is sampled from the plan's
+            workload.
+    """
 
     def __init__(
         self, plan: Plan, see: Callable[[Entry], None], behave: Behave | None = None
@@ -65,7 +72,7 @@ class Cluster:
         self.hosts: dict[str, Host] = {}
         self.machines: dict[str, Machine] = {}
         self.shared: Shared | None = None
-        """What several replicas share; None if there is one."""
+        """The replicas and their shared services, or None for a single federation server."""
         self._federations = self._add_federation()
         self.regions: dict[str, RegionPart] = {}
         for region in plan.regions:
@@ -92,7 +99,7 @@ class Cluster:
 
     @property
     def events(self) -> int:
-        """How many the cores have handled."""
+        """Total number of events that the cores have handled."""
         return sum(host.events for host in self.hosts.values())
 
     def _broke(self, host: str, fault: str) -> None:
@@ -109,7 +116,10 @@ class Cluster:
         return self.shared.replicas(hosts, FEDERATION_TIMING)
 
     def ask(self, name: str, number: int, make: Make, answered: Answered, named: Named) -> bool:
-        """Ask a service, the federation at its replica of this number; whether it listens."""
+        """Send a request to a service. Return whether it was delivered.
+
+        For a replicated federation, `attempt` selects the replica.
+        """
         host = self.hosts[name]
         if self.shared is not None and name == FEDERATION:
             return self.shared.ask(number, make, answered, named)

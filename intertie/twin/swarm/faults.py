@@ -1,7 +1,6 @@
-"""What can go wrong, by name: how each fault begins and how it ends.
+"""The fault kinds, and the injector that applies the faults of a plan.
 
-Each kind is one function that does it and returns how to undo it. What is undone twice, or after
-its host is gone, does no harm.
+Each kind is a function that injects the fault and returns a function that heals it.
 """
 
 from collections.abc import Callable, Mapping
@@ -9,9 +8,9 @@ from dataclasses import replace
 
 from intertie.twin.engine.history import Faulted
 from intertie.twin.engine.network import Weather
-from intertie.twin.parts.federation import FEDERATION
-from intertie.twin.parts.old_owner import OLD, OldOwner
 from intertie.twin.replicas.faults import SHARED_KINDS
+from intertie.twin.services.federation import FEDERATION
+from intertie.twin.services.stale_leader import OLD, OldOwner
 from intertie.twin.swarm.cluster import Cluster
 from intertie.twin.swarm.plan import Fault
 from intertie.twin.swarm.restores import federation_restored, region_restored
@@ -24,7 +23,7 @@ MS = 1_000_000
 
 
 def _nothing() -> None:
-    """There is nothing to undo."""
+    """Heal a fault that needs no cleanup."""
 
 
 def _cut(cluster: Cluster, fault: Fault) -> Undo:
@@ -46,7 +45,7 @@ def _cut_one_way(cluster: Cluster, fault: Fault) -> Undo:
 
 
 def _flap(cluster: Cluster, fault: Fault) -> Undo:
-    """Cut and mended again and again, each for `share` seconds."""
+    """Alternate between partitioned and healed every `magnitude` seconds."""
     loop, each_ms = cluster.loop, fault.share * 1_000
     state: dict[str, Undo | None] = {"cut": None}
     running = [True]
@@ -89,7 +88,7 @@ def _weather(field: str) -> Begin:
 
 
 def _crash(cluster: Cluster, fault: Fault) -> Undo:
-    """Kill -9 at whatever it was doing; started again when the fault is over."""
+    """Kill the process, and restart it when the fault ends."""
     host = cluster.hosts[fault.target]
     host.crash()
 
@@ -108,7 +107,7 @@ def _pause(cluster: Cluster, fault: Fault) -> Undo:
 
 
 def _suspend(cluster: Cluster, fault: Fault) -> Undo:
-    """The whole host: its supervisor kills what is overdue before anything else goes on."""
+    """Suspend the whole host. The supervisor resumes first and kills expired runs."""
     host, machine = cluster.hosts[fault.target], cluster.machines.get(fault.target)
     if host.is_frozen or not host.is_up:
         return _nothing
@@ -127,7 +126,7 @@ def _suspend(cluster: Cluster, fault: Fault) -> Undo:
 
 
 def _power(cluster: Cluster, fault: Fault) -> Undo:
-    """A node loses power: nobody says goodbye, and it comes back under another boot."""
+    """Cut a node's power without notifying its peers. It returns with a new boot ID."""
     machine = cluster.machines[fault.target]
     if machine.is_off:
         return _nothing
@@ -153,14 +152,14 @@ def _supervisor_dies(cluster: Cluster, fault: Fault) -> Undo:
 
 
 def _stuck(cluster: Cluster, fault: Fault) -> Undo:
-    """Processes cannot be killed (C3 breaks): they hang in the kernel until it is over."""
+    """Make processes hang in the kernel so that kills have no effect (breaks assumption C3)."""
     supervisor = cluster.machines[fault.target].supervisor
     supervisor.is_stuck = True
     return supervisor.unstick
 
 
 def _sick(cluster: Cluster, fault: Fault) -> Undo:
-    """Every run that begins there fails soon: its disk is full, say."""
+    """Make every new run on the node fail quickly, as with a full disk."""
     supervisor = cluster.machines[fault.target].supervisor
     supervisor.is_sick = True
 
@@ -171,7 +170,7 @@ def _sick(cluster: Cluster, fault: Fault) -> Undo:
 
 
 def _owner_frozen(cluster: Cluster, _: Fault) -> Undo:
-    """Whichever replica serves now freezes, with all that it wanted to write."""
+    """Freeze the current leader, including its pending writes."""
     hosts = [cluster.hosts[name] for name in cluster.plan.federations]
     serving = [h for h in hosts if h.is_up and not h.is_frozen and h.drive.core is not None]
     for host in serving:
@@ -185,7 +184,7 @@ def _owner_frozen(cluster: Cluster, _: Fault) -> Undo:
 
 
 def _old_owner(cluster: Cluster, fault: Fault) -> Undo:
-    """A region that has heard its successor reaches an old owner instead of the federation."""
+    """Route a region to a stale leader, if the region has already seen a newer one."""
     region = cluster.regions[fault.target]
     heard = region.host.disk.get(LEADER, "only")
     if not isinstance(heard, Leader) or not heard.is_after(OLD):
@@ -218,14 +217,14 @@ def _disk(field: str, normal: float) -> Begin:
 
 
 def _utc_step(cluster: Cluster, fault: Fault) -> Undo:
-    """The wall clock is set by `share` ms, and not set back."""
+    """Move the wall clock by `magnitude` ms, permanently."""
     cluster.hosts[fault.target].clock.offset_ms += int(fault.share)
     return _nothing
 
 
 def _shared(kind: str) -> Begin:
     def begin(cluster: Cluster, fault: Fault) -> Undo:
-        assert cluster.shared is not None, f"{kind} takes several replicas"
+        assert cluster.shared is not None, f"{kind} needs several replicas"
         return SHARED_KINDS[kind](cluster.shared, fault.target, fault.share)
 
     return begin
@@ -263,11 +262,11 @@ ALL_KINDS = {
     "federation_restored": federation_restored,
     "region_restored": region_restored,
 }
-"""With those that take several replicas, and those of `intertie.twin.swarm.sometimes`."""
+"""`KINDS`, plus the faults that only replicated plans and plan variations use."""
 
 
 class Injector:
-    """Begins the faults of a plan at their time and ends them; counts them by kind."""
+    """Injects and heals the faults of a plan on schedule, and counts them by kind."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.counts: dict[str, int] = {}
@@ -292,7 +291,7 @@ class Injector:
             self._note(fault, is_over=True)
 
     def heal(self) -> None:
-        """End all that is not permanent."""
+        """Heal all faults that are not permanent."""
         for number, (fault, _) in list(self._standing.items()):
             if not fault.is_permanent:
                 self._end(number)

@@ -1,4 +1,4 @@
-"""Runs many seeds, on several processes, and reports what they violated."""
+"""Runs many seeds in parallel and reports invariant violations."""
 
 import subprocess
 import time
@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 
-from intertie.twin.checkers.taken import Row, told
-from intertie.twin.swarm.draw import draw
+from intertie.twin.checkers.transitions import Row, told
+from intertie.twin.swarm.generate import draw
 from intertie.twin.swarm.plan import Plan
 from intertie.twin.swarm.run import Result, simulate
 from intertie.twin.swarm.shrink import shrink
@@ -19,7 +19,7 @@ Say = Callable[[str], None]
 
 @dataclass(slots=True)
 class Total:
-    """What all seeds came to."""
+    """Aggregated results of all seeds."""
 
     seeds: int = 0
     events: int = 0
@@ -29,7 +29,7 @@ class Total:
     taken: Counter[Row] = field(default_factory=Counter)
 
     def add(self, result: Result) -> None:
-        """One more."""
+        """Add the result of one seed."""
         self.seeds += 1
         self.events += result.events
         self.tasks += result.tasks
@@ -40,12 +40,12 @@ class Total:
 
 
 def run_seed(seed: int) -> Result:
-    """One seed; for a process of its own."""
+    """Generate and simulate the plan of one seed."""
     return simulate(draw(seed))
 
 
 def fuzz(seeds: Iterable[int], *, jobs: int, say: Say) -> Total:
-    """Run them all; each failure is told with all that is needed to look at it."""
+    """Run the seeds in `jobs` processes. Write a report for each failure, then a summary."""
     total, began = Total(), time.perf_counter()
     for result in _results(seeds, jobs):
         total.add(result)
@@ -60,7 +60,7 @@ def fuzz(seeds: Iterable[int], *, jobs: int, say: Say) -> Total:
     say(f"faults: {sum(total.faults.values())}: {counts}")
     say(told(total.taken))
     for seed in total.failed:
-        say(f"seed {seed} failed; again: python -m intertie.twin replay {seed} --trace")
+        say(f"seed {seed} failed; reproduce: python -m intertie.twin replay {seed} --trace")
     return total
 
 
@@ -73,22 +73,22 @@ def _results(seeds: Iterable[int], jobs: int) -> Iterator[Result]:
 
 
 def report(result: Result, say: Say, *, shrunk: bool = True) -> None:
-    """Tell of a failure: seed, commit, what was violated, what came before, what it takes."""
+    """Write the first violation, the history before it and, optionally, a minimal set of faults."""
     seed, first = result.plan.seed, result.violations[0]
     say(f"seed {seed} fails at commit {commit()}: {first}")
-    say(f"  again: python -m intertie.twin replay {seed} --trace")
+    say(f"  reproduce: python -m intertie.twin replay {seed} --trace")
     for entry in result.tail:
         if line := line_of(entry):
             say("  " + line[:240])
     if shrunk:
         plan = shrink(result.plan, first.invariant)
-        say(f"  it takes {len(plan.faults)} of {len(result.plan.faults)} faults:")
+        say(f"  the failure needs {len(plan.faults)} of {len(result.plan.faults)} faults:")
         for fault in plan.faults:
             say(f"    {fault}")
 
 
 def replay(plan: Plan, say: Say, *, trace: bool) -> Result:
-    """Run one plan again, and show its history."""
+    """Run one plan. If `trace` is set, write its history."""
 
     def show(entry: object) -> None:
         if line := line_of(entry):  # type: ignore[arg-type] # histories hold entries only
@@ -98,7 +98,7 @@ def replay(plan: Plan, say: Say, *, trace: bool) -> Result:
 
 
 def commit() -> str:
-    """Which commit this is, as far as git knows."""
+    """Return the current git commit, or "unknown"."""
     try:
         done = subprocess.run(
             ("git", "rev-parse", "--short", "HEAD"),

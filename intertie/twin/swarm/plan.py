@@ -1,23 +1,23 @@
-"""What one seed stands for, as plain values: who is there, what is asked, what goes wrong, when.
+"""A test plan: the cluster layout, the requests and the faults, as plain values.
 
-A plan is all that a run depends on: it can be written down, made smaller and run again. Each part
-is drawn from a source of its own, so that a plan without one fault is otherwise the same.
+A plan fully determines a simulation, so it can be stored, shrunk and replayed. Each part has its
+own random stream, so removing a fault does not change the rest of the plan.
 """
 
 from dataclasses import dataclass, field
 
 from intertie.model.spec import TaskSpec
-from intertie.twin.parts.scripts import Habits
+from intertie.twin.services.workload import Habits
 
 
 def number_of(task: str) -> int:
-    """Which request made a task: clients put it into the ids that they draw."""
+    """Return the number of the request that created a task. Clients encode it in the task ID."""
     return int(task.rpartition("/")[2].split("-")[2], 16)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodePlan:
-    """A node. `cpu` in thousandths, `ppm` and `offset_ms` of its clocks."""
+    """A node. `cpu` is in millicores. `ppm` and `offset_ms` are its clock drift and offset."""
 
     id: str
     cpu: int = 2_000
@@ -39,9 +39,10 @@ class RegionPlan:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fault:
-    """Something that goes wrong from `at_ms` for `for_ms`; 0 = until the end, or at one instant.
+    """A fault that starts at `at_ms` and lasts `for_ms` (0 means until the healing phase).
 
-    `target` and `other` name hosts; `share` is how much, in the kind's own measure.
+    `target` and `other` are host names. The unit of `magnitude` depends on the kind: a probability,
+    a delay or a period.
     """
 
     kind: str
@@ -55,9 +56,10 @@ class Fault:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ask:
-    """Something that somebody asks for. `n` picks its object: a task, a region, a node.
+    """A request from a user or an operator.
 
-    An `end` names the request whose task runs until then.
+    `n` selects the task to act on, or the size of a reclaim. For the kind "end", it is the number
+    of the request whose long-running task is cancelled.
     """
 
     kind: str
@@ -71,7 +73,11 @@ class Ask:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """See the module's text. The safety phase lasts `safety_ms`, then the core heals."""
+    """A complete simulation input.
+
+    Faults are injected for `safety_ms`. They are then healed, and the cluster has at most
+    `liveness_ms` to finish its work.
+    """
 
     seed: int
     regions: tuple[RegionPlan, ...]
@@ -81,13 +87,13 @@ class Plan:
     delay_ms: float = 2.0
     federation_ppm: int = 0
     replicas: int = 1
-    """Federation replicas; several share a database and an etcd."""
+    """Number of federation replicas. Two or more share a database and an etcd cluster."""
     safety_ms: int = 60_000
     liveness_ms: int = 900_000
 
     @property
     def federations(self) -> tuple[str, ...]:
-        """Names of the replicas."""
+        """Host names of the federation replicas."""
         return ("federation", *(f"federation-{n}" for n in range(2, self.replicas + 1)))
 
     @property

@@ -1,4 +1,4 @@
-"""Stores that are put back to an older copy: made when the fault begins, restored when it ends."""
+"""Backup and restore faults. The backup is taken when the fault starts and restored when it ends."""
 
 import random
 from collections.abc import Callable
@@ -8,7 +8,7 @@ from federation.domain.core import REGION
 from federation.domain.restore.generation import GENERATION, ONLY, Generation, next_generation
 from intertie.model.spec import Residency, Resources, RunSpec, TaskSpec
 from intertie.twin.engine.history import PutBack
-from intertie.twin.parts.federation import FEDERATION
+from intertie.twin.services.federation import FEDERATION
 from intertie.twin.swarm.cluster import Cluster
 from intertie.twin.swarm.plan import Ask, Fault, Plan, RegionPlan
 from regional.domain.core import PENDING
@@ -17,25 +17,27 @@ from regional.domain.nodes.removal import REMOVED
 from regional.domain.restore import reconciler
 
 _DOWN_MS = 100
-"""Of a database that is restored: what dead replicas had sent does not reach the copy."""
+"""Database downtime during a restore. It keeps writes of crashed replicas out of the restored data.
+"""
 
 
 def federation_restored(cluster: Cluster, _: Fault) -> Callable[[], None]:
-    """As the runbook has it: all replicas end, the copy is put back, a generation is begun."""
+    """Follow the runbook: stop all replicas, restore the backup and start a new generation."""
     hosts = [cluster.hosts[name] for name in cluster.plan.federations]
     disk = hosts[0].disk
     copy = disk.copy()
 
     def restore() -> None:
         if copy.rows.get(REGION, {}).keys() != cluster.regions.keys():
-            return  # regions do not join here, so etcd would not tell of the others (ADR 10)
+            # Simulated regions do not enroll, so etcd would not list the missing ones (ADR 10).
+            return
         for host in hosts:
             host.crash()
         if cluster.shared is not None:
             cluster.shared.database.fail_over()
             cluster.loop.after(_DOWN_MS, cluster.shared.database.take_over)
         before = copy.get(GENERATION, ONLY)
-        assert isinstance(before, Generation | None), "the row is of its kind"
+        assert isinstance(before, Generation | None), "unexpected row type"
         began = next_generation(before, hosts[0].clock.now().utc_ms, "op", "restored")
         copy.rows[GENERATION] = {ONLY: began}
         cluster.recorder.add(PutBack(cluster.loop.now_ms, FEDERATION, disk.put_back(copy)))
@@ -46,12 +48,16 @@ def federation_restored(cluster: Cluster, _: Fault) -> Callable[[], None]:
 
 
 def of_the_federation(rng: random.Random, plan: Plan) -> Plan:
-    """Regions are late to tell. None is away for good: tasks would wait until it is removed."""
+    """Add a federation restore after which some regions resync late.
+
+    Permanent region faults become temporary, because tasks would wait until the region is removed.
+    """
     at_ms = rng.randint(1_000, plan.safety_ms // 3)
     for_ms = rng.randint(1_000, plan.safety_ms * 2 // 3)
     late, late_ms = [rng.choice(plan.regions).id], rng.randint(1_000, 25_000)
     fence = next((ask for ask in plan.asks if ask.kind == "fence"), None)
-    if fence is not None and rng.random() < 0.5:  # it is forgotten, and its region tells first
+    # The restore loses a force-fence, and the fenced region resyncs first.
+    if fence is not None and rng.random() < 0.5:
         at_ms, for_ms = fence.at_ms - 1_000, rng.randint(2_000, 5_000)
         late, late_ms = [each.id for each in plan.regions if each.id != fence.region], 25_000
     restore = Fault(kind="federation_restored", at_ms=at_ms, for_ms=for_ms, target=FEDERATION)
@@ -62,14 +68,14 @@ def of_the_federation(rng: random.Random, plan: Plan) -> Plan:
 
 
 def region_restored(cluster: Cluster, fault: Fault) -> Callable[[], None]:
-    """As `intertie backup restore` does it; of the log, what the mirror had is not lost."""
+    """Simulate `intertie backup restore`. Metering records in the mirror are not lost."""
     region = cluster.regions[fault.target]
     host, copy = region.host, region.host.disk.copy()
 
     def restore() -> None:
         nodes = {name for name, m in cluster.machines.items() if m.region == region.region}
         if nodes != copy.rows.get(METERED, {}).keys() - copy.rows.get(REMOVED, {}).keys():
-            return  # nobody waits for a node that the copy does not know as living (ADR 10)
+            return  # The region only waits for nodes that are active in the backup (ADR 10).
         was_up = host.is_up
         host.crash()
         log = copy.rows.setdefault(PENDING, {})
@@ -85,9 +91,12 @@ def region_restored(cluster: Cluster, fault: Fault) -> Callable[[], None]:
 
 
 def of_a_region(rng: random.Random, plan: Plan) -> Plan:
-    """Often it was cut off before, and a node comes late. One that never does is declared dead."""
+    """Add a region restore, often with a partition before it and a node that reconnects late.
+
+    Permanently failed nodes are removed by the operator.
+    """
     if any(fault.kind == "federation_restored" for fault in plan.faults):
-        return plan  # one side at a time (ADR 10)
+        return plan  # Only one side may be restored at a time (ADR 10).
     region = rng.choice(plan.regions)
     nodes = [node.id for node in region.nodes]
     at_ms, for_ms = rng.randint(1_000, plan.safety_ms // 3), rng.randint(1_000, plan.safety_ms // 2)
@@ -110,7 +119,7 @@ def of_a_region(rng: random.Random, plan: Plan) -> Plan:
 
 
 def _too_much_for(region: RegionPlan) -> TaskSpec:
-    """Tasks of which some wait there, and so begin while nobody hears of it."""
+    """Return an array that overfills the region, so that some tasks start during the partition."""
     return TaskSpec(
         run=RunSpec(command=("true",)),
         array=4 * len(region.nodes),

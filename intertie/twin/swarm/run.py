@@ -1,4 +1,4 @@
-"""Runs a plan: safety phase, healing, liveness phase; and says what was violated."""
+"""Simulates a plan in three phases: fault injection, healing, and liveness."""
 
 from collections import deque
 from collections.abc import Callable
@@ -8,10 +8,10 @@ from intertie.model.task import Task
 from intertie.runtime.process.collector import seldom
 from intertie.twin.checkers.all import all_checkers
 from intertie.twin.checkers.base import Judge, Violation
-from intertie.twin.checkers.taken import Row, Taken
+from intertie.twin.checkers.transitions import Row, Taken
 from intertie.twin.engine.history import Entry, Healed
 from intertie.twin.engine.loop import MS
-from intertie.twin.parts.federation import FEDERATION
+from intertie.twin.services.federation import FEDERATION
 from intertie.twin.swarm.clients import Clients
 from intertie.twin.swarm.cluster import KILL_MS, Cluster
 from intertie.twin.swarm.faults import KINDS, Injector
@@ -21,14 +21,19 @@ TAIL = 60
 LOOK_MS = 2_000
 STUCK_MS = 75_000
 QUIET_MS = 14_000
-"""How long it goes on when nothing is left to do: views converge, and nothing flaps. Longer than
-the notice and the kill of a run that lost against the last result."""
+"""Time to continue after all work is done, to check that the state converges and stays stable. It
+is longer than the notice period plus the kill time of a superseded run.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """How a run went. `tail`: the last entries of its history; `events`: handled by the cores;
-    `taken`: rows of the transition tables.
+    """The outcome of one simulation.
+
+    Attributes:
+        tail: The last entries of the history.
+        events: Number of events that the cores handled.
+        transitions: The state transitions that occurred.
     """
 
     plan: Plan
@@ -43,7 +48,7 @@ class Result:
 
 @seldom()
 def simulate(plan: Plan, *, watch: Callable[[Entry], None] | None = None) -> Result:
-    """Run a plan to its end, or to its first violation."""
+    """Run a plan to its end or to the first violation. `watch` receives each history entry."""
     taken = Taken()
     judge = Judge((*all_checkers(FEDERATION, KILL_MS), taken))
     tail: deque[Entry] = deque(maxlen=TAIL)
@@ -81,9 +86,10 @@ def simulate(plan: Plan, *, watch: Callable[[Entry], None] | None = None) -> Res
 
 
 def _heal(cluster: Cluster, injector: Injector) -> None:
-    """End what is not permanent. Streams to which something was done that no stream may do break:
-    re-sends rest on that, for a real one that lost a message never goes on. A node that needs it is
-    booted again, as its operator would.
+    """Heal all faults that are not permanent, and reboot the nodes that need it.
+
+    Also close all streams. Retransmission happens on reconnect, because a real stream never
+    continues after it has lost a message.
     """
     injector.heal()
     for name, machine in cluster.machines.items():
@@ -113,10 +119,7 @@ def _is_for_good(fault: Fault) -> bool:
 
 
 def _live(cluster: Cluster, clients: Clients) -> None:
-    """Let the healed core finish what there is to do, and then be quiet for a while.
-
-    What has not moved for longer than anything waits by itself will not move.
-    """
+    """Run until all work is done or nothing has changed for `STUCK_MS`, then for `QUIET_MS`."""
     loop, plan = cluster.loop, cluster.plan
     end_ns = loop.now_ns + plan.liveness_ms * MS
     last_ask_ms = max((ask.at_ms for ask in plan.asks), default=0)
@@ -127,13 +130,14 @@ def _live(cluster: Cluster, clients: Clients) -> None:
         if versions != before:
             before, since_ms = versions, loop.now_ms
         is_done = not versions and not clients.unanswered and loop.now_ms > last_ask_ms
-        hangs = any(host.is_writing for host in cluster.hosts.values())  # a sync outlasts its fault
+        # A slow commit can outlast its fault.
+        hangs = any(host.is_writing for host in cluster.hosts.values())
         if (is_done and not hangs) or loop.now_ms - since_ms > STUCK_MS:
             loop.run_until(min(end_ns, loop.now_ns + QUIET_MS * MS))
             return
 
 
 def _versions(cluster: Cluster) -> dict[str, int]:
-    """The tasks that have not ended, and how often each has changed."""
+    """Return the version of each active task."""
     live = cluster.hosts[FEDERATION].disk.rows.get("task", {})
     return {key: task.version for key, task in live.items() if isinstance(task, Task)}

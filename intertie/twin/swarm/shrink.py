@@ -1,6 +1,6 @@
-"""Makes a failing plan smaller: leaves out faults and requests as long as it still fails alike.
+"""Shrinks a failing plan by removing faults and requests while the same invariant still fails.
 
-Delta debugging (Zeller and Hildebrandt, 2002) over two lists, halves first, then single entries.
+Uses delta debugging (Zeller and Hildebrandt, 2002): remove large chunks first, then single entries.
 """
 
 from collections.abc import Callable, Sequence
@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 def shrink(plan: Plan, invariant: str, *, most_runs: int = 200) -> Plan:
-    """The smallest plan found that violates the invariant, within so many runs."""
+    """Return the smallest failing plan found within `max_runs` simulations."""
     left = [most_runs]
 
     def fails(tried: Plan) -> bool:
@@ -30,7 +30,7 @@ def shrink(plan: Plan, invariant: str, *, most_runs: int = 200) -> Plan:
 
 
 def _fewest(entries: Sequence[T], fails: Callable[[Sequence[T]], bool]) -> Sequence[T]:
-    """The entries without those that it fails without."""
+    """Remove the entries that are not needed for the failure."""
     if entries and fails(()):
         return ()
     size = len(entries) // 2

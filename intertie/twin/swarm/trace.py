@@ -1,4 +1,4 @@
-"""A history as text for people: one line an entry, only what moves."""
+"""Formats history entries as text, one line each."""
 
 from intertie.model.agent_session import AgentLease, Heartbeat
 from intertie.model.federation_session import LeaseGrant, LeaseRenew, OfferRelease, RunInventory
@@ -23,7 +23,7 @@ _SHOWN = ("state", "outcome", "phase", "token", "epoch", "region", "node", "acce
 
 
 def line_of(entry: Entry) -> str:
-    """One entry; empty if it is routine."""
+    """Format an entry. Return "" for routine entries such as heartbeats."""
     text = _text(entry)
     return f"{entry.at_ms:>8} {text}" if text else ""
 
@@ -33,7 +33,7 @@ def _text(entry: Entry) -> str:
         case Committed():
             rows = [f"{kind} {short(key)} {_value(value)}" for kind, key, value in entry.rows]
             told = [row for row in rows if not row.startswith(("pending", "sample", "history"))]
-            return f"{entry.store} keeps " + "; ".join(told) if told else ""
+            return f"{entry.store} commits " + "; ".join(told) if told else ""
         case Sent(message=message) if isinstance(message, _ROUTINE):
             return ""
         case Sent():
@@ -41,7 +41,7 @@ def _text(entry: Entry) -> str:
             return f"{entry.source} -> {entry.target} {name} {_value(entry.message)}"
         case Lived():
             who = f"{short(entry.task)}@{entry.token}"
-            return f"{entry.node}: the process of {who}: {entry.what}"
+            return f"{entry.node}: process {who}: {entry.what}"
         case Faulted():
             over = "ends" if entry.is_over else "begins"
             other = entry.detail.get("other") or ""
@@ -51,17 +51,17 @@ def _text(entry: Entry) -> str:
         case Promised():
             return f"client: {short(entry.task)} is accepted"
         case Guarded():
-            return f"{entry.host}: its guard {'froze' if entry.is_frozen else 'let go'}"
+            return f"{entry.host}: circuit breaker {'opened' if entry.is_frozen else 'closed'}"
         case Broke():
-            return f"** {entry.host} broke: {entry.fault.splitlines()[0]}"
+            return f"** {entry.host} internal error: {entry.fault.splitlines()[0]}"
         case Owned(what="taken" | "refused to", shard=0):
-            return f"the shards are {entry.what} {entry.process}, epoch {entry.epoch}"
+            return f"shards {entry.what}: {entry.process}, epoch {entry.epoch}"
         case Joined() | Owned() | PutBack():
             return ""
 
 
 def short(key: str) -> str:
-    """A name without what all names share: the end of its id, and the token."""
+    """Shorten a task name or run key to the end of the task ID and the token."""
     head, at, token = key.partition("@")
     return head.rpartition("/")[2].rpartition("-")[2].lstrip("0") + at + token
 

@@ -20,7 +20,7 @@ from intertie.ports import (
 from intertie.store.chained import ChainedStore
 from intertie.store.memory import MemoryStore
 from intertie.store.open import open_store
-from intertie.twin.replicas.paced_store import PacedDatabase
+from tests.support.realtime_twin_store import PacedDatabase
 
 _NAMES = st.sampled_from(["", "a", "b", "c", "ä"])
 _SHARDS = st.integers(0, 1)

@@ -1,4 +1,4 @@
-"""What is no lease: one beyond its region's, and one of a replica that was followed."""
+"""The lease checker detects deadlines beyond the region's lease and grants by a stale leader."""
 
 from intertie.model.federation_session import LeaseGrant, LeaseRenew
 from intertie.model.token import Epoch, Token
@@ -37,13 +37,13 @@ def _found(*history: Entry) -> list[str]:
     return [violation.invariant for violation in judge.found]
 
 
-def test_a_run_may_live_as_long_as_its_region_has_a_lease() -> None:
+def test_run_deadline_must_be_within_the_region_lease() -> None:
     lease = (_asked(0, 1), _granted(2, 1))
     assert _found(*lease, _began(1_000, 20_000)) == []
     assert _found(*lease, _began(1_000, 20_100)) == ["I2b"]
 
 
-def test_a_replica_grants_a_lease_only_if_it_had_the_shards_after_it_was_asked() -> None:
+def test_replica_must_own_the_shards_after_the_renewal_request() -> None:
     taken = Owned(0, "taken", 0, 1, "fed-1/1")
     held = Owned(1_001, "written", 0, 1, "fed-1/1")
     assert _found(taken, _asked(1_000, 1), held, _granted(1_002, 1)) == []

@@ -1,4 +1,4 @@
-"""What real processes wrote down becomes a history: which commits hold, and since when."""
+"""Conversion of commit logs from real processes into a history."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -21,24 +21,24 @@ def events(directory: Path) -> list[object]:
     return [event for _, held in read_commits(directory, lambda _: BODIES) for event in held.events]
 
 
-def test_a_commit_without_an_answer_holds_if_the_next_owner_found_its_events(
+def test_unacknowledged_commit_counts_if_the_next_leader_found_its_events(
     tmp_path: Path,
 ) -> None:
     clock = FakeClock()
     first = Pen(tmp_path / "federation@r1-10", clock)
     first.took((0, 1, 0))
     first.did(first.tries(commit(1)))
-    first.tries(commit(2))  # killed before it heard
+    first.tries(commit(2))  # Killed before the response arrived.
     clock.advance(1)
     second = Pen(tmp_path / "federation@r2-11", clock)
     second.took((0, 2, 2))
-    second.tries(commit(3, epoch=2))  # killed before it was applied
+    second.tries(commit(3, epoch=2))  # Killed before the commit was applied.
     clock.advance(1)
     Pen(tmp_path / "federation@r3-12", clock).took((0, 3, 2))
     assert events(tmp_path) == ["v1", "v2"]
 
 
-def test_an_owner_that_slept_after_its_commit_made_it_before_the_next_one_began(
+def test_commit_of_a_paused_leader_is_ordered_before_the_next_leader(
     tmp_path: Path,
 ) -> None:
     clock = FakeClock()
@@ -54,7 +54,7 @@ def test_an_owner_that_slept_after_its_commit_made_it_before_the_next_one_began(
     assert events(tmp_path) == ["v1", "v2"]
 
 
-def test_a_life_names_its_node_and_token_by_its_directory() -> None:
+def test_node_and_token_are_parsed_from_the_work_directory() -> None:
     id_ = "3f-01a2a7fe-05c7-733a-9335-5129b3a7cf54"
     life = Life(f"projects/demo/tasks/{id_}", 7, 1.5, 2.5, f"/dev/n1/runs/{id_}-1-2.3/work")
     begin, end = lived(life, {"n1": "eu"}, cpu=100, memory=1)

@@ -1,6 +1,6 @@
-"""What has to be over when a federation has healed."""
+"""The liveness checker requires circuit breakers to close after the faults have healed."""
 
-from intertie.twin.checkers.settled import Settled
+from intertie.twin.checkers.liveness import Settled
 from intertie.twin.engine.history import Guarded, Healed
 
 
@@ -12,9 +12,9 @@ def _found(*, frozen_ms: int) -> list[str]:
     return [violation.invariant for violation in checker.violations]
 
 
-def test_a_guard_that_holds_on_is_found() -> None:
+def test_breaker_that_stays_open_is_a_violation() -> None:
     assert _found(frozen_ms=2_000) == ["L5"]
 
 
-def test_a_guard_that_has_just_seen_a_pause_has_its_time() -> None:
+def test_recently_opened_breaker_is_tolerated() -> None:
     assert _found(frozen_ms=19_000) == []

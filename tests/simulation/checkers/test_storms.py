@@ -1,9 +1,9 @@
-"""Words that two hosts say to each other without end."""
+"""The message storm checker detects endless message loops."""
 
 from intertie.model.agent_session import AckRun
 from intertie.model.token import Epoch, Token
 from intertie.twin.checkers.base import Judge
-from intertie.twin.checkers.storms import MOST, Storms
+from intertie.twin.checkers.message_storms import MOST, Storms
 from intertie.twin.engine.history import Sent
 
 
@@ -15,6 +15,6 @@ def _found(every_ms: int) -> list[str]:
     return [violation.invariant for violation in judge.found]
 
 
-def test_the_same_word_over_and_over_is_a_storm() -> None:
+def test_rapidly_repeated_message_is_a_violation() -> None:
     assert _found(every_ms=1) == ["L4"]
     assert _found(every_ms=100) == []

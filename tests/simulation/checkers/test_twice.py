@@ -1,7 +1,7 @@
-"""What counts as two runs at once, and as a run past its deadline."""
+"""The duplicate run checker detects processes that outlive their deadline."""
 
 from intertie.model.token import Epoch, Token
-from intertie.twin.checkers.tasks.twice import Twice
+from intertie.twin.checkers.tasks.duplicate_runs import Twice
 from intertie.twin.engine.history import Lived
 
 KILL_MS = 2_000
@@ -26,13 +26,13 @@ def _found(*lives: tuple[int, str]) -> list[str]:
     return [violation.invariant for violation in checker.violations]
 
 
-def test_a_run_that_outlives_its_deadline_is_found() -> None:
+def test_run_past_its_deadline_is_a_violation() -> None:
     assert _found((0, "begin"), (9_000, "end")) == ["I2b"]
 
 
-def test_a_kill_within_its_time_is_none() -> None:
+def test_kill_within_the_kill_timeout_is_allowed() -> None:
     assert _found((0, "begin"), (6_900, "end")) == []
 
 
-def test_what_dies_while_its_host_is_suspended_has_not_run_past_its_deadline() -> None:
+def test_process_that_ends_during_a_suspend_is_not_late() -> None:
     assert _found((0, "begin"), (1_000, "freeze"), (9_000, "end")) == []

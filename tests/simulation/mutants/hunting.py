@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Sequence
 from types import CodeType, FrameType
 
 from intertie.twin.checkers.base import Violation
-from intertie.twin.swarm.draw import draw
+from intertie.twin.swarm.generate import draw
 from intertie.twin.swarm.run import simulate
 from tests.simulation.mutants.rewriting import Mutant, function_of, mutated
 

@@ -1,4 +1,4 @@
-"""`--rewrite` records what scenarios print now; look at the difference before you commit it."""
+"""Adds `--rewrite`, which records the current scenario outputs. Review the diff afterwards."""
 
 import pytest
 

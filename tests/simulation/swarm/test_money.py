@@ -15,7 +15,7 @@ from intertie.metering.grant import parse_grant
 from intertie.model.money import Money
 from intertie.model.spec import Budget
 from intertie.twin.engine.history import Committed, Entry
-from intertie.twin.swarm.draw import draw
+from intertie.twin.swarm.generate import draw
 from intertie.twin.swarm.run import simulate
 from intertie.values import changed
 
@@ -24,7 +24,7 @@ PRICES = Prices(PriceList("prices-1", "EUR", 9, {CPU: Money("EUR", 3_600)}))
 
 
 class Books:
-    """Follows all commits, and checks after each that no budget is overdrawn."""
+    """Observes all commits and asserts after each one that no budget is exceeded."""
 
     def __init__(self, total: Money) -> None:
         self.total = total
@@ -52,11 +52,11 @@ class Books:
 
 
 @pytest.mark.parametrize("seed", range(9))
-def test_budgets_hold_and_honest_usage_is_billable(
+def test_budgets_are_respected_and_recorded_usage_is_billable(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     priced = partial(FederationCore, prices=PRICES)
-    monkeypatch.setattr("intertie.twin.parts.federation.FederationCore", priced)
+    monkeypatch.setattr("intertie.twin.services.federation.FederationCore", priced)
     plan, books = draw(seed), Books(Money("EUR", (8, 25, 70)[seed % 3]))
     asks = tuple(
         replace(ask, spec=changed(ask.spec, budget=Budget(total=books.total)))

@@ -1,11 +1,11 @@
-"""What the simulator loads from disk is what the services load."""
+"""The simulated services load the same row kinds as the production services."""
 
 from federation.server.rows import DECODERS as FEDERATION_DECODERS
-from intertie.twin.parts.federation import FederationPart
-from intertie.twin.parts.region import RegionPart
+from intertie.twin.services.federation import FederationPart
+from intertie.twin.services.region import RegionPart
 from regional.adapters.rows import DECODERS as REGION_DECODERS
 
 
-def test_a_simulated_process_loads_the_rows_that_a_real_one_loads() -> None:
+def test_simulated_services_load_the_production_row_kinds() -> None:
     assert set(FederationPart.kinds) == FEDERATION_DECODERS.keys()
     assert set(RegionPart.kinds) == REGION_DECODERS.keys()

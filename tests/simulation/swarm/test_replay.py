@@ -1,4 +1,4 @@
-"""A recorded history replays to the same state: what a core was given is all that it went by."""
+"""The cores are deterministic: replaying their inputs produces the same effects."""
 
 import copy
 from collections.abc import Callable
@@ -9,7 +9,7 @@ import pytest
 
 from edge_agent.domain.core import AgentCore
 from federation.domain.core import FederationCore
-from intertie.twin.swarm.draw import draw
+from intertie.twin.swarm.generate import draw
 from intertie.twin.swarm.run import simulate
 from regional.domain.core import RegionCore
 
@@ -21,7 +21,7 @@ def _digest(effects: object) -> str:
 
 
 def _recording(core: type[Any], lives: list[tuple[Callable[[], Any], list[Any]]]) -> type[Any]:
-    """The core, writing down what it is made of, each event, and a digest of what it decided."""
+    """Return a subclass of the core that records its arguments, events and effect digests."""
 
     class Recording(core):  # type: ignore[misc] # which core is an argument
         def __init__(self, loaded: Any, now: Any, **settings: Any) -> None:
@@ -50,7 +50,7 @@ def test_a_recorded_history_replays_to_the_same_decisions(
 ) -> None:
     lives: list[tuple[Callable[[], Any], list[Any]]] = []
     recording = _recording(core, lives)
-    monkeypatch.setattr(f"intertie.twin.parts.{module}.{core.__name__}", recording)
+    monkeypatch.setattr(f"intertie.twin.services.{module}.{core.__name__}", recording)
     assert not simulate(draw(SEED)).violations
     assert sum(len(history) for _, history in lives) > 100
     for make, history in lives:

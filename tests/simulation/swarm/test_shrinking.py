@@ -1,10 +1,10 @@
-"""A failing plan is made smaller: what it does not take to fail is left out."""
+"""Shrinking of failing plans, failure reports and the fuzzer's command line."""
 
 from dataclasses import replace
 
 from intertie.twin.__main__ import main
-from intertie.twin.swarm.draw import draw
 from intertie.twin.swarm.fuzz import report
+from intertie.twin.swarm.generate import draw
 from intertie.twin.swarm.plan import Ask
 from intertie.twin.swarm.run import simulate
 from intertie.twin.swarm.shrink import shrink
@@ -12,7 +12,7 @@ from tests.simulation.mutants.all import MUTANTS
 from tests.simulation.mutants.rewriting import by_name, mutated
 
 
-def test_faults_and_requests_that_it_does_not_take_are_left_out() -> None:
+def test_shrink_removes_unneeded_faults_and_requests() -> None:
     plan = draw(6)
     assert plan.faults
     with mutated(by_name(MUTANTS, "records_no_transition")):
@@ -22,7 +22,7 @@ def test_faults_and_requests_that_it_does_not_take_are_left_out() -> None:
     assert [ask.kind for ask in small.asks] in (["submit"], ["native"])
 
 
-def test_a_failure_is_told_with_all_that_is_needed_to_look_at_it() -> None:
+def test_failure_report_names_the_seed_invariant_and_replay_command() -> None:
     said: list[str] = []
     with mutated(by_name(MUTANTS, "records_no_transition")):
         report(simulate(draw(6)), said.append, shrunk=False)
@@ -31,7 +31,7 @@ def test_a_failure_is_told_with_all_that_is_needed_to_look_at_it() -> None:
     assert "python -m intertie.twin replay 6 --trace" in said[1]
 
 
-def test_the_command_says_how_seeds_went() -> None:
+def test_fuzz_and_replay_commands_exit_with_zero_for_passing_seeds() -> None:
     assert main(["fuzz", "--seeds", "2", "--first-seed", "11"]) == 0
     assert main(["replay", "11", "--trace"]) == 0
 

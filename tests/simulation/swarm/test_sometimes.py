@@ -1,10 +1,10 @@
-"""What only some plans have does what it is there for."""
+"""Each plan variation has its intended effect."""
 
 from intertie.model.spec import Resources, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect
 from intertie.twin.engine.history import Entry, Lived, Owned
-from intertie.twin.parts.scripts import Habits
-from intertie.twin.swarm.draw import draw
+from intertie.twin.services.workload import Habits
+from intertie.twin.swarm.generate import draw
 from intertie.twin.swarm.plan import Ask, Fault, NodePlan, Plan, RegionPlan
 from intertie.twin.swarm.run import simulate
 from intertie.values import changed
@@ -16,7 +16,7 @@ SPEC = TaskSpec(
 SUBMIT = Ask(kind="submit", at_ms=1_000, spec=SPEC)
 
 
-def test_a_service_runs_until_its_client_ends_it() -> None:
+def test_long_running_task_runs_until_it_is_cancelled() -> None:
     end = Ask(kind="end", at_ms=61_000, n=0)
     history: list[Entry] = []
     result = simulate(Plan(seed=1, regions=(PARK,), asks=(SUBMIT, end)), watch=history.append)
@@ -27,7 +27,7 @@ def test_a_service_runs_until_its_client_ends_it() -> None:
     assert ends[0] > end.at_ms
 
 
-def test_every_run_on_a_sick_node_fails() -> None:
+def test_every_run_on_a_faulty_node_fails() -> None:
     sick = Fault(kind="sick", at_ms=500, for_ms=20_000, target="suzhou-1")
     history: list[Entry] = []
     result = simulate(
@@ -38,7 +38,7 @@ def test_every_run_on_a_sick_node_fails() -> None:
     assert len(begins) > 1, "a failure of the disk is tried again"
 
 
-def test_who_serves_freezes_and_another_replica_follows() -> None:
+def test_standby_takes_over_from_a_paused_leader() -> None:
     frozen = Fault(kind="owner_frozen", at_ms=5_000, for_ms=20_000, target="federation")
     history: list[Entry] = []
     plan = Plan(seed=1, regions=(PARK,), asks=(SUBMIT,), faults=(frozen,), replicas=2)
@@ -48,7 +48,7 @@ def test_who_serves_freezes_and_another_replica_follows() -> None:
     assert len(set(owners)) == 2
 
 
-def test_an_old_owner_that_wakes_stops_nothing() -> None:
+def test_stale_leader_cannot_stop_runs() -> None:
     again = Fault(kind="crash", at_ms=500, for_ms=100, target="federation")
     woken = Fault(kind="old_owner", at_ms=10_000, for_ms=20_000, target="suzhou")
     end = Ask(kind="end", at_ms=61_000, n=0)
@@ -60,14 +60,14 @@ def test_an_old_owner_that_wakes_stops_nothing() -> None:
     assert ends[0] > end.at_ms
 
 
-def test_an_owner_that_nobody_followed_is_not_old() -> None:
+def test_stale_leader_fault_is_skipped_without_a_newer_leader() -> None:
     woken = Fault(kind="old_owner", at_ms=10_000, for_ms=20_000, target="suzhou")
     result = simulate(Plan(seed=1, regions=(PARK,), asks=(SUBMIT,), faults=(woken,)))
     assert not result.violations
     assert result.ended == 1
 
 
-def test_a_death_that_only_a_boot_proves_gets_one_though_the_supervisor_forgot_the_run() -> None:
+def test_healing_reboots_a_node_whose_unkillable_process_outlived_its_supervisor() -> None:
     stuck = Fault(kind="unkillable", at_ms=2_000, for_ms=13_000, target="suzhou-1")
     died = Fault(kind="supervisor_dies", at_ms=3_000, target="suzhou-1")
     moves = changed(SPEC, tolerance=Tolerance(on_disconnect=OnDisconnect.MOVE))
@@ -86,6 +86,6 @@ def test_a_death_that_only_a_boot_proves_gets_one_though_the_supervisor_forgot_t
     assert result.ended == 1, "the first one shuns the node"
 
 
-def test_nothing_goes_wrong_any_more_when_all_has_healed() -> None:
+def test_all_faults_start_before_the_healing_phase() -> None:
     for plan in map(draw, range(300)):
         assert all(fault.at_ms < plan.safety_ms for fault in plan.faults)

@@ -1,4 +1,4 @@
-"""A cut leaves no connection standing."""
+"""Disconnecting the proxy closes every connection."""
 
 import asyncio
 import socket
@@ -11,7 +11,7 @@ from tests.support.waiting import WAIT_TIMEOUT_S
 
 
 @pytest.mark.parametrize("turns", range(9))
-async def test_a_cut_ends_a_connection_however_far_it_has_come(turns: int) -> None:
+async def test_disconnect_closes_a_connection_at_any_stage_of_its_setup(turns: int) -> None:
     with socket.create_server(("127.0.0.1", 0)) as target:
         proxy = CutProxy(f"127.0.0.1:{target.getsockname()[1]}")
         await proxy.open()

@@ -1,4 +1,4 @@
-"""The delay proxy over real sockets: what it promises about time, order, cuts and commands."""
+"""The delay proxy on real sockets: latency, ordering, partitions and control commands."""
 
 import asyncio
 import json
@@ -24,7 +24,7 @@ async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
 
 
 class Line:
-    """One connection through the proxy to an echo."""
+    """A TCP connection through the proxy to an echo server."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
@@ -55,7 +55,7 @@ async def line(proxy: DelayProxy) -> AsyncIterator[Line]:
     server.close()
 
 
-async def test_no_round_trip_is_shorter_than_both_delays_and_a_change_counts_at_once(
+async def test_round_trip_includes_both_delays_and_changes_apply_immediately(
     proxy: DelayProxy, line: Line
 ) -> None:
     await proxy.change("a", "b", Path(delay_ms=30))
@@ -67,7 +67,7 @@ async def test_no_round_trip_is_shorter_than_both_delays_and_a_change_counts_at_
 
 
 class Post:
-    """A port that sends datagrams through the proxy to an echo, and hears what comes back."""
+    """A UDP socket that sends through the proxy to an echo server."""
 
     def __init__(self, port: int) -> None:
         self._socket = socket.socket(type=socket.SOCK_DGRAM)
@@ -87,13 +87,13 @@ class Post:
 
 
 class Mirror(asyncio.DatagramProtocol):
-    """Echoes datagrams, and knows from whom they came."""
+    """Echoes datagrams and records their senders."""
 
     def __init__(self) -> None:
         self.senders: set[tuple[str, int]] = set()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # asyncio's own class of UDP does not derive from DatagramTransport.
+        # asyncio's UDP transport class does not derive from DatagramTransport.
         self._transport = cast(asyncio.DatagramTransport, transport)
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
@@ -111,7 +111,7 @@ async def mirror(proxy: DelayProxy) -> AsyncIterator[tuple[Mirror, int]]:
     transport.close()
 
 
-async def test_datagrams_take_both_delays_and_each_sender_hears_its_own_answer(
+async def test_datagrams_are_delayed_both_ways_and_return_to_their_sender(
     proxy: DelayProxy, mirror: tuple[Mirror, int]
 ) -> None:
     await proxy.change("a", "b", Path(delay_ms=30))
@@ -126,7 +126,7 @@ async def test_datagrams_take_both_delays_and_each_sender_hears_its_own_answer(
         post.close()
 
 
-async def test_datagrams_are_lost_where_a_way_is_cut_and_where_nobody_gave_one(
+async def test_datagrams_are_dropped_on_partitioned_and_undefined_paths(
     proxy: DelayProxy, mirror: tuple[Mirror, int]
 ) -> None:
     post = Post(mirror[1])
@@ -141,7 +141,7 @@ async def test_datagrams_are_lost_where_a_way_is_cut_and_where_nobody_gave_one(
     post.close()
 
 
-async def test_a_door_outlives_a_target_that_is_not_there(proxy: DelayProxy) -> None:
+async def test_udp_listener_survives_a_missing_target(proxy: DelayProxy) -> None:
     with socket.socket(type=socket.SOCK_DGRAM) as closed:
         closed.bind(("127.0.0.1", 0))
         target = f"127.0.0.1:{closed.getsockname()[1]}"
@@ -154,7 +154,7 @@ async def test_a_door_outlives_a_target_that_is_not_there(proxy: DelayProxy) -> 
     post.close()
 
 
-async def test_bytes_keep_their_order_whatever_the_jitter(proxy: DelayProxy, line: Line) -> None:
+async def test_jitter_preserves_byte_order(proxy: DelayProxy, line: Line) -> None:
     await proxy.change("a", "b", Path(jitter_ms=5))
     await proxy.change("b", "a", Path(jitter_ms=5))
     sent = bytes(range(256)) * 2_000
@@ -162,7 +162,7 @@ async def test_bytes_keep_their_order_whatever_the_jitter(proxy: DelayProxy, lin
     assert await asyncio.wait_for(line.reader.readexactly(len(sent)), WAIT_TIMEOUT_S) == sent
 
 
-async def test_what_a_cut_holds_back_flows_on_when_it_is_mended(
+async def test_buffered_bytes_are_delivered_when_the_partition_heals(
     proxy: DelayProxy, line: Line
 ) -> None:
     await line.round_trip_s()
@@ -174,7 +174,7 @@ async def test_what_a_cut_holds_back_flows_on_when_it_is_mended(
     assert await answer > 0
 
 
-async def test_commands_change_a_round_trip_and_faulty_ones_change_nothing(
+async def test_control_commands_change_delays_and_invalid_ones_are_rejected(
     proxy: DelayProxy, tmp_path: File
 ) -> None:
     server = await serve_control(proxy, tmp_path / "c")
@@ -202,7 +202,7 @@ async def test_commands_change_a_round_trip_and_faulty_ones_change_nothing(
     server.close()
 
 
-async def test_a_target_that_is_not_there_ends_the_connection(proxy: DelayProxy) -> None:
+async def test_missing_target_closes_the_connection(proxy: DelayProxy) -> None:
     unused = await asyncio.start_server(echo, "127.0.0.1", 0)
     gone = unused.sockets[0].getsockname()[1]
     unused.close()

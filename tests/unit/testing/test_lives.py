@@ -1,4 +1,4 @@
-"""The witness file: who lived when, and who lived at once."""
+"""The process log records process lifetimes and detects concurrent processes of a task."""
 
 import os
 import subprocess
@@ -9,12 +9,12 @@ from tests.support.process_log import WITNESS, Life, overlaps, read_lives
 
 
 def argv(lives: Path, task: str, then: str) -> list[str]:
-    """Under `env -i`, so that the two see only what is theirs."""
+    """Return a command that runs the logging script and `then` in an empty environment."""
     told = [f"LIVES={lives}", f"INTERTIE_TASK={task}", f"PATH={os.environ['PATH']}"]
     return ["env", "-i", *told, "/bin/sh", "-c", WITNESS + then]
 
 
-def test_a_process_that_begins_beside_another_of_its_task_says_so(tmp_path: Path) -> None:
+def test_process_reports_a_running_process_of_the_same_task(tmp_path: Path) -> None:
     lives = tmp_path / "lives"
     with subprocess.Popen(
         argv(lives, "t1", "echo ready; read -r end"), stdin=PIPE, stdout=PIPE
@@ -31,7 +31,7 @@ def test_a_process_that_begins_beside_another_of_its_task_says_so(tmp_path: Path
     assert len(read_lives(lives)[1]) == 1, "the first one is dead now"
 
 
-def test_lives_of_one_task_that_overlap_are_found() -> None:
+def test_overlapping_lifetimes_of_one_task_are_detected() -> None:
     apart = [Life("a", 1, 0.0, 1.0), Life("a", 2, 1.0, 5.0), Life("b", 3, 0.0, 9.0)]
     assert overlaps(apart) == []
     beside = Life("a", 4, 4.9, 5.1)

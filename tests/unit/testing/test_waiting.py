@@ -1,4 +1,4 @@
-"""`tests.support.waiting`: what tests wait with."""
+"""The polling helpers of `tests.support.waiting`."""
 
 from collections.abc import Iterator
 
@@ -32,7 +32,7 @@ async def test_eventually_awaits_a_coroutine_function() -> None:
     assert next(numbers) == 4
 
 
-async def test_a_failed_assertion_means_not_yet() -> None:
+async def test_eventually_retries_after_a_failed_assertion() -> None:
     numbers = counter()
 
     def asserted() -> bool:
@@ -42,17 +42,17 @@ async def test_a_failed_assertion_means_not_yet() -> None:
     assert await eventually(asserted, within_s=5)
 
 
-async def test_giving_up_names_the_condition_and_the_last_value() -> None:
+async def test_timeout_names_the_condition_and_the_last_value() -> None:
     with pytest.raises(NeverHappenedError, match=r"the lease did not happen within 0 s.*\[\]"):
         await eventually(list, within_s=0, what="the lease")
 
 
-async def test_an_error_that_is_no_assertion_is_not_swallowed() -> None:
+async def test_other_exceptions_propagate() -> None:
     with pytest.raises(ZeroDivisionError):
         await eventually(lambda: 1 // 0, within_s=5)
 
 
-def test_the_synchronous_form_behaves_the_same() -> None:
+def test_eventually_sync_behaves_like_eventually() -> None:
     numbers = counter()
 
     def asserted() -> int:
@@ -72,7 +72,7 @@ async def test_consistently_fails_at_the_first_false_value() -> None:
         await consistently(lambda: next(numbers) < 2, for_s=60, what="quiet")
 
 
-async def test_time_that_passes_must_be_a_named_fault() -> None:
+async def test_let_pass_requires_a_reason() -> None:
     await let_pass(0, why="an instant of silence")
     with pytest.raises(AssertionError, match="which fault"):
         await let_pass(0, why="")

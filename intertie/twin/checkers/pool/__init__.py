@@ -1,1 +1,1 @@
-"""Checkers of pools: what they give, to whom, where, and what they bill."""
+"""Checkers for resource pools: capacity, placement rules, priority, reclaims and usage."""

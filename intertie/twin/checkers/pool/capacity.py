@@ -1,8 +1,9 @@
-"""I6: no slice is oversubscribed: neither by what is placed, nor by the processes that live. Gangs
-are placed as a whole: the commit that gives one rank a node gives each of them another one.
+"""I6: no node is oversubscribed, and gangs are placed atomically.
 
-What is placed comes from each region's rows, what lives from the processes themselves. A run that
-could not be killed goes on holding its node, so it counts in both.
+Capacity is checked twice: for the placements in each region's store, and for the processes that are
+actually running. An unkillable run keeps its resources, so it counts in both checks.
+
+The commit that places one rank of a gang must place all ranks, each on a different node.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -16,11 +17,11 @@ from intertie.twin.engine.history import Committed, Joined, Lived, PutBack
 from regional.domain.runs.run import RegionRun
 
 Taken = tuple[int, int, tuple[int, ...]]
-"""cpu, memory, devices."""
+"""CPU in millicores, memory in bytes, and device indexes."""
 
 
 class Capacity(Checker):
-    """See the module's text."""
+    """Compares placements and running processes with the capacity of each node."""
 
     invariants = ("I6",)
     of_rows = frozenset({RegionRun, NoneType})
@@ -35,7 +36,6 @@ class Capacity(Checker):
 
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        """Nodes, placements, processes."""
         return {
             Joined: self._joined,
             Committed: self._commit,
@@ -51,7 +51,10 @@ class Capacity(Checker):
         for placement, ranks in self._new(entry).items():
             nodes = {run.node for run in ranks}
             if len(nodes) != ranks[0].resources.nodes:
-                text = f"{placement} holds {sorted(nodes)} of {ranks[0].resources.nodes} nodes"
+                text = (
+                    f"{placement} is placed on {sorted(nodes)} but needs {ranks[0].resources.nodes} "
+                    "nodes"
+                )
                 self.fail("I6", entry.at_ms, text)
             for node in nodes & self._placed.keys():
                 self._check(entry.at_ms, node, self._placed[node].values(), "placed on")
@@ -79,7 +82,7 @@ class Capacity(Checker):
                 self._at[entry.store, slot] = value.node
 
     def _new(self, entry: Committed) -> Mapping[str, list[RegionRun]]:
-        """The ranks that a commit places. What a restored region learns of, it does not place."""
+        """Return the ranks that a commit newly places, excluding runs replayed after a restore."""
         placed: dict[str, list[RegionRun]] = {}
         for kind, key, value in entry.rows:
             if kind == "run" and isinstance(value, RegionRun) and value.node:

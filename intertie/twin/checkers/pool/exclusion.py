@@ -1,6 +1,9 @@
-"""I10: an excluded node or region is not chosen again unless a person says so, and tries stay in
-their budget. I12: a node that was set aside gets no work, nor does one that was declared dead,
-until it is back clean.
+"""Exclusion invariants.
+
+I10: a task is not placed on an excluded node or region unless a user retries it, and it does not
+exceed its maximum number of attempts.
+
+I12: a quarantined or removed node gets no work until it rejoins in a clean state.
 """
 
 from collections.abc import Callable, Mapping
@@ -14,7 +17,7 @@ from regional.domain.runs.run import RegionRun
 
 
 class Exclusion(Checker):
-    """See the module's text."""
+    """Checks assignments and placements against exclusions, quarantines and attempt limits."""
 
     invariants = ("I10", "I12")
 
@@ -27,7 +30,6 @@ class Exclusion(Checker):
 
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        """Commits."""
         return {Committed: self._commit, PutBack: self._put_back}
 
     def _put_back(self, entry: PutBack) -> None:
@@ -67,10 +69,13 @@ class Exclusion(Checker):
         if task.state is not TaskState.ASSIGNED or (before and before.epoch == task.epoch):
             return
         if task.region in task.excluded or (before and task.region in before.excluded):
-            self.fail("I10", at_ms, f"{task.id} was sent to {task.region}, which is excluded")
+            self.fail("I10", at_ms, f"{task.id} was assigned to excluded region {task.region}")
         spec = task.spec
         if spec is not None and task.attempts > spec.tolerance.max_attempts:
-            text = f"{task.id} is tried {task.attempts} times of {spec.tolerance.max_attempts}"
+            text = (
+                f"{task.id} has {task.attempts} attempts, the limit is "
+                f"{spec.tolerance.max_attempts}"
+            )
             self.fail("I10", at_ms, text)
 
     def _run(self, at_ms: int, region: str, key: str, run: RegionRun) -> None:
@@ -79,7 +84,7 @@ class Exclusion(Checker):
         shunned = self._shunned.setdefault((region, run.task), set())
         if run.node and run.is_live and is_new and not run.is_replayed:
             if run.node in shunned:
-                self.fail("I10", at_ms, f"{key} was placed on {run.node}, which it shuns")
+                self.fail("I10", at_ms, f"{key} was placed on excluded node {run.node}")
             for why, nodes in self._aside.items():
                 if run.node in nodes:
                     self.fail("I12", at_ms, f"{key} was placed on {run.node}, which is {why}")

@@ -1,8 +1,8 @@
-"""I9: what an owner takes back is free of guests by its deadline.
+"""I9: reclaimed resources are free of guest runs by the reclaim's deadline.
 
-Promised while the region and its nodes work: a node that is cut off, or a process that cannot be
-killed, keeps what it has. So a reclaim is judged only if nothing was wrong in its region from its
-beginning to its deadline.
+The guarantee only applies while the region and its nodes are healthy: a partitioned node or an
+unkillable process keeps its resources. A reclaim is therefore checked only if its region had no
+fault between its creation and its deadline.
 """
 
 from collections.abc import Callable, Mapping
@@ -15,7 +15,7 @@ from intertie.twin.checkers.base import Checker
 from intertie.twin.engine.history import Committed, Faulted, Joined, Lived
 
 SLACK_MS = 2_000
-"""Verifying the last kill, and the commits between."""
+"""Time to verify the last kill and commit the result."""
 
 
 @dataclass(slots=True)
@@ -27,7 +27,7 @@ class _Open:
 
 
 class Reclaims(Checker):
-    """See the module's text."""
+    """Compares the CPU used by guests with the CPU that remains after each reclaim."""
 
     invariants = ("I9",)
 
@@ -42,7 +42,6 @@ class Reclaims(Checker):
 
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        """Nodes, reclaims, faults, processes."""
         return {
             Joined: self._joined,
             Committed: self._commit,
@@ -56,7 +55,7 @@ class Reclaims(Checker):
 
     def _lived(self, entry: Lived) -> None:
         if entry.task.startswith(f"projects/{entry.region}/"):
-            return  # the owner's own
+            return  # Native task.
         guests = self._guests.setdefault(entry.region, {})
         if entry.what == "begin":
             guests[entry.task, entry.token] = entry.cpu
@@ -85,7 +84,7 @@ class Reclaims(Checker):
         taken = sum(self._guests.get(reclaim.region, {}).values())
         if reclaim.is_calm and taken > left:
             text = f"{key} of {reclaim.region} was due at {reclaim.due_ms} ms: "
-            self.fail("I9", at_ms, f"{text}guests take {taken} cpu of the {left} that are left")
+            self.fail("I9", at_ms, f"{text}guests use {taken} millicores, but only {left} remain")
 
     def _reclaim(self, entry: Committed, key: str, value: object) -> None:
         if not isinstance(value, Reclaim) or value.state is ReclaimState.RETURNED:

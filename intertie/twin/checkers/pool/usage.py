@@ -1,7 +1,7 @@
-"""I8: usage is told once.
+"""I8: usage is recorded exactly once.
 
-Intervals of a run never overlap, no node gives more than it has, a record is written once, and
-every run that ended has exactly one end record.
+The intervals of a run never overlap, no node reports more usage than its capacity allows, each
+record is written once, and every ended run has exactly one end record.
 """
 
 from collections.abc import Callable, Mapping
@@ -18,12 +18,12 @@ from regional.domain.restore.reconciler import RestoreMarker
 from regional.domain.runs.run import RegionRun, key_of
 
 SLACK = 1.01
-"""Clocks may count faster than true time by C1; a delay besides."""
+"""Tolerance for fast clocks (assumption C1). `SLACK_MS` adds a tolerance for delays."""
 SLACK_MS = 3_000
 
 
 class Usage(Checker):
-    """See the module's text."""
+    """Checks the metering records that regions commit."""
 
     invariants = ("I8",)
     of_rows = frozenset({bytes, RegionRun, RestoreMarker})
@@ -33,7 +33,9 @@ class Usage(Checker):
         self._nodes: dict[str, NodeCapability] = {}
         self._rids: dict[str, Mapping[str, Any]] = {}
         self._logged: set[str] = set()
-        """What a restored region may write again before it has read its log: it stands once."""
+        """Records that a restored region may write again before it has read its log. The log
+        deduplicates them.
+        """
         self._until: dict[tuple[str, str, str], int] = {}
         self._held: dict[tuple[str, str], int] = {}
         self._ended: dict[str, int] = {}
@@ -41,11 +43,12 @@ class Usage(Checker):
 
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        """Nodes, and commits."""
         return {Joined: self._joined, Committed: self._commit, PutBack: self._put_back}
 
     def _put_back(self, entry: PutBack) -> None:
-        """Records that had not reached the mirror are on no bill: count the others again."""
+        """Recount without the records that the restore lost. They never reached the mirror or a
+        bill.
+        """
         lost = {key for kind, key, _ in entry.rows if kind == "pending"}
         kept = {rid: body for rid, body in self._rids.items() if rid not in lost}
         self._rids, self._until, self._held, self._ended = {}, {}, {}, {}
@@ -61,7 +64,7 @@ class Usage(Checker):
             if kind == "pending" and isinstance(value, bytes):
                 self._record(entry.at_ms, key, msgspec.json.decode(value))
             elif kind == "run" and isinstance(value, RegionRun) and not value.is_live:
-                self._closed[key] = value  # each rank of a gang has a row and an end record
+                self._closed[key] = value  # Each rank has its own row and end record.
         for key in self._closed:
             if self._ended.get(key, 0) != 1:
                 text = f"{key} has ended with {self._ended.get(key, 0)} end records"
@@ -75,7 +78,7 @@ class Usage(Checker):
             return
         before = self._rids.setdefault(rid, body)
         if before is not body and before != body:
-            self.fail("I8", at_ms, f"{rid} is written twice")
+            self.fail("I8", at_ms, f"{rid} was written twice with different content")
         match body["kind"]:
             case "usage" if ".held_" in body["meter"]:
                 self._usage(at_ms, rid, body)
@@ -86,7 +89,7 @@ class Usage(Checker):
     def _usage(self, at_ms: int, rid: str, body: Mapping[str, Any]) -> None:
         slice_ = (body["task"], body["node"], body["meter"])
         if body["start_ms"] < self._until.get(slice_, 0):
-            self.fail("I8", at_ms, f"{rid} begins before the interval before it ended")
+            self.fail("I8", at_ms, f"{rid} overlaps the previous interval")
         self._until[slice_] = body["end_ms"]
         total = self._held.get((body["node"], body["meter"]), 0) + int(body["quantity"])
         self._held[body["node"], body["meter"]] = total
@@ -98,11 +101,11 @@ class Usage(Checker):
             "accelerator.held_device_ms": len(has.devices),
         }.get(body["meter"])
         if most is not None and total > (at_ms * SLACK + SLACK_MS) * most:
-            text = f"{body['node']} gave {total} {body['meter']} in {at_ms} ms of {most}"
+            text = f"{body['node']} reported {total} {body['meter']} in {at_ms} ms, capacity {most}"
             self.fail("I8", at_ms, text)
 
 
 def _run_key(body: Mapping[str, Any]) -> str:
-    """The key of the row of a run's rank."""
+    """Return the store key of the rank that a record belongs to."""
     task = f"projects/{body['project']}/tasks/{body['task']}"
     return key_of(task, Token.parse(body["run"]).epoch, body["rank"])

@@ -1,1 +1,1 @@
-"""Checkers of tasks: none is lost, none runs twice, and all that happened is on record."""
+"""Checkers for tasks: no loss, no duplicate runs, fencing, durability and auditing."""

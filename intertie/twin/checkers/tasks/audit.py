@@ -1,4 +1,4 @@
-"""I14: every change of state is in the audit chain: in its own commit, and in one line."""
+"""I14: every state change has an audit event in the same commit, and the events have no gaps."""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -11,7 +11,7 @@ from regional.domain.runs.run import RegionRun
 
 
 class Audit(Checker):
-    """See the module's text."""
+    """Compares the state of each committed task and run with its audit events."""
 
     invariants = ("I14",)
 
@@ -22,7 +22,6 @@ class Audit(Checker):
 
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        """Commits."""
         return {Committed: self._commit, PutBack: self._put_back}
 
     def _put_back(self, entry: PutBack) -> None:
@@ -42,18 +41,22 @@ class Audit(Checker):
             if isinstance(value, Task) and kind in ("task", "done"):
                 told = self._told.get(str(value.name))
                 if told is not value.state:
-                    text = f"{value.name} is {value.state}, its events say {told}"
+                    text = f"{value.name} is {value.state}, but its last event has state {told}"
                     self.fail("I14", entry.at_ms, text)
             elif isinstance(value, RegionRun) and kind == "run":
                 before = self._runs.get((entry.store, key))
                 self._runs[entry.store, key] = value.state
                 if before is not value.state and (value.task, value.state.value) not in facts:
-                    text = f"{entry.store}: {key} went from {before} to {value.state} unrecorded"
+                    text = (
+                        f"{entry.store}: {key} changed from {before} to {value.state} with no event"
+                    )
                     self.fail("I14", entry.at_ms, text)
 
     def _event(self, at_ms: int, event: TaskEvent) -> None:
         before = self._told.get(event.task)
         if before is not event.before:
-            text = f"{event.task}: an event from {event.before} follows one to {before}"
+            text = (
+                f"{event.task}: event starts at {event.before}, the previous one ended at {before}"
+            )
             self.fail("I14", at_ms, text)
         self._told[event.task] = event.after

@@ -1,4 +1,9 @@
-"""I4: no sink accepts an older token. I5: epochs grow, and one (task, epoch) is at one region."""
+"""Fencing token invariants.
+
+I4: no component accepts a token older than one that it has seen.
+
+I5: task epochs increase, and each (task, epoch) is assigned to one region only.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -11,7 +16,7 @@ from regional.domain.runs.run import RegionRun
 
 
 class Tokens(Checker):
-    """See the module's text."""
+    """Checks that epochs, tokens and checkpoints never go back."""
 
     invariants = ("I4", "I5")
     of_rows = frozenset({Task, RegionRun})
@@ -27,11 +32,10 @@ class Tokens(Checker):
 
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        """Commits, and processes."""
         return {Committed: self._commit, Lived: self._lived, PutBack: self._put_back}
 
     def _put_back(self, entry: PutBack) -> None:
-        """Which region had an epoch is not forgotten: none is given a second time."""
+        """Reset to the backup, but keep the region of each epoch: an epoch must not be reused."""
         for task in entry.tasks:
             self._epochs[str(task.name)] = task.epoch
             self._checkpoints.pop((entry.host, str(task.name)), None)
@@ -59,7 +63,7 @@ class Tokens(Checker):
     def _run(self, at_ms: int, region: str, key: str, run: RegionRun) -> None:
         before = self._placed.get((region, key))
         if before is not None and run.token < before:
-            self.fail("I4", at_ms, f"{region}: {key} under {run.token} after {before}")
+            self.fail("I4", at_ms, f"{region}: {key} has token {run.token} after {before}")
         self._placed[region, key] = run.token
         if not run.native:
             self._one_region(at_ms, run.task, run.token.epoch, region)
@@ -68,7 +72,7 @@ class Tokens(Checker):
     def _one_region(self, at_ms: int, task: str, epoch: Epoch, region: str) -> None:
         at = self._regions.setdefault((task, epoch), region)
         if at != region:
-            self.fail("I5", at_ms, f"{task} under epoch {epoch} is at {at} and at {region}")
+            self.fail("I5", at_ms, f"{task} at epoch {epoch} is in both {at} and {region}")
 
     def _checkpoint(self, at_ms: int, store: str, key: str, ref: CheckpointRef | None) -> None:
         before = self._checkpoints.get((store, key))
@@ -77,7 +81,7 @@ class Tokens(Checker):
                 self.fail("I4", at_ms, f"{store}: {key} lost its checkpoint of step {before.step}")
             return
         if before is not None and (ref.token, ref.step) < (before.token, before.step):
-            text = f"{store}: {key} took step {ref.step} of {ref.token} after {before}"
+            text = f"{store}: {key} accepted step {ref.step} of {ref.token} after {before}"
             self.fail("I4", at_ms, text)
         self._checkpoints[store, key] = ref
 
@@ -86,6 +90,6 @@ class Tokens(Checker):
             return
         before = self._started.get((entry.node, entry.task))
         if before is not None and entry.token <= before:
-            text = f"{entry.node} started {entry.task} under {entry.token} after {before}"
+            text = f"{entry.node} started {entry.task} with token {entry.token} after {before}"
             self.fail("I4", entry.at_ms, text)
         self._started[entry.node, entry.task] = entry.token

@@ -14,8 +14,8 @@ from intertie.ports import Event, FencedError, Put, ShardCommit, Store, StoreUna
 from intertie.store.open import open_store
 from intertie.store.sql.postgres.server import PostgresServer as Database
 from intertie.store.sql.postgres.store import PostgresStore
-from intertie.twin.replicas.paced_store import PacedDatabase
 from tests.support.cut_proxy import CutProxy
+from tests.support.realtime_twin_store import PacedDatabase
 from tests.support.waiting import consistently, eventually
 
 SLOW_COMMIT = """

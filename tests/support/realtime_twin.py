@@ -1,7 +1,7 @@
-"""The models of etcd and of the database behind asyncio, where virtual time follows real time.
+"""Runs the simulator's etcd and database models under asyncio, synchronized with real time.
 
-So the contract suites run over them as over the real ones: `tests/contract/etcd`,
-`tests/contract/store`. Nothing else needs this.
+This lets `tests/contract/etcd` and `tests/contract/store` run the same tests against the models and
+the real servers.
 """
 
 import asyncio
@@ -26,14 +26,14 @@ from intertie.twin.engine.host import Host
 from intertie.twin.engine.loop import Loop
 from intertie.twin.engine.network import Network
 from intertie.twin.replicas.etcd import ETCD, Etcd, EtcdClient
-from intertie.twin.replicas.later import run
+from intertie.twin.replicas.future import run
 
 T = TypeVar("T")
 TURN_S = 0.001
 
 
 class Paced:
-    """A world with one process, `host`, whose time passes as that of its callers does."""
+    """A simulation whose virtual time follows real time. `host` is its default client."""
 
     def __init__(self) -> None:
         self.loop = Loop()
@@ -44,7 +44,7 @@ class Paced:
         self._began_ns = self._clock.now().boot_ns
 
     def process(self, name: str) -> Host:
-        """One more process, which only asks."""
+        """Add a client process."""
         host = Host(
             name,
             self.loop,
@@ -57,14 +57,14 @@ class Paced:
         return host
 
     async def until(self, is_over: Callable[[], object]) -> None:
-        """Let time pass until something is so."""
+        """Advance the time until the condition is true."""
         while not is_over():
             self.loop.run_until(self._clock.now().boot_ns - self._began_ns)
             if not is_over():
                 await asyncio.sleep(TURN_S)
 
     async def awaited(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """What a coroutine of the simulator returns or raises."""
+        """Run a simulator coroutine to completion, and return its result or raise its exception."""
         ended: list[T | Exception] = []
 
         async def caught() -> T | Exception:
@@ -81,7 +81,7 @@ class Paced:
 
 
 class PacedEtcd:
-    """`intertie.etcd.port.Membership` over the simulator's cluster."""
+    """Implements `Membership` on the simulated etcd cluster."""
 
     def __init__(self) -> None:
         self._paced = paced = Paced()

@@ -1,5 +1,7 @@
-"""I7: what is bound to a place runs nowhere else, and no other node is sent its order, which has
-its spec and names its data and its checkpoint.
+"""I7: a task runs only where its residency constraints allow.
+
+Other nodes must not even receive its start command, because the command contains the spec and
+refers to the task's data and checkpoint.
 """
 
 from collections.abc import Callable, Mapping
@@ -14,7 +16,7 @@ from intertie.twin.engine.history import Committed, Joined, Lived, Sent
 
 
 class Places(Checker):
-    """See the module's text."""
+    """Checks start commands and started processes against the task's residency constraints."""
 
     invariants = ("I7",)
     of_rows = frozenset({TaskSpec, Task})
@@ -28,7 +30,6 @@ class Places(Checker):
 
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        """Nodes, specs, orders, processes."""
         return {
             Joined: self._joined,
             Committed: self._commit,
@@ -54,7 +55,7 @@ class Places(Checker):
             self._reached(entry.at_ms, entry.task, entry.node)
 
     def _ordered(self, entry: Sent) -> None:
-        assert isinstance(entry.message, StartRun), "it watches those"
+        assert isinstance(entry.message, StartRun), "registered for StartRun only"
         self._reached(entry.at_ms, entry.message.task, entry.target)
 
     def _reached(self, at_ms: int, task: str, node: str) -> None:
@@ -62,8 +63,8 @@ class Places(Checker):
         if bound is None and task in self._refs:
             bound = self._shared[self._refs[task]].residency
         if bound is None:
-            return  # native: the owner's own
+            return  # Native tasks have no residency constraints.
         site = self._sites[node]
         if not allowed(site, bound.within, bound.not_within).allowed:
-            text = f"{task} is bound to {bound.within} without {bound.not_within}"
-            self.fail("I7", at_ms, f"{text} and came to {site}")
+            text = f"{task} is restricted to {bound.within}, excluding {bound.not_within},"
+            self.fail("I7", at_ms, f"{text} but reached {site}")

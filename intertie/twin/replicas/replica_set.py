@@ -1,4 +1,4 @@
-"""What the replicas of a federation share, wired: a database, an etcd, and each other."""
+"""Wires the replicas of a federation to their shared database and etcd cluster."""
 
 import random
 from collections.abc import Callable, Sequence
@@ -10,14 +10,14 @@ from intertie.twin.engine.history import Owned
 from intertie.twin.engine.host import Answered, Host, Make, Named
 from intertie.twin.engine.loop import Loop
 from intertie.twin.engine.network import Network
-from intertie.twin.parts.record import Recorder
+from intertie.twin.engine.recorder import Recorder
 from intertie.twin.replicas.database import Database
 from intertie.twin.replicas.etcd import ETCD, Etcd
 from intertie.twin.replicas.replica import ReplicaPart
 
 
 class Shared:
-    """See the module's text."""
+    """The replicas of one federation, with their database and etcd cluster."""
 
     def __init__(
         self, loop: Loop, network: Network, disk: Disk, rng: random.Random, recorder: Recorder
@@ -33,7 +33,7 @@ class Shared:
         self._recorder = recorder
 
     def replicas(self, hosts: Sequence[Host], timing: Timing) -> Sequence[ReplicaPart]:
-        """Make a replica of each host."""
+        """Run a replica on each host."""
         for host in hosts:
             host.part = self.parts[host.name] = ReplicaPart(
                 host, timing, self._recorder, self._network, self.etcd, self.database, self.parts
@@ -41,7 +41,7 @@ class Shared:
         return tuple(self.parts.values())
 
     def cut(self, replica: str, other: str) -> Callable[[], None]:
-        """Cut a replica off from what it shares, or from another one; returns how to mend it."""
+        """Partition a replica from another host. Return a function that heals the partition."""
         network = self._network
         network.cut(replica, other)
         network.cut(other, replica)
@@ -53,7 +53,7 @@ class Shared:
         return mend
 
     def ask(self, number: int, make: Make, answered: Answered, named: Named) -> bool:
-        """Ask one replica; whether it listens. Clients go from one to the next."""
+        """Send a request to a replica, round-robin by `attempt`. Return whether it is running."""
         part = tuple(self.parts.values())[number % len(self.parts)]
         if not part.host.is_up or part.host.is_frozen:
             return False

@@ -1,4 +1,4 @@
-"""I13: commit before send, and before ack. What a message rests on is in its sender's store."""
+"""I13: a service commits state before it sends a message or acknowledgement that depends on it."""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -17,12 +17,12 @@ from intertie.model.task import Task
 from intertie.model.token import Epoch
 from intertie.twin.checkers.base import Checker
 from intertie.twin.engine.history import Committed, PutBack, Sent
-from intertie.twin.parts.messages import Handed
+from intertie.twin.services.messages import Handed
 from regional.domain.runs.run import RegionRun, key_of
 
 
 class Durable(Checker):
-    """See the module's text."""
+    """Checks each sent message against the contents of the sender's store."""
 
     invariants = ("I13",)
 
@@ -44,11 +44,12 @@ class Durable(Checker):
             UsageSample: self._sampled,
             AgentRunUpdate: self._ended,
         }
-        """What its sender's store lacks of what a message rests on, by its type; "" = nothing."""
+        """Check for each message type. It describes the state that is missing from the sender's
+        store, or returns "" if nothing is missing.
+        """
 
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        """Commits, and what is sent."""
         return {
             Committed: self._commit,
             PutBack: lambda entry: self._commit(entry.as_commit),
@@ -65,15 +66,17 @@ class Durable(Checker):
         missing = self._rests_on[type(entry.message)](entry, entry.message)
         if missing:
             what = f"{entry.source} sent {type(entry.message).__name__}"
-            self.fail("I13", entry.at_ms, f"{what} before {missing} was in its store")
+            self.fail("I13", entry.at_ms, f"{what} before it committed {missing}")
 
-    # --- of the federation -----------------------------------------------------------------------
+    # --- Messages from the federation ---
 
     def _handed(self, _: Sent, message: Handed) -> str:
         assignment = message.assignment
         task = self._task(assignment.task)
         is_there = task is not None and task.epoch >= assignment.epoch
-        return "" if is_there else f"the assignment of {assignment.task} under {assignment.epoch}"
+        return (
+            "" if is_there else f"the assignment of {assignment.task} at epoch {assignment.epoch}"
+        )
 
     def _closed(self, _: Sent, message: RunClosed) -> str:
         task = self._task(message.task)
@@ -84,13 +87,13 @@ class Durable(Checker):
     def _granted(self, entry: Sent, message: LeaseGrant) -> str:
         record = self._rows.get((self._federation, "region", entry.target))
         is_there = getattr(record, "lease_ms", 0) >= message.lease_ms
-        return "" if is_there else f"that {entry.target} may hold a lease of {message.lease_ms} ms"
+        return "" if is_there else f"the lease of {message.lease_ms} ms for {entry.target}"
 
-    # --- of a region -----------------------------------------------------------------------------
+    # --- Messages from a region ---
 
     def _accepted(self, entry: Sent, message: AssignAck) -> str:
         is_there = self._run(entry.source, f"{message.task}@{message.epoch}") is not None
-        return "" if is_there or not message.accepted else f"that it accepted {message.task}"
+        return "" if is_there or not message.accepted else f"the acceptance of {message.task}"
 
     def _updated(self, entry: Sent, message: RunUpdate) -> str:
         ranks = self._ranks(entry.source, message.task, message.token.epoch)
@@ -100,7 +103,7 @@ class Durable(Checker):
     def _placed(self, entry: Sent, message: StartRun) -> str:
         run = self._run(entry.source, key_of(message.task, message.token.epoch, message.rank))
         is_there = run is not None and run.token >= message.token
-        return "" if is_there else f"the placement of {message.task} under {message.token}"
+        return "" if is_there else f"the placement of {message.task} with token {message.token}"
 
     def _acked(self, entry: Sent, message: AckUsage | AckRun | CheckpointVerdict) -> str:
         if isinstance(message, CheckpointVerdict) and not message.committed:
@@ -111,7 +114,7 @@ class Durable(Checker):
                 return _not_taken(run, message)
         return ""
 
-    # --- of an agent -----------------------------------------------------------------------------
+    # --- Messages from an agent ---
 
     def _sampled(self, entry: Sent, message: UsageSample) -> str:
         key = f"{message.task}@{message.token}/{message.interval:08d}"
@@ -124,7 +127,7 @@ class Durable(Checker):
         is_there = (entry.source, f"{message.task}@{message.token}") in self._ends
         return "" if is_there else f"the end of {message.task}"
 
-    # --- what is there ---------------------------------------------------------------------------
+    # --- Store lookups ---
 
     def _task(self, name: str) -> Task | None:
         id_ = name.rpartition("/")[2]
@@ -133,7 +136,7 @@ class Durable(Checker):
         return row if isinstance(row, Task) else None
 
     def _ranks(self, region: str, task: str, epoch: Epoch) -> list[RegionRun]:
-        """The rows of all ranks of a run."""
+        """Return the rows of all ranks of a run."""
         head = self._run(region, key_of(task, epoch))
         keys = [key_of(task, epoch, rank) for rank in range(head.resources.nodes if head else 0)]
         return [run for key in keys if (run := self._run(region, key)) is not None]
@@ -144,7 +147,7 @@ class Durable(Checker):
 
 
 def _not_taken(run: RegionRun, ack: AckUsage | AckRun | CheckpointVerdict) -> str:
-    """What a live run's row lacks of what its node is told to be durable."""
+    """Describe the acknowledged state that is missing from an active run's row, or return ""."""
     match ack:
         case AckUsage(interval=interval):
             return f"interval {interval} of {run.key}" if run.intervals < interval else ""

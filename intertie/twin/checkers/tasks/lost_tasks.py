@@ -1,4 +1,4 @@
-"""I1: no acknowledged task is lost. I3: at most one final result of a task is ever committed."""
+"""I1: no acknowledged task is lost. I3: at most one final result of a task is committed."""
 
 from collections.abc import Callable, Mapping
 from types import NoneType
@@ -10,7 +10,7 @@ from intertie.twin.engine.history import Committed, Promised, PutBack
 
 
 class Lost(Checker):
-    """See the module's text. `federation` names the store of tasks."""
+    """Compares client acknowledgements with the task store, whose name is `federation`."""
 
     invariants = ("I1", "I3")
     of_rows = frozenset({Task, NoneType})
@@ -26,11 +26,10 @@ class Lost(Checker):
 
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        """Answers to clients, and commits."""
         return {Promised: self._promise, Committed: self._commit, PutBack: self._put_back}
 
     def _put_back(self, entry: PutBack) -> None:
-        """Tasks of the copy end once more; who asks again for a later one gets a new one."""
+        """Reset to the backup: its tasks may end again, and newer requests may create new tasks."""
         if entry.host != self._federation:
             return
         for task in entry.tasks:
@@ -40,23 +39,23 @@ class Lost(Checker):
         self._requests = {r: made for r, made in self._requests.items() if made not in lacking}
 
     def _once(self, at_ms: int, value: object) -> None:
-        """One request makes one task, or one array."""
+        """Check that a request ID creates only one task or array."""
         if isinstance(value, Task) and value.request_id:
             made = value.group or value.id
             first = self._requests.setdefault(value.request_id, made)
             if first != made:
-                text = f"request {value.request_id} was carried out twice: {first}, {made}"
+                text = f"request {value.request_id} was executed twice: {first}, {made}"
                 self.fail("I1", at_ms, text)
 
     def _promise(self, entry: Promised) -> None:
         made = self._made.setdefault(entry.request_id, entry.task)
         if made != entry.task:
-            text = f"request {entry.request_id} made {made} and {entry.task}"
+            text = f"request {entry.request_id} created both {made} and {entry.task}"
             self.fail("I1", entry.at_ms, text)
         id_ = entry.task.rpartition("/")[2]
         self._promised[id_] = entry.request_id
         if id_ not in self._live and id_ not in self._done:
-            self.fail("I1", entry.at_ms, f"{entry.task} was acknowledged and is not in the store")
+            self.fail("I1", entry.at_ms, f"{entry.task} was acknowledged but is not in the store")
 
     def _commit(self, entry: Committed) -> None:
         if entry.store != self._federation:
@@ -76,7 +75,7 @@ class Lost(Checker):
                 self._live.add(key)
                 self._once(entry.at_ms, value)
                 if key in self._done:
-                    self.fail("I3", entry.at_ms, f"{key} is live again after its end")
+                    self.fail("I3", entry.at_ms, f"{key} is active again after it ended")
         for key in gone:
             if key in self._promised and key not in self._done:
-                self.fail("I1", entry.at_ms, f"{key} was acknowledged and is gone without an end")
+                self.fail("I1", entry.at_ms, f"{key} was acknowledged but deleted without a result")

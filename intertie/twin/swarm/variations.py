@@ -1,9 +1,6 @@
-"""What only some plans have. Each part has a source of its own: all others stay as they were.
+"""Optional variations that are added to some of the generated plans.
 
-A crowd: much is asked at once. Services: tasks that run until their client ends them, once all has
-healed; so whatever ought to stop a run is missed if it does not. Sick nodes, on which every run
-fails. Nodes that an operator sets aside. Owners that take back much of what they lend. Of several
-replicas, the one that serves freezes until another has followed it. And faults that come together.
+Each variation has its own random stream, so adding one does not change the others.
 """
 
 import random
@@ -11,8 +8,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from intertie.twin.swarm import restores
-from intertie.twin.swarm.plan import Ask, Fault, Plan
-from intertie.twin.swarm.together import (
+from intertie.twin.swarm.correlated_faults import (
     blacked_out,
     followed,
     hung,
@@ -21,12 +17,13 @@ from intertie.twin.swarm.together import (
     strained,
     written_off,
 )
+from intertie.twin.swarm.plan import Ask, Fault, Plan
 
 Add = Callable[[random.Random, Plan], Plan]
 
 
 def sometimes(plan: Plan) -> Plan:
-    """The plan with what its seed draws of all this."""
+    """Return the plan with the variations that its seed selects."""
     for name, (share, *adds) in _PARTS.items():
         rng = random.Random(f"{plan.seed}/{name}")
         if rng.random() < share:
@@ -36,6 +33,7 @@ def sometimes(plan: Plan) -> Plan:
 
 
 def _crowd(rng: random.Random, plan: Plan) -> Plan:
+    """Add a burst of requests."""
     asked = [ask for ask in plan.asks if ask.spec and not ask.spec.array] or list(plan.asks)
     since_ms = rng.randint(500, plan.safety_ms // 2)
     more = (
@@ -46,6 +44,7 @@ def _crowd(rng: random.Random, plan: Plan) -> Plan:
 
 
 def _services(rng: random.Random, plan: Plan) -> Plan:
+    """Make some tasks run until they are cancelled after healing, which exposes missed stops."""
     served = [
         number
         for number, ask in enumerate(plan.asks)
@@ -125,4 +124,4 @@ _PARTS: dict[str, tuple[float, *tuple[Add, ...]]] = {
     "federation restored": (0.08, blacked_out, _services, restores.of_the_federation),
     "region restored": (0.09, restores.of_a_region),
 }
-"""How many of the plans have each, and how it is drawn."""
+"""For each variation: its probability, and the functions that apply it."""

@@ -1,7 +1,7 @@
-"""Runs coroutines of production code in virtual time: those that await nothing but a `Later`.
+"""A minimal future and coroutine runner for virtual time.
 
-So the claims and steps by which a key of etcd is held are the ones that a service runs. A coroutine
-whose process dies is never gone on with.
+They let the simulator run the production coroutines that acquire and renew etcd keys. A coroutine
+may only await a `Future` of this module. It is never resumed if its process crashes.
 """
 
 from collections.abc import Callable, Coroutine, Generator
@@ -11,14 +11,14 @@ T = TypeVar("T")
 
 
 class Later(Generic[T]):
-    """A value that comes later; the first one counts."""
+    """An awaitable value that can be set once."""
 
     def __init__(self) -> None:
         self._values: list[T] = []
         self._go_on: Callable[[], None] | None = None
 
     def set(self, value: T) -> None:
-        """Here it is."""
+        """Set the value and resume the waiter. Later calls have no effect."""
         if self._values:
             return
         self._values.append(value)
@@ -26,18 +26,18 @@ class Later(Generic[T]):
             self._go_on()
 
     def then(self, go_on: Callable[[], None]) -> None:
-        """Call this when the value is there."""
+        """Register the callback to run when the value is set."""
         self._go_on = go_on
 
     def __await__(self) -> Generator["Later[T]", None, T]:
-        """Wait for it."""
+        """Suspend until the value is set."""
         if not self._values:
             yield self
         return self._values[0]
 
 
 def run(coroutine: Coroutine[Any, None, T], ended: Callable[[T], None]) -> None:
-    """Begin a coroutine; `ended` gets what it returns. What it raises is a fault of ours."""
+    """Start a coroutine and pass its result to `on_done`. Exceptions are bugs and propagate."""
 
     def go_on() -> None:
         try:

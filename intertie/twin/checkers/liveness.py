@@ -1,10 +1,13 @@
-"""L1-L5: what must come true when the core of a federation has healed and was left alone.
+"""Liveness invariants, checked once after the faults have healed and the cluster has settled.
 
-L1 what can run has run. L2 every assignment ended or was given elsewhere. L3 the federation, the
-regions and the nodes have one view. L4 nothing is tried over and over. L5 the guard has let go.
+- L1: every task that can run has run.
+- L2: every assignment has ended or was reassigned.
+- L3: the federation, the regions and the nodes agree on the state of each run.
+- L4: nothing is retried without limit.
+- L5: the circuit breakers are closed.
 
-Looked at once, at the end. What is bound to a part that never came back may wait for it: a `stay`
-run on a node without power, a cancel of such a run, one that is superseded.
+Work that depends on a permanently failed component may still wait. Examples are a `stay` run on a
+node without power, and the cancellation or replacement of such a run.
 """
 
 from collections import Counter
@@ -25,14 +28,16 @@ from regional.domain.runs.gangs import gang_state
 from regional.domain.runs.run import RegionRun, key_of
 
 MOST_TRIES = 20
-"""Epochs that one task may use up after the core has healed."""
+"""Maximum number of epochs that a task may use after the faults have healed."""
 PAUSE_MS = 5_000
-"""A pause of its own freezes a guard for two heartbeats: a freeze as young as this has its time."""
+"""A process pause opens its circuit breaker for two heartbeats, so a breaker that opened this
+recently is not a violation.
+"""
 _WAITS = frozenset({TaskState.PENDING, TaskState.HELD})
 
 
 class Settled(Checker):
-    """See the module's text."""
+    """Tracks the state of all components and checks it at the end of the history."""
 
     invariants = ("L1", "L2", "L3", "L4", "L5")
 
@@ -52,7 +57,6 @@ class Settled(Checker):
 
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        """Everything that is left over."""
         return {
             Committed: self._commit,
             PutBack: lambda entry: self._commit(entry.as_commit),
@@ -62,7 +66,7 @@ class Settled(Checker):
             Guarded: self._guarded,
         }
 
-    # --- what there is ---------------------------------------------------------------------------
+    # --- State tracking ---
 
     def _joined(self, entry: Joined) -> None:
         self._nodes[entry.node] = entry
@@ -109,10 +113,10 @@ class Settled(Checker):
             if isinstance(value, RegionRun):
                 self._runs[region, key] = value
 
-    # --- the end ---------------------------------------------------------------------------------
+    # --- Final checks ---
 
     def finish(self, at_ms: int) -> None:
-        """Look."""
+        """Check L1 to L5, if the faults have healed."""
         if self._healed is None:
             return
         for task in self._tasks.values():
@@ -122,19 +126,19 @@ class Settled(Checker):
                 self._agrees(at_ms, region, run)
         for (node, name, token), region in self._living.items():
             if node in self._healed.nodes and not self._owns(region, node, name, token):
-                self.fail("L3", at_ms, f"{name} under {token} lives on {node}, which {region} lost")
+                self.fail("L3", at_ms, f"{name}@{token} runs on {node} but is unknown to {region}")
         for id_, tries in self._tries.items():
             if tries > MOST_TRIES:
-                self.fail("L4", at_ms, f"{id_} was tried {tries} times after all had healed")
+                self.fail("L4", at_ms, f"{id_} was retried {tries} times after the faults healed")
         for host in self._frozen.keys() & {self._federation, *self._healed.regions}:
             if at_ms - self._frozen[host] > PAUSE_MS:
-                self.fail("L5", at_ms, f"the guard of {host} still holds back what may move")
+                self.fail("L5", at_ms, f"the circuit breaker of {host} is still open")
 
     def _is_settled(self, at_ms: int, task: Task, healed: Healed) -> None:
         if task.state is TaskState.PENDING:
             where = [r for r in sorted(healed.regions) if self._could_run(task, r, healed)]
             if where:
-                self.fail("L1", at_ms, f"{task.id} waits, and {', '.join(where)} could run it")
+                self.fail("L1", at_ms, f"{task.id} is pending, but could run in {', '.join(where)}")
             return
         run = task.run
         if task.state in _WAITS or run is None:
@@ -165,24 +169,24 @@ class Settled(Checker):
         return able >= resource_requests(spec)[0].nodes
 
     def _is_bound(self, region: str, run: RegionRun, healed: Healed) -> bool:
-        """Whether a run that is to stop waits for a node that never came back: all ranks do."""
+        """Return whether a rank of the run is waiting to stop on a permanently failed node."""
         ranks = self._ranks(region, run.task, run.token.epoch)
         return any(rank.stop and rank.node not in {"", *healed.nodes} for rank in ranks)
 
     def _agrees(self, at_ms: int, region: str, run: RegionRun) -> None:
-        """A guest's run here is one that the federation knows to be here."""
+        """Check that the federation and the region agree on a guest run."""
         if run.native:
             return
         task = self._tasks.get(run.task.rpartition("/")[2])
         known = task.run_at(region) if task is not None else None
         if known is None or known.token.epoch != run.token.epoch:
-            self.fail("L3", at_ms, f"{region} keeps {run.key}, which the federation gave up")
+            self.fail("L3", at_ms, f"{region} has {run.key}, which the federation abandoned")
         elif known.state is not self._state(region, run):
             text = f"{run.key} is {run.state} at {region}, {known.state} at the federation"
             self.fail("L3", at_ms, text)
 
     def _state(self, region: str, run: RegionRun) -> RunState:
-        """The state of the whole run."""
+        """Return the combined state of all ranks of the run."""
         return gang_state(self._ranks(region, run.task, run.token.epoch))
 
     def _ranks(self, region: str, task: str, epoch: Epoch) -> list[RegionRun]:

@@ -28,8 +28,8 @@ from intertie.model.token import Token
 from intertie.twin.engine.history import Lived
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.loop import MS, Loop
-from intertie.twin.parts.record import Recorder
-from intertie.twin.parts.scripts import Behaviour
+from intertie.twin.engine.recorder import Recorder
+from intertie.twin.services.workload import Behaviour
 
 STARTS_MS = 20.0
 SAYS_MS = 1.0

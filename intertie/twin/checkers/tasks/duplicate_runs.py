@@ -1,10 +1,13 @@
-"""I2a: no two runs of a task have live processes at one instant; the ranks of a gang are one run.
-I2b: a `move` run past its deadline has none.
+"""Invariants against duplicate execution.
 
-A task that said `on_disconnect: duplicate` may have two, in two regions, and never a third.
+I2a: two runs of a task never have running processes at the same time. The ranks of a gang count as
+one run. A task with `on_disconnect: duplicate` may have two runs in different regions, but not
+three.
 
-Holds while the clock assumptions do: a process that could not be killed (C3) is left out from then
-on. One that is frozen with its host does not run, so it is not counted until it thaws.
+I2b: a `move` run has no process after its deadline.
+
+Both depend on the clock assumptions in docs/safety.md. A task is exempt after one of its processes
+was unkillable (assumption C3). A process on a suspended host does not count until the host resumes.
 """
 
 from collections.abc import Callable, Mapping
@@ -19,11 +22,11 @@ from intertie.twin.engine.history import Committed, Lived
 
 SLACK_MS = 5
 Who = tuple[str, Token]
-"""A process: its node and its token."""
+"""Identifies a process by node and token."""
 
 
 class Twice(Checker):
-    """See the module's text. `kill_ms`: T_kill, within which a kill is verified."""
+    """Tracks running processes. `kill_ms` is the maximum time to verify a kill (T_kill)."""
 
     invariants = ("I2a", "I2b")
     of_rows = frozenset({TaskSpec, Task})
@@ -41,7 +44,6 @@ class Twice(Checker):
 
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        """Processes, and which tasks may run twice."""
         return {Lived: self._lived, Committed: self._commit}
 
     def _commit(self, entry: Committed) -> None:
@@ -88,13 +90,11 @@ class Twice(Checker):
         if entry.task in self._doubled and len({token for _, token in others}) == 1:
             others = [other for other in others if running[other].region == entry.region]
         for node, token in others:
-            text = (
-                f"{entry.task} runs on {entry.node} under {entry.token} and on {node} under {token}"
-            )
+            text = f"{entry.task} runs on {entry.node} as {entry.token} and on {node} as {token}"
             self.fail("I2a", entry.at_ms, text)
 
     def _judge_thawed(self, now_ms: int) -> None:
-        """What thaws overdue is killed before it does anything; what is not must be alone."""
+        """Check resumed processes, after a short delay in which expired ones must be killed."""
         while self._judged and self._judged[0][0].at_ms + SLACK_MS < now_ms:
             entry, who = self._judged.pop(0)
             running = self._running[entry.task]
@@ -102,7 +102,7 @@ class Twice(Checker):
                 self._alone(entry, running, who)
 
     def finish(self, at_ms: int) -> None:
-        """The history is over."""
+        """Check the remaining resumed processes."""
         self._judge_thawed(at_ms + 2 * SLACK_MS)
 
     def _in_time(self, entry: Lived, who: Who) -> None:
@@ -112,7 +112,7 @@ class Twice(Checker):
         latest_ms = max(entry.until_ms + self._kill_ms, thawed_ms) + SLACK_MS
         if entry.at_ms > latest_ms:
             text = (
-                f"{entry.task} lived on {entry.node} {entry.at_ms - entry.until_ms} ms "
-                "past its deadline"
+                f"{entry.task} ran on {entry.node} {entry.at_ms - entry.until_ms} ms past its "
+                "deadline"
             )
             self.fail("I2b", entry.at_ms, text)

@@ -1,8 +1,8 @@
-"""An earlier owner of the federation's shards that woke beside an old copy of their store.
+"""A former federation leader that resumes with an outdated copy of the store.
 
-The store of a simulated federation fences whoever was followed; a copy of it fences nobody. It
-answers a region as a federation does that knows none of its runs: what runs is stopped, what has
-ended is closed. It wakes only where its successor was heard: nobody else can tell them apart.
+The shared store fences a former leader, but a copy of the store does not. The stale leader has no
+record of any run, so it cancels active runs and closes ended ones. A region can only detect it
+after it has been connected to a newer leader, so the fault is injected only in that case.
 """
 
 from intertie.model.federation_session import (
@@ -24,17 +24,17 @@ from regional.domain.failures.owner import Leader
 
 LEASE_MS = 20_000
 OLD = Leader(generation=1, shard_epoch=1, replica="old")
-"""The first that ever was."""
+"""The first leader of every simulation."""
 
 
 class OldOwner:
-    """See the module's text. `host`: where its end of the network is."""
+    """Serves region sessions as a stale leader. `host` is its location in the network."""
 
     def __init__(self, host: Host) -> None:
         self.host = host
 
     def accept(self, stream: Stream, hello: RegionHello) -> None:
-        """It knows the region."""
+        """Accept the session and request the region's run inventory."""
         del hello
         welcome = FederationHello(
             replica=OLD.replica,
@@ -47,10 +47,10 @@ class OldOwner:
         stream.send(1, InventoryRequest(id=1))
 
     def closed(self, stream: Stream) -> None:
-        """Nothing is lost with a stream of it."""
+        """Do nothing, because the stale leader keeps no session state."""
 
     def heard(self, stream: Stream, message: object) -> None:
-        """Answer as a store does in which none of the runs is."""
+        """Grant leases, and treat every reported run as unknown."""
         match message:
             case LeaseRenew(seq=seq):
                 stream.send(1, LeaseGrant(seq=seq, lease_ms=LEASE_MS))
@@ -64,5 +64,5 @@ class OldOwner:
         if state is RunState.ENDED:
             stream.send(1, RunClosed(task=task, token=token))
             return
-        why = "another run of its task counts"
+        why = "superseded by another run of the task"
         stream.send(1, CancelRun(task=task, epoch=token.epoch, reason=why, superseded=True))

@@ -1,4 +1,4 @@
-"""L4, of words: two hosts do not answer each other over and over about one run."""
+"""L4 for messages: two hosts do not exchange messages about one run in an endless loop."""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -7,11 +7,11 @@ from intertie.twin.checkers.base import Checker
 from intertie.twin.engine.history import Sent
 
 MOST = 50
-"""Messages of one type about one run, from one host to another, within a second."""
+"""Limit per second for messages with the same type, task, sender and receiver."""
 
 
 class Storms(Checker):
-    """See the module's text."""
+    """Counts messages per second and reports a violation when the limit is reached."""
 
     invariants = ("L4",)
 
@@ -22,7 +22,6 @@ class Storms(Checker):
 
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        """What is sent."""
         return {Sent: self._sent}
 
     def _sent(self, entry: Sent) -> None:
@@ -35,5 +34,5 @@ class Storms(Checker):
         what = (entry.source, entry.target, type(entry.message), task)
         times = self._said[what] = self._said.get(what, 0) + 1
         if times == MOST:
-            text = f"{entry.source} told {entry.target} of {task} {MOST} times within a second"
+            text = f"{entry.source} sent {entry.target} {MOST} messages about {task} in one second"
             self.fail("L4", entry.at_ms, f"{text}: {type(entry.message).__name__}")

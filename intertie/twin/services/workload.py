@@ -1,6 +1,6 @@
-"""What the processes of tasks do: how long they run, how they end, what they save.
+"""Behaviour of simulated task processes: duration, exit status and checkpoints.
 
-One draw per (task, token), so that the same run is the same wherever and whenever it begins.
+The behaviour depends only on the seed, the task and the token, not on where or when a run starts.
 """
 
 import random
@@ -11,10 +11,13 @@ from intertie.model.token import Token
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Behaviour:
-    """Durations in ms. `term_ms`: how long it takes to save its work when it is told to stop.
+    """Behaviour of one process.
 
-    `step_ms`: how often it completes a step that it could resume from; 0 = it saves nothing.
-    `evidence`: what the supervisor would see of a failure.
+    Attributes:
+        duration_ms: Time until the process exits by itself.
+        term_ms: Time that it needs to exit after SIGTERM.
+        step_ms: Interval between checkpoints, or 0 if it writes none.
+        evidence: Failure evidence that the supervisor would observe, such as "disk".
     """
 
     lasts_ms: int
@@ -27,7 +30,7 @@ class Behaviour:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Habits:
-    """How tasks of a world behave in general: shares, and the range of how long they last."""
+    """Distribution of process behaviour: a range of durations, and probabilities of misbehaviour."""
 
     shortest_ms: int = 500
     longest_ms: int = 20_000
@@ -37,7 +40,7 @@ class Habits:
 
 
 def behaviour(seed: int, habits: Habits, task: str, token: Token) -> Behaviour:
-    """How one run behaves."""
+    """Sample the behaviour of one run."""
     rng = random.Random(f"{seed}/{task}/{token}")
     lasts_ms = rng.randint(habits.shortest_ms, habits.longest_ms)
     term_ms = 60_000 if rng.random() < habits.stubborn else rng.randint(0, 1_500)

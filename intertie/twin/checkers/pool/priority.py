@@ -1,8 +1,8 @@
-"""I11: who comes later by class passes nobody whom the same place would have suited.
+"""I11: a run does not take a placement that would fit a queued run of higher priority.
 
-The owner's own work goes first, then guaranteed, normal and opportunistic tasks. One that does not
-fit lets others pass, so whoever waits still after a commit in which a lower class got a place must
-not have fitted into that place.
+The priority order is: native tasks, then guaranteed, normal and opportunistic tasks. A run that
+does not fit may be overtaken. So if a commit places a run of lower priority, no run of higher
+priority that stays in the queue may fit into the same resources.
 """
 
 from collections.abc import Callable, Mapping
@@ -17,7 +17,7 @@ from regional.domain.runs.run import RegionRun
 
 
 class Order(Checker):
-    """See the module's text. Gangs have turns of their own and are not looked at."""
+    """Detects priority inversions. Gangs are scheduled separately and are not checked."""
 
     invariants = ("I11",)
     of_rows = frozenset({RegionRun, NoneType})
@@ -29,7 +29,6 @@ class Order(Checker):
 
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        """Commits."""
         return {Committed: self._commit, PutBack: self._put_back}
 
     def _put_back(self, entry: PutBack) -> None:
@@ -54,19 +53,23 @@ class Order(Checker):
         for run in placed:
             for key in before.keys() & waiting.keys():
                 if not run.is_replayed and _passes(run, waiting[key]):
-                    text = f"{run.key} got {run.node} before {key}, which is of a higher class"
+                    text = (
+                        f"{run.key} was placed on {run.node} before {key}, which has higher "
+                        "priority"
+                    )
                     self.fail("I11", entry.at_ms, text)
 
 
 def _passes(run: RegionRun, other: RegionRun) -> bool:
-    """Whether a run got a place that another one of a higher class could have had."""
+    """Return whether `run` took resources that `other`, with higher priority, could have used."""
     if other.priority >= run.priority or run.node in other.excluded:
         return False
-    if other.is_move and not run.is_move:  # it may wait for a lease to live on
+    if other.is_move and not run.is_move:  # `other` may be waiting for a lease.
         return False
     if not other.native and other.token.epoch.generation < run.token.epoch.generation:
-        return False  # it may wait for a restored federation to know of its successors
-    if not other.native and other.project != run.project:  # projects have shares of a pool
+        return False  # `other` may be waiting until a restored federation has resynced.
+    # `other` may be limited by its project's share.
+    if not other.native and other.project != run.project:
         return False
     wants, got = other.resources, run.resources
     is_smaller = wants.cpu <= got.cpu and wants.memory <= got.memory and wants.disk <= got.disk

@@ -1,4 +1,4 @@
-"""Writes the history of a world down, with the true time."""
+"""Records the history of a simulation."""
 
 from collections.abc import Callable, Sequence
 
@@ -8,20 +8,20 @@ from intertie.twin.engine.loop import Loop
 
 
 class Recorder:
-    """See the module's text. `see` gets each entry as it happens."""
+    """Passes each history entry to `observe`, and provides the true time for timestamps."""
 
     def __init__(self, loop: Loop, see: Callable[[Entry], None]) -> None:
         self._loop = loop
         self.add = see
-        """Takes one more entry."""
+        """Appends an entry to the history."""
 
     @property
     def now_ms(self) -> int:
-        """True time."""
+        """The true time."""
         return self._loop.now_ms
 
     def disk(self, store: str) -> Callable[[Rows, Sequence[object]], None]:
-        """What a disk tells its commits to."""
+        """Return a callback that records the commits of a store."""
 
         def wrote(rows: Rows, events: Sequence[object]) -> None:
             self.add(Committed(self._loop.now_ms, store, rows, events))

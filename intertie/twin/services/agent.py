@@ -1,7 +1,7 @@
-"""A node: the agent's process over its journal, its supervisor, its link to the region.
+"""Simulated agent: the production core, its region session and its supervisor connection.
 
-The agent's core is production code; what `edge_agent.adapters` do around it happens here without
-files: staging and uploads take time and may be cut short. Must not decide.
+Replaces `edge_agent.adapters` and contains no decision logic. Staging and uploads use no files, but
+they take time and can be interrupted.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -38,9 +38,9 @@ from intertie.runtime.runtime import Core, LoadedRow
 from intertie.twin.engine.history import Sent
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.network import End, Network, Stream
-from intertie.twin.parts.record import Recorder
-from intertie.twin.parts.region import RegionPart
-from intertie.twin.parts.supervisor import Supervisor
+from intertie.twin.engine.recorder import Recorder
+from intertie.twin.services.region import RegionPart
+from intertie.twin.services.supervisor import Supervisor
 
 FIRST_DIAL_MS, MOST_DIAL_MS = 200.0, 5_000.0
 SILENT_HEARTBEATS = 5
@@ -48,7 +48,7 @@ SLOTS = 64
 
 
 class AgentPart:
-    """See the module's text. `staging_fails` is a share of stagings."""
+    """The agent of one node. `staging_failure_rate` is the probability that staging fails."""
 
     kinds: Sequence[str] = (RUN, COMMAND, SAMPLE)
     shards: Sequence[int] = (SHARD,)
@@ -83,10 +83,10 @@ class AgentPart:
         self._work: dict[RunKey, int] = {}
         self._works = 0
 
-    # --- the process -----------------------------------------------------------------------------
+    # --- Process lifecycle ---
 
     def make_core(self, loaded: Iterable[LoadedRow], now: Now) -> Core:
-        """Make the core: supervisor and region introduce themselves again."""
+        """Create the core, and reconnect to the supervisor and the region."""
         self._work.clear()
         self.supervisor.disconnect()
         if self._stream is not None:
@@ -96,19 +96,19 @@ class AgentPart:
         return AgentCore(loaded, now, node=node)
 
     def started(self) -> None:
-        """Dial when the supervisor has been spoken with."""
+        """Connect to the region after a delay that lets the supervisor connect first."""
         self._seq = self._numbers = 0
         self._dial_ms = FIRST_DIAL_MS
         self.host.later(30 + 50 * self.host.rng.random(), self._dial)
 
     def ended(self) -> None:
-        """The link breaks; the supervisor and its tasks go on."""
+        """Close the connections. The supervisor and its tasks keep running."""
         self._work.clear()
         self.supervisor.disconnect()
         if self._stream is not None:
             self._stream.close(0)
 
-    # --- the region ------------------------------------------------------------------------------
+    # --- Session with the region ---
 
     def _dial(self) -> None:
         host, region = self.host, self._region
@@ -137,7 +137,7 @@ class AgentPart:
     def _hello(self) -> AgentHello:
         runs = [r for r in self.host.drive.view.values(RUN) if isinstance(r, NodeRun)]
         core = self.host.drive.core
-        assert isinstance(core, AgentCore), "it dials when it has a core"
+        assert isinstance(core, AgentCore), "the core is loaded before connecting"
         return AgentHello(
             node=self.host.name,
             incarnation=f"{self.host.name}-{self.host.starts}",
@@ -181,7 +181,7 @@ class AgentPart:
                     heartbeat_ms=message.heartbeat_ms,
                 )
             )
-            assert self._stream is not None, "a welcome came by it"
+            assert self._stream is not None, "the welcome arrived on this stream"
             self._stream.ends[0].silence_ms = SILENT_HEARTBEATS * message.heartbeat_ms
             self._heartbeat(self._number, message.heartbeat_ms)
         elif self._number:
@@ -203,10 +203,10 @@ class AgentPart:
             recorder.add(Sent(recorder.now_ms, self.host.name, self._region.region, message))
             self._stream.send(0, message)
 
-    # --- effects ---------------------------------------------------------------------------------
+    # --- Effects ---
 
     def release(self, effect: object) -> None:
-        """Carry out what the core decided."""
+        """Execute an effect of the core."""
         match effect:
             case ToRegion(session=link, message=message):
                 self._send(link, message)
@@ -226,10 +226,10 @@ class AgentPart:
                 self._work.pop(key, None)
                 self.supervisor.forget(key)
             case _:
-                raise AssertionError(f"nobody carries out a {type(effect).__name__}")
+                raise AssertionError(f"unknown effect {type(effect).__name__}")
 
     def _begin(self, key: RunKey, ms: float, act: Callable[..., None], effect: object) -> None:
-        """Work on the files of a run: one at a time, a later one replaces it."""
+        """Start a file operation for a run. It replaces the run's previous operation."""
         self._works += 1
         self._work[key] = self._works
         self.host.later(ms, self._done, key, self._works, act, effect)
@@ -241,7 +241,7 @@ class AgentPart:
 
     def _staged(self, stage: Stage) -> None:
         if self.host.rng.random() < self.staging_fails:
-            self.host.push(StagingFailed(key=stage.key, message="the region lacks a blob"))
+            self.host.push(StagingFailed(key=stage.key, message="a blob is missing in the region"))
             return
         checkpoint = stage.command.checkpoint
         step = checkpoint.step if checkpoint is not None else 0

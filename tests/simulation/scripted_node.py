@@ -1,4 +1,4 @@
-"""A node without processes: it starts what it is told to and ends runs when its script says so."""
+"""A scripted node without real processes, for the single-region test harness."""
 
 from dataclasses import dataclass, field
 
@@ -10,11 +10,14 @@ from intertie.model.token import Token
 
 @dataclass
 class ScriptedNode:
-    """A node that starts what it is told to start and ends runs when the test says so.
+    """A node that obeys start commands, and ends runs when the test requests it.
 
-    `is_mute`: what it says is lost. `cannot_kill`: a stop leaves the process alive, and it says so.
-    `stop_takes_ms`: how long a run takes to save its work, at most the notice that it gets.
-    `processes` are all that it ever started; `stopping` is when each run that saves its work ends.
+    Attributes:
+        is_mute: Drop all messages from the node.
+        cannot_kill: A stop command leaves the process running, and the node reports that.
+        stop_takes_ms: Time that a run needs to write a checkpoint, limited by the notice period.
+        processes: Every process that the node has started.
+        stopping: Time in ns at which each stopping run will end.
     """
 
     id: str
@@ -34,7 +37,7 @@ class ScriptedNode:
     stopping: dict[str, int] = field(default_factory=dict)
 
     def begin(self, order: StartRun, now_ns: int) -> bool:
-        """Start a process, as the supervisor does: once for a token, and never for an older one."""
+        """Start a process unless its token is fenced. Return whether it was started."""
         fence = self.fence.get(order.task)
         if fence is not None and order.token <= fence:
             return False
@@ -45,7 +48,7 @@ class ScriptedNode:
         return True
 
     def hello(self, *, lists_runs: bool = True) -> AgentHello:
-        """What it says as it attaches; a hello made before a start came does not list its run."""
+        """Return the hello message. `lists_runs=False` simulates one built before a start arrived."""
         held = tuple(
             AgentRun(task=o.task, token=o.token, state=RunState.RUNNING)
             for o in self.runs.values()

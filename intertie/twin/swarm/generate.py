@@ -1,8 +1,8 @@
-"""Draws a plan from a seed: swarm testing.
+"""Generates a test plan from a seed.
 
-Each seed takes a random subset of the kinds of faults and of requests, and rates of its own: seeds
-that leave most out reach states that an even mixture of everything never does (Groce et al., Swarm
-Testing, ISSTA 2012).
+Each seed enables a random subset of the fault kinds and request kinds, with its own rates. Plans
+that omit most features reach states that a uniform mix does not (Groce et al., "Swarm Testing",
+ISSTA 2012).
 """
 
 import random
@@ -19,12 +19,12 @@ from intertie.model.spec import (
     Tolerance,
 )
 from intertie.model.states import OnDisconnect
-from intertie.twin.parts.scripts import Habits
 from intertie.twin.replicas.faults import SHARED_KINDS
 from intertie.twin.replicas.faults import SHARES as SHARED_SHARES
+from intertie.twin.services.workload import Habits
 from intertie.twin.swarm.faults import KINDS
 from intertie.twin.swarm.plan import Ask, Fault, NodePlan, Plan, RegionPlan
-from intertie.twin.swarm.sometimes import sometimes
+from intertie.twin.swarm.variations import sometimes
 from intertie.values import changed
 
 PLACES = (
@@ -52,12 +52,12 @@ _SHARES = {
 _OF_A_DISK = frozenset({"slow_disk", "failing_disk", "unknown_commit"})
 _DOUBLED = 0.3
 REPLICAS = (1, 1, 1, 1, 1, 2, 2, 3)
-"""How many federation replicas seeds have: most have one, which costs least."""
+"""Distribution of the replica count. Most seeds use one replica, which is fastest to simulate."""
 _ASKS = ("cancel", "native", "evict", "reclaim", "drain", "cordon", "remove", "retry")
 
 
 def draw(seed: int) -> Plan:
-    """The plan of a seed."""
+    """Return the plan for a seed."""
     regions = _regions(_source(seed, "layout"))
     rng = _source(seed, "plan")
     safety_ms = rng.choice((30_000, 45_000, 60_000))
@@ -122,7 +122,7 @@ def _regions(rng: random.Random) -> tuple[RegionPlan, ...]:
     return tuple(regions)
 
 
-# --- faults --------------------------------------------------------------------------------------
+# --- Faults ---
 
 
 def _faults(
@@ -146,7 +146,7 @@ def _fault(rng: random.Random, kind: str, regions: tuple[RegionPlan, ...], safet
     low, high = _SHARES.get(kind, (0.0, 0.0))
     share = low + (high - low) * rng.random()
     if kind == "slow_disk" and rng.random() < 0.1:
-        share = 30_000.0  # a hung fsync
+        share = 30_000.0  # A hung fsync.
     return Fault(kind=kind, at_ms=at_ms, for_ms=for_ms, target=target, other=other, share=share)
 
 
@@ -165,7 +165,7 @@ def _target(rng: random.Random, kind: str, regions: tuple[RegionPlan, ...]) -> t
 def _of_replicas(
     rng: random.Random, faults: tuple[Fault, ...], replicas: int, safety_ms: int
 ) -> tuple[Fault, ...]:
-    """The same faults, each at any of the replicas, and some of what they share."""
+    """Spread the federation's faults over its replicas, and add etcd and database faults."""
     names = Plan(seed=0, regions=(), replicas=replicas).federations
     spread = [
         replace(
@@ -174,7 +174,7 @@ def _of_replicas(
             other=rng.choice(names) if fault.other == names[0] else fault.other,
         )
         for fault in faults
-        if fault.target != names[0] or fault.kind not in _OF_A_DISK  # they have none of their own
+        if fault.target != names[0] or fault.kind not in _OF_A_DISK  # Replicas have no local disk.
     ]
     kinds = [kind for kind in SHARED_KINDS if rng.random() < 0.4] or ["stop"]
     for _ in range(rng.choice((1, 3, 6, 12))):
@@ -194,7 +194,7 @@ def _of_replicas(
 
 
 def _for_good(rng: random.Random, regions: tuple[RegionPlan, ...], safety_ms: int) -> Fault:
-    """One part never comes back."""
+    """Return a fault that is never healed."""
     region = rng.choice(regions)
     at_ms = rng.randint(safety_ms // 3, safety_ms - 2_000)
     kind = rng.choice(("cut", "crash", "power"))
@@ -206,7 +206,7 @@ def _for_good(rng: random.Random, regions: tuple[RegionPlan, ...], safety_ms: in
     return Fault(kind=kind, at_ms=at_ms, target=target, is_permanent=True)
 
 
-# --- requests ------------------------------------------------------------------------------------
+# --- Requests ---
 
 
 def _asks(rng: random.Random, regions: tuple[RegionPlan, ...], safety_ms: int) -> tuple[Ask, ...]:
@@ -226,7 +226,7 @@ def _asks(rng: random.Random, regions: tuple[RegionPlan, ...], safety_ms: int) -
 
 
 def _doubled(rng: random.Random, asks: tuple[Ask, ...]) -> tuple[Ask, ...]:
-    """In a part of the plans, half of the tasks may run twice (`duplicate`)."""
+    """In some plans, set `on_disconnect: duplicate` on half of the tasks."""
     if rng.random() >= _DOUBLED:
         return asks
     return tuple(_may_double(ask) if rng.random() < 0.5 else ask for ask in asks)
@@ -240,7 +240,7 @@ def _may_double(ask: Ask) -> Ask:
 
 
 def _gangs(rng: random.Random, asks: tuple[Ask, ...]) -> tuple[Ask, ...]:
-    """In a third of the plans some of the tasks want several nodes at once."""
+    """In a third of the plans, turn some tasks into gangs."""
     share = rng.choice((0.0, 0.0, 0.3))
     return tuple(
         replace(ask, spec=changed(ask.spec, gang=Gang(nodes=rng.choice((2, 2, 3)))))

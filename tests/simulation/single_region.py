@@ -1,7 +1,7 @@
-"""A federation of one region in one process: both production cores and drives, in virtual time.
+"""Test harness with the production federation core and one region core, in virtual time.
 
-The network is a queue that may be cut; nodes are scripted (`intertie.twin.node`). Nothing sleeps.
-Knows only the domains of the services, never their shells.
+Messages are delivered immediately unless the test disconnects a session. Nodes are scripted. For
+random faults and real agent cores, use `intertie.twin.swarm` instead.
 """
 
 import json
@@ -43,7 +43,6 @@ from intertie.model.task import Run, Task, Wait
 from intertie.ports import Delete, Now, Put, ShardHead
 from intertie.runtime.effects import Fail, Reply, Request, Tick
 from intertie.runtime.runtime import LoadedRow, Runtime
-from intertie.twin.node import ScriptedNode
 from intertie.wire.canonical import spec_sha256
 from regional.domain.core import RegionCore
 from regional.domain.events import (
@@ -60,13 +59,14 @@ from regional.domain.events import (
 )
 from regional.domain.settings import Site
 from regional.domain.settings import Timing as RegionTiming
+from tests.simulation.scripted_node import ScriptedNode
 
 MS = 1_000_000
 START_MS = 1_800_000_000_000
 
 
 class World:
-    """See the module's text."""
+    """A federation with the region "suzhou" and its nodes "n1" and "n2", all connected."""
 
     def __init__(self) -> None:
         self.now_ns = 10**12
@@ -89,16 +89,16 @@ class World:
         for node in self.nodes.values():
             self.attach(node)
 
-    # --- time ------------------------------------------------------------------------------------
+    # --- Time ---
 
     @property
     def now(self) -> Now:
-        """Both clocks, as every part of the world reads them."""
+        """The current time, which is the same for all components."""
         elapsed = (self.now_ns - 10**12) // MS
         return Now(self.now_ns, "boot", START_MS + elapsed)
 
     def run(self, ms: int) -> None:
-        """Let virtual time pass in steps, with heartbeats and renewals every second."""
+        """Advance the time in steps of 100 ms, with heartbeats and lease renewals every second."""
         end = self.now_ns + ms * MS
         while self.now_ns < end:
             self.now_ns += 100 * MS
@@ -122,11 +122,11 @@ class World:
                 )
 
     def _keep(self, value: object) -> bytes:
-        """Stands for the codec: a stored body names the value it was made from."""
+        """Replace the codec: encode a value as its index in `values`."""
         self.values.append(value)
         return str(len(self.values) - 1).encode()
 
-    # --- processes -------------------------------------------------------------------------------
+    # --- Processes ---
 
     def _start_federation(self) -> Runtime:
         def make(rows: Iterable[LoadedRow], now: Now) -> FederationCore:
@@ -163,7 +163,7 @@ class World:
         return drive
 
     def restart_region(self, *, links: bool = True) -> None:
-        """Kill -9 and start again: what was not committed is gone, links break."""
+        """Crash and restart the region. Uncommitted state is lost and all sessions close."""
         self.unlink()
         for node in self.nodes.values():
             node.link = 0
@@ -176,13 +176,13 @@ class World:
         self.settle()
 
     def restart_federation(self) -> None:
-        """Kill -9 and start again."""
+        """Crash and restart the federation."""
         self.unlink()
         self.federation = self._start_federation()
         self.link()
 
     def link(self) -> None:
-        """The region attaches."""
+        """Connect the region to the federation."""
         self.links += 1
         self.is_linked, self.uplink = True, self.links
         hello = RegionHello(
@@ -208,14 +208,14 @@ class World:
         self.settle()
 
     def unlink(self) -> None:
-        """The region's stream breaks."""
+        """Disconnect the region from the federation."""
         self.is_linked = False
         self.federation.push(LinkDown(link=self.uplink, region="suzhou"))
         self.region.push(FederationDisconnected(session_id=self.uplink))
         self.settle()
 
     def attach(self, node: ScriptedNode, *, lists_runs: bool = True) -> None:
-        """A node attaches."""
+        """Connect a node to the region."""
         self.links += 1
         node.is_up, node.link = True, self.links
         self.region.push(
@@ -224,14 +224,14 @@ class World:
         self.settle()
 
     def cut(self, name: str) -> None:
-        """The link of a node breaks; what runs there goes on."""
+        """Disconnect a node. Its runs continue."""
         node = self.nodes[name]
         self.region.push(NodeDisconnected(session_id=node.link, node=name))
         node.link = 0
         self.settle()
 
     def kill(self, name: str) -> None:
-        """All processes of a node die, its tasks too."""
+        """Kill all processes of a node, including its tasks."""
         node = self.nodes[name]
         self.region.push(NodeDisconnected(session_id=node.link, node=name))
         node.is_up, node.link = False, 0
@@ -239,10 +239,10 @@ class World:
         node.supervisor += 1
         self.settle()
 
-    # --- messages --------------------------------------------------------------------------------
+    # --- Messages ---
 
     def settle(self) -> None:
-        """Carry messages until nothing moves."""
+        """Deliver messages until both cores are idle."""
         while self._crank(self.federation, self.federation_rows, self._from_federation) or (
             self._crank(self.region, self.region_rows, self._from_region)
         ):
@@ -287,7 +287,7 @@ class World:
 
     @property
     def region_link(self) -> int:
-        """The link that the region believes it has."""
+        """ID of the region core's current federation session."""
         core = self.region.core
         assert isinstance(core, RegionCore)
         return core.session.id
@@ -367,7 +367,7 @@ class World:
             self.end(node.id, order.task, signal=15, evidence={"stopped": "1"})
 
     def _end_saved(self) -> None:
-        """Runs that were told to stop end when they have saved their work."""
+        """End the stopping runs that have finished their checkpoint."""
         for node in self.nodes.values():
             for task, due_ns in list(node.stopping.items()):
                 if due_ns <= self.now_ns:
@@ -405,7 +405,7 @@ class World:
         evidence: dict[str, str] | None = None,
         ran_ms: int = 1_000,
     ) -> None:
-        """A run ends on its node, with its last sample."""
+        """End a run on a node and report its final usage sample."""
         node = self.nodes[name]
         order = node.runs[task]
         sample = UsageSample(
@@ -434,7 +434,7 @@ class World:
         self.settle()
 
     def checkpoint(self, name: str, task: str, step: int, written_ms: int) -> None:
-        """A run on a node has written a checkpoint."""
+        """Report that a run has written a checkpoint."""
         node = self.nodes[name]
         offer = CheckpointOffer(
             task=task,
@@ -447,47 +447,47 @@ class World:
         self._from_node(node, offer)
         self.settle()
 
-    # --- what tests ask --------------------------------------------------------------------------
+    # --- Requests and queries ---
 
     def ask(self, make: Callable[[int], object], request: Request | None = None) -> object:
-        """Push a client's event and return the answer."""
+        """Send a request to the federation and return the response."""
         self.correlation_ids += 1
         self.federation.push(make(self.correlation_ids), request)
         self.settle()
         return self.answers.get(self.correlation_ids)
 
     def order(self, make: Callable[[int], object], request: Request | None = None) -> object:
-        """Push an order of the region's operator and return the answer."""
+        """Send a request to the region and return the response."""
         self.correlation_ids += 1
         self.region.push(make(self.correlation_ids), request)
         self.settle()
         return self.answers.get(self.correlation_ids)
 
     def task(self, id_: str) -> Task:
-        """The task as the federation last committed it: live or done."""
+        """Return the last committed state of an active or finished task."""
         rows = self.federation_rows
         value = rows.get(("task", id_)) or rows.get(("done", id_))
         assert isinstance(value, Task)
         return value
 
     def newest_run(self, id_: str) -> Run:
-        """The newest run of a task that has one."""
+        """Return the newest run of an assigned task."""
         run = self.task(id_).run
         assert run is not None, "the task was never assigned"
         return run
 
     def wait_of(self, id_: str) -> Wait | None:
-        """Why a live task waits, as reads would tell it."""
+        """Return the reason why an active task is waiting, as the API would report it."""
         core = self.federation.core
         assert isinstance(core, FederationCore)
         return wait_of(core, self.task(id_), self.now)
 
     def records(self, kind: str) -> list[dict[str, object]]:
-        """Pending usage of one kind, as the region committed it."""
+        """Return the region's pending metering records of one kind."""
         bodies = [v for (k, _), v in self.region_rows.items() if k == "pending"]
         parsed = [json.loads(body) for body in bodies if isinstance(body, bytes)]
         return [body for body in parsed if body["kind"] == kind]
 
     def where(self, task: str) -> list[str]:
-        """The nodes on which a task has a live process."""
+        """Return the nodes on which a task has a running process."""
         return [node.id for node in self.nodes.values() if task in node.runs]

@@ -1,7 +1,4 @@
-"""What administrators of the federation decide in a scenario, as events.
-
-decide cordon|open|remove|admit|drain|leave REGION
-"""
+"""Converts the administrative commands of a scenario to events."""
 
 from collections.abc import Callable, Mapping
 
@@ -19,7 +16,7 @@ _STATES: Mapping[str, RegionState] = {
 
 
 def decision(word: str, region: str, place: str) -> Callable[[int], object]:
-    """What makes the event of a decision from the ticket of whoever waits for the answer."""
+    """Return the event factory for the command `region ACTION REGION`."""
     if word in _STATES:
         return lambda correlation_id: ChangeRegion(
             correlation_id=correlation_id, region=region, to=_STATES[word], reason=WHY, actor=ACTOR
@@ -28,7 +25,7 @@ def decision(word: str, region: str, place: str) -> Callable[[int], object]:
         return lambda correlation_id: AdmitRegion(
             correlation_id=correlation_id, region=region, jurisdiction=place, actor=ACTOR
         )
-    assert word in ("drain", "leave"), f"nobody can decide to {word} a region"
+    assert word in ("drain", "leave"), f"unknown region action: {word}"
     return lambda correlation_id: CreateDrain(
         correlation_id=correlation_id,
         region=region,
@@ -40,7 +37,7 @@ def decision(word: str, region: str, place: str) -> Callable[[int], object]:
 
 
 def suspicion(node: str) -> Callable[[int], object]:
-    """The order to give a node no more work."""
+    """Return the event factory for the command `quarantine NODE`."""
     return lambda correlation_id: QuarantineNode(
         correlation_id=correlation_id,
         node=node,

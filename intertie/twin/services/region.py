@@ -1,8 +1,8 @@
-"""A region's process: its core, its link upward, the links of its nodes.
+"""Simulated region server: the production core, its federation session and its agent sessions.
 
-What `regional.adapters.federation_link` and `regional.server` do to the core, without a wire: dial,
-renew, number links, read assignments. Usage that waits for the sequencer stays where the core put
-it: that is what checkers read. Must not decide.
+Replaces the production server and adapters, and contains no decision logic. It connects, renews the
+lease, numbers sessions and decodes assignments. Pending usage records are never appended to a
+metering log: they stay in the store, where the checkers read them.
 """
 
 import json
@@ -30,9 +30,9 @@ from intertie.runtime.runtime import Core, LoadedRow
 from intertie.twin.engine.history import Guarded, Sent
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.network import End, Network, Stream
-from intertie.twin.parts.federation import FederationPart
-from intertie.twin.parts.messages import Handed
-from intertie.twin.parts.record import Recorder
+from intertie.twin.engine.recorder import Recorder
+from intertie.twin.services.federation import FederationPart
+from intertie.twin.services.messages import Handed
 from regional.domain.admission.lending import LENDING, POOL, RECLAIM
 from regional.domain.admission.residency import POLICY
 from regional.domain.core import DONE, GRANT, PENDING, RUN, SHARD, RegionCore
@@ -71,24 +71,24 @@ FIRST_DIAL_MS, MOST_DIAL_MS = 200, 1_000
 RENEWALS = 6
 SILENT_HEARTBEATS = 3
 RECALLED_RUNS = 3
-"""Of a page: so few that much happens between pages."""
+"""Runs per resync page. It is small so that many events happen between pages."""
 
 
 class Replica(Protocol):
-    """What a region dials."""
+    """A federation server that a region can connect to."""
 
     host: Host
 
     def accept(self, stream: Stream, hello: RegionHello) -> None:
-        """The region says hello."""
+        """Handle a new session."""
         ...
 
     def heard(self, stream: Stream, message: object) -> None:
-        """It says something else."""
+        """Handle a message from the region."""
         ...
 
     def closed(self, stream: Stream) -> None:
-        """Its stream ended."""
+        """Handle the end of the session."""
         ...
 
 
@@ -101,7 +101,7 @@ class _NodeLink:
 
 
 class RegionPart:
-    """See the module's text."""
+    """The server of one region."""
 
     kinds: Sequence[str] = (
         RUN,
@@ -133,7 +133,7 @@ class RegionPart:
     ) -> None:
         self.host = host
         self.region = host.name
-        """Its id."""
+        """Region ID."""
         self.jurisdiction = jurisdiction
         self.timing = timing
         self._network = network
@@ -151,19 +151,19 @@ class RegionPart:
         self._node_numbers = 0
         self._read_for: RegionCore | None = None
         self.mirrored = 0
-        """How many of its records the mirror has: those from before the last lease that came."""
+        """Number of metering records in the mirror: those written before the last lease grant."""
         self.fetched: Sequence[bytes] = ()
-        """What the mirror has beyond the copy that the store was restored from."""
+        """Metering records that are in the mirror but not in the restored backup."""
 
     @property
     def incarnation(self) -> str:
-        """Names this life of the process."""
+        """ID of the current process incarnation."""
         return f"{self.region}-{self.host.starts}"
 
-    # --- the process -----------------------------------------------------------------------------
+    # --- Process lifecycle ---
 
     def make_core(self, loaded: Iterable[LoadedRow], now: Now) -> Core:
-        """Make the core; whoever was attached attaches again."""
+        """Create the core, and close all sessions so that they are opened again."""
         self._hang_up()
         self._recorder.add(Guarded(self._recorder.now_ms, self.region, is_frozen=False))
         site = Site(
@@ -172,13 +172,13 @@ class RegionPart:
         return RegionCore(loaded, now, site=site, timing=self.timing)
 
     def started(self) -> None:
-        """Begin to dial."""
+        """Start connecting to the federation."""
         self._numbers = self._node_numbers = self._seq = self._renewing = 0
         self._dial_ms = FIRST_DIAL_MS
         self.host.later(50 * self.host.rng.random(), self._dial)
 
     def ended(self) -> None:
-        """All streams break."""
+        """Close all sessions."""
         self._hang_up()
 
     def _hang_up(self) -> None:
@@ -190,10 +190,10 @@ class RegionPart:
         for link in list(self._nodes.values()):
             link.stream.close(1)
 
-    # --- upward ----------------------------------------------------------------------------------
+    # --- Session with the federation ---
 
     def reach(self, replicas: Sequence[Replica]) -> Sequence[Replica]:
-        """Dial these from now on; returns those of before."""
+        """Reconnect to a different list of replicas. Return the previous list."""
         before, self._replicas = self._replicas, replicas
         if self._stream is not None:
             self._stream.close(0)
@@ -201,7 +201,7 @@ class RegionPart:
 
     @property
     def _federation(self) -> Replica:
-        """The replica that is dialled: the next one when it does not answer, or hangs up."""
+        """The current replica. The region moves to the next one after each connection failure."""
         return self._replicas[self._dialled % len(self._replicas)]
 
     def _dial(self) -> None:
@@ -292,7 +292,7 @@ class RegionPart:
                 )
 
     def _meet_the_mirror(self) -> None:
-        """The federation answers: the log is pushed, or after a restore fetched back and read."""
+        """Push the metering log to the mirror. After a restore, replay the mirror's records."""
         self.mirrored = len(self.host.disk.rows.get(PENDING, ()))
         core = self.host.drive.core
         if (
@@ -313,13 +313,13 @@ class RegionPart:
         )
 
     def _recalled(self, page: str) -> ResyncPage:
-        """A page of the guests' runs that are kept, open or closed; named by the key before it."""
+        """Return a page of open and closed guest runs. `page` is the last key of the previous page."""
         disk = self.host.disk
         kept = {r.key: r.value for r in disk.load((DONE, RUN)) if isinstance(r.value, RegionRun)}
         grants = [row for row in disk.load((GRANT,)) if row.key > page][:RECALLED_RUNS]
         runs = []
         for row in grants:
-            assert isinstance(row.value, SignedGrant), "the row is of its kind"
+            assert isinstance(row.value, SignedGrant), "unexpected row type"
             head = kept[row.key]
             ranks = [
                 kept[key_of(head.task, head.token.epoch, n)] for n in range(head.resources.nodes)
@@ -343,10 +343,10 @@ class RegionPart:
             recorder.add(Sent(recorder.now_ms, self.region, self._federation.host.name, message))
             self._stream.send(0, message)
 
-    # --- nodes -----------------------------------------------------------------------------------
+    # --- Sessions with agents ---
 
     def accept(self, stream: Stream, hello: AgentHello) -> None:
-        """A node dials; another process of its id is refused while the first one lives."""
+        """Accept an agent's session, unless another incarnation of it is still sending heartbeats."""
         before = self._nodes.get(hello.node)
         now_ns = self._network.loop.now_ns
         if before is not None:
@@ -362,14 +362,14 @@ class RegionPart:
         self.host.push(NodeConnected(session_id=self._node_numbers, hello=hello))
 
     def node_closed(self, stream: Stream) -> None:
-        """A node's stream ended."""
+        """Notify the core that an agent's session has closed."""
         for node, link in list(self._nodes.items()):
             if link.stream is stream:
                 del self._nodes[node]
                 self.host.push(NodeDisconnected(session_id=link.number, node=node))
 
     def node_heard(self, stream: Stream, message: object) -> None:
-        """A node's message."""
+        """Pass an agent's message to the core."""
         for node, link in self._nodes.items():
             if link.stream is stream:
                 self.host.push(
@@ -377,16 +377,16 @@ class RegionPart:
                 )
                 return
 
-    # --- effects ---------------------------------------------------------------------------------
+    # --- Effects ---
 
     def release(self, effect: object) -> None:
-        """Carry out what the core decided."""
+        """Execute an effect of the core."""
         match effect:
             case ToFederation(session_id=number, message=message):
                 if number == self._number:
                     self._send_up(message)
                     if isinstance(message, Summary) and number != self._renewing:
-                        self._renewing = number  # all runs were told of before it
+                        self._renewing = number  # All runs are reported before the summary.
                         self._renew(number)
             case ToNode(node=node, session_id=number, message=to_node):
                 self._send_down(node, number, to_node)

@@ -1,26 +1,27 @@
-"""Plays the commands of a scenario on a simulated federation, with all checkers watching.
+"""Executes scenario commands on a simulated federation, with all checkers enabled.
 
-    federation regions=2 nodes=2       begin; regions are suzhou, hangzhou, berlin, oslo; replicas=2
-    submit a mode=move after=8s lasts=60s saves=1s within=CN cpu=500 gang=2 devices=0
-    submit b native=suzhou             a task of the region's own
-    cancel a
-    reclaim suzhou within=5s           the owner takes a part back
-    drain suzhou                       the federation empties a region
-    decide cordon suzhou               see `intertie.twin.scenarios.decisions`
-    suspect suzhou-1                   its region's operator sets a node aside
-    remove suzhou-1                    or declares it dead
-    fence a                            an administrator vouches that its run is dead
-    retry a                            a person has a task tried again
-    fault cut suzhou federation        any kind of `intertie.twin.swarm.faults`, until mended
-    mend cut suzhou federation
-    fault old_owner suzhou             an earlier owner of the federation's shards answers it
-    run 10s                            let time pass; prints what moved
-    show                               tasks and their processes
-    bill a                             end records and held core time of each run of a task
-    heal                               end all faults, wait until all is settled, judge everything
+    federation regions=2 nodes=2       Start a cluster. Also: replicas, cpu, devices, seed.
+                                       The regions are suzhou, hangzhou, berlin and oslo.
+    submit a mode=move move_after=8s   Submit a task. Also: duration, checkpoint, within, cpu,
+                                       gang, devices, priority, attempts, deadline, exit, term.
+    submit b native=suzhou             Submit a native task to a region.
+    cancel a                           Cancel a task.
+    retry a                            Retry a task manually.
+    fence a                            Force-fence the run of a task.
+    reclaim suzhou within=5s           Reclaim resources for the pool's owner.
+    drain suzhou                       Drain a region.
+    region cordon suzhou               Change a region: cordon, open, remove, admit, drain, leave.
+    quarantine suzhou-1                Quarantine a node.
+    remove suzhou-1                    Remove a node that has no power.
+    fault partition suzhou federation  Inject a fault from `intertie.twin.swarm.faults`.
+    heal partition suzhou federation   Heal that fault.
+    run 10s                            Advance the time and print the state changes.
+    show                               Print the tasks and their processes.
+    bill a                             Print the outcome and the CPU time of each run of a task.
+    settle                             Heal all faults, wait, and run the liveness checks.
 
-A violation of any invariant is printed where it happens. What is printed has no instants: those
-change with every draw, and only the order is worth a look.
+A violation is printed by the command that caused it. The output has no timestamps, because they
+depend on random delays. Only the order matters.
 """
 
 import json
@@ -46,16 +47,16 @@ from intertie.model.task import Task
 from intertie.model.token import Token
 from intertie.twin.checkers.all import all_checkers
 from intertie.twin.checkers.base import Judge, Violation
-from intertie.twin.checkers.taken import Taken
+from intertie.twin.checkers.transitions import Taken
 from intertie.twin.engine.history import Committed, Entry, Healed, Lived, Owned, Promised
 from intertie.twin.engine.loop import MS
-from intertie.twin.parts.federation import FEDERATION
-from intertie.twin.parts.scripts import Behaviour
-from intertie.twin.scenarios.decisions import decision, suspicion
+from intertie.twin.scenarios.admin_events import decision, suspicion
+from intertie.twin.services.federation import FEDERATION
+from intertie.twin.services.workload import Behaviour
 from intertie.twin.swarm.clients import PROJECT, Clients
 from intertie.twin.swarm.cluster import KILL_MS, Cluster
-from intertie.twin.swarm.draw import PLACES
 from intertie.twin.swarm.faults import ALL_KINDS
+from intertie.twin.swarm.generate import PLACES
 from intertie.twin.swarm.plan import Ask, Fault, NodePlan, Plan, RegionPlan
 from regional.domain.runs.run import RegionRun
 
@@ -64,7 +65,7 @@ SETTLE_MS = 150_000
 
 
 class Stage:
-    """See the module's text. One stage plays one file."""
+    """Executes the commands of one scenario file."""
 
     def __init__(self) -> None:
         self._cluster: Cluster
@@ -86,7 +87,7 @@ class Stage:
         return self._judge.found
 
     def play(self, command: str) -> list[str]:
-        """Carry out one command; what it prints."""
+        """Execute one command and return its output lines."""
         verb, *rest = command.split()
         positional = [word for word in rest if "=" not in word]
         named = dict(word.split("=", 1) for word in rest if "=" in word)
@@ -97,7 +98,7 @@ class Stage:
         self._told += len(new)
         return self._moved + [f"VIOLATED {violation}" for violation in new]
 
-    # --- commands --------------------------------------------------------------------------------
+    # --- Commands ---
 
     def _do_federation(self, _: list[str], named: Words) -> None:
         nodes = int(named.get("nodes", "2"))
@@ -196,7 +197,7 @@ class Stage:
             by,
             0,
             make,
-            lambda answer: self._moved.append(f"answer: {getattr(answer, 'state', answer)}"),
+            lambda answer: self._moved.append(f"response: {getattr(answer, 'state', answer)}"),
             None,
         )
         self._asks += 1
@@ -237,7 +238,7 @@ class Stage:
                 if key.task.endswith(self._names[name])
             ]
             state = self._states.get(name, "native")
-            self._moved.append(f"{name}: {state}; lives on {living or 'nothing'}")
+            self._moved.append(f"{name}: {state}; processes: {', '.join(living) or 'none'}")
 
     def _do_bill(self, positional: list[str], _: Words) -> None:
         id_ = self._id(positional[0])
@@ -266,7 +267,7 @@ class Stage:
         self._pass(SETTLE_MS)
         self._judge.finish(cluster.loop.now_ms)
 
-    # --- what happens ----------------------------------------------------------------------------
+    # --- Helpers ---
 
     def _ask(self, ask: Ask) -> None:
         self._asks += 1
@@ -303,10 +304,10 @@ class Stage:
                         self._names[self._waiting.pop(0)] = run.task.rpartition("/")[2]
                         return
             case Owned(shard=0, what="taken"):
-                self._moved.append(f"the shards are taken by {entry.process.partition('/')[0]}")
+                self._moved.append(f"{entry.process.partition('/')[0]} acquires the shards")
             case Lived(what="begin" | "end" | "freeze" | "thaw"):
                 name = self._name_of(entry.task)
-                self._moved.append(f"{entry.node}: {name} {entry.what}s under {entry.token}")
+                self._moved.append(f"{entry.node}: {name} {entry.what}s with token {entry.token}")
 
     def _changed(self, task: Task) -> None:
         name = self._name_of(task.id)
@@ -319,5 +320,5 @@ class Stage:
 
 
 def _ms(text: str) -> int:
-    assert text.endswith("s"), f"{text} is no duration in seconds"
+    assert text.endswith("s"), f"{text} is not a duration in seconds"
     return int(float(text[:-1]) * 1_000)

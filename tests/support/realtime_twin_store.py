@@ -1,7 +1,8 @@
-"""`intertie.ports.Store` over the simulator's database, for the contract suite.
+"""Implements `intertie.ports.Store` on the simulated database, for the contract suite.
 
-What the simulator keeps by kind and key is kept here by shard as well, in the keys; what it never
-asks for (lists, change logs) is read off the rows and events that commits leave.
+The simulator indexes rows by kind and key only, so this adapter adds the shard to the key. Queries
+that the simulator does not support (lists and change logs) are computed from the committed rows and
+events.
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -21,12 +22,12 @@ from intertie.ports import (
 from intertie.twin.engine.disk import Disk, Rows, keep
 from intertie.twin.engine.host import Host
 from intertie.twin.replicas.database import Database, Session
-from intertie.twin.replicas.paced import Paced
 from intertie.values import changed
+from tests.support.realtime_twin import Paced
 
 
 class PacedDatabase:
-    """One database; `open` makes a client of it."""
+    """A simulated database that several `RealTimeStore` clients can share."""
 
     def __init__(self) -> None:
         self.paced = Paced()
@@ -37,7 +38,7 @@ class PacedDatabase:
         self._clients = 0
 
     def open(self) -> "PacedStore":
-        """One more process that uses it."""
+        """Return a new client."""
         self._clients += 1
         return PacedStore(self, self.paced.process(f"client{self._clients}"))
 
@@ -46,7 +47,7 @@ class PacedDatabase:
 
 
 class PacedStore:
-    """See the module's text."""
+    """A `Store` client of the simulated database."""
 
     def __init__(self, shared: PacedDatabase, host: Host) -> None:
         self._shared = shared
@@ -56,7 +57,7 @@ class PacedStore:
     async def acquire(self, shard: int, held: int = 0) -> ShardHead:
         """See `Store.acquire`."""
         head = await self._answer(lambda answered: self._session.take(shard, held, answered))
-        assert isinstance(head, ShardHead), "a bump brings a head"
+        assert isinstance(head, ShardHead), "unexpected response type"
         return head
 
     async def commit(self, commits: Sequence[ShardCommit]) -> None:
@@ -163,7 +164,7 @@ def _key(shard: int, key: str) -> str:
 
 
 def _kept(commit: ShardCommit) -> ShardCommit:
-    """The commit with rows and events in place of their bodies, as the simulator keeps values."""
+    """Convert a commit to the simulator's form, in which bodies refer to rows and events."""
     shard = commit.shard
 
     def change(each: Change) -> Change:

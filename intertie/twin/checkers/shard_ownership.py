@@ -1,7 +1,7 @@
-"""I5, of shards: epochs grow, each has one owner, and nothing is written under an older one.
+"""I5 for shards: epochs increase, each epoch has one leader, and stale epochs cannot write.
 
-And whoever was refused leaves the shards to others for a while: two owners that take them from each
-other get nothing done.
+A fenced replica must also back off before it acquires the shards again. Otherwise two replicas
+could take the shards from each other forever and make no progress.
 """
 
 from collections.abc import Callable, Mapping
@@ -13,11 +13,11 @@ from intertie.twin.checkers.base import Checker
 from intertie.twin.engine.history import Owned, PutBack
 
 DRIFT_MS = 10
-"""What clocks may make of that while."""
+"""Tolerance for clock drift during the backoff."""
 
 
 class Owners(Checker):
-    """See the module's text."""
+    """Checks shard acquisitions and writes against the newest epoch of each shard."""
 
     invariants = ("I5",)
 
@@ -28,11 +28,10 @@ class Owners(Checker):
 
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        """Who took shards, who wrote to them, and who was refused."""
         return {Owned: self._owned, PutBack: self._put_back}
 
     def _put_back(self, entry: PutBack) -> None:
-        """In a new generation epochs go on from those of the copy."""
+        """After a federation restore, epochs continue from the values in the backup."""
         if any(kind == GENERATION for kind, _, _ in entry.rows):
             self._newest.clear()
 
@@ -46,7 +45,7 @@ class Owners(Checker):
                     self.fail("I5", entry.at_ms, _told(newest, entry))
                 since_ms = entry.at_ms - self._refused.get(entry.process, -AGAIN_MS)
                 if since_ms < AGAIN_MS - DRIFT_MS:
-                    text = f"{_told(newest, entry)}, which was refused {since_ms} ms before"
+                    text = f"{_told(newest, entry)}, which was fenced {since_ms} ms earlier"
                     self.fail("I5", entry.at_ms, text)
                 self._newest[entry.shard] = entry
             case "written":
@@ -55,8 +54,8 @@ class Owners(Checker):
 
 
 def _told(newest: Owned | None, entry: Owned) -> str:
-    return f"shard {entry.shard}, {_of(newest)}, was {entry.what} by {_of(entry)}"
+    return f"shard {entry.shard}, owned by {_of(newest)}, was {entry.what} by {_of(entry)}"
 
 
 def _of(entry: Owned | None) -> str:
-    return f"{entry.process} under epoch {entry.epoch}" if entry is not None else "nobody's"
+    return f"{entry.process} at epoch {entry.epoch}" if entry is not None else "nobody's"

@@ -1,4 +1,4 @@
-"""OWN: no process of ours meets an assertion of its own, or an error that nobody expects."""
+"""OWN: no service fails one of its own assertions or raises an unexpected exception."""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -8,13 +8,12 @@ from intertie.twin.engine.history import Broke
 
 
 class Broken(Checker):
-    """See the module's text."""
+    """Reports every internal error as a violation."""
 
     invariants = ("OWN",)
 
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        """Faults of processes."""
         return {Broke: self._broke}
 
     def _broke(self, entry: Broke) -> None:

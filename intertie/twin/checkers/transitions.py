@@ -1,7 +1,8 @@
-"""Which rows of the transition tables a history takes: a row that nothing takes was never tried.
+"""Measures which transitions of the state tables a history covers.
 
-Tasks and runs write each change into the log. Regions and runs on their nodes are seen by their
-rows, of several changes in one commit only the last: where the table has one way only, it was that.
+Tasks and runs log every state change. Regions and node runs are observed through their rows, so
+only the last change of each commit is visible. A skipped intermediate state is inferred if the
+table allows only one path.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -27,7 +28,7 @@ TABLES: Mapping[str, Mapping[Any, frozenset[Any]]] = {
     "run on its node": TRANSITIONS,
 }
 Row = tuple[str, str, str]
-"""Table, state before, state after."""
+"""Table name, old state, new state."""
 ROWS: frozenset[Row] = frozenset(
     (name, str(before), str(after))
     for name, table in TABLES.items()
@@ -37,7 +38,7 @@ ROWS: frozenset[Row] = frozenset(
 
 
 class Taken(Checker):
-    """See the module's text. `rows` are those that were taken; none of them is wrong."""
+    """Collects the covered transitions in `transitions`. Never reports a violation."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -46,7 +47,6 @@ class Taken(Checker):
 
     @property
     def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        """Commits."""
         return {Committed: self._commit}
 
     def _commit(self, entry: Committed) -> None:
@@ -65,7 +65,7 @@ class Taken(Checker):
     def _task(self, event: TaskEvent) -> None:
         if event.before is not None:
             self._take("task", event.before, event.after)
-        if event.run_state is not None:  # as the federation knows it: it hears of some states only
+        if event.run_state is not None:  # The federation sees only some of the run states.
             key = f"{event.task}/{event.run}"
             self._moved("run", RunState.ASSIGNED, key, event.run_state)
 
@@ -85,8 +85,8 @@ class Taken(Checker):
 
 
 def told(taken: Iterable[Row]) -> str:
-    """How much of the tables was taken, and what was not."""
+    """Return a summary of the transition coverage that lists the missing transitions."""
     left = sorted(ROWS - set(taken))
     missing = ", ".join(f"{table} {before} -> {after}" for table, before, after in left)
-    share = f"{len(ROWS) - len(left)} of {len(ROWS)} transitions taken"
-    return f"{share}; never: {missing}" if missing else share
+    share = f"{len(ROWS) - len(left)} of {len(ROWS)} transitions covered"
+    return f"{share}; missing: {missing}" if missing else share

@@ -1,4 +1,4 @@
-"""What stands for the messages whose bytes nobody needs here."""
+"""Decoded forms of messages, used so that the simulator can skip serialization."""
 
 from dataclasses import dataclass
 
@@ -8,7 +8,7 @@ from intertie.model.spec import TaskSpec
 
 @dataclass(frozen=True, slots=True)
 class Handed:
-    """An `Assign` as its receiver knows it when it has verified the grant."""
+    """An `Assign` message after the region has decoded it and verified its grant."""
 
     assignment: Assignment
     spec: TaskSpec

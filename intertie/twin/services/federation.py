@@ -1,7 +1,7 @@
-"""The federation's process: its core, the links of regions, and the shell's part between them.
+"""Simulated federation server: the production core and its sessions with the regions.
 
-What `federation.server.region` and `federation.adapters` do to the core, without a wire: admit
-hellos, number links, hand assignments over, read grants back. Must not decide.
+Replaces the production server and adapters, and contains no decision logic. It accepts and numbers
+sessions, sends assignments and reads grants from the store.
 """
 
 import random
@@ -43,12 +43,12 @@ from intertie.runtime.runtime import Core, LoadedRow
 from intertie.twin.engine.history import Guarded, Sent
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.network import Stream
-from intertie.twin.parts.messages import Handed
-from intertie.twin.parts.record import Recorder
+from intertie.twin.engine.recorder import Recorder
+from intertie.twin.services.messages import Handed
 from intertie.wire.canonical import spec_sha256
 
 FEDERATION = "federation"
-"""The name of the federation as a whole: of its store, and of its guard, whoever serves."""
+"""Name of the federation's store and circuit breaker in the history, for all replicas."""
 MARK_KEY = b"a key that survives its process!"
 
 
@@ -61,7 +61,7 @@ class _Link:
 
 
 class FederationPart:
-    """See the module's text. `is_shared`: whether another replica may take its shards."""
+    """One federation server. `is_shared` is true if another replica can take its shards."""
 
     kinds: Sequence[str] = (
         LIVE,
@@ -89,10 +89,10 @@ class FederationPart:
         self._is_guarded = False
         self._digests: dict[int, tuple[TaskSpec, str]] = {}
 
-    # --- the process -----------------------------------------------------------------------------
+    # --- Process lifecycle ---
 
     def make_core(self, loaded: Iterable[LoadedRow], now: Now) -> Core:
-        """Make the core; regions attach again."""
+        """Create the core, and close all sessions so that the regions reconnect."""
         self.ended()
         self._guarded(is_frozen=False)
         return FederationCore(
@@ -110,10 +110,10 @@ class FederationPart:
         )
 
     def started(self) -> None:
-        """Regions dial by themselves."""
+        """Do nothing, because the regions open the connections."""
 
     def ended(self) -> None:
-        """All streams break, and what its guard held is another owner's to hold."""
+        """Close all sessions, and record that this server's circuit breaker no longer applies."""
         for link in list(self._links.values()):
             link.stream.close(1)
         self._links.clear()
@@ -130,10 +130,10 @@ class FederationPart:
             known = self._digests[id(spec)] = (spec, spec_sha256(spec))
         return known[1]
 
-    # --- links -----------------------------------------------------------------------------------
+    # --- Sessions ---
 
     def accept(self, stream: Stream, hello: RegionHello) -> None:
-        """A region dials. Another incarnation of one that is attached is refused."""
+        """Accept a region's session, unless another incarnation of the region is connected."""
         before = self._links.get(hello.region)
         if before is not None and before.hello.incarnation != hello.incarnation:
             stream.close(1)
@@ -156,24 +156,24 @@ class FederationPart:
         )
 
     def closed(self, stream: Stream) -> None:
-        """A stream ended."""
+        """Notify the core that a session has closed."""
         for region, link in list(self._links.items()):
             if link.stream is stream:
                 del self._links[region]
                 self.host.push(LinkDown(link=link.number, region=region))
 
     def heard(self, stream: Stream, message: object) -> None:
-        """A region's message."""
+        """Pass a region's message to the core."""
         for region, link in self._links.items():
             if link.stream is stream:
                 self.host.push(
                     Heard(link=link.number, region=region, message=message)  # type: ignore[arg-type] # regions send only those
                 )
 
-    # --- effects ---------------------------------------------------------------------------------
+    # --- Effects ---
 
     def release(self, effect: object) -> None:
-        """Carry out what the core decided."""
+        """Execute an effect of the core."""
         match effect:
             case Send():
                 self._send(effect.region, effect.link, effect.message)
@@ -204,7 +204,7 @@ class FederationPart:
     def _hand_over(self, effect: SendAssignment) -> None:
         task, run = effect.task, effect.task.run
         assert run is not None, "an assigned task has a run"
-        assert task.spec is not None, "a live task holds its spec"
+        assert task.spec is not None, "an active task has a spec"
         assignment = Assignment(
             task=str(task.name),
             epoch=run.token.epoch,
@@ -235,6 +235,6 @@ class FederationPart:
 
 
 def _excluded(task: Task, run: Run) -> tuple[str, ...]:
-    """The nodes of the run's region that earlier runs must not be tried on again (I10)."""
+    """Return the nodes in the run's region that earlier runs have excluded (I10)."""
     earlier = (r for r in task.runs if r.region == run.region)
     return tuple(sorted({node for r in earlier for node in r.excluded}))

@@ -1,7 +1,7 @@
-"""Faults that come together, as one cause in the world has many effects.
+"""Groups of faults with a common cause.
 
-A plan that draws each fault by itself has them meet too seldom: a lease ends only if a cut lasts,
-and what that breaks shows only if the same place has something else wrong with it as well.
+Independent random faults rarely overlap in the right way. For example, a lease only expires during
+a long partition, and some bugs also need a second fault on the same host.
 """
 
 import random
@@ -9,14 +9,14 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from intertie.model.spec import Residency, Resources, RunSpec, TaskSpec
-from intertie.twin.parts.federation import FEDERATION
 from intertie.twin.replicas.database import STORE
 from intertie.twin.replicas.etcd import ETCD
+from intertie.twin.services.federation import FEDERATION
 from intertie.twin.swarm.plan import Ask, Fault, Plan
 
 
 def parted(rng: random.Random, plan: Plan) -> Plan:
-    """The network falls in two: some regions and, of several replicas, one; and all others."""
+    """Split the network in two. One side has some regions and, if replicated, one replica."""
     regions = [region.id for region in plan.regions]
     near = rng.sample(regions, rng.randint(1, len(regions) - 1))
     links = [(region, replica) for region in regions for replica in plan.federations]
@@ -37,7 +37,7 @@ def parted(rng: random.Random, plan: Plan) -> Plan:
 
 
 def rolling(rng: random.Random, plan: Plan) -> Plan:
-    """The nodes of a region are unreachable for about a lease, one after the other."""
+    """Partition the nodes of a region one after another, each for about one lease period."""
     region = rng.choice(plan.regions)
     at_ms = rng.randint(2_000, plan.safety_ms // 3)
     cuts = []
@@ -49,8 +49,9 @@ def rolling(rng: random.Random, plan: Plan) -> Plan:
 
 
 def written_off(rng: random.Random, plan: Plan) -> Plan:
-    """The nodes of the smallest region lose their power and are declared dead, with a task that is
-    bound there; then they come back after all.
+    """Power off and remove all nodes of the smallest region, then let them return.
+
+    The region has a task that cannot run anywhere else.
     """
     at_ms = rng.randint(2_000, plan.safety_ms // 3)
     region = min(plan.regions, key=lambda region: len(region.nodes))
@@ -70,8 +71,10 @@ def written_off(rng: random.Random, plan: Plan) -> Plan:
 
 
 def blacked_out(rng: random.Random, plan: Plan) -> Plan:
-    """All nodes of a region lose their power, and mostly its scheduler. People vouch
-    for the runs there; then the power is back, maybe before the way to the federation.
+    """Power off all nodes of a region and, usually, its server. Operators then force-fence its
+    runs.
+
+    Power may return before the connection to the federation does.
     """
     region = rng.choice(plan.regions)
     at_ms, for_ms = rng.randint(4_000, plan.safety_ms // 3), rng.randint(10_000, 15_000)
@@ -90,7 +93,7 @@ def blacked_out(rng: random.Random, plan: Plan) -> Plan:
 
 
 def hung(rng: random.Random, plan: Plan) -> Plan:
-    """The kernel of a node hangs: it is out of reach, and what runs there cannot be killed."""
+    """Hang the kernel of a node: it is unreachable and its processes cannot be killed."""
     region = rng.choice(plan.regions)
     node = rng.choice(region.nodes).id
     at_ms = rng.randint(2_000, plan.safety_ms // 3)
@@ -105,7 +108,7 @@ def hung(rng: random.Random, plan: Plan) -> Plan:
 
 
 def followed(rng: random.Random, plan: Plan) -> Plan:
-    """The federation is started again, and later its old owner wakes and answers a region."""
+    """Restart the federation, and later route a region to the stale leader."""
     region = rng.choice(plan.regions).id
     at_ms = rng.randint(500, plan.safety_ms // 3)
     woken_ms = at_ms + rng.randint(4_000, plan.safety_ms // 3)
@@ -121,7 +124,7 @@ def followed(rng: random.Random, plan: Plan) -> Plan:
 
 
 def strained(rng: random.Random, plan: Plan) -> Plan:
-    """What several replicas share is slow, and now and then one of them does not reach etcd."""
+    """Slow down the shared database, and partition replicas from etcd from time to time."""
     if plan.replicas == 1:
         return plan
     at_ms = rng.randint(500, plan.safety_ms // 3)

@@ -1,0 +1,1 @@
+"""Simulated services: the production cores with in-memory servers and adapters."""
