@@ -4,6 +4,7 @@ Frameworks do not announce that a checkpoint is complete, so this is a heuristic
 observes. All instants are UTC milliseconds, like the timestamps of files.
 """
 
+import posixpath
 import re
 from collections import Counter
 from collections.abc import Sequence
@@ -133,6 +134,8 @@ class SnapshotPolicy(Value, frozen=True, kw_only=True):
         kept = tuple(file for file in files if file not in omitted)
         # Lightning keeps the whole state in each .ckpt file.
         recent = {f for f in recent if not (f.intact and f.entry.path.endswith(".ckpt"))}
+        # A link such as `last.ckpt` appears atomically, so only its target has to settle.
+        recent = {f for f in recent if not _links_into(f.entry, kept)}
         others = {f for f in state if f.intact or (f.entry.is_file and not killed)}
         others = others.difference(omitted, *steps)
         is_single_file = recent == others and len(recent) == 1 and all(f.intact for f in recent)
@@ -143,6 +146,14 @@ class SnapshotPolicy(Value, frozen=True, kw_only=True):
             warning = "; ".join(filter(None, (warning, f"it may be incomplete: {unsettled}")))
             return Selection(files=kept, warning=warning, provisional=True)
         return Selection(files=None, warning=unsettled)
+
+
+def _links_into(entry: FileRef, files: Sequence[Observed]) -> bool:
+    """Whether the entry is a symbolic link to one of the files, or to a directory above one."""
+    if not entry.symlink:
+        return False
+    target = posixpath.normpath(posixpath.join(posixpath.dirname(entry.path), entry.symlink))
+    return any(f"{file.entry.path}/".startswith(f"{target}/") for file in files)
 
 
 def _finished_saving(state: Sequence[Observed], end: Exit) -> bool:

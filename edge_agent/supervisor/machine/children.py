@@ -41,7 +41,9 @@ _MEMORY_INTERVAL_NS: Final = 100_000_000
 _MEMORY_REST_FACTOR: Final = 30
 """Sampling memory takes at most about 3% of a core, however many processes there are."""
 _DATA_LOADER: Final = "pt_data_worker"
-_HELPERS: Final = (_DATA_LOADER, "tee")
+_FILTERS: Final = ("tee", "cat", "grep", "sed", "awk", "gawk", "mawk", "cut", "tr", "ts", "gzip")
+"""They exit when their input ends. `tail` is absent because `tail -f` never does."""
+_HELPERS: Final = (_DATA_LOADER, *_FILTERS)
 """Names of processes that get no SIGTERM, because their death would abort the program that is
 saving its state: PyTorch raises when a DataLoader worker is killed, and `| tee` breaks the pipe."""
 

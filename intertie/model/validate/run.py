@@ -1,5 +1,6 @@
 """Checks of what is run: command, environment, files, outputs."""
 
+import re
 from collections.abc import Sequence
 
 from intertie.model.manifest import entry_errors
@@ -13,6 +14,8 @@ RESERVED_ENV = "INTERTIE_"
 """Variables that the agent sets; a task may not."""
 DEVICE_ENV = ("CUDA_VISIBLE_DEVICES", "NVIDIA_VISIBLE_DEVICES", "ASCEND_RT_VISIBLE_DEVICES")
 """Variables that select the allocated devices; a task may only set them to the empty string."""
+_SHELL_SYNTAX = re.compile(r"^~/|\$\{?[A-Z_]{2}|\{[^\]/]*,[^/]*\}")
+"""`~/x`, `$VARIABLE` and `{a,b}`. Taken literally they would fail the task after its work."""
 
 
 def check_run(spec: TaskSpec, found: Violations, *, packed: bool) -> None:
@@ -42,6 +45,12 @@ def check_run(spec: TaskSpec, found: Violations, *, packed: bool) -> None:
         fault = relative_path_error(output.path)
         if fault and (output.path or not output.uri):
             found.add(f"outputs[{i}].path", fault)
+        elif _SHELL_SYNTAX.search(output.path):
+            found.add(
+                f"outputs[{i}].path",
+                "cannot expand ~, variables or {a,b}: give one path or glob per entry, "
+                "relative to the output directory",
+            )
     for i, why in path_conflicts([output.path for output in spec.outputs if output.path]):
         found.contradiction(f"outputs[{i}].path", why.replace("which is a file", "also an output"))
 

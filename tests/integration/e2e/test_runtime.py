@@ -145,10 +145,15 @@ sys.stdout.write("saved\\n")
 
 
 async def test_every_process_gets_the_grace_period_after_its_shell_died(user: Person) -> None:
-    script = 'python3 -c "$CODE" & setsid python3 -c "$CODE" & python3 -c "$CODE" | tee log'
+    script = """
+        python3 -c "$CODE" &
+        setsid python3 -c "$CODE" &
+        python3 -c "$CODE" | grep --line-buffered . | sed -u s/x/y/ | cat &
+        python3 -c "$CODE" | tee log
+    """
     task = await user.create(shell(script, CODE=SAVER))
-    await user.until_printed(task, b"ready\n" * 3)
-    assert (await cancel(user, task)).count(b"saved") == 3
+    await user.until_printed(task, b"ready\n" * 4)
+    assert (await cancel(user, task)).count(b"saved") == 4
 
 
 async def test_memory_is_limited_over_all_processes_and_shared_pages_count_once(

@@ -18,6 +18,10 @@ def file(path: str, at_ms: int, intact: bool | None = None, open_until: float = 
     return Observed(entry=entry, changed_ms=at_ms, intact=intact, closed_ms=open_until)
 
 
+def link(path: str, target: str) -> Observed:
+    return Observed(entry=FileRef(path=path, symlink=target), changed_ms=RECENT)
+
+
 def paths(selection: Selection) -> str:
     return " ".join(f.entry.path for f in selection.files or ())
 
@@ -39,6 +43,9 @@ STEP = [file("step1/a", OLD), file("step1/b", OLD)]
         ([file("a", OLD), file("x.tfevents", NOW, open_until=math.inf)], "a x.tfevents"),
         ([*STEP, file("step2/a", OLD)], "step1/a step1/b"),
         ([file("step1/a", OLD), file("step2/a", RECENT)], "step1/a step2/a"),
+        ([file("e.ckpt", RECENT, True), link("last.ckpt", "e.ckpt")], "e.ckpt last.ckpt"),
+        ([*STEP, link("latest", "step1")], "step1/a step1/b latest"),
+        ([*STEP, file("step2/a", RECENT), link("latest", "step2")], ""),
     ],
 )
 def test_a_running_task(files: list[Observed], saved: str) -> None:
