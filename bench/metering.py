@@ -28,7 +28,7 @@ import uvloop
 
 from bench.harness import Figure, Report, report
 from federation.adapters.mirror.log import PAGE
-from federation.adapters.mirror.reads import Reads
+from federation.adapters.mirror.reader import Reads
 from federation.adapters.mirror.rows import SHARD as SHARD_OF_LOGS
 from federation.adapters.mirror.rows import put_entry
 from federation.domain.core import GRANT
@@ -57,10 +57,10 @@ from intertie.model.token import Epoch
 from intertie.ports import Change, Put, ShardCommit, ShardHead, Store
 from intertie.store.codec import encode
 from intertie.store.open import open_store
-from regional.adapters.log.sequencer import Sequencer
-from regional.adapters.log.signing import DurableSigner
-from regional.adapters.log.store import LOG_SHARD, LogStore
 from regional.domain.core import PENDING, SHARD
+from regional.metering.sequencer import Sequencer
+from regional.metering.signing import DurableSigner
+from regional.metering.store import LOG_SHARD, LogStore
 
 RECORDS = 60_000
 GROUP = 1_000

@@ -1,4 +1,5 @@
-"""The federation replica: takes tasks, routes them to regions, leases and grants, mirrors metering.
+"""The federation replica.
 
-It never places on nodes and never stores a task's output (it relays it).
+It accepts tasks, routes them to regions, issues leases and grants, and mirrors metering logs.
+Regions place tasks on nodes and store their output; the replica only relays that output.
 """

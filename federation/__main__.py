@@ -1,4 +1,4 @@
-"""Runs a federation replica: `python -m federation --config FILE [--check]`."""
+"""Run a federation replica: `python -m federation --config FILE [--check]`."""
 
 from collections.abc import Sequence
 
@@ -7,8 +7,8 @@ from intertie.runtime.process.exit import exit_process
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run until a signal; the exit code is that of the error catalogue."""
-    # Only now: `intertie.runtime.process` refuses a library that these would load.
+    """Serve until a signal arrives. Return an exit code from docs/errors.md."""
+    # Import late: process setup must first block a library that these modules would load.
     from federation.app import Application
     from federation.config import Config
     from federation.replica import Replica

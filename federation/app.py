@@ -1,7 +1,6 @@
-"""A federation replica, wired: domain, store, servers. In-process in tests, else by `__main__`.
+"""Wire the domain, the store and the gRPC servers into a running federation leader.
 
-Store and core come first, then the server; stopping goes the other way. Must not hold any rule of
-its own.
+The store and the core start first, then the server. Shutdown runs in reverse order.
 """
 
 import asyncio
@@ -9,21 +8,21 @@ import random
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 
-from federation.adapters.assign import SpecForms
+from federation.adapters.assignments import SpecForms
+from federation.adapters.dispatcher import Release
 from federation.adapters.enrollment import Opened, open_enrollment
-from federation.adapters.grant_reads import GrantReads
+from federation.adapters.etcd import seek_session
+from federation.adapters.grant_reader import GrantReads
 from federation.adapters.keys import Keys, load_keys
 from federation.adapters.latencies import read_latencies
+from federation.adapters.leadership import ended, extend_leases
 from federation.adapters.membership import RegionMembership
 from federation.adapters.mirror import Mirror
-from federation.adapters.owning import ended, extend_leases
 from federation.adapters.prices import adopt_prices, read_prices
 from federation.adapters.relay import Relay
-from federation.adapters.release import Release
 from federation.adapters.replica_locations import read_locations
-from federation.adapters.restoring.evidence import EtcdEvidence
-from federation.adapters.session import seek_session
-from federation.adapters.sweeping import sweepers
+from federation.adapters.restore.etcd_monitor import EtcdEvidence
+from federation.adapters.retention import sweepers
 from federation.config import Config
 from federation.domain.core import (
     DONE,
@@ -41,25 +40,23 @@ from federation.domain.routing.latency import UNMEASURED
 from federation.domain.routing.prices import Prices
 from federation.domain.tasks.blobs import BLOB
 from federation.domain.tasks.ledger import RESERVATION, SETTLEMENT, SPENT
-from federation.server.blob.rights import Rights
-from federation.server.enrollment.office import Access, Office
-from federation.server.enrollment.serving import add_enrollment
-from federation.server.enrollment.signing import Signer
+from federation.server.blob_access import Rights
+from federation.server.enrollment.context import Access, Office
+from federation.server.enrollment.issuer import Signer
 from federation.server.metering.logs import Origins
-from federation.server.opening import open_server
-from federation.server.policy.book import PolicyBook
 from federation.server.policy.egress import Egress
 from federation.server.policy.ingress import Ingress
-from federation.server.region.banning import BanNews
-from federation.server.region.checks import POLICY
-from federation.server.region.distances import FIT_EVERY_S, Distances
-from federation.server.region.links import Links
+from federation.server.policy.store import PolicyBook
+from federation.server.region.bans import BanNews
+from federation.server.region.latency import FIT_EVERY_S, Distances
+from federation.server.region.sessions import Links
+from federation.server.region.validation import POLICY
 from federation.server.rows import DECODERS
-from federation.server.serving import Needs, add_services
+from federation.server.services import Needs, add_enrollment, add_services, open_server
 from federation.server.status import add_status
-from federation.server.task.changes import Changes
+from federation.server.task.event_feed import Changes
 from federation.server.task.lists import decode_event
-from federation.server.task.reads import Tasks
+from federation.server.task.reader import Tasks
 from intertie.audit.wiring import Auditing
 from intertie.billing.prices import SignedPrices
 from intertie.blobs.store import BlobStore
@@ -95,20 +92,20 @@ from intertie.wire.tokens import Tokens
 STOP_GRACE_S = 2.0
 FLUSH_S = 1.0
 UNSEEN = frozenset({DONE, GRANT, BLOB, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT})
-"""Kinds that are written and not kept in memory."""
+"""Row kinds that are written to the store but not cached in memory."""
 
 _log = logger(__name__)
 
 
 class Application:
-    """One replica that owns all shards, alone or of several (`federation.replica`).
+    """A replica that owns all shards: the only replica, or the leader (see `federation.replica`).
 
     Args:
-        config: as loaded.
-        clock: time.
-        ids: ids and secrets.
-        bans: who may not act any more; a watch of etcd fills it.
-        beside: what a status tells of the replicas, where there are several.
+        config: The validated configuration.
+        clock: Defaults to the system clock.
+        ids: Generates IDs and secrets. Defaults to the system generator.
+        bans: The ban list, kept current by an etcd watch.
+        replica_conditions: Extra status conditions when there are several replicas.
     """
 
     def __init__(
@@ -149,16 +146,16 @@ class Application:
 
     @property
     def address(self) -> str:
-        """Where it serves, as host:port."""
+        """The gRPC address as host:port."""
         return f"{self.config.listen.rpartition(':')[0]}:{self.port}"
 
     @property
     def join_address(self) -> str:
-        """Where those who join are served, as host:port; empty if nowhere."""
+        """The address of the enrollment listener as host:port, or empty if it is disabled."""
         return self._door.address if self._door is not None else ""
 
     async def start(self) -> None:
-        """Open everything and serve; what was opened before an error is closed again."""
+        """Start all components. If one fails, stop those that have started."""
         try:
             await self._start()
         except BaseException:
@@ -167,7 +164,7 @@ class Application:
 
     @property
     def ports(self) -> dict[str, object]:
-        """Where it serves."""
+        """The addresses and ports in use."""
         return {
             "address": self.address,
             "metrics_port": self.metrics_port,
@@ -175,13 +172,13 @@ class Application:
         }
 
     async def ended(self) -> None:
-        """Return when the core has stopped; raises what broke it."""
+        """Wait until the commit loop stops or leadership is lost, and raise the cause."""
         assert self._pump is not None, "not started"
         patience_s = self.config.replicas.store_away / 1000 if self.config.is_shared else None
         await ended(self._pump, patience_s)
 
     async def stop(self) -> None:
-        """Stop serving, finish the running commit, close the store. Idempotent."""
+        """Stop serving, finish the current commit and close the store. Idempotent."""
         stopping = error(Reason.SHUTTING_DOWN, "The replica is stopping.")
         if self._pump is not None and len(self._links):
             await extend_leases(self._pump)
@@ -312,9 +309,9 @@ class Application:
         regions.set_function(lambda: len(self._links))
 
     async def _open_to_joiners(self, pump: CommitLoop, keys: Keys, door: JoinListener) -> None:
-        """Add the services by which regions and people join."""
+        """Add EnrollmentService and RegionService, and start renewing this replica's certificate."""
         opened = self._enrollment
-        assert opened is not None, "opened at the start"
+        assert opened is not None, "enrollment backend is not open"
         signer = None
         if opened.authority is not None:
             signer = Signer(opened.authority, self._clock)
@@ -347,7 +344,7 @@ class Application:
 
             await pump.call(make)
 
-        assert self._server is not None, "services are added to a server"
+        assert self._server is not None, "server is not created"
         tasks, tokens = Tasks(pump, self._clock), Tokens(keys.tokens)
         servers = (self._server, door.server)
         add_enrollment(servers, pump, tasks, tokens, office, admit, self._distances)
@@ -364,13 +361,13 @@ class Application:
         )
 
     def _record_of(self, region: str) -> RegionRecord | None:
-        assert self._pump is not None, "regions are asked for while serving"
+        assert self._pump is not None, "not started"
         record = self._pump.runtime.view.get(REGION, region)
         return record if isinstance(record, RegionRecord) else None
 
     def _policy_changed(self, policy: Policy) -> None:
-        assert self._book is not None, "the book tells of its own changes"
-        assert self._pump is not None, "the pump starts before the book opens"
+        assert self._book is not None, "policy store is not open"
+        assert self._pump is not None, "not started"
         self._pump.post(PolicyChanged(policy=policy))
         self._links.tell_all(POLICY, self._book.update())
 
@@ -379,9 +376,9 @@ class Application:
         return record.jurisdiction if record is not None else ""
 
     def _join(self) -> None:
-        """Seek our place in etcd, if there is one; nothing waits for it."""
+        """Register this replica in etcd in the background, if etcd is configured."""
         if not self.config.etcd.endpoints or self.config.is_shared:
-            return  # of several replicas, each holds its session while it stands by too
+            return  # `Replica` owns the etcd session, because a standby needs it too.
         incarnation = self._ids.uuid7()
         self._membership = seek_session(
             self.config,
@@ -424,12 +421,12 @@ class Application:
         return pump
 
     def _begin_anew(self) -> None:
-        """A core that was loaded again knows no link: regions attach again."""
+        """Make all regions reconnect, because a reloaded core has no sessions."""
         self._links.close_all(commit_unconfirmed_error())
         self._evidence.tell_again()
 
     def _make_core(self, key: bytes, loaded: Iterable[LoadedRow], now: Now) -> FederationCore:
-        assert self._pump is not None, "the pump makes its core"
+        assert self._pump is not None, "not started"
         return FederationCore(
             loaded,
             now,
@@ -450,13 +447,13 @@ class Application:
         )
 
     def _regions(self) -> Iterator[RegionRecord]:
-        assert self._pump is not None, "regions are asked for while serving"
+        assert self._pump is not None, "not started"
         values = self._pump.runtime.view.values(REGION)
         return (value for value in values if isinstance(value, RegionRecord))
 
     def _egress(self) -> Egress:
         book = self._book
-        assert book is not None, "opened before it is served"
+        assert book is not None, "policy store is not open"
         config = self.config
         return Egress(
             relay=config.jurisdiction,
@@ -487,7 +484,7 @@ class Application:
             self.config.trust_domain,
             is_known=lambda: not in_etcd or self.bans.knows(ETCD),
         )
-        assert book is not None, "opened before it is served"
+        assert book is not None, "policy store is not open"
         return Needs(
             pump=pump,
             tasks=tasks,

@@ -1,6 +1,7 @@
-"""The configuration of a federation replica: every setting with its unit, default and meaning.
+"""Configuration of a federation replica.
 
-TOML file < environment `INTERTIE_FEDERATION_*` < flags; see `intertie.config`.
+Flags override `INTERTIE_FEDERATION_*` environment variables, which override the TOML file. See
+`intertie.config`.
 """
 
 from pathlib import Path
@@ -18,74 +19,83 @@ from intertie.store.request_ids import KEEP_MS
 _LEAST_KEEP_MS = 600_000
 _ANY_HOST = ("0.0.0.0:", "[::]:")
 MAX_PUSH = 10_000
-"""Entries of one push at most: each must have room."""
+"""Maximum number of log entries in one push. The mirror must be able to accept a full push."""
 RENEWALS = 6
-"""Regions renew their lease every sixth of it (safety.md)."""
+"""Number of times that a region renews its lease per lease period (docs/safety.md)."""
 
 
 class TimingSection(Section):
-    """How long things last. Durations such as `90s` or `5m`."""
+    """Leases, timeouts and intervals, as durations such as `90s` or `5m`."""
 
     heartbeat: Millis = Field(
-        default=of_text("2s"), gt=0, description="How often a region speaks, at least."
+        default=of_text("2s"), gt=0, description="Maximum interval between messages from a region."
     )
     lease: Millis = Field(
         default=of_text("10m"),
         gt=0,
-        description="For how long a region may run `move` tasks after it was last heard.",
+        description="How long a region may keep running `move` tasks after its last lease renewal.",
     )
     delta: Millis = Field(
         default=of_text("1s"),
-        description="Allowance for whatever the bounds on clocks do not cover.",
+        description="Safety margin added to leases, beyond the bound on clock drift.",
     )
     unknown_after: Millis = Field(
         default=of_text("12s"),
-        description="Silence after which a region's tasks are shown as UNKNOWN.",
+        description="Time without messages after which a region's tasks are shown as UNKNOWN.",
     )
     offer_wait: Millis = Field(
-        default=of_text("1s"), gt=0, description="How long a round waits for offers."
+        default=of_text("1s"), gt=0, description="How long a routing round waits for offers."
     )
     hold: Millis = Field(
-        default=of_text("3s"), description="How long a region holds what it offers."
+        default=of_text("3s"),
+        description="How long a region reserves the resources that it offers.",
     )
     summary_max_age: Millis = Field(
-        default=of_text("30s"), description="Age at which a region's summary is not used any more."
+        default=of_text("30s"), description="Age after which a region's summary is ignored."
     )
     rtt_max_age: Millis = Field(
         default=of_text("2m"),
         gt=0,
-        description="Age at which a round trip between regions counts as unmeasured.",
+        description="Age after which a round-trip measurement between regions is discarded.",
     )
     digest_every: Millis = Field(
-        default=of_text("60s"), gt=0, description="How often both sides compare their runs."
+        default=of_text("60s"),
+        gt=0,
+        description="Interval at which the federation and a region compare their run inventories.",
     )
     grant_ahead: Millis = Field(
         default=of_text("24h"),
         gt=0,
         le=MAX_GRANT_MS,
-        description="How much run time a grant covers in advance, at most 24h.",
+        description="Run time that a grant covers in advance, at most 24h.",
     )
 
     @model_validator(mode="after")
     def _fit_together(self) -> "TimingSection":
         if self.lease < RENEWALS * self.heartbeat:
             raise ValueError(
-                f"lease must be at least {RENEWALS} heartbeats: a region renews that often"
+                f"lease must be at least {RENEWALS} heartbeats, because a region renews it "
+                f"{RENEWALS} times per period"
             )
         if self.unknown_after < 2 * self.heartbeat:
             raise ValueError(
-                "unknown_after must be at least 2 heartbeats: one late word is no silence"
+                "unknown_after must be at least 2 heartbeats, to tolerate one late heartbeat"
             )
         if self.summary_max_age < 2 * self.heartbeat:
             raise ValueError("summary_max_age must be at least 2 heartbeats")
         if self.hold <= self.offer_wait:
-            raise ValueError("hold must be above offer_wait: else offers end before they are taken")
+            raise ValueError(
+                "offer_hold must be longer than offer_timeout, or offers expire before they are "
+                "accepted"
+            )
         if self.grant_ahead < 2 * self.digest_every:
-            raise ValueError("grant_ahead must be at least twice digest_every, which renews grants")
+            raise ValueError(
+                "grant_ahead must be at least twice inventory_interval, at which grants are renewed"
+            )
         return self
 
     def as_values(self) -> Timing:
-        """The same for the domain."""
+        """Convert to the domain's timing parameters."""
         return Timing(
             lease_ms=self.lease,
             delta_ms=self.delta,
@@ -99,57 +109,63 @@ class TimingSection(Section):
 
 
 class LimitsSection(Section):
-    """What one caller may ask for."""
+    """Quotas and rate limits."""
 
     open_tasks_per_project: int = Field(
-        default=1_000_000, gt=0, description="Tasks of one project that have not ended."
+        default=1_000_000, gt=0, description="Maximum number of unfinished tasks per project."
     )
     calls_per_second: float = Field(
-        default=2_000, gt=0, description="Calls of one identity, on average."
+        default=2_000, gt=0, description="Sustained call rate per identity."
     )
-    burst: int = Field(default=4_000, gt=0, description="Calls of one identity at once.")
-    streams: int = Field(default=200, gt=0, description="Open streams of one identity.")
+    burst: int = Field(default=4_000, gt=0, description="Maximum burst of calls per identity.")
+    streams: int = Field(default=200, gt=0, description="Maximum open streams per identity.")
 
 
 class BlobSection(Section):
-    """What clients upload, and for how long it is kept."""
+    """Limits and retention of blobs that clients upload."""
 
-    max_size: Bytes = Field(default=1 << 40, gt=0, description="Largest blob, such as `4GiB`.")
+    max_size: Bytes = Field(
+        default=1 << 40, gt=0, description="Maximum size of a blob, such as `4GiB`."
+    )
     unfinished: int = Field(
-        default=1_000, gt=0, description="Unfinished uploads of one identity at a time."
+        default=1_000, gt=0, description="Maximum number of unfinished uploads per identity."
     )
     unfinished_size: Bytes = Field(
         default=1 << 40,
         gt=0,
-        description="Bytes of the unfinished uploads of one identity together.",
+        description="Maximum total size of the unfinished uploads of one identity.",
     )
     give_up_after: Millis = Field(
         default=of_text("1d"),
         gt=0,
-        description="An unfinished upload that got no byte for so long is given up.",
+        description="Idle time after which an unfinished upload is deleted.",
     )
     keep: Millis = Field(
         default=of_text("14d"),
         gt=0,
-        description="How long a blob that no live task needs is kept after it was last uploaded or "
-        "asked for; then it has to be uploaded again.",
+        description="How long a blob that no live task needs is kept after it was last uploaded or requested.",
     )
     collect_every: Millis = Field(
-        default=of_text("1h"), gt=0, description="How often both are looked for."
+        default=of_text("1h"),
+        gt=0,
+        description="Interval at which expired blobs and uploads are deleted.",
     )
 
     @model_validator(mode="after")
     def _fit_together(self) -> "BlobSection":
         if self.unfinished_size < self.max_size:
             raise ValueError(
-                "unfinished_size must be at least max_size: else the largest blob can never come"
+                "max_pending_size must be at least max_size, or the largest blob cannot be uploaded"
             )
         if self.keep < _LEAST_KEEP_MS:
-            raise ValueError("keep must be at least 10 minutes: a submission relies on it")
+            raise ValueError(
+                "retention must be at least 10 minutes, so that a blob lasts until its task is "
+                "submitted"
+            )
         return self
 
     def as_limits(self) -> BlobLimits:
-        """The same for the blob root."""
+        """Convert to the blob store's limits."""
         return BlobLimits(
             max_blob_bytes=self.max_size,
             max_owner_uploads=self.unfinished,
@@ -158,18 +174,20 @@ class BlobSection(Section):
 
 
 class RetentionSection(Section):
-    """For how long what is over is kept."""
+    """Retention of finished tasks."""
 
     tasks: Millis = Field(
         default=of_text("90d"),
         gt=0,
-        description="How long a task is shown after its end. What bills are checked with stays.",
+        description="How long a finished task is kept. Grants and metering logs are never deleted.",
     )
 
     @model_validator(mode="after")
     def _fit_together(self) -> "RetentionSection":
         if self.tasks < KEEP_MS:
-            raise ValueError("tasks must be at least 8 days: repeated requests find their task")
+            raise ValueError(
+                "tasks must be at least 8 days, so that a retried request still finds its task"
+            )
         return self
 
 
@@ -179,62 +197,75 @@ class MirrorSection(Section):
     ahead: int = Field(
         default=100_000,
         ge=MAX_PUSH,
-        description="Entries of one region's log that are kept without a cosigned checkpoint; it "
-        "may push more once one covers them. A region always gets its log cosigned, however long.",
+        description=(
+            "Maximum number of entries per region that the mirror accepts beyond the last cosigned "
+            "checkpoint. The region can push more after its next checkpoint is cosigned."
+        ),
     )
 
 
 class EnrollmentSection(Section):
-    """Joining. Without a CA the replica certifies nobody; identities are then made by hand."""
+    """Enrollment of regions and users. Without a CA, identities must be created manually."""
 
     ca_dir: Path | None = Field(
         default=None,
-        description="CA that certifies regions and people: ca-key.pem ca.pem chain.pem root.pem; "
-        "better an intermediate than the root (intertie ca init --intermediate).",
+        description=(
+            "Directory of the CA that issues certificates to regions and users: ca-key.pem, ca.pem, "
+            "chain.pem, root.pem. Prefer an intermediate CA (intertie ca init --intermediate)."
+        ),
     )
     listen: str = Field(
-        default="", description="host:port for those who join and have no certificate yet."
+        default="",
+        description="host:port of the listener for clients that have no certificate yet.",
     )
     join_endpoints: tuple[str, ...] = Field(
-        default=(), description="host:port under which they reach it; `listen` if empty."
+        default=(),
+        description="Advertised host:port addresses of that listener. Default: `enrollment.listen`.",
     )
     endpoints: tuple[str, ...] = Field(
         default=(),
-        description="host:port of the replicas that whoever joined is to dial; our own `listen` "
-        "if empty.",
+        description=(
+            "host:port addresses of the replicas, which clients use after they have joined. Default: "
+            "the top-level `listen`."
+        ),
     )
 
     @model_validator(mode="after")
     def _listen_needs_a_ca(self) -> "EnrollmentSection":
         if self.listen and self.ca_dir is None:
-            raise ValueError("ca_dir is needed with listen: else nobody could be certified")
+            raise ValueError(
+                "ca_dir is needed with listen: no certificates can be issued without a CA"
+            )
         return self
 
 
 class ReplicasSection(Section):
-    """Several replicas over one store: one owns the shards, the others pass calls on to it."""
+    """High availability. Replicas share one store, and standbys forward calls to the leader."""
 
     address: str = Field(
         default="",
-        description="host:port by which the other replicas reach this one. With it this replica is "
-        "one of several: they share `store` (PostgreSQL), `blobs`, `keys_dir` and etcd, and take "
-        "over from each other. Empty: it stands alone.",
+        description=(
+            "host:port at which the other replicas reach this one. Setting it enables leader "
+            "election; the replicas must then share `store` (PostgreSQL), `blobs`, `keys_dir` and "
+            "etcd. Leave it empty for a single replica."
+        ),
     )
     retired: tuple[str, ...] = Field(
         default=(),
-        description="IDs of replicas that were removed for good and have lost access to the store. "
-        "Every other replica that ever started must satisfy a task's residency.",
+        description=(
+            "IDs of replicas that were removed permanently and have lost access to the store. Every "
+            "other replica that ever started must satisfy a task's residency."
+        ),
     )
     store_away: Millis = Field(
         default=of_text("30s"),
         gt=0,
-        description="An owner that the store has not answered for so long leaves the shards to a "
-        "replica that it may answer.",
+        description="Time without a response from the store after which the leader steps down.",
     )
 
 
 class Config(Settings):
-    """Everything."""
+    """Top-level settings of a federation replica."""
 
     model_config = SettingsConfigDict(
         extra="forbid",
@@ -243,11 +274,11 @@ class Config(Settings):
         env_nested_delimiter="__",
     )
 
-    state_dir: Path = Field(description="Where this replica keeps everything it owns.")
+    state_dir: Path = Field(description="Directory for this replica's persistent state.")
     replica: str = Field(
         default="r1",
         pattern=r"^[a-z][a-z0-9-]{0,30}$",
-        description="Our id; the certificate names the same one.",
+        description="ID of this replica. It must match the certificate.",
     )
     trust_domain: str = Field(
         default="intertie.example", description="Trust domain of the federation's identities."
@@ -264,23 +295,32 @@ class Config(Settings):
     )
     identity_dir: Path | None = Field(
         default=None,
-        description="key.pem cert.pem trust.pem region-trust.pem; <state_dir>/identity if absent.",
+        description=(
+            "Directory with key.pem, cert.pem, trust.pem and region-trust.pem. Default: "
+            "<state_dir>/identity."
+        ),
     )
     keys_dir: Path | None = Field(
         default=None,
-        description="The federation's own keys; several replicas need the same ones. "
-        "<state_dir>/keys if absent.",
+        description=(
+            "Directory of the federation's signing keys, which all replicas must share. Default: "
+            "<state_dir>/keys."
+        ),
     )
     jurisdiction: str = Field(
         default="",
-        description="Where this replica is, as a path like DE/DE-HE/fra1. It stores payloads and "
-        "relays results, so a task whose residency excludes this path is refused. If it is empty, "
-        "every task with a residency is refused, unless it sets `residency.allow_relay`.",
+        description=(
+            "Location of this replica, as a path such as DE/DE-HE/fra1. The replica stores payloads "
+            "and relays results, so it rejects a task whose residency excludes this path. If empty, "
+            "it rejects every task with a residency that does not set `residency.allow_relay`."
+        ),
     )
     readers: dict[str, str] = Field(
         default={},
-        description="Where users upload data and read results: a path by project, or by "
-        "admin/NAME. Who is not here gets none of tasks with a residency.",
+        description=(
+            "Jurisdiction paths where users upload data and read results, keyed by project or "
+            "admin/NAME. Users who are not listed cannot read results of tasks with a residency."
+        ),
     )
     store: str = Field(
         default="",
@@ -292,16 +332,18 @@ class Config(Settings):
         description="Directory or fsspec URL of the blob root; <state_dir>/blobs if empty.",
     )
     prices_file: Path | None = Field(
-        default=None, description="Price list as JSON; without one nothing has a price."
+        default=None, description="Price list in JSON. Without one, usage is free."
     )
     region_prices: dict[str, Path] = Field(
         default={},
-        description="Price lists of regions that have their own, by region; others have that of"
-        " `prices_file`, whose currency all share.",
+        description=(
+            "Price lists by region. Other regions use `prices_file`. All lists must have the same "
+            "currency."
+        ),
     )
     latencies_file: Path | None = Field(
         default=None,
-        description="Declared round trips between regions as JSON; they count as estimates.",
+        description="JSON file of declared round-trip times between regions. They count as estimates.",
     )
     log_level: str = Field(
         default="INFO", pattern=r"^(DEBUG|INFO|WARNING|ERROR)$", description="Lowest level logged."
@@ -329,8 +371,8 @@ class Config(Settings):
         missing = [name for name, is_given in given.items() if not is_given]
         if missing:
             raise ValueError(
-                f"replicas.address: several replicas need {', '.join(missing)} that they share"
-                " (store: a postgresql:// URL)"
+                f"replicas.address: several replicas need a shared {', '.join(missing)} (store "
+                "must be a postgresql:// URL)"
             )
         return self
 
@@ -349,7 +391,9 @@ class Config(Settings):
             if REGION.fullmatch(region) is None:
                 raise ValueError(f"region_prices: {region[:40]!r} is not a region id")
         if self.region_prices and self.prices_file is None:
-            raise ValueError("prices_file is needed with region_prices: else others have no price")
+            raise ValueError(
+                "prices_file is needed with region_prices, as the default for other regions"
+            )
         return self
 
     @model_validator(mode="after")
@@ -361,7 +405,9 @@ class Config(Settings):
         }
         for name, targets in dialled.items():
             if enrollment.listen and any(target.startswith(_ANY_HOST) for target in targets):
-                raise ValueError(f"{name}: nobody can dial {', '.join(targets)}; name a host")
+                raise ValueError(
+                    f"{name}: clients cannot connect to {', '.join(targets)}; set a host name"
+                )
         return self
 
     @property
@@ -371,7 +417,7 @@ class Config(Settings):
 
     @property
     def keys(self) -> Path:
-        """Where the federation's keys are."""
+        """The directory of the federation's signing keys."""
         return self.keys_dir or self.state_dir / "keys"
 
     @property

@@ -1,12 +1,14 @@
-"""One of several replicas over one store: it stands by, or owns the shards.
+"""A replica in a highly available federation, which alternates between standby and leader.
 
-    start -> standing by --(the key in etcd is ours)--> owning
-                 ^-----------(fenced, or a rival)---------+
+    start -> standby --(acquires the leader key in etcd)--> leader
+                ^---------(fenced, or loses the key)----------+
 
-Standing by, it passes every call on to the owner (`server.standby`). Owning, it is an `Application`
-with all shards: their epochs are bumped in the store before anything is read, so whatever the last
-owner still writes is refused, and its leases are waited for as after a restart (safety.md).
-Must not decide what comes next: that is in `federation.domain.election`.
+A standby forwards every call to the leader (`federation.server.standby`). The leader runs an
+`Application`, which increments the epochs of all shards before it reads them. The store therefore
+rejects late writes of the previous leader. The new leader waits for outstanding leases to expire,
+as after a restart (docs/safety.md).
+
+The election state machine in the domain decides each step. This module executes the steps.
 """
 
 import asyncio
@@ -15,12 +17,11 @@ from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from typing import Any
 
+from federation.adapters.election import Ownership
 from federation.adapters.enrollment import read_authority
-from federation.adapters.etcd import connect_etcd
+from federation.adapters.etcd import connect_etcd, seek_session
 from federation.adapters.keys import load_keys
-from federation.adapters.ownership import Ownership
 from federation.adapters.replica_locations import register_location
-from federation.adapters.session import seek_session
 from federation.app import Application
 from federation.config import Config
 from federation.domain.election import (
@@ -34,7 +35,7 @@ from federation.domain.election import (
     StandBy,
     Step,
 )
-from federation.server.opening import open_server
+from federation.server.services import open_server
 from federation.server.standby.forwarding import Forwarding
 from federation.server.standby.replicas import replicas, session_body
 from intertie.audit.log import AuditLog
@@ -61,14 +62,15 @@ from intertie.transport.conditions.service import Source
 from intertie.transport.versions import software
 
 STOP_GRACE_S = 2.0
-"""For calls that are being passed on when we become the owner: they are told to come again, which
-takes no time but that of the network."""
+"""Grace period for forwarded calls when a standby becomes the leader. Callers only need to receive
+a retryable error.
+"""
 
 _log = logger(__name__)
 
 
 class Replica:
-    """See the module's text. A `Service`, as `Application` is."""
+    """Runs a standby or an `Application`, depending on the election. Implements `Service`."""
 
     def __init__(
         self, config: Config, *, clock: Clock | None = None, ids: IdSource | None = None
@@ -89,7 +91,7 @@ class Replica:
 
     @property
     def ports(self) -> dict[str, object]:
-        """Where it serves."""
+        """The addresses and ports in use."""
         return self._ports
 
     @property
@@ -98,7 +100,7 @@ class Replica:
         return self.application is not None
 
     async def start(self) -> None:
-        """Stand by and serve; what was opened before an error is closed again."""
+        """Start as a standby. If a component fails, stop those that have started."""
         try:
             self._lock = await asyncio.to_thread(StateDirLock, self.config.state_dir)
             await self._look_at_store()
@@ -110,12 +112,12 @@ class Replica:
         self._task = asyncio.create_task(self._run(), name="replica")
 
     async def ended(self) -> None:
-        """Return when it has ended by itself; raises what broke it."""
+        """Wait until the replica fails, and raise the cause."""
         assert self._task is not None, "not started"
         await asyncio.shield(self._task)
 
     async def stop(self) -> None:
-        """Give the shards up and end; idempotent."""
+        """Give up leadership and stop. Idempotent."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -141,9 +143,9 @@ class Replica:
             self._lock = None
 
     async def _look_at_store(self) -> None:
-        """Find out now, not at a takeover, whether store and keys can be used; make what lacks.
+        """Check the store and the keys now, so that errors do not first appear at a failover.
 
-        The store stays open for what is refused while we stand by.
+        The store stays open, because a standby writes rejected calls to the audit log.
         """
         self._store = await asyncio.to_thread(open_store, self.config.store_url, shared=True)
         load_keys(self.config.keys, self.config.trust_domain, self._ids)
@@ -174,7 +176,7 @@ class Replica:
 
     async def _run(self) -> None:
         ownership = self._ownership
-        assert ownership is not None, "sought at the start"
+        assert ownership is not None, "not started"
         event: Event = Ready()
         while True:
             event = await self._carry_out(ownership.election.handle(event), ownership)
@@ -190,18 +192,19 @@ class Replica:
                 except (FencedError, StoreUnavailableError, InfrastructureError) as fault:
                     if isinstance(fault, InfrastructureError) and fault.reason is Reason.INTERNAL:
                         raise
-                    _log.warning("no owner any more", fault=str(fault))
+                    _log.warning("lost leadership", fault=str(fault))
                     if not isinstance(fault, FencedError):
                         return Over()
                 return Overtaken((self._clock.now().boot_ns - since_ns) // 1_000_000)
             case StandBy():
-                # Together: the end waits for a silent store, and the next owner need not.
+                # Run both concurrently: stopping may wait for an unresponsive store, and that must
+                # not delay the next leader.
                 await asyncio.gather(ownership.release(), self._end_application())
                 await self._stand_by()
                 return Ready()
 
     async def _own(self, ownership: Ownership) -> None:
-        """Serve the shards until they are somebody else's."""
+        """Serve as the leader until leadership is lost."""
         if self._standby is not None:
             await self._standby.stop()
             self._standby = None
@@ -214,17 +217,17 @@ class Replica:
             beside=self._told_beside(),
         )
         self.application = application
-        # Also while it starts: a takeover that a rival has overtaken would only hinder the rival.
+        # Watch the leader key during startup too: a superseded startup would fence the new leader.
         await _first_of(self._serve(application), ownership.lost())
 
     async def _serve(self, application: Application) -> None:
         await application.start()
         self._ports = application.ports
-        _log.info("owns the shards", replica=self.config.replica)
+        _log.info("became leader", replica=self.config.replica)
         await application.ended()
 
     def _told_beside(self) -> Sequence[Source]:
-        assert self._client is not None, "sought before it owns"
+        assert self._client is not None, "not started"
         id_ = self.config.replica
         others = replicas(id_, self._client, self.config.replicas.address)
         return (session(id_, lambda: self._session), others)
@@ -240,8 +243,8 @@ class Replica:
             await application.stop()
 
     async def _stand_by(self) -> None:
-        assert self._ownership is not None, "sought before it stands by"
-        assert self._store is not None, "looked at before it stands by"
+        assert self._ownership is not None, "not started"
+        assert self._store is not None, "not started"
         config = self.config
         if self._ports:
             fixed = {"listen": self._ports["address"], "metrics_port": self._ports["metrics_port"]}
@@ -251,11 +254,11 @@ class Replica:
             config, self.bans, self._ownership, self._clock, self._ids, authority, self._store
         )
         self._ports = await self._standby.start()
-        _log.info("stands by", replica=self.config.replica, **self._ports)
+        _log.info("became standby", replica=self.config.replica, **self._ports)
 
 
 class _Standby:
-    """What a replica serves while another one owns the shards."""
+    """The server that forwards calls while another replica is the leader."""
 
     def __init__(
         self,
@@ -286,7 +289,7 @@ class _Standby:
             self._renewal = self_renewal(identity, authority, clock, rng, self._server.clock_holds)
 
     async def start(self) -> dict[str, object]:
-        """Listen; says where."""
+        """Start listening and return the addresses and ports in use."""
         config = self._config
         port = self._server.listen(config.listen)
         await self._server.start()
@@ -299,7 +302,7 @@ class _Standby:
         return {"address": address, "metrics_port": metrics_port, "join_address": ""}
 
     async def stop(self) -> None:
-        """Cut what is being passed on; idempotent."""
+        """Cancel forwarded calls and stop. Idempotent."""
         self._forwarding.end()
         if self._renewal is not None:
             await self._renewal.stop()

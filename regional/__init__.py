@@ -1,4 +1,4 @@
 """The regional scheduler: one region's queue, placement, runs, metering log and lending policy.
 
-It does not trust the federation for residency: it checks again.
+It checks residency itself instead of trusting the federation's decision.
 """

@@ -1,7 +1,7 @@
-"""A regional scheduler, wired: domain, store, metering log, links; in-process or by `__main__`.
+"""Wire the domain, the store, the metering log and the sessions into a regional scheduler.
 
-Store and core come first, then the log, the server, and the links upward; stopping goes the other
-way. Must not hold any rule of its own.
+The store and the core start first, then the log, the server and the federation session. Shutdown
+runs in reverse order.
 """
 
 import asyncio
@@ -41,55 +41,54 @@ from intertie.transport.server import Server
 from intertie.transport.versions import software
 from intertie.wire.tokens import Tokens
 from regional.adapters.assignments import Assignments
-from regional.adapters.beacon.ranging import Ranging
+from regional.adapters.audit import exchange, noted
+from regional.adapters.bans import FederationBans
+from regional.adapters.beacon.monitor import Ranging
 from regional.adapters.blob_source import BlobSource, CheckpointRelay
 from regional.adapters.checkpoints import CheckpointIndex
+from regional.adapters.coalesce import newest_only
 from regional.adapters.egress import Egress
 from regional.adapters.enrollment import SHARD as ENROLLMENT_SHARD
 from regional.adapters.enrollment import open_authority
-from regional.adapters.federation_link import FederationLink, Peers
+from regional.adapters.federation_client import FederationLink, Peers
+from regional.adapters.hello import region_hello
 from regional.adapters.keys import Keys, load_keys
-from regional.adapters.log.publisher import Publisher
-from regional.adapters.log.relearn import Relearner
-from regional.adapters.log.sequencer import Sequencer
-from regional.adapters.log.signing import DurableSigner
-from regional.adapters.log.store import LOG_SHARD, LogStore
-from regional.adapters.log.witness import WitnessClient
-from regional.adapters.newest import newest_only
-from regional.adapters.reading import RunReader
+from regional.adapters.retention import sweepers
 from regional.adapters.rows import DECODERS, UNSEEN
+from regional.adapters.run_reader import RunReader
 from regional.adapters.stubs import FederationStubs
-from regional.adapters.sweeping import sweepers
-from regional.adapters.uplink.audit import exchange, noted
-from regional.adapters.uplink.banned import FederationBans
-from regional.adapters.uplink.hello import region_hello
 from regional.config import Config
 from regional.domain import events
 from regional.domain.core import RUN, SHARD, RegionCore
-from regional.server.agent_link import AgentSessionServicer
-from regional.server.enrollment import desk
-from regional.server.enrollment.serving import add_enrollment
-from regional.server.node_links import NodeLinks
-from regional.server.pool_service import PoolServicer
-from regional.server.serving import REGION_METHODS, add_services
+from regional.metering.publisher import Publisher
+from regional.metering.replay import Relearner
+from regional.metering.sequencer import Sequencer
+from regional.metering.signing import DurableSigner
+from regional.metering.store import LOG_SHARD, LogStore
+from regional.metering.witness import WitnessClient
+from regional.server.agent.session_service import AgentSessionServicer
+from regional.server.agent.sessions import NodeLinks
+from regional.server.enrollment import Desk, Site, add_enrollment
+from regional.server.pool.service import PoolServicer
+from regional.server.services import REGION_METHODS, add_services
 from regional.server.status import Upward, add_status
 
 STOP_GRACE_S = 2.0
 SHARDS = (SHARD, LOG_SHARD)
 SILENT_HEARTBEATS = 3
-"""Heartbeats that a node may miss before another process may take its id over."""
+"""Number of heartbeats that a node must miss before another process can use its ID."""
 
 _log = logger(__name__)
 
 
 class Application:
-    """One regional scheduler.
+    """A regional scheduler.
 
     Args:
-        config: as loaded.
-        clock: time.
-        ids: ids and secrets.
-        bans: who may not act any more.
+        config: The validated configuration.
+        clock: Defaults to the system clock.
+        ids: Generates IDs and secrets. Defaults to the system generator.
+        bans: The ban list.
     """
 
     def __init__(
@@ -132,17 +131,17 @@ class Application:
 
     @property
     def address(self) -> str:
-        """Where it serves, as host:port."""
+        """The gRPC address as host:port."""
         return f"{self.config.listen.rpartition(':')[0]}:{self.port}"
 
     @property
     def join_address(self) -> str:
-        """Where nodes that join are served, as host:port; empty if nowhere."""
+        """The address of the enrollment listener as host:port, or empty if it is disabled."""
         host = self.config.enrollment.listen.rpartition(":")[0]
         return f"{host}:{self.join_port}" if self.join_port else ""
 
     async def start(self) -> None:
-        """Open everything and serve; what was opened before an error is closed again."""
+        """Start all components. If one fails, stop those that have started."""
         try:
             await self._start()
         except BaseException:
@@ -151,7 +150,7 @@ class Application:
 
     @property
     def ports(self) -> dict[str, object]:
-        """Where it serves."""
+        """The addresses and ports in use."""
         return {
             "address": self.address,
             "metrics_port": self.metrics_port,
@@ -159,12 +158,12 @@ class Application:
         }
 
     async def ended(self) -> None:
-        """Return when the core has stopped; raises what broke it."""
+        """Wait until the commit loop stops, and raise the cause."""
         assert self._pump is not None, "not started"
         await self._pump.wait_stopped()
 
     async def stop(self) -> None:
-        """Stop serving, finish the running commit, close the store. Idempotent."""
+        """Stop serving, finish the current commit and close the store. Idempotent."""
         self.nodes.close_all(error(Reason.SHUTTING_DOWN, "The scheduler is stopping."))
         if self._server is not None:
             await self._server.stop(STOP_GRACE_S)
@@ -190,7 +189,7 @@ class Application:
         self.publisher = self._sequencer = self._telemetry = None
         self._sweepers = ()
 
-    # --- starting --------------------------------------------------------------------------------
+    # --- startup ---------------------------------------------------------------------------------
 
     async def _start(self) -> None:
         config = self.config
@@ -209,7 +208,7 @@ class Application:
         )
         relearner = self._make_log(pump, log, keys, stubs)
         await pump.start()
-        # Only now: the log is written under the epoch that the pump acquired.
+        # This must follow the commit loop's start, which acquires the epoch of the log's shard.
         await relearner.begin(is_alone=self.publisher is None)
         blobs = BlobStore(config.blobs_url)
         relay = CheckpointRelay(blobs, stubs.tasks, lambda: pump.runtime.view.values(RUN))
@@ -217,13 +216,13 @@ class Application:
             blobs, stubs.blobs, self._clock, config.peer_blobs, self._ranging.arrived, relay
         )
         self._serve(pump, store, log, keys, blobs, identity, auditing)
-        assert self._server is not None, "made right here"
+        assert self._server is not None, "server is not created"
         self.port = self._server.listen(config.listen)
         await self._open_to_nodes(store, keys, identity)
         await self._server.start()
         await self._ranging.start(lambda: self._federation)
         self._make_links(pump, store, blobs, keys, channels, auditing.trail)
-        if not relearner.waits:  # or it reads its log first: what it tells then is true
+        if not relearner.waits:  # A restored region connects after it has replayed its log.
             self._dial()
         if self.publisher is not None:
             self.publisher.start()
@@ -247,8 +246,8 @@ class Application:
         )
 
     def _begin_anew(self) -> None:
-        """The links of before belong to the core of before: everybody attaches again."""
-        again = error(Reason.STORE_UNAVAILABLE, "The scheduler loaded its state again.")
+        """Make all peers reconnect, because a reloaded core has no sessions."""
+        again = error(Reason.STORE_UNAVAILABLE, "The scheduler reloaded its state.")
         self.nodes.close_all(again)
         for link in self._federation:
             link.hang_up(again)
@@ -274,7 +273,7 @@ class Application:
         )
         relearner = Relearner(pump, log, config.state_dir, (sequencer.begin, self._dial))
         if not config.federation.endpoints:
-            return relearner  # there is nobody to ask and nobody to sign for
+            return relearner  # A standalone region has no witness, so it signs no checkpoints.
         client = WitnessClient(
             stubs.metering,
             self._clock,
@@ -306,7 +305,7 @@ class Application:
         auditing: Auditing,
     ) -> None:
         config = self.config
-        assert self._source is not None, "made before it is served"
+        assert self._source is not None, "blob source is not created"
         self._server = Server(
             identity,
             PeerCheck(config.trust_domain, self.bans),
@@ -340,9 +339,9 @@ class Application:
         add_status(self._server, config, pump, self._clock, self.metrics, self._upward)
 
     async def _open_to_nodes(self, store: Store, keys: Keys, identity: IdentityDirectory) -> None:
-        """Add the service by which nodes join, its port, and the renewal of our own leaf."""
+        """Add EnrollmentService and its listener, and start renewing the server's certificate."""
         config, given = self.config, self.config.enrollment
-        assert self._server is not None, "services are added to a server"
+        assert self._server is not None, "server is not created"
         authority = None
         if given.ca_dir is not None:
             authority = await asyncio.to_thread(
@@ -357,10 +356,10 @@ class Application:
         ledger = StoreLedger(store, ENROLLMENT_SHARD)
         banned = BanList(ledger, self.bans)
         await banned.load()
-        office = desk.Desk(
+        office = Desk(
             registry=Registry(ledger, self._clock, self.bans),
             bans=banned,
-            site=desk.Site.of(config, self.address, self.join_address),
+            site=Site.of(config, self.address, self.join_address),
             clock=self._clock,
             ids=self._ids,
             signing=authority,
@@ -409,14 +408,14 @@ class Application:
         for link in self._federation:
             link.start()
 
-    # --- while running ---------------------------------------------------------------------------
+    # --- callbacks -------------------------------------------------------------------------------
 
     @property
     def _federation_name(self) -> str:
         return federation_dns_name(self.config.trust_domain)
 
     def _release(self, effects: Sequence[object], logged: Sequence[LogEntry]) -> None:
-        """Let the core's outward effects go, in their order, after their commit."""
+        """Dispatch the core's external effects, in order, after their commit."""
         del logged
         for effect in newest_only(effects):
             match effect:
@@ -433,7 +432,7 @@ class Application:
                 case events.ReconnectNodes():
                     self.nodes.close_all(error(Reason.STORE_UNAVAILABLE, effect.reason))
                 case events.UsagePending():
-                    assert self._sequencer is not None, "made before the pump starts"
+                    assert self._sequencer is not None, "sequencer is not created"
                     self._sequencer.wake()
                 case CircuitBreakerChanged():
                     report_circuit_breaker(self.metrics, effect)

@@ -1,7 +1,8 @@
-"""Configuration of a regional scheduler: TOML file < environment INTERTIE_REGIONAL_* < flags.
+"""Configuration of a regional scheduler.
 
-Durations are written as `30s`, sizes as `64MiB`. Cross-checks stand at the end: what would make a
-bound of safety.md untrue is refused at load, naming both keys.
+Flags override `INTERTIE_REGIONAL_*` environment variables, which override the TOML file. Write
+durations as `30s` and sizes as `64MiB`. Combinations that would break a guarantee of docs/safety.md
+are rejected at load time.
 """
 
 from ipaddress import IPv4Address
@@ -34,7 +35,7 @@ def _region_id(text: str) -> str:
 
 def _coordinates(text: str) -> str:
     if text and position(text) is None:
-        message = f"{text[:60]!r} is no latitude,longitude in degrees"
+        message = f"{text[:60]!r} is not latitude,longitude in degrees"
         raise ValueError(message)
     return text
 
@@ -50,8 +51,8 @@ def _declared(tags: dict[str, str]) -> dict[str, str]:
     known = {name for name, tag in TAGS.items() if tag.declared}
     for name, value in tags.items():
         if name not in known:
-            how = "rules derive it" if name in TAGS else "there is no such tag"
-            message = f"{name} cannot be declared ({how}); {', '.join(sorted(known))} can"
+            how = "it is derived from other tags" if name in TAGS else "there is no such tag"
+            message = f"{name} cannot be declared ({how}); allowed tags: {', '.join(sorted(known))}"
             raise ValueError(message)
         fault = requirement_fault(f"{name}=={value}")
         if fault:
@@ -81,17 +82,17 @@ def _witness_vkey(text: str) -> str:
     except IntertieError as fault:
         raise ValueError(fault.message) from None
     if key.kind != ED25519_COSIGNATURE:
-        message = f"{key.name} is no witness key (type 0x04)"
+        message = f"{key.name} is not a witness key (type 0x04)"
         raise ValueError(message)
     return text
 
 
 def _addresses(endpoints: tuple[str, ...]) -> tuple[str, ...]:
-    """Several replicas are dialled as one target, and gRPC takes only numbers in such a list."""
+    """Require IPv4 addresses for several replicas: gRPC does not resolve names in a list."""
     if len(endpoints) > 1 and not all(_is_ipv4(endpoint) for endpoint in endpoints):
         message = (
-            f"names {len(endpoints)} replicas: give each as IPv4:port, or give the one name that"
-            " stands for all of them"
+            f"lists {len(endpoints)} replicas: give each as IPv4:port, or give one DNS name that "
+            "resolves to all of them"
         )
         raise ValueError(message)
     return endpoints
@@ -109,60 +110,73 @@ class Federation(Section):
 
     endpoints: Annotated[tuple[str, ...], AfterValidator(_addresses)] = Field(
         default=(),
-        description="host:port of the replicas; empty: the region works for itself only. It links"
-        " to the first that answers; several are given as IPv4:port, or by one name.",
+        description=(
+            "host:port of the replicas. The region connects to the first that responds. Give several "
+            "IPv4:port addresses or one DNS name. Leave it empty for a standalone region."
+        ),
     )
     grant_keys: tuple[Annotated[str, AfterValidator(_grant_key)], ...] = Field(
         default=(),
-        description="Public keys that sign grants, in hex; older ones beside the current one.",
+        description="Public keys that sign grants, in hex. After a key rotation, keep the older keys too.",
     )
     witnesses: tuple[Annotated[str, AfterValidator(_witness_vkey)], ...] = Field(
-        default=(), description="vkeys of the witnesses of which one must cosign the metering log."
+        default=(),
+        description="Verifier keys (vkeys) of the witnesses. One of them must cosign the metering log.",
     )
 
     @property
     def targets(self) -> tuple[str, ...]:
-        """What is dialled: all replicas as one target of gRPC, which tries them in their order."""
+        """The gRPC target, if any. It lists all replicas, and gRPC tries them in order."""
         if len(self.endpoints) <= 1:
             return self.endpoints
         return ("ipv4:" + ",".join(self.endpoints),)
 
 
 class Timings(Section):
-    """Leases and intervals; safety.md says what each is for."""
+    """Leases, timeouts and intervals. See docs/safety.md."""
 
     agent_lease: Millis = Field(
         default=of_text("30s"),
         gt=0,
-        description="How long a node may run `move` tasks without an answer.",
+        description="How long a node may keep running `move` tasks after its last lease renewal.",
     )
     heartbeat: Millis = Field(
-        default=of_text("2s"), gt=0, description="How often an agent heartbeats."
+        default=of_text("2s"), gt=0, description="Interval between an agent's heartbeats."
     )
     kill: Millis = Field(
-        default=of_text("10s"), gt=0, description="Within which a kill on a node is verified."
+        default=of_text("10s"),
+        gt=0,
+        description="Maximum time for a node to kill a task and verify that it is dead.",
     )
-    delta: Millis = Field(default=of_text("1s"), ge=0, description="Margin of every lease.")
+    delta: Millis = Field(default=of_text("1s"), ge=0, description="Safety margin added to leases.")
     drift: float = Field(
-        default=1e-3, ge=0, lt=0.1, description="Most by which clock rates differ."
+        default=1e-3, ge=0, lt=0.1, description="Maximum relative difference between clock rates."
     )
     unknown_after: Millis = Field(
-        default=of_text("6s"), gt=0, description="Silence after which a node is shown as UNKNOWN."
+        default=of_text("6s"),
+        gt=0,
+        description="Time without messages after which a node is shown as UNKNOWN.",
     )
     summary: Millis = Field(
-        default=of_text("2s"), gt=0, description="How often the pool is told to the federation."
+        default=of_text("2s"),
+        gt=0,
+        description="Interval between pool summaries sent to the federation.",
     )
     notice: Millis = Field(
-        default=of_text("10s"), ge=0, description="Between the notice of a stop and the kill."
+        default=of_text("10s"),
+        ge=0,
+        description="Grace period between the stop notice and the kill.",
     )
     gang_hold: Millis = Field(
         default=of_text("10m"),
         gt=0,
-        description="How long nodes are kept free for a gang that waits, before others may pass for"
-        " as long.",
+        description=(
+            "How long nodes are reserved for a waiting gang. After that, other tasks may use them "
+            "for the same time."
+        ),
     )
     hello: Millis = Field(
-        default=of_text("10s"), gt=0, description="Within which a link must say its first message."
+        default=of_text("10s"), gt=0, description="Timeout for the first message of a session."
     )
 
 
@@ -172,75 +186,92 @@ class Log(Section):
     group: Millis = Field(
         default=of_text("200ms"),
         ge=0,
-        description="How long records are gathered for one log checkpoint.",
+        description="How long records are batched for one log checkpoint.",
     )
     records: int = Field(
-        default=1_000, ge=1, le=1_000, description="Most records in one transaction."
+        default=1_000, ge=1, le=1_000, description="Maximum records per transaction."
     )
     heartbeat: Millis = Field(
-        default=of_text("60s"), ge=1_000, description="How often an idle log says that it lives."
+        default=of_text("60s"),
+        ge=1_000,
+        description="Interval between heartbeat records in an idle log.",
     )
 
 
 class Blob(Section):
-    """What nodes and operators upload, and for how long it is kept."""
+    """Retention of blobs that nodes and operators upload."""
 
     give_up_after: Millis = Field(
         default=of_text("1d"),
         gt=0,
-        description="An unfinished upload that got no byte for so long is given up.",
+        description="Idle time after which an unfinished upload is deleted.",
     )
     keep: Millis = Field(
         default=of_text("14d"),
         ge=of_text("1d"),
-        description="How long a blob that no run needs is kept after it was last asked for. Logs,"
-        " outputs and checkpoints are needed as long as their run is kept.",
+        description=(
+            "How long a blob that no run needs is kept after it was last requested. Logs, outputs "
+            "and checkpoints are kept as long as their run."
+        ),
     )
     collect_every: Millis = Field(
-        default=of_text("1h"), gt=0, description="How often both are looked for."
+        default=of_text("1h"),
+        gt=0,
+        description="Interval at which expired blobs and uploads are deleted.",
     )
 
 
 class RetentionSection(Section):
-    """For how long what is over is kept."""
+    """Retention of finished runs."""
 
     runs: Millis = Field(
         default=of_text("97d"),
         ge=of_text("8d"),
-        description="How long a run is kept after its end, with its logs and outputs. A week more"
-        " than the federation shows its tasks for, so that nobody asks in vain.",
+        description=(
+            "How long a finished run is kept, with its logs and outputs. The default is a week "
+            "longer than the federation keeps tasks, so that every listed task can be read."
+        ),
     )
 
 
 class Beacon(Section):
-    """How far other regions are: a UDP port that they probe, and our probes of theirs."""
+    """Latency measurement between regions by UDP probes (docs/latency.md)."""
 
     listen: str = Field(
         default="",
-        description="host:port over UDP where probes are echoed; empty: nobody can measure us, and"
-        " tasks with `latency` do not come.",
+        description=(
+            "UDP host:port that echoes probes. If empty, other regions cannot measure this one, and "
+            "it receives no tasks that set `latency`."
+        ),
     )
     advertise: str = Field(
-        default="", description="host:port by which others reach it; `listen` if empty."
+        default="",
+        description="host:port at which other regions reach the beacon. Default: `beacon.listen`.",
     )
     per_second: int = Field(
-        default=400, ge=4, le=100_000, description="Most echoes a second; one host gets a quarter."
+        default=400,
+        ge=4,
+        le=100_000,
+        description="Maximum echoes per second. One host may use a quarter of them.",
     )
     every: Millis = Field(
-        default=of_text("5s"), ge=100, description="How often each beacon is probed, about."
+        default=of_text("5s"), ge=100, description="Average interval between probes of each beacon."
     )
     timeout: Millis = Field(
-        default=of_text("2s"), gt=0, le=60_000, description="After which a probe counts as lost."
+        default=of_text("2s"),
+        gt=0,
+        le=60_000,
+        description="Time after which a probe counts as lost.",
     )
     window: int = Field(
-        default=60, ge=1, le=10_000, description="Newest probes that percentiles are taken of."
+        default=60, ge=1, le=10_000, description="Number of recent probes used for percentiles."
     )
     keep: Millis = Field(
-        default=of_text("10m"), gt=0, description="Age at which a probe does not count any more."
+        default=of_text("10m"), gt=0, description="Age after which a probe is discarded."
     )
     via: dict[str, str] = Field(
         default_factory=dict,
-        description="host:port of beacons that we reach otherwise than advertised, by region.",
+        description="host:port overrides for the beacons of other regions, by region.",
     )
 
     @model_validator(mode="after")
@@ -259,22 +290,25 @@ class Beacon(Section):
 
 
 class Enrollment(Section):
-    """Joining. Without the CA the region certifies nobody; identities are then made by hand."""
+    """Enrollment of nodes. Without a CA, identities must be created manually."""
 
     ca_dir: Path | None = Field(
         default=None,
-        description="The region's CA: ca-key.pem ca.pem chain.pem root.pem. With it the scheduler "
-        "certifies nodes and renews its own certificate.",
+        description=(
+            "Directory of the region's CA: ca-key.pem, ca.pem, chain.pem, root.pem. The scheduler "
+            "uses it to issue node certificates and to renew its own."
+        ),
     )
     listen: str = Field(
-        default="", description="host:port for nodes that join and have no certificate yet."
+        default="", description="host:port of the listener for nodes that have no certificate yet."
     )
     join_endpoints: tuple[str, ...] = Field(
-        default=(), description="host:port under which they reach it; `listen` if empty."
+        default=(),
+        description="Advertised host:port addresses of that listener. Default: `enrollment.listen`.",
     )
     endpoints: tuple[str, ...] = Field(
         default=(),
-        description="host:port that agents are to dial; the scheduler's own `listen` if empty.",
+        description="host:port addresses that agents connect to. Default: the top-level `listen`.",
     )
 
     @model_validator(mode="after")
@@ -286,7 +320,7 @@ class Enrollment(Section):
 
 
 class Config(Settings):
-    """See the module's text."""
+    """Top-level settings of a regional scheduler."""
 
     model_config = SettingsConfigDict(
         extra="forbid",
@@ -295,19 +329,22 @@ class Config(Settings):
         env_prefix="INTERTIE_REGIONAL_",
     )
 
-    region: Annotated[str, AfterValidator(_region_id)] = Field(description="Id of the region.")
+    region: Annotated[str, AfterValidator(_region_id)] = Field(description="ID of the region.")
     jurisdiction: Annotated[str, AfterValidator(_jurisdiction)] = Field(
-        description="Where its site is, for example CN/CN-JS/suzhou-park."
+        description="Location of the site, for example CN/CN-JS/suzhou-park."
     )
     coordinates: Annotated[str, AfterValidator(_coordinates)] = Field(
         default="",
-        description="Latitude and longitude of the site, for example 50.11,8.68: round trips that "
-        "nobody measured are estimated from it.",
+        description=(
+            "Latitude and longitude of the site, for example 50.11,8.68. Used to estimate round-trip "
+            "times that are not measured."
+        ),
     )
     trust_domain: str = Field(description="Trust domain of the federation.")
     state_dir: Path = Field(description="Directory of the store, blobs, keys and identity.")
     identity_dir: Path | None = Field(
-        default=None, description="Identity; <state_dir>/identity if absent."
+        default=None,
+        description="Directory of the certificate and key. Default: <state_dir>/identity.",
     )
     store: str = Field(
         default="",
@@ -320,27 +357,36 @@ class Config(Settings):
     )
     peer_blobs: dict[str, str] = Field(
         default_factory=dict,
-        description="Blob roots of other regions that this one may read, by region: training "
-        "checkpoints of tasks that come from there, even when that region is lost.",
+        description=(
+            "Blob roots of other regions that this region may read, by region. Tasks can then resume "
+            "from checkpoints in those regions, even if their scheduler is down."
+        ),
     )
-    listen: str = Field(default="127.0.0.1:7171", description="Where agents and operators connect.")
+    listen: str = Field(default="127.0.0.1:7171", description="host:port for agents and operators.")
     metrics_host: str = Field(
         default="127.0.0.1", description="Private address of /metrics and /healthz."
     )
-    metrics_port: int = Field(default=0, ge=0, le=65_535, description="0: the system chooses.")
+    metrics_port: int = Field(
+        default=0,
+        ge=0,
+        le=65_535,
+        description="Port of /metrics and /healthz; 0 lets the system choose.",
+    )
     log_level: str = Field(
         default="INFO", pattern="^(DEBUG|INFO|WARNING|ERROR)$", description="Lowest."
     )
     max_queue: int = Field(
-        default=10_000, ge=1, le=1_000_000, description="Most runs that may wait."
+        default=10_000, ge=1, le=1_000_000, description="Maximum number of queued runs."
     )
     max_nodes: int = Field(
-        default=1_000, ge=1, le=100_000, description="Most agents attached at once."
+        default=1_000, ge=1, le=100_000, description="Maximum number of connected agents."
     )
     declared_tags: Annotated[dict[str, str], AfterValidator(_declared)] = Field(
         default_factory=dict,
-        description="Capability tags that nothing measures, as the operator says of all nodes, for"
-        ' example {"sovereign": "true"}; they stay marked as declared.',
+        description=(
+            "Capability tags that cannot be measured and that the operator declares for all nodes, "
+            'for example {"sovereign": "true"}. They stay marked as declared.'
+        ),
     )
     federation: Federation = Federation()
     timing: Timings = Timings()
@@ -368,16 +414,16 @@ class Config(Settings):
 
     @property
     def log_key_path(self) -> Path:
-        """The key that signs log checkpoints."""
+        """Path of the key that signs log checkpoints."""
         return self.state_dir / "keys" / "log.key"
 
     @property
     def page_key_path(self) -> Path:
-        """The key that page tokens are sealed with."""
+        """Path of the key that authenticates page tokens."""
         return self.state_dir / "keys" / "token.key"
 
     def as_site(self, incarnation: str, software: str) -> Site:
-        """Who this region is in one life of its process, for the domain."""
+        """Describe this region and process for the domain."""
         return Site(
             region=self.region,
             jurisdiction=self.jurisdiction,
@@ -389,7 +435,7 @@ class Config(Settings):
         )
 
     def as_timing(self) -> Timing:
-        """The intervals, for the domain."""
+        """Convert to the domain's timing parameters."""
         timing = self.timing
         return Timing(
             agent_lease_ms=timing.agent_lease,
@@ -405,35 +451,38 @@ class Config(Settings):
 
     @property
     def origin(self) -> str:
-        """Origin of the metering log, and the name of its key."""
+        """The origin (name) of the metering log, which is also the name of its key."""
         return f"{self.trust_domain}/region/{self.region}/metering"
 
     @property
     def statement_keys(self) -> tuple[StatementKey, ...]:
-        """The keys that grants are verified with."""
+        """The public keys that verify grants."""
         return tuple(StatementKey(_decode_key(text)) for text in self.federation.grant_keys)
 
     @property
     def witness_keys(self) -> tuple[Key, ...]:
-        """The keys of the witnesses."""
+        """The public keys of the witnesses."""
         return tuple(Key.parse(text) for text in self.federation.witnesses)
 
     @model_validator(mode="after")
     def _fit_together(self) -> Self:
         timing = self.timing
         if timing.heartbeat * 3 > timing.agent_lease:
-            message = "timing.heartbeat: is over a third of timing.agent_lease, one lost heartbeat ends runs"
+            message = (
+                "timing.heartbeat: must be at most a third of timing.agent_lease, or one lost "
+                "heartbeat stops runs"
+            )
             raise ValueError(message)
         if timing.kill + timing.delta >= timing.agent_lease:
             message = (
-                "timing.agent_lease: is not longer than timing.kill and timing.delta together, "
-                "so a `move` run would have no time to run"
+                "timing.agent_lease: must be longer than timing.kill plus timing.delta, or a "
+                "`move` run has no time to run"
             )
             raise ValueError(message)
         if self.federation.endpoints and not self.federation.grant_keys:
-            message = "federation.grant_keys: is empty, so no assignment could ever be accepted"
+            message = "federation.grant_keys: is empty, so no assignment can be verified"
             raise ValueError(message)
         if self.federation.endpoints and not self.federation.witnesses:
-            message = "federation.witnesses: is empty, so no cosignature could ever be believed"
+            message = "federation.witnesses: is empty, so no cosignature can be verified"
             raise ValueError(message)
         return self

@@ -1,1 +1,1 @@
-"""The federation's way to the world: store, etcd, region links, blobs."""
+"""Adapters between the federation's domain and the store, etcd, key files and regions."""

@@ -1,4 +1,4 @@
-"""Opens what joining stands on: the ledger in etcd or in our store, and the CA that certifies."""
+"""Open the enrollment ledger, the ban list and the CA."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -18,12 +18,12 @@ from intertie.pki.load import load
 from intertie.ports import Store
 
 SHARD = 80
-"""Of our store, where there is no etcd; far from those of tasks and of the mirror."""
+"""The store shard that holds the ledger when etcd is not configured."""
 
 
 @dataclass(frozen=True, slots=True)
 class Opened:
-    """The ledger with what closes it, the ban list, and the CA if this replica has one."""
+    """The ledger, the ban list and the optional CA. `close` releases the ledger."""
 
     ledger: Ledger
     bans: BanList
@@ -32,7 +32,11 @@ class Opened:
 
 
 async def open_enrollment(config: Config, store: Store, bans: Bans) -> Opened:
-    """Open them. Raises CONFIG_INVALID naming the file or the setting."""
+    """Open the ledger in etcd if it is configured, otherwise in the store.
+
+    Raises:
+        IntertieError: CONFIG_INVALID, naming the file or the setting.
+    """
     authority = await asyncio.to_thread(read_authority, config)
     etcd = config.etcd
     if not etcd.endpoints:
@@ -45,7 +49,7 @@ async def open_enrollment(config: Config, store: Store, bans: Bans) -> Opened:
 
 
 def read_authority(config: Config) -> Authority | None:
-    """The CA of this replica, if it has one. Raises CONFIG_INVALID."""
+    """Load this replica's CA, or return None if none is configured. Raises CONFIG_INVALID."""
     directory = config.enrollment.ca_dir
     if directory is None:
         return None
@@ -54,12 +58,15 @@ def read_authority(config: Config) -> Authority | None:
     if authority.root not in x509.load_pem_x509_certificates(own.trust_pem):
         raise error(
             Reason.CONFIG_INVALID,
-            f"enrollment.ca_dir: the root of {directory} is not the one that we serve under.",
-            remedy=f"Use the CA that issued {config.identity}, or one below its root.",
+            (
+                f"enrollment.ca_dir: the root CA in {directory} is not the root of this replica's "
+                "certificate."
+            ),
+            remedy=f"Use the CA that issued {config.identity}, or an intermediate of its root.",
             metadata={"pin": root_pin(authority.root)},
         )
     return authority
 
 
 async def _nothing() -> None:
-    """The store is closed by whoever opened it."""
+    """Do nothing: the caller of `open_enrollment` closes the store."""

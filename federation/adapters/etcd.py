@@ -1,17 +1,21 @@
-"""Connect a replica to etcd. Whoever can write to etcd administers the federation (ADR 11)."""
+"""Connect a replica to etcd. Write access to etcd is equivalent to administrator rights (ADR 11)."""
 
 import asyncio
+from collections.abc import Callable
 from ipaddress import ip_address
 
 from cryptography import x509
 
 from federation.config import Config
 from intertie.config import EtcdSection
+from intertie.enrollment.session import Session
 from intertie.errors import IntertieError, Reason, error
 from intertie.etcd.channels import Tls, read_tls
 from intertie.etcd.client import EtcdClient
 from intertie.pki.authority import is_address, is_issued_by
+from intertie.pki.bans import Bans
 from intertie.pki.load import load
+from intertie.ports import Clock
 from intertie.telemetry.logs import logger
 
 RELOAD_S = 10.0
@@ -84,3 +88,31 @@ class _ReloadingClient(EtcdClient):
                 current = found
                 await self.replace_tls(found)
             previous = found
+
+
+def seek_session(
+    config: Config,
+    clock: Clock,
+    bans: Bans,
+    incarnation: str,
+    *,
+    earlier: tuple[str, ...],
+    taken: Callable[[], None],
+    body: bytes = b"",
+) -> Session:
+    """Register this replica in etcd and watch the ban list. See `Session` for the arguments."""
+    etcd = config.etcd
+    session = Session(
+        connect_etcd(config),
+        clock,
+        f"replicas/{config.replica}/session",
+        incarnation,
+        bans=bans,
+        earlier=earlier,
+        ttl_s=etcd.ttl_seconds,
+        taken=taken,
+        body=body,
+    )
+    # A replica that remembers no earlier incarnation may have been restored from a backup.
+    session.start(patiently=not earlier and not config.is_shared)
+    return session

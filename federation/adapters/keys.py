@@ -1,11 +1,11 @@
-"""The replica's own keys, as files of `<state>/keys`, mode 0600, made once and then only read.
+"""The federation's keys, stored in `keys_dir` with mode 0600 and created on first start.
 
-    witness.key   Ed25519 seed, cosigns log checkpoints         witness.vkey  its public half
-    grant.key     Ed25519 seed, signs grants and statements     grant.pub     its public half
-    token.key     32 bytes, seals page and watch tokens
-    principal.key 32 bytes, makes opaque ids of people
+    witness.key    Ed25519 seed; cosigns log checkpoints      witness.vkey  public key
+    grant.key      Ed25519 seed; signs grants and statements  grant.pub     public key
+    token.key      32 bytes; authenticates page and watch tokens
+    principal.key  32 bytes; derives pseudonyms of users
 
-Several replicas share one set. Must not log or return a secret as text.
+All replicas share one set of keys.
 """
 
 import hashlib
@@ -32,18 +32,18 @@ class Keys:
     principals: bytes = field(repr=False)
 
     def principal_of(self, identity: str) -> str:
-        """The opaque id under which an identity appears in usage: the same one every time."""
+        """Return the stable pseudonym that represents an identity in usage records."""
         digest = hmac.new(self.principals, identity.encode(), hashlib.sha256).hexdigest()
         return f"p-{digest[:24]}"
 
 
 def witness_name(trust_domain: str) -> str:
-    """The name of the federation's witness key."""
+    """Return the name of the federation's witness key."""
     return f"{trust_domain}/witness"
 
 
 def load_keys(directory: Path, trust_domain: str, ids: IdSource) -> Keys:
-    """Read the keys, making those that are missing."""
+    """Load the keys, creating any that are missing. Raises CONFIG_INVALID for a bad file."""
     make_private_directory(directory)
     secrets = {name: _secret(directory / f"{name}.key", ids) for name in _NAMES}
     keys = Keys(

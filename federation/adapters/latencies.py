@@ -1,11 +1,11 @@
-"""Round trips and bandwidths that the federation's operator declares, where nobody measures.
+"""Read the round-trip times and bandwidths that the operator declares (docs/latency.md).
 
     {"type": "intertie.latencies/v1",
      "pairs": [{"from": "eu", "to": "cn", "p95_ms": 195.0}],
      "bandwidths": [{"region": "cn", "mbit_per_s": 400}]}
 
-What is declared is an estimate: it meets a `max_rtt` only of tasks that allow estimates. A
-direction that the file leaves out is unmeasured; the other direction says nothing about it.
+Declared values are estimates, so they satisfy `max_rtt` only for tasks that allow estimates. Each
+direction must be declared separately.
 """
 
 import json
@@ -22,13 +22,13 @@ MAX_PAIRS = 100_000
 
 
 def read_latencies(file: Path | None) -> KnownLatencies:
-    """The declared round trips. Raises CONFIG_INVALID naming the file and the pair."""
+    """Parse the file, if there is one. Raises CONFIG_INVALID naming the file and the entry."""
     if file is None:
         return UNMEASURED
     try:
         declared = json.loads(file.read_text(encoding="utf-8"))
         if not isinstance(declared, dict) or declared.get("type") != TYPE:
-            message = f"type: is not {TYPE!r}"
+            message = f"type: must be {TYPE!r}"
             raise ValueError(message)
         bandwidths = _bandwidths(declared.get("bandwidths", []))
         return KnownLatencies(_pairs(declared.get("pairs", [])), bandwidths)
@@ -36,13 +36,13 @@ def read_latencies(file: Path | None) -> KnownLatencies:
         raise error(
             Reason.CONFIG_INVALID,
             f"latencies_file: {file}: {fault}",
-            remedy="See docs/latency.md for the form of the file.",
+            remedy="See docs/latency.md for the file format.",
         ) from None
 
 
 def _pairs(rows: object) -> dict[tuple[str, str], Estimated]:
     if not isinstance(rows, list) or len(rows) > MAX_PAIRS:
-        message = f"pairs: is not a list of at most {MAX_PAIRS}"
+        message = f"pairs: must be a list of at most {MAX_PAIRS} entries"
         raise ValueError(message)
     found: dict[tuple[str, str], Estimated] = {}
     for number, row in enumerate(rows):
@@ -59,9 +59,9 @@ def _pairs(rows: object) -> dict[tuple[str, str], Estimated]:
 
 
 def _bandwidths(rows: object) -> dict[str, float]:
-    """Bytes a second from the federation, by region."""
+    """Return the bandwidth from the federation to each region, in bytes per second."""
     if not isinstance(rows, list) or len(rows) > MAX_PAIRS:
-        message = f"bandwidths: is not a list of at most {MAX_PAIRS}"
+        message = f"bandwidths: must be a list of at most {MAX_PAIRS} entries"
         raise ValueError(message)
     found: dict[str, float] = {}
     for number, row in enumerate(rows):
@@ -71,11 +71,11 @@ def _bandwidths(rows: object) -> dict[str, float]:
             raise ValueError(message)
         region, value = row["region"], row["mbit_per_s"]
         if not isinstance(region, str) or REGION.fullmatch(region) is None or region in found:
-            message = f"{where}: region: {region!r} is not a region id that is named once"
+            message = f"{where}: region: {region!r} is not a region id, or is listed twice"
             raise ValueError(message)
         is_number = isinstance(value, (int, float)) and not isinstance(value, bool)
         if not is_number or not 0 < value <= MAX_MBIT:
-            message = f"{where}: mbit_per_s: {value!r} is not above 0 and at most {MAX_MBIT:g}"
+            message = f"{where}: mbit_per_s: {value!r} must be above 0 and at most {MAX_MBIT:g}"
             raise ValueError(message)
         found[region] = value * 1e6 / 8
     return found

@@ -1,8 +1,8 @@
-"""The price lists that new grants cite, and all that were ever to be cited, each signed.
+"""Load, sign and store price lists.
 
-The federation has a list, and a region may have its own, as its operator handed it over. A list is
-signed and stored under its version when it is first used; the same version with other prices is
-refused for ever. Without a file nothing has a price.
+The federation has a default list, and each region may have its own. A list is signed and stored
+under its version when it is first used. A version is immutable: reusing it with different prices is
+an error. Without a price file, usage is free.
 """
 
 import json
@@ -22,15 +22,17 @@ COMMON = "prices_file"
 
 
 def read_prices(file: Path | None, by_region: Mapping[str, Path]) -> Prices:
-    """The configured lists. Raises CONFIG_INVALID naming the setting and the file."""
+    """Read the configured lists. Raises CONFIG_INVALID naming the setting and the file."""
     common = _read(COMMON, file) if file is not None else NO_PRICES
     found = {region: _read(_setting(region), path) for region, path in by_region.items()}
     for region, own in found.items():
         if own.currency != common.currency:
             raise error(
                 Reason.CONFIG_INVALID,
-                f"{_setting(region)}: is in {own.currency}, and {COMMON} in {common.currency}:"
-                " what regions cost is compared, and nobody here fixes a rate.",
+                (
+                    f"{_setting(region)}: is in {own.currency}, but {COMMON} is in {common.currency}. "
+                    "Routing compares prices and does not convert currencies."
+                ),
                 remedy=f"Give the region's prices in {common.currency}.",
             )
     return Prices(common, found)
@@ -39,10 +41,10 @@ def read_prices(file: Path | None, by_region: Mapping[str, Path]) -> Prices:
 async def adopt_prices(
     store: Store, current: Prices, signer: StatementSigner
 ) -> Mapping[str, SignedPrices]:
-    """Sign and store the current lists that are new; all lists by version.
+    """Sign and store any new lists in `current`, and return all stored lists by version.
 
     Raises:
-        IntertieError: CONFIG_INVALID, a version has had other prices.
+        IntertieError: CONFIG_INVALID if a version is already stored with different prices.
     """
     lists: dict[str, SignedPrices] = {}
     async for row in store.scan(SHARD, PRICES):
@@ -60,8 +62,8 @@ async def adopt_prices(
         elif known.prices != prices:
             raise error(
                 Reason.CONFIG_INVALID,
-                f"{setting}: version {prices.version} has had other prices.",
-                remedy="Give the new prices a new version; one list may serve several regions.",
+                f"{setting}: version {prices.version} is already stored with different prices.",
+                remedy="Give the new prices a new version. Several regions may share one list.",
             )
     if puts:
         head = await store.acquire(SHARD)

@@ -1,8 +1,4 @@
-"""Reading through a link: a question to a region, and the answer that belongs to it.
-
-Answers come by the same stream as everything else, told apart by an id. Must not keep any bytes:
-one question has one chunk as its answer.
-"""
+"""Read logs, outputs and checkpoints from regions over their sessions."""
 
 import asyncio
 from collections.abc import Callable
@@ -16,11 +12,11 @@ MAX_OPEN = 2_000
 
 
 class Relay:
-    """See the module's text.
+    """Matches each ReadBytes request with its response by ID. It stores no data.
 
     Args:
-        send: queues a message to a region; False if it has no link.
-        within_s: how long to wait beyond what the question itself allows.
+        send: Queues a message for a region, and returns False if the region is not connected.
+        timeout_s: Time to wait in addition to the request's own `wait_ms`.
     """
 
     def __init__(
@@ -32,15 +28,15 @@ class Relay:
         self._count = 0
 
     async def read(self, region: str, question: ReadBytes) -> ByteChunk:
-        """Ask a region and wait for its answer.
+        """Request one chunk from a region and wait for the response.
 
         Raises:
-            IntertieError: REGION_UNREACHABLE, RATE_LIMITED, or the region's own error.
+            IntertieError: REGION_UNREACHABLE, RATE_LIMITED, or the error that the region returned.
         """
         if len(self._open) >= MAX_OPEN:
             raise error(
                 Reason.RATE_LIMITED,
-                f"{MAX_OPEN} reads wait for regions already.",
+                f"{MAX_OPEN} reads are already waiting for regions.",
                 remedy="Read fewer logs at once.",
                 retry_after_ms=1_000,
             )
@@ -62,7 +58,7 @@ class Relay:
         return answer
 
     def answered(self, region: str, chunk: ByteChunk) -> None:
-        """A region answers; what nobody asked that region, or has given up, is dropped."""
+        """Deliver a response, unless the request has timed out or was sent to another region."""
         asked = self._open.get(chunk.id)
         if asked is not None and asked[0] == region and not asked[1].done():
             asked[1].set_result(chunk)
@@ -71,8 +67,8 @@ class Relay:
 def _unreachable(region: str) -> IntertieError:
     return error(
         Reason.REGION_UNREACHABLE,
-        f"{region} cannot be reached now.",
-        remedy="Try again when it is back; what it keeps is not lost.",
+        f"Region {region} is unreachable.",
+        remedy="Try again when it has reconnected. Its data is not lost.",
         metadata={"region": region},
         retry_after_ms=2_000,
     )

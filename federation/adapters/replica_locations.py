@@ -23,7 +23,7 @@ async def register_location(store: Store, config: Config) -> None:
         return
     row = Put(_KIND, config.replica, body)
     for _ in range(_MAX_TRIES):
-        # The audit shard is the only one that a standby may take without deposing the leader.
+        # The audit shard is the only one that a standby can acquire without fencing the leader.
         head = await store.acquire(AUDIT)
         try:
             await store.commit([ShardCommit(AUDIT, head.epoch, head.last_seq + 1, [row], ())])

@@ -9,7 +9,7 @@
 The key is one in etcd, and its value says where its holder is reached: whoever stands by passes its
 calls on to there. etcd only says who may try: the epoch of each shard in the store says who owns,
 so silence of etcd moves nobody, neither the owner nor those who stand by. Pure;
-`federation.adapters.ownership` and the simulator carry the steps out, one at a time, and tell what
+`federation.adapters.election` and the simulator carry the steps out, one at a time, and tell what
 came of each.
 
 Two replicas may take the shards from each other in turn: each is cut off from etcd now and then, or

@@ -1,1 +1,1 @@
-"""The federation's gRPC services: messages in, events to the domain, committed answers out."""
+"""The federation's gRPC services. They turn requests into events and reply after the commit."""

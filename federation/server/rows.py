@@ -1,4 +1,4 @@
-"""How the rows of the federation's core are read back, by their kind."""
+"""Decoders for the stored rows of the federation's core, by row kind."""
 
 from collections.abc import Callable, Mapping
 
@@ -11,7 +11,7 @@ from federation.domain.routing.history import Record
 from federation.domain.routing.history_writer import HISTORY
 from federation.domain.tasks.ledger import RESERVATION, SPENT, Reservation, Spent
 from federation.domain.tasks.price_changes import ANNOUNCED, AnnouncedPrices
-from federation.server.task.reads import decode_spec, decode_task
+from federation.server.task.reader import decode_spec, decode_task
 from intertie.store.codec import decoder
 
 DECODERS: Mapping[str, Callable[[bytes], object]] = {

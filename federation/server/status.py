@@ -1,10 +1,10 @@
-"""StatusService of a replica: its own conditions, then those of its regions."""
+"""A replica's StatusService: its own conditions, then those of the regions."""
 
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from federation.server.region.conditions import RegionConditions
-from federation.server.serving import Needs
+from federation.server.services import Needs
 from intertie.api.federation.v1.status_service_pb2_grpc import add_StatusServiceServicer_to_server
 from intertie.model.condition import Condition
 from intertie.model.names import SHARDS
@@ -26,15 +26,15 @@ def add_status(
     metrics: Metrics,
     beside: Sequence[Source],
 ) -> None:
-    """Add the service to a server that has not started yet.
+    """Add StatusService to a server before it starts.
 
     Args:
-        server: of the replica.
-        needs: what its services stand on.
-        state: its state directory.
-        etcd: where the members are.
-        metrics: where alarms are counted.
-        beside: what else there is to tell: of its session, and of other replicas.
+        server: The replica's server.
+        deps: The dependencies of the services.
+        state: The state directory, which records the last backup.
+        etcd: The etcd connection settings.
+        metrics: Provides the alarm counters.
+        extra_sources: Conditions of the etcd session, other replicas and the enrollment listener.
     """
     id_ = needs.replica
     sources: Sequence[Source] = (
@@ -56,7 +56,7 @@ def add_status(
 def _shards(id_: str, pump: CommitLoop) -> Source:
     async def ask(_: Now) -> Iterable[Condition]:
         epochs = {head.epoch for head in pump.heads.values()}
-        taken = f", taken {max(epochs)} times" if epochs else ""
+        taken = f", acquired {max(epochs)} times" if epochs else ""
         return [
             Condition(
                 subject=id_,

@@ -1,1 +1,1 @@
-"""The region's way to the world: store, the federation link, blobs."""
+"""Adapters between the region's domain and the store, the federation and blob storage."""

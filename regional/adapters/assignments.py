@@ -1,8 +1,8 @@
-"""Verifies what the federation assigns: signature, scope and form, before the core hears of it.
+"""Verify assignments from the federation before they reach the core.
 
-The region trusts no assignment for its words: the grant must be signed by the federation and name
-this region, this task, this epoch, the payer that is to be billed and the bytes of the spec, which
-must be one that this version understands whole. Residency and room are the core's to judge.
+The grant must be signed by the federation. It must match this region and the assignment's task,
+epoch, payer and spec digest. This version must support every field of the spec. The core checks
+residency and available resources afterwards.
 """
 
 from collections.abc import Sequence
@@ -23,19 +23,14 @@ MAX_RETRIES = 1_000
 
 
 class Assignments:
-    """See the module's text.
-
-    Args:
-        region: our id.
-        keys: public keys of the federation.
-    """
+    """Verifies the assignments for one region against the federation's public `keys`."""
 
     def __init__(self, region: str, keys: Sequence[StatementKey]) -> None:
         self._region = region
         self._keys = tuple(keys)
 
     def read(self, link: int, assign: Assign, utc_ms: int) -> Assigned | AssignRefused:
-        """What the core is to hear of an assignment."""
+        """Return the event for the core: the verified assignment, or why it is rejected."""
         assignment = assign.assignment
         try:
             name = TaskName.parse(assignment.task, "assign.task")
@@ -71,13 +66,13 @@ class Assignments:
         for field, (granted, meant) in pairs.items():
             if granted != meant:
                 raise _invalid(f"grant.{field}: is for {granted!r}, not {meant!r}")
-        if self._region in (grant.payer, grant.project):  # usage would count as our own work
-            raise _invalid(f"grant.payer: {self._region} is this region, which pays nobody")
+        if self._region in (grant.payer, grant.project):  # The usage would count as native work.
+            raise _invalid(f"grant.payer: {self._region} is this region, which cannot be a payer")
         was_accepted = assignment.last_seen is not None and assignment.last_seen.accepted
         if utc_ms >= grant.not_after_ms and not was_accepted:
-            raise _invalid(f"grant.not_after_ms: is over since {utc_ms - grant.not_after_ms} ms")
+            raise _invalid(f"grant.not_after_ms: expired {utc_ms - grant.not_after_ms} ms ago")
         if ID.fullmatch(assignment.principal) is None:
-            raise _invalid("assign.principal: is no opaque id")
+            raise _invalid("assign.principal: is not an opaque ID")
         return grant
 
 
@@ -96,7 +91,7 @@ def _spec(assignment: Assignment) -> TaskSpec:
         raise _invalid(f"assign.deadline_ms: {assignment.deadline_ms} is out of range")
     heard = assignment.last_seen
     if heard is not None and heard.token.epoch != assignment.epoch:
-        raise _invalid(f"assign.last_heard: {heard.token} is of another run")
+        raise _invalid(f"assign.last_heard: {heard.token} belongs to another run")
     return spec
 
 

@@ -1,8 +1,8 @@
-"""Brings blobs that a node asks for and the region lacks: from the federation's blob root, or from
-the blob root of a peer, where checkpoints of tasks lie that come from there.
+"""Fetch blobs that a node requests and the region does not have.
 
-One fetch per digest at a time, however many nodes ask; what has come stays if it breaks off, and is
-checked against its digest before anybody reads it. Roots of peers are only read.
+The sources are, in order: the federation's blob store, the blob roots of peer regions (read-only),
+and checkpoints relayed by the federation. Concurrent requests for one digest share one fetch. An
+interrupted fetch resumes, and a blob is verified against its digest before it can be read.
 """
 
 import asyncio
@@ -25,14 +25,14 @@ from intertie.transport.rpc_errors import error_from_rpc
 from regional.domain.runs.run import RegionRun
 
 FETCH_S = 3_600.0
-"""Longest fetch of one blob."""
+"""Timeout for fetching one blob."""
 PEER_CHUNK = 256 << 10
 _UNOBTAINABLE = {Reason.NOT_FOUND, Reason.REGION_UNREACHABLE, Reason.RESIDENCY_VIOLATION}
 
 _log = logger(__name__)
 
 Stubs = Callable[[], Sequence[BlobServiceStub]]
-"""Stubs of the replicas, in the order in which they are to be tried."""
+"""Returns the BlobService stubs of the replicas, in the order to try them."""
 
 
 class CheckpointRelay:
@@ -83,15 +83,15 @@ class CheckpointRelay:
 
 
 class BlobSource:
-    """See the module's text; `fetch` is the `missing` of the region's BlobService.
+    """Provides the fallback of the region's BlobService for missing blobs.
 
     Args:
-        blobs: the region's own blob root.
-        stubs: the federation's BlobService.
-        clock: what time it is, for the federation.
-        peers: URLs of blob roots that may be read, by region.
-        arrived: told how many bytes came from the federation, and within how many nanoseconds.
-        relay: the last resort, for checkpoints in regions that are not peers.
+        blobs: The region's own blob store.
+        stubs: The federation's BlobService.
+        clock: Times transfers, and is sent to the federation for the clock skew check.
+        peers: URLs of readable blob roots, by region.
+        on_transfer: Receives the bytes and nanoseconds of each transfer from the federation.
+        relay: The last resort, for checkpoints in regions that are not peers.
     """
 
     def __init__(
@@ -112,21 +112,21 @@ class BlobSource:
         self._fetching: dict[str, asyncio.Task[None]] = {}
 
     async def fetch(self, sha256: str) -> None:
-        """Return when the blob is here.
+        """Copy a blob into the region's store.
 
         Raises:
-            IntertieError: NOT_FOUND, UNREACHABLE, or what the federation says.
+            IntertieError: NOT_FOUND, UNREACHABLE, or the error that the federation returned.
         """
         task = self._fetching.get(sha256)
         if task is None:
             task = asyncio.create_task(self._fetch(sha256), name=f"fetch {sha256[:12]}")
             self._fetching[sha256] = task
             task.add_done_callback(lambda _: self._fetching.pop(sha256, None))
-        # One of several waiters going away must not end the fetch of the others.
+        # Cancelling one waiter must not cancel the fetch for the others.
         await asyncio.shield(task)
 
     async def close(self) -> None:
-        """Give up what is under way; it resumes when asked for again."""
+        """Cancel all fetches. They resume when the blobs are requested again."""
         tasks = list(self._fetching.values())
         for task in tasks:
             task.cancel()
@@ -135,7 +135,7 @@ class BlobSource:
     async def _fetch(self, sha256: str) -> None:
         problem = error(
             Reason.NOT_FOUND,
-            f"There is no blob {sha256} here, and no federation to ask.",
+            f"The region has no blob {sha256} and is not part of a federation.",
             remedy="Upload it first.",
             metadata={"sha256": sha256},
         )
@@ -174,10 +174,10 @@ class BlobSource:
         await upload.finish()
 
     async def _copy_of_peer(self, peer: str, url: str, sha256: str) -> bool:
-        """Whether a peer's root had it; then it is here.
+        """Copy a blob from a peer's blob root, and return whether it was there.
 
         Raises:
-            StoreUnavailableError: its root cannot be read now.
+            StoreUnavailableError: The blob root cannot be read.
         """
         try:
             root = await asyncio.to_thread(BlobRoot, url, make=False)
@@ -193,7 +193,7 @@ class BlobSource:
         except OSError as refusal:
             raise StoreUnavailableError(f"blob root of {peer}: {refusal}") from refusal
         await upload.finish()
-        _log.info("blob of a peer", peer=peer, sha256=sha256, size=size)
+        _log.info("copied blob from peer", peer=peer, sha256=sha256, size=size)
         return True
 
 

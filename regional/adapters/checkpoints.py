@@ -22,7 +22,7 @@ class CheckpointIndex:
         self._sizes: OrderedDict[tuple[str, str], int] = OrderedDict()
 
     def cached_size(self, task: str, sha256: str) -> int | None:
-        """Return the bytes of a blob of a loaded checkpoint of the task, None for any other."""
+        """Return the size of a blob in a loaded checkpoint of the task, or None for other blobs."""
         return self._sizes.get((task, sha256))
 
     async def load(self, task: str, ref: CheckpointRef | None) -> Mapping[str, int]:

@@ -1,7 +1,7 @@
-"""What may leave the region: no byte of a restricted run goes where its residency forbids (I7).
+"""Check residency before a run's data leaves the region (docs/safety.md, I7).
 
-Reader and relay are what the federation declares of them; who declares nothing gets nothing of a
-restricted run. Must not read any bytes.
+The federation declares the jurisdictions of the reader and the relay. If either is undeclared, the
+data of a restricted run is not sent.
 """
 
 from hashlib import sha256
@@ -18,12 +18,12 @@ from regional.domain.runs.run import RegionRun
 
 
 class Egress:
-    """See the module's text.
+    """Checks reads against the residency policy.
 
     Args:
-        pump: has the newest policy that this region knows.
-        jurisdiction: where this region is.
-        clock: what expires goes by the day.
+        pump: Provides the latest policy that the region has received.
+        jurisdiction: Location of this region.
+        clock: For transfer rules that expire.
     """
 
     def __init__(self, pump: CommitLoop, jurisdiction: str, clock: Clock) -> None:
@@ -32,7 +32,7 @@ class Egress:
         self._clock = clock
 
     def check(self, run: RegionRun, request: ReadBytes) -> None:
-        """Raise RESIDENCY_VIOLATION, naming the rule, unless what is asked for may leave."""
+        """Raise RESIDENCY_VIOLATION, naming the rule, unless the requested data may leave."""
         stops = (Stop("relay", request.relay), Stop("reader", request.reader))
         day = day_of(self._clock.now().utc_ms)
         ruling = may_leave(self._policy(), want_of(run.spec), self._jurisdiction, stops, day)
@@ -42,7 +42,7 @@ class Egress:
             Reason.RESIDENCY_VIOLATION,
             f"Logs and outputs of {run.task} may not leave {self._jurisdiction}: {ruling.reason} "
             f"(rule: {ruling.rule}).",
-            remedy="Read them where the task's residency allows it (docs/residency.md).",
+            remedy="Read them from a location that the task's residency allows (docs/residency.md).",
             metadata={"rule": ruling.rule},
         )
 
@@ -52,10 +52,12 @@ class Egress:
 
 
 def policy_heard(update: PolicyUpdate) -> PolicyReceived:
-    """What the core is to hear of a policy, once its digest and form are checked."""
+    """Verify and decode a policy update, and return the event for the core."""
     digest = sha256(update.body).hexdigest()
     if digest != update.sha256 or update.revision < 0:
-        raise invalid("policy_update.sha256", f"is {update.sha256[:64]!r}, the body has {digest}")
+        raise invalid(
+            "policy_update.sha256", f"is {update.sha256[:64]!r}, but the body hashes to {digest}"
+        )
     policy = decode_policy(update.body)
-    assert policy.sha256 == digest or digest == NO_POLICY, "canonical bytes have one digest"
+    assert policy.sha256 == digest or digest == NO_POLICY, "policy body is not canonical"
     return PolicyReceived(revision=update.revision, policy=policy)

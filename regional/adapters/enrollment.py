@@ -1,6 +1,7 @@
-"""Opens the region's CA, which is at hand: its key is the operator's and never leaves this machine.
+"""Load the region's CA.
 
-So a region renews itself and its nodes while the federation is away.
+The CA key never leaves the operator's machine, so the region can renew its own certificate and
+those of its nodes while the federation is unreachable.
 """
 
 from pathlib import Path
@@ -13,11 +14,11 @@ from intertie.pki.ca_files import load_authority
 from intertie.pki.load import IdentityDirectory
 
 SHARD = 8
-"""Of the region's store, beside those of runs and of the log."""
+"""The store shard for enrollment, separate from those of runs and the metering log."""
 
 
 def open_authority(directory: Path, identity: IdentityDirectory, region: str) -> Authority:
-    """Load the CA and check that it is the one that we serve under.
+    """Load the CA and check that the scheduler's identity trusts its root.
 
     Raises:
         IntertieError: CONFIG_INVALID naming the directory.
@@ -27,7 +28,10 @@ def open_authority(directory: Path, identity: IdentityDirectory, region: str) ->
     if authority.root not in trusted:
         raise error(
             Reason.CONFIG_INVALID,
-            f"enrollment.ca_dir: the root of {directory} is not the one that we serve under.",
+            (
+                f"enrollment.ca_dir: the root CA in {directory} is not the root of this "
+                "scheduler's certificate."
+            ),
             remedy=f"Use the CA that issued {identity.path}.",
         )
     return authority

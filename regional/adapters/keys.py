@@ -1,9 +1,7 @@
-"""The region's own keys, as files of `<state>/keys`, mode 0600, made once and then only read.
+"""The region's keys, stored in `<state_dir>/keys` with mode 0600 and created on first start.
 
-    log.key    Ed25519 seed, signs log checkpoints     log.vkey   its public half
-    token.key  32 bytes, seals page tokens
-
-Must not make a new log key for a log that exists: under one name that would be a fork.
+log.key    Ed25519 seed; signs log checkpoints    log.vkey  public key
+token.key  32 bytes; authenticates page tokens
 """
 
 from dataclasses import dataclass, field
@@ -14,7 +12,7 @@ from intertie.pki.files import make_private_directory, read_private, unusable, w
 from intertie.ports import IdSource
 
 SECRET_BYTES = 32
-_RESTORE = "Restore it from its backup; a new key would begin another log under the same name."
+_RESTORE = "Restore it from a backup. A new key would start a second log with the same name."
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +24,9 @@ class Keys:
 
 
 def load_keys(directory: Path, origin: str, ids: IdSource, *, has_log: bool) -> Keys:
-    """Read the keys, making those that are missing.
+    """Load the keys, creating any that are missing.
+
+    The log key is never created for an existing log (`has_log`), because that would be a fork.
 
     Raises:
         IntertieError: CONFIG_INVALID naming the file.

@@ -1,4 +1,4 @@
-"""How the rows of a region's core are read back, by their kind."""
+"""Decoders for the stored rows of the region's core, by row kind."""
 
 from collections.abc import Callable, Mapping
 
@@ -21,7 +21,7 @@ from regional.domain.runs.run import RegionRun
 from regional.domain.session import HIGH_WATER
 
 UNSEEN = frozenset({DONE, PENDING, GRANT})
-"""Kinds that are written and not kept in memory."""
+"""Row kinds that are written to the store but not cached in memory."""
 DECODERS: Mapping[str, Callable[[bytes], object]] = {
     RUN: decoder(RegionRun),
     UNFENCED: decoder(RegionRun),
@@ -41,6 +41,6 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
 
 
 def high_water(pump: CommitLoop) -> HighWater | None:
-    """The newest mark of the federation that is on disk."""
+    """Return the latest high-water mark received from the federation, if the core is loaded."""
     core = pump.runtime.core
     return core.session.high_water if isinstance(core, RegionCore) else None

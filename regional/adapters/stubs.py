@@ -1,4 +1,4 @@
-"""Stubs of the federation's services, made for each use so that they follow certificates."""
+"""Stubs for the federation's services, created per call so that renewed certificates are used."""
 
 from collections.abc import Sequence
 
@@ -10,12 +10,12 @@ from intertie.transport.channels import Channels
 
 
 class FederationStubs:
-    """The replicas of the federation.
+    """Creates stubs for the federation's replicas.
 
     Args:
-        channels: of the region's identity.
-        endpoints: what is dialled: host:port, or several replicas as one target.
-        server_name: the DNS name that each must prove.
+        channels: Channels that use the region's identity.
+        endpoints: The gRPC targets. One target may list several replicas.
+        server_name: The DNS name expected in each replica's certificate.
     """
 
     def __init__(self, channels: Channels, endpoints: Sequence[str], server_name: str) -> None:
@@ -25,25 +25,25 @@ class FederationStubs:
 
     @property
     def has_any(self) -> bool:
-        """Whether the region is in a federation."""
+        """Whether the region belongs to a federation."""
         return bool(self._endpoints)
 
     def blobs(self) -> list[BlobServiceStub]:
-        """BlobService of each replica, in the order in which they are to be tried."""
+        """Return a BlobService stub for each target, in the order to try them."""
         return [
             self._channels.stub(endpoint, self._server_name, BlobServiceStub)
             for endpoint in self._endpoints
         ]
 
     def tasks(self) -> TaskServiceStub:
-        """TaskService of the replica that is named first."""
+        """Return the TaskService stub of the first target."""
         return self._channels.stub(self._endpoints[0], self._server_name, TaskServiceStub)
 
     def audit(self) -> AuditServiceStub:
-        """AuditService of the replica that is named first."""
+        """Return the AuditService stub of the first target."""
         return self._channels.stub(self._endpoints[0], self._server_name, AuditServiceStub)
 
     def metering(self) -> MeteringServiceStub:
-        """MeteringService of the replica that is named first: a log has one witness at a time."""
-        assert self._endpoints, "a region without a federation has no witness"
+        """Return the MeteringService stub of the first target. A log has one witness at a time."""
+        assert self._endpoints, "a standalone region has no witness"
         return self._channels.stub(self._endpoints[0], self._server_name, MeteringServiceStub)

@@ -1,1 +1,1 @@
-"""The region's gRPC services, for its operator and its agents."""
+"""The region's gRPC services for operators and agents."""

@@ -1,4 +1,4 @@
-"""StatusService of a region: its own conditions, its way to the federation, its nodes."""
+"""A region's StatusService: its own conditions, its federation session and its nodes."""
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import NamedTuple, Protocol
@@ -22,39 +22,39 @@ from regional.domain.restore.reconciler import RestoreMarker
 _MS = 1_000_000
 
 _NAMED = 10
-"""Nodes that one line names."""
+"""Maximum number of nodes listed in one line."""
 
 
 class FederationLink(Protocol):
-    """See `regional.adapters.federation_link`."""
+    """See `regional.adapters.federation_client`."""
 
     @property
     def number(self) -> int:
-        """Of the present stream, 0 while there is none."""
+        """The number of the current session, or 0 while disconnected."""
         ...
 
 
 class Publisher(Protocol):
-    """See `regional.adapters.log.publisher`."""
+    """See `regional.metering.publisher`."""
 
     @property
     def is_forked(self) -> bool:
-        """Whether the log shows two histories."""
+        """Whether the log has forked."""
         ...
 
     @property
     def cosigned_size(self) -> int:
-        """Records under a cosigned checkpoint."""
+        """Number of records covered by a cosigned checkpoint."""
         ...
 
     @property
     def sequenced_size(self) -> int:
-        """Records in the log."""
+        """Number of records in the log."""
         ...
 
 
 class Upward(NamedTuple):
-    """What there is at present of the way to the federation."""
+    """The components that connect the region to the federation. A standalone region has none."""
 
     links: Sequence[FederationLink]
     publisher: Publisher | None
@@ -68,14 +68,14 @@ def add_status(
     metrics: Metrics,
     upward: Callable[[], Upward],
 ) -> None:
-    """Add the service to a server that has not started yet."""
+    """Add StatusService to a server before it starts."""
     id_ = config.region
 
     def core() -> RegionCore:
         found = pump.runtime.core
         if found is None:
             raise commit_unconfirmed_error()
-        assert isinstance(found, RegionCore), "the pump drives another core"
+        assert isinstance(found, RegionCore), "expected a RegionCore"
         return found
 
     async def way(_: Now) -> Iterable[Condition]:
@@ -112,8 +112,8 @@ def _restored(id_: str, copy: RestoreMarker | None, nodes: Sequence[str]) -> Con
     return Condition(
         subject=id_,
         name="runs",
-        need="what became of all of them is known",
-        have=f"restored from an older copy; guests wait for {awaited}" if awaited else "known",
+        need="the state of every run is known",
+        have=f"restored from a backup; guests wait for {awaited}" if awaited else "known",
         passed=not awaited,
         runbook="A restored region",
     )
@@ -132,13 +132,13 @@ def _missing(node: str) -> Condition:
 
 def _links(id_: str, links: Sequence[FederationLink]) -> Iterable[Condition]:
     if not links:
-        return  # a region that works for itself
+        return  # A standalone region.
     stand = sum(bool(link.number) for link in links)
     yield Condition(
         subject=id_,
         name="federation",
-        need="a link to a replica",
-        have=f"{stand} of {len(links)} stand",
+        need="a session with a replica",
+        have=f"{stand} of {len(links)} connected",
         passed=stand > 0,
         runbook="A region is unreachable",
     )
@@ -148,12 +148,12 @@ def _log(id_: str, publisher: Publisher | None) -> Iterable[Condition]:
     if publisher is None:
         return
     waiting = max(0, publisher.sequenced_size - publisher.cosigned_size)
-    have = f"{publisher.cosigned_size} cosigned" + (f", {waiting} wait" if waiting else "")
+    have = f"{publisher.cosigned_size} cosigned" + (f", {waiting} pending" if waiting else "")
     yield Condition(
         subject=id_,
         name="metering log",
         need="all records are cosigned",
-        have="it shows two histories" if publisher.is_forked else have,
+        have="the log has forked" if publisher.is_forked else have,
         passed=not publisher.is_forked and not waiting,
         runbook="Log fork" if publisher.is_forked else "Log not cosigned",
     )
@@ -161,13 +161,13 @@ def _log(id_: str, publisher: Publisher | None) -> Iterable[Condition]:
 
 def _node(node: Node, now: Now) -> Condition:
     reach, heard_ms = node.reachability, (now.boot_ns - node.last_seen_ns) // _MS
-    aside = ", set aside" if node.quarantined else ""
+    aside = ", quarantined" if node.quarantined else ""
     owes = f", {len(node.owes)} unfenced" if node.owes else ""
     return Condition(
         subject=f"nodes/{node.id}",
         name="node",
-        need="REACHABLE, and takes work",
-        have=f"{reach.value}{aside}{owes}, heard {common.ago(heard_ms)} ago",
+        need="REACHABLE and schedulable",
+        have=f"{reach.value}{aside}{owes}, last seen {common.ago(heard_ms)} ago",
         passed=reach is Reachability.REACHABLE and node.is_schedulable,
         runbook=_node_runbook(node),
     )

@@ -1,10 +1,12 @@
-"""The mirror and witness of all metering logs: entries in, cosignatures out, under one lock a log.
+"""Mirror the regions' metering logs and cosign their checkpoints (docs/billing.md).
 
-Every answer is durable before it is given. What is shown to readers is always a cosigned checkpoint
-with all its entries. Entries beyond the last cosigned checkpoint are kept but not believed: the
-region may replace them. Nor is the store believed: what we conclude from a log ourselves rests on
-entries that were hashed again, up to the root that the region signed. Must not read what entries
-say.
+- Every change is committed before the call returns. Each log has its own lock.
+- Readers see only a cosigned checkpoint whose entries are all present.
+- Entries beyond the last cosigned checkpoint are unverified, and the region may replace them.
+- The store is not trusted either. Entries for statements and receipts are hashed again and compared
+  with the root that the region signed.
+
+The mirror treats entries as opaque bytes.
 """
 
 import asyncio
@@ -12,7 +14,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 
-from federation.adapters.mirror.reads import Reads
+from federation.adapters.mirror.reader import Reads
 from federation.adapters.mirror.rows import HEAD, SHARD, LogHead, drop_entry, put_entry, put_tile
 from intertie.errors import IntertieError, Reason, error
 from intertie.metering.cursor import Cursor
@@ -38,7 +40,7 @@ from intertie.telemetry.logs import logger
 
 PAGE = 500
 AHEAD = 100_000
-"""Entries that may wait for their log checkpoint, where nothing else is configured."""
+"""Default limit on entries beyond the last cosigned checkpoint."""
 RETRY_MS = 1_000
 BAD_PROOF = 422
 
@@ -48,7 +50,7 @@ _decode_head = decoder(LogHead)
 
 @dataclass(slots=True)
 class _Log:
-    """One log in memory; dropped whenever the store may know better."""
+    """Cached state of one log. `head` is None when it must be reloaded from the store."""
 
     origin: str
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -57,16 +59,16 @@ class _Log:
 
 
 class Mirror:
-    """See the module's text.
+    """The mirror and witness of all metering logs.
 
     Args:
-        store: where everything is.
-        clock: for cosignatures.
-        witness: the key to cosign with.
-        log_keys: the believed keys of a log; empty if it is unknown.
-        forked: told when a log shows two histories.
-        changed: told when our copy is not what was cosigned.
-        ahead: how many entries beyond the last cosigned checkpoint are kept.
+        store: Holds entries, tiles and heads.
+        clock: Timestamps cosignatures.
+        witness: The cosigning key.
+        log_keys: Returns the trusted keys of a log by origin, or nothing for an unknown log.
+        on_fork: Called when a region presents two conflicting histories.
+        on_corruption: Called when the stored copy does not match the cosigned checkpoint.
+        max_uncosigned: Maximum number of entries beyond the last cosigned checkpoint.
     """
 
     def __init__(
@@ -80,7 +82,7 @@ class Mirror:
         changed: Callable[[], None],
         ahead: int = AHEAD,
     ) -> None:
-        assert ahead > 0, "a log grows before it is cosigned"
+        assert ahead > 0, "the limit must be positive"
         self._store = store
         self._reads = Reads(store)
         self._ahead = ahead
@@ -93,21 +95,22 @@ class Mirror:
         self._epoch = 0
 
     async def start(self) -> None:
-        """Own the shard."""
+        """Acquire the mirror's shard."""
         self._epoch = (await self._store.acquire(SHARD)).epoch
 
     async def head(self, origin: str) -> LogHead:
-        """How a log stands."""
+        """Return the current state of a log."""
         log = self._log(origin)
         async with log.lock:
             return await self._load(log)
 
     async def push(self, origin: str, start: int, entries: Sequence[bytes]) -> int:
-        """Mirror entries; returns how many there are now. A replay changes nothing.
+        """Store entries from index `start` and return the size of the mirror. Idempotent.
 
         Raises:
-            IntertieError: OFFSET_MISMATCH (`expected_offset`); LOG_FORK, the entries are not those
-                that were cosigned; RATE_LIMITED, too many wait for a checkpoint.
+            IntertieError: OFFSET_MISMATCH (with `expected_offset`) if `start` leaves a gap;
+                LOG_FORK if the entries differ from cosigned ones; RATE_LIMITED if too many entries
+                are not yet cosigned.
         """
         log = self._log(origin)
         async with log.lock:
@@ -115,8 +118,8 @@ class Mirror:
             if start > head.mirrored or start < 0:
                 raise error(
                     Reason.OFFSET_MISMATCH,
-                    f"start: {start} is above the {head.mirrored} entries mirrored.",
-                    remedy=f"Push from {head.mirrored} on.",
+                    f"start: {start} is beyond the {head.mirrored} mirrored entries.",
+                    remedy=f"Push from index {head.mirrored}.",
                     metadata={"expected_offset": str(head.mirrored)},
                 )
             base = await self._first_new(log, head, start, entries)
@@ -127,7 +130,7 @@ class Mirror:
             return (await self._load(log)).mirrored
 
     async def add_checkpoint(self, body: bytes) -> Decision:
-        """Answer the witness's add-checkpoint call (C2SP tlog-witness)."""
+        """Handle an add-checkpoint request (C2SP tlog-witness)."""
         origin = origin_in(body)
         if not origin:
             return self._decide("", LogHead(), body)
@@ -142,7 +145,7 @@ class Mirror:
     async def entries(
         self, origin: str, start: int, end: int
     ) -> AsyncIterator[tuple[int, Sequence[bytes]]]:
-        """Published entries [start, end) in pieces, each with the index of its first."""
+        """Yield the published entries [start, end) in pages, each with its first index."""
         with self._believed(origin):
             while start < end:
                 found = await self._reads.entries(origin, start, min(end, start + PAGE))
@@ -150,10 +153,10 @@ class Mirror:
                 start += len(found)
 
     async def proven(self, origin: str) -> AsyncIterator[Sequence[bytes]]:
-        """All published entries in pieces, to be believed once the last one has come.
+        """Yield all published entries in pages. They are verified only when iteration completes.
 
         Raises:
-            IntertieError: LOG_CHANGED, they do not hash to the root that was cosigned.
+            IntertieError: LOG_CHANGED if they do not hash to the cosigned root.
         """
         head = await self.head(origin)
         if not head.published:
@@ -167,13 +170,13 @@ class Mirror:
             arrive(Cursor(origin, tree, head.published), opened)
 
     async def receipt(self, origin: str, seq: int) -> Receipt:
-        """The proof that a published entry is in its log. Raises NOT_COSIGNED, or LOG_CHANGED."""
+        """Return the inclusion proof of a published entry. Raises NOT_COSIGNED or LOG_CHANGED."""
         head = await self.head(origin)
         if not 0 <= seq < head.published_size:
             raise error(
                 Reason.NOT_COSIGNED,
-                f"{origin}: record {seq} is not under a cosigned log checkpoint yet.",
-                remedy="Wait for the next one; a region has records cosigned within seconds.",
+                f"{origin}: record {seq} is not covered by a cosigned log checkpoint yet.",
+                remedy="Try again in a few seconds.",
                 metadata={"published_size": str(head.published_size)},
             )
         with self._believed(origin):
@@ -184,12 +187,12 @@ class Mirror:
             return receipt
 
     def _trust(self, origin: str) -> Trust:
-        """The log's own signature binds its root; a witness that was replaced since may be gone."""
+        """Trust the log's keys only: they sign the root, and the witness key may have rotated."""
         return Trust(logs=tuple(self._log_keys(origin)))
 
     @contextmanager
     def _believed(self, origin: str) -> Iterator[None]:
-        """What does not hold in here is our own copy's fault, not the caller's."""
+        """Report a verification failure as corruption of the mirror, not as a caller error."""
         try:
             yield
         except MeteringError as fault:
@@ -197,9 +200,14 @@ class Mirror:
             self._changed()
             raise error(
                 Reason.LOG_CHANGED,
-                f"{origin}: the federation's copy is not what was cosigned: {fault.message}.",
-                remedy="Let the federation's operator follow 'A mirrored log was changed' in "
-                "docs/operations.md.",
+                (
+                    f"{origin}: the federation's copy does not match the cosigned checkpoint: "
+                    f"{fault.message}."
+                ),
+                remedy=(
+                    "Ask the federation's operator to follow 'A mirrored log was changed' in "
+                    "docs/operations.md."
+                ),
                 metadata={"origin": origin, "fault": fault.fault.value},
             ) from fault
 
@@ -209,17 +217,17 @@ class Mirror:
                 Reason.RATE_LIMITED,
                 f"entries: {origin} would have {ahead} entries that no log checkpoint covers; the "
                 f"limit is {self._ahead}.",
-                remedy="Have a log checkpoint cosigned, then push the rest.",
+                remedy="Get a log checkpoint cosigned, then push the remaining entries.",
                 metadata={"limit": str(self._ahead)},
                 retry_after_ms=RETRY_MS,
             )
 
-    # --- changes ---------------------------------------------------------------------------------
+    # --- writes ----------------------------------------------------------------------------------
 
     async def _first_new(
         self, log: _Log, head: LogHead, start: int, entries: Sequence[bytes]
     ) -> int:
-        """The index from which the entries are not what is mirrored already."""
+        """Return the index of the first entry that is not already mirrored."""
         end = min(head.mirrored, start + len(entries))
         at = start
         while at < end:
@@ -227,7 +235,7 @@ class Mirror:
             for leaf in known:
                 if leaf != entries[at - start]:
                     if at < head.witnessed_size:
-                        raise self._fork(log.origin, f"entry {at} is not the one that was cosigned")
+                        raise self._fork(log.origin, f"entry {at} differs from the cosigned entry")
                     return at
                 at += 1
         return end
@@ -243,7 +251,7 @@ class Mirror:
             reached = edge.range.extend(hashes[: head.witnessed_size - base])
             if reached.root() != head.witnessed_root:
                 raise self._fork(
-                    log.origin, f"entries up to {after} do not hash to what was cosigned"
+                    log.origin, f"entries up to {after} do not hash to the cosigned root"
                 )
             new_head = _publish(new_head)
         edge, tiles = tiles_after_append(edge, hashes)
@@ -266,8 +274,9 @@ class Mirror:
         except IntertieError as fork:
             self._alarm(origin, str(fork))
             raise
-        if decision.status == BAD_PROOF:  # signed by its own key, yet not what follows
-            self._alarm(origin, "its new checkpoint does not extend the one that was cosigned")
+        # Validly signed, but inconsistent with the cosigned checkpoint.
+        if decision.status == BAD_PROOF:
+            self._alarm(origin, "the new checkpoint does not extend the cosigned one")
         return decision
 
     def _fork(self, origin: str, what: str) -> IntertieError:
@@ -280,7 +289,7 @@ class Mirror:
         )
 
     def _alarm(self, origin: str, what: str) -> None:
-        _log.error("ALARM: a log shows two histories", origin=origin, problem=what)
+        _log.error("ALARM: metering log fork", origin=origin, problem=what)
         self._forked()
 
     async def _witnessed(self, log: _Log, head: LogHead, decision: Decision) -> None:
@@ -295,7 +304,8 @@ class Mirror:
         if head.mirrored >= state.size:
             if await self._reads.root_at(log.origin, state.size) == state.root:
                 after = _publish(after)
-            else:  # what was pushed ahead of its checkpoint is not the log: push it again
+            # The entries pushed earlier do not match. Drop them, and the region pushes again.
+            else:
                 base = min(head.mirrored, head.witnessed_size)
                 changes = [drop_entry(log.origin, seq) for seq in range(base, head.mirrored)]
                 edge = await self._reads.edge_at(log.origin, base)
@@ -305,12 +315,12 @@ class Mirror:
     async def _commit(
         self, log: _Log, head: LogHead, edge: TreeEdge, changes: Sequence[Change]
     ) -> None:
-        log.head = None  # until it is known to be durable
+        log.head = None  # Invalidate the cache until the commit is confirmed.
         put = Put(HEAD, log.origin, encode(head))
         try:
             await self._store.commit([ShardCommit(SHARD, self._epoch, 0, [*changes, put])])
         except FencedError:
-            await self.start()  # the old owner is gone; the next call reads what it left
+            await self.start()  # Reacquire the shard. The next call reloads the log.
             raise
         log.head, log.edge = head, edge
 
@@ -329,7 +339,7 @@ class Mirror:
 
 
 def origin_in(body: bytes) -> str:
-    """The origin that an add-checkpoint body is about; empty if it cannot be read."""
+    """Return the origin in an add-checkpoint request, or an empty string if it is malformed."""
     try:
         return Checkpoint.parse(Note.parse(parse_request(body).signed).text).origin
     except (MeteringError, UnicodeDecodeError):

@@ -1,7 +1,4 @@
-"""What the mirror knows of one log, and the rows that it is made of.
-
-Pure bookkeeping; reading and committing is the mirror's.
-"""
+"""Storage layout of mirrored logs."""
 
 from dataclasses import dataclass
 
@@ -11,17 +8,19 @@ from intertie.metering.log.witness import WitnessState
 from intertie.ports import Change, Delete, Put
 
 SHARD = 64
-"""Beside the shards of tasks, so that metering and tasks never wait for each other."""
+"""Separate from the task shards, so that metering and tasks do not block each other."""
 
 HEAD, ENTRY, TILE = "log", "entry", "tile"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogHead:
-    """One log: how much is mirrored, what was cosigned last, what is shown to readers.
+    """The state of one mirrored log.
 
-    `published` is the newest cosigned checkpoint of which every entry is here and hashes to its
-    root.
+    Attributes:
+        mirrored: Number of stored entries.
+        witnessed: The latest cosigned checkpoint.
+        published: The latest cosigned checkpoint whose entries are all stored and verified.
     """
 
     mirrored: int = 0
@@ -33,30 +32,30 @@ class LogHead:
 
     @property
     def witness(self) -> WitnessState:
-        """The part that the witness decides on."""
+        """The state that the witness needs to check the next checkpoint."""
         return WitnessState(self.witnessed_size, self.witnessed_root, self.witnessed)
 
 
 def order(seq: int) -> str:
-    """Entries are listed in the order of this text."""
+    """Return the sort key of an entry."""
     return f"{seq:016d}"
 
 
 def put_entry(origin: str, seq: int, leaf: bytes) -> Change:
-    """Store one entry, its exact bytes."""
+    """Return the change that stores an entry."""
     return Put(ENTRY, f"{origin}/{order(seq)}", leaf, origin, order(seq))
 
 
 def drop_entry(origin: str, seq: int) -> Change:
-    """Forget an entry that no checkpoint covers."""
+    """Return the change that deletes an entry that is not cosigned."""
     return Delete(ENTRY, f"{origin}/{order(seq)}")
 
 
 def put_tile(origin: str, write: TileWrite) -> Change:
-    """Store a tile; a wider one replaces a narrower one."""
+    """Return the change that stores a tile. A wider tile replaces a narrower one."""
     return Put(TILE, tile_key(origin, write.tile), write.data)
 
 
 def tile_key(origin: str, tile: Tile) -> str:
-    """Where a tile of any width is."""
+    """Return the row key of a tile, which does not depend on its width."""
     return f"{origin}/{tile.level}/{tile.index}"

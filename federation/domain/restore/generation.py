@@ -4,10 +4,10 @@ With every lease a region gets a mark of how far the store is, durable before it
 the newest when it attaches. A mark beyond the store's own means that the store is an older copy:
 epochs would be given twice, and runs that it does not know would be stopped as superseded. Then
 everything but reading stops, no link stands and no lease is judged, until an operator has looked
-and begins the next generation (`federation.adapters.restoring`): all later epochs are beyond all
+and begins the next generation (`federation.adapters.restore`): all later epochs are beyond all
 that were ever given. Marks are authenticated, so that no region can halt a federation by a lie.
-The newest is also kept in etcd (`federation.adapters.restoring.evidence`), and what clients ask for
-makes one too: a restored store is noticed at its start, whether regions were attached or not.
+The newest is also kept in etcd (`federation.adapters.restore.etcd_monitor`), and what clients ask
+for makes one too: a restored store is noticed at its start, whether regions were attached or not.
 """
 
 import hmac

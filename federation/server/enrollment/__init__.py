@@ -1,1 +1,1 @@
-"""Joining the federation: tokens, requests, certificates, bans."""
+"""Enrollment of regions and users: join tokens, requests, certificates and bans."""

@@ -1,30 +1,30 @@
-"""Approving and rejecting regions that ask to join, by an administrator or by their token."""
+"""Approve and reject the join requests of regions."""
 
 from collections.abc import Awaitable, Callable
 
-from federation.server.enrollment.office import Office
+from federation.server.enrollment.context import Office
 from intertie.enrollment.requests import JoinRequest, JoinState
 from intertie.telemetry.logs import logger
 
 Admit = Callable[[JoinRequest, str], Awaitable[None]]
-"""Makes a region known to the core: the request and who approved. Raises why not."""
+"""Adds a region to the core. Takes the request and the approver; raises if it is not allowed."""
 
 _log = logger(__name__)
 
 
 class Approvals:
-    """See the module's text."""
+    """Decides join requests, for an administrator or a pre-approved token."""
 
     def __init__(self, office: Office, admit: Admit) -> None:
         self._office = office
         self._admit = admit
 
     async def approve(self, id_: str, decider: str, reason: str) -> JoinRequest:
-        """Certify the region's key, once; the core learns of the region first.
+        """Add the region to the core, then issue its CA certificate. Idempotent.
 
         Raises:
-            IntertieError: NOT_FOUND; WRONG_STATE, it was rejected; PERMISSION_DENIED, the region
-                was removed meanwhile.
+            IntertieError: NOT_FOUND; WRONG_STATE if the request was rejected; PERMISSION_DENIED if
+                the region has been removed.
         """
         signer = self._office.signer
         asked = await self._office.registry.request(id_)
@@ -38,7 +38,7 @@ class Approvals:
         return approved
 
     async def reject(self, id_: str, decider: str, reason: str) -> JoinRequest:
-        """Refuse it; the name is free again."""
+        """Reject a request, which frees the region's name."""
         rejected = await self._office.registry.decide(
             id_, JoinState.REJECTED, decider=decider, reason=reason
         )

@@ -1,9 +1,9 @@
-"""EnrollmentService: see the protocol for what each method does. Joining itself is in `joining`."""
+"""The federation's EnrollmentService (docs/joining.md)."""
 
 from collections.abc import Sequence
 
-from federation.server.enrollment.joining import Joining
-from federation.server.enrollment.office import Office
+from federation.server.enrollment.context import Office
+from federation.server.enrollment.join import Joining
 from federation.server.task.lists import page_size
 from intertie.api.federation.v1 import enrollment_service_pb2 as pb
 from intertie.api.federation.v1 import enrollment_service_pb2_grpc as pb_grpc
@@ -29,7 +29,7 @@ _log = logger(__name__)
 
 
 class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
-    """See the module's text."""
+    """Implements EnrollmentService. See docs/protocol.md for the methods."""
 
     def __init__(self, office: Office, joining: Joining, tokens: Tokens) -> None:
         self._office = office
@@ -62,7 +62,7 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
                 pre_approved=request.pre_approved,
             )
         )
-        _log.info("join token made", token=token.id, subject=subject, by=who)
+        _log.info("join token created", token=token.id, subject=subject, by=who)
         message = token_to_pb(token, revealed=made.reveal())
         message.endpoints.extend(office.access.join_endpoints)
         return message
@@ -149,9 +149,9 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
 
 
 def check_reason(reason: str) -> str:
-    """The reason of an administrator's act: asked for, for the record."""
+    """Return the reason for an administrative action. Raises INVALID_FIELD if it is invalid."""
     if not reason.strip() or len(reason) > MAX_REASON:
-        raise invalid("reason", f"must say why, in at most {MAX_REASON} characters.")
+        raise invalid("reason", f"is required and must have at most {MAX_REASON} characters.")
     return reason
 
 
@@ -164,11 +164,13 @@ def _subject(purpose: Purpose, request: pb.CreateJoinTokenRequest, trust_domain:
     }
     if purpose is Purpose.NODE:
         raise invalid(
-            "purpose", "NODE is for a region to make.", remedy="Ask its operator for a node token."
+            "purpose",
+            "NODE tokens are created by regions.",
+            remedy="Ask the region's operator for a node token.",
         )
     for name in ("region", "project", "member"):
         if bool(getattr(request, name)) != (name in fields[purpose]):
-            verb = "must be given" if name in fields[purpose] else "must be left out"
+            verb = "must be given" if name in fields[purpose] else "must be omitted"
             raise invalid(name, f"{verb} for a {purpose}.")
     if purpose is Purpose.REGION:
         return f"spiffe://{region_trust_domain(request.region, trust_domain)}/scheduler"

@@ -1,1 +1,1 @@
-"""Metering logs: mirror, witness, receipts, statements."""
+"""MeteringService: mirrored logs, receipts, grants, price lists and statements."""

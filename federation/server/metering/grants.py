@@ -1,15 +1,14 @@
-"""Grants for whoever verifies usage: looked up by the digest that records cite, and signed.
+"""Serve signed grants to clients that verify usage.
 
-What is kept is the grant's bytes, from the commit that assigned the task. The proof is made when it
-is asked for, one signature for each answer, as it was made for each tick of assignments: the same
-key vouches for the same bytes, and no task costs the store an envelope. Must not judge usage.
+The store holds only the bytes of each grant. Grants are signed again on request, with one signature
+per response, which avoids storing an envelope for every task.
 """
 
 import re
 from collections.abc import Sequence
 
 from federation.domain.core import GRANT
-from federation.server.metering.cited import observe
+from federation.server.metering.grant_cache import observe
 from intertie.errors import Reason, error, invalid
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.grant import Grant, SignedGrant, grant_sha256, parse_grant, sign_grants
@@ -22,13 +21,7 @@ _DIGEST = re.compile(r"[0-9a-f]{64}")
 
 
 class Grants:
-    """Finds grants.
-
-    Args:
-        store: where they are.
-        signer: signs them.
-        clock: dates the observations.
-    """
+    """Finds grants by digest, and signs them together with their timestamped observations."""
 
     def __init__(self, store: Store, signer: StatementSigner, clock: Clock) -> None:
         self._clock = clock
@@ -36,7 +29,7 @@ class Grants:
         self._signer = signer
 
     def keys_file(self, trust_domain: str) -> bytes:
-        """The public keys that sign grants and statements, for people to compare and keep."""
+        """Return a text file with the public keys that sign grants and statements."""
         key = self._signer.key
         lines = (
             f"# signs grants and statements of {trust_domain}  SHA256:{key.id}",
@@ -52,11 +45,13 @@ class Grants:
             raise error(
                 Reason.TOO_LARGE,
                 f"sha256: {len(digests)} digests; the limit is {MAX_GRANTS}.",
-                remedy="Ask for fewer at once.",
+                remedy="Request fewer grants per call.",
             )
         for number, digest in enumerate(digests):
             if _DIGEST.fullmatch(digest) is None:
-                raise invalid(f"sha256[{number}]", "is no SHA-256 in 64 hexadecimal digits")
+                raise invalid(
+                    f"sha256[{number}]", "is not a SHA-256 digest of 64 hexadecimal digits"
+                )
         observations: dict[bytes, bytes] = {}
         for digest in dict.fromkeys(digests):
             data = await self._find(digest)
@@ -72,7 +67,7 @@ class Grants:
         rows = await self._store.list_rows(GRANT, digest, limit=1)
         if not rows:
             return None
-        assert grant_sha256(rows[0].body) == digest, "a grant is kept under its digest"
+        assert grant_sha256(rows[0].body) == digest, "grant does not match its digest"
         return rows[0].body
 
 

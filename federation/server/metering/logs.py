@@ -1,14 +1,14 @@
-"""The metering logs that a caller may read, and what of each entry it may see.
+"""Access control for metering logs and their entries.
 
-Entries of other payers are opened as hashes only: enough to verify a log, nothing to learn
-(metering.md). Origins and roles are decided here, nothing is stored.
+A payer sees only the hashes of other payers' entries. That is enough to verify the log and reveals
+nothing about their usage (docs/billing.md).
 """
 
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from typing import Any, Protocol
 
 from federation.domain.regions.registry import RegionRecord
-from federation.server.region.checks import origin_of
+from federation.server.region.validation import origin_of
 from intertie.errors import IntertieError, Reason, error
 from intertie.metering import canonical
 from intertie.metering.faults import MeteringError
@@ -24,65 +24,65 @@ _SEES_ALL = frozenset({Role.BILLING, Role.ADMIN})
 
 
 class Head(Protocol):
-    """How a log stands, see `federation.adapters.mirror.rows.LogHead`."""
+    """The state of a log. See `federation.adapters.mirror.rows.LogHead`."""
 
     @property
     def mirrored(self) -> int:
-        """Entries that are here."""
+        """Number of stored entries."""
         ...
 
     @property
     def witnessed(self) -> bytes:
-        """The newest cosigned note."""
+        """The latest cosigned checkpoint."""
         ...
 
     @property
     def published(self) -> bytes:
-        """The newest cosigned note whose entries are all here."""
+        """The latest cosigned checkpoint whose entries are all stored."""
         ...
 
     @property
     def published_size(self) -> int:
-        """Its size."""
+        """Number of entries that `published` covers."""
         ...
 
 
 class MeteringLogs(Protocol):
-    """The mirror, see `federation.adapters.mirror.log.Mirror`."""
+    """The mirror. See `federation.adapters.mirror.log.Mirror`."""
 
     async def head(self, origin: str) -> Head:
-        """How a log stands."""
+        """Return the current state of a log."""
         ...
 
     async def push(self, origin: str, start: int, entries: Sequence[bytes]) -> int:
-        """Mirror entries."""
+        """Store entries and return the size of the mirror."""
         ...
 
     async def add_checkpoint(self, body: bytes) -> Decision:
-        """Answer the witness's call."""
+        """Handle an add-checkpoint request."""
         ...
 
     def entries(
         self, origin: str, start: int, end: int
     ) -> AsyncIterator[tuple[int, Sequence[bytes]]]:
-        """Published entries in pieces."""
+        """Yield published entries in pages."""
         ...
 
     def proven(self, origin: str) -> AsyncIterator[Sequence[bytes]]:
-        """All of them in pieces, hashed to the cosigned root; raises at the end if they do not."""
+        """Yield all published entries. Raises at the end if they do not match the cosigned root."""
         ...
 
     async def receipt(self, origin: str, seq: int) -> Receipt:
-        """The proof of one entry."""
+        """Return the inclusion proof of an entry."""
         ...
 
 
 class Origins:
-    """Which logs there are, and who may touch them.
+    """Lists the metering logs by origin (log name) and checks access to them.
 
     Args:
-        regions: all regions that ever attached.
-        trust_domain: the federation's.
+        regions: Returns all regions that have ever connected.
+        trust_domain: The federation's trust domain.
     """
 
     def __init__(self, regions: Callable[[], Iterable[RegionRecord]], trust_domain: str) -> None:
@@ -91,18 +91,18 @@ class Origins:
 
     @property
     def regions(self) -> frozenset[str]:
-        """The ids of all regions."""
+        """The IDs of all regions."""
         return frozenset(record.id for record in self._regions())
 
     def keys(self, origin: str) -> tuple[Key, ...]:
-        """The believed keys of a log, the newest last; empty if it is unknown."""
+        """Return the trusted keys of a log, newest last, or nothing for an unknown log."""
         for record in self._regions():
             if origin_of(self.trust_domain, record.id) == origin:
                 return tuple(Key.parse(vkey) for vkey in record.log_vkeys)
         return ()
 
     def known(self) -> list[str]:
-        """All logs, by name."""
+        """Return the origins of all logs, sorted."""
         return sorted(
             origin_of(self.trust_domain, record.id)
             for record in self._regions()
@@ -110,38 +110,38 @@ class Origins:
         )
 
     def readable(self, origin: str, who: Identity) -> list[str]:
-        """The logs that a request names: one, or all that the caller may read."""
+        """Return `origin` after an access check or, if it is empty, all logs the caller may read."""
         if origin:
             self.check_may_read(origin, who)
             return [origin]
         return [known for known in self.known() if _may_read(known, who)]
 
     def check_may_read(self, origin: str, who: Identity) -> None:
-        """Refuse another region's log, and one that does not exist."""
+        """Raise PERMISSION_DENIED for another region's log, and NOT_FOUND for an unknown log."""
         if not _may_read(origin, who):
             raise _denied(who, origin)
         if not self.keys(origin):
             raise error(
                 Reason.NOT_FOUND,
                 f"There is no log {origin[:200]}.",
-                remedy="List regions; a log is known once its region has attached.",
+                remedy="List the regions. A log exists after its region has first connected.",
                 metadata={"resource": origin[:200]},
             )
 
     def own(self, who: Identity) -> str:
-        """The log of the region that calls."""
-        assert who.region is not None, "the table admits regions only"
+        """Return the origin of the calling region's log."""
+        assert who.region is not None, "only regions may call this method"
         return origin_of(self.trust_domain, who.region)
 
     def check_own(self, origin: str, who: Identity) -> None:
-        """Refuse a log that is not the calling region's own."""
+        """Raise PERMISSION_DENIED unless the log belongs to the calling region."""
         if origin != self.own(who):
             raise _denied(who, origin)
 
 
 def visible(leaf: bytes, who: Identity) -> bool:
-    """Whether a caller may read an entry, not only its hash."""
-    if who.role in _SEES_ALL or who.role in _OF_ONE_REGION:  # origins are checked before
+    """Return whether a caller may read the content of an entry, not only its hash."""
+    if who.role in _SEES_ALL or who.role in _OF_ONE_REGION:  # Access to the log is already checked.
         return True
     if who.role is not Role.PROJECT:
         return False
@@ -150,12 +150,12 @@ def visible(leaf: bytes, who: Identity) -> bool:
         return False
     payer = record.get("payer")
     if payer is not None and payer == record.get("region"):
-        return False  # a region's own work is no project's, whatever the project is called
+        return False  # Native work belongs to no project, even one that is named like the region.
     return payer is None or who.project in (payer, record.get("project"))
 
 
 def parsed(leaf: bytes) -> dict[str, Any] | None:
-    """An entry as an object; None if it is none."""
+    """Parse an entry, or return None if it is malformed."""
     try:
         return dict(canonical.parse(leaf))
     except MeteringError:
@@ -169,6 +169,6 @@ def _may_read(origin: str, who: Identity) -> bool:
 def _denied(who: Identity, origin: str) -> IntertieError:
     return error(
         Reason.PERMISSION_DENIED,
-        f"{who} may not touch the log {origin[:200]!r}; only its own region's.",
+        f"{who} may access only its own region's log, not {origin[:200]!r}.",
         remedy="Use the identity of that region.",
     )

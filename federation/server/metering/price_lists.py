@@ -1,4 +1,4 @@
-"""The price lists, for whoever pays, is paid, or checks a bill: signed, and where each holds."""
+"""Serve signed price lists, with the regions in which each applies."""
 
 from collections import defaultdict
 from collections.abc import Mapping
@@ -10,11 +10,11 @@ from intertie.errors import Reason, error
 
 
 class PriceLists:
-    """See the module's text.
+    """Builds the response of GetPriceLists.
 
     Args:
-        known: all that ever held, by version.
-        held: those that hold now.
+        all_versions: Every list that was ever used, by version.
+        current: The lists that apply now.
     """
 
     def __init__(self, known: Mapping[str, SignedPrices], held: Prices) -> None:
@@ -25,16 +25,16 @@ class PriceLists:
             self._regions[own.version].append(region)
 
     def shown(self, version: str) -> list[pb.SignedPriceList]:
-        """One by its version; all that hold now if that is empty, the common one first.
+        """Return one list or, if `version` is empty, all current lists with the default first.
 
         Raises:
-            IntertieError: NOT_FOUND.
+            IntertieError: NOT_FOUND for an unknown version.
         """
         if version and version not in self._known:
             raise error(
                 Reason.NOT_FOUND,
-                f"There never was a price list {version[:80]!r}.",
-                remedy="Leave the version out to see those that hold now.",
+                f"There is no price list {version[:80]!r}.",
+                remedy="Omit the version to see the current lists.",
             )
         common = self._held.common.version
         wanted = [version] if version else [common, *sorted(self._regions.keys() - {common})]

@@ -1,4 +1,4 @@
-"""MeteringService: the mirror for readers, the witness for regions, statements for payers."""
+"""The federation's MeteringService (docs/billing.md)."""
 
 import json
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -7,7 +7,7 @@ from federation.domain.payers import project_refusal
 from federation.server.metering.grants import Grants
 from federation.server.metering.logs import MeteringLogs, Origins, visible
 from federation.server.metering.price_lists import PriceLists
-from federation.server.metering.statement_text import PAYLOAD_TYPE
+from federation.server.metering.statement_json import PAYLOAD_TYPE
 from federation.server.metering.statements import Statements
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.api.metering.v1 import metering_service_pb2_grpc as pb_grpc
@@ -27,24 +27,24 @@ from intertie.transport.call import Context, caller
 
 MAX_PUSH = 10_000
 MAX_MESSAGE_BYTES = 1 << 20
-"""Entries of one message of a pull; with overhead well below what gRPC lets through."""
+"""Maximum bytes of entries per PullEntries message, well below gRPC's message limit."""
 
 WITNESS = "federation"
-"""The name of our witness in the trust file."""
+"""The name of the federation's witness in the trust file."""
 
 
 class MeteringServicer(pb_grpc.MeteringServiceServicer):
-    """See the protocol for what each method does.
+    """Implements MeteringService. See docs/protocol.md for the methods.
 
     Args:
-        logs: the mirror.
-        origins: which logs there are, and who may touch them.
-        statements: makes statements.
-        grants: finds grants.
-        prices: shows price lists.
-        signer: signs statements.
-        witness: the public key that cosigns.
-        check_payer: raises NOT_FOUND for a payer that is no known project.
+        logs: The mirror.
+        origins: Lists the logs and checks access.
+        statements: Builds statements.
+        grants: Finds grants.
+        prices: Finds price lists.
+        signer: Signs statements.
+        witness: The public key of the witness.
+        check_payer: Raises NOT_FOUND for a payer that is not a known project.
     """
 
     def __init__(
@@ -95,12 +95,12 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         who = caller()
         self._origins.check_may_read(request.origin, who)
         receipt = await self._logs.receipt(request.origin, request.seq)
-        assert receipt.record is not None, "the mirror's receipts hold their record"
+        assert receipt.record is not None, "the mirror's receipts include the record"
         if not visible(receipt.record, who):
             raise error(
                 Reason.PERMISSION_DENIED,
-                f"Record {request.seq} of {request.origin} is another payer's.",
-                remedy="Ask for records of your own project.",
+                f"Record {request.seq} of {request.origin} belongs to another payer.",
+                remedy="Request only records of your own project.",
             )
         return pb.GetReceiptResponse(receipt=receipt.encode())
 
@@ -145,7 +145,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         if 0 < request.end_ms <= request.start_ms:
             raise invalid("end_ms", "must be after start_ms")
         statement = await self._statements.make(payer, request.start_ms, request.end_ms)
-        # Usage comes first: a store restored from a backup may not know a project that has some.
+        # Look for usage first: after a restore, the store may lack a project that has usage.
         if payer not in self._origins.regions and not json.loads(statement)["lines"]:
             self._check_payer(payer, caller())
         envelope = self._signer.sign(PAYLOAD_TYPE, statement)
@@ -187,7 +187,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
 def _responses(
     origin: str, start: int, leaves: Sequence[bytes], who: Identity
 ) -> list[pb.PullEntriesResponse]:
-    """The messages for one piece: entries that may be seen, hashes of the others."""
+    """Split a page into messages, replacing entries the caller may not see with hashes."""
     made: list[pb.PullEntriesResponse] = []
     size = MAX_MESSAGE_BYTES + 1
     for seq, leaf in enumerate(leaves, start):
@@ -208,7 +208,7 @@ def _payer(named: str, who: Identity, origins: Origins) -> str:
             raise error(
                 Reason.PERMISSION_DENIED,
                 f"{who} may not read the statement of {named[:80]}.",
-                remedy="Leave the payer out.",
+                remedy="Omit the payer.",
             )
         confused = project_refusal(who.project, origins.regions)
         if confused is not None:
@@ -227,4 +227,4 @@ def _origin_of(body: bytes) -> str:
 
 
 def _too_large(what: str) -> IntertieError:
-    return error(Reason.TOO_LARGE, f"{what}.", remedy="Send less at once.")
+    return error(Reason.TOO_LARGE, f"{what}.", remedy="Send fewer or smaller entries.")

@@ -1,9 +1,8 @@
-"""Statements: what a payer owes, from published records only, signed by the federation.
+"""Build a payer's statement from published records, grants and price lists.
 
-The arithmetic is `intertie.billing`; here records, grants and prices are brought together. Records
-go into sums as they are read: no list of them is made. All that was read has to hash to the root
-that was cosigned, or there is no statement. A record that its own grant does not allow is never
-priced; it is counted by reason. One that cannot be read stops nothing.
+`intertie.billing` does the arithmetic. Records are summed as they are read, so memory use does not
+grow with the log. The entries must hash to the cosigned root, or the statement fails. Malformed
+records, and records that their grant does not allow, are counted but not billed.
 """
 
 from collections import Counter
@@ -11,9 +10,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from federation.server.metering.cited import CitedGrants
+from federation.server.metering.grant_cache import CitedGrants
 from federation.server.metering.logs import MeteringLogs, Origins
-from federation.server.metering.statement_text import encode
+from federation.server.metering.statement_json import encode
 from intertie.billing.prices import PriceList
 from intertie.billing.statement import Account
 from intertie.metering.audit.granted import Refusal, refusal
@@ -29,7 +28,7 @@ _METERED = ("usage", "adjustment", "void")
 
 @dataclass(slots=True)
 class _Reading:
-    """One statement while it is made."""
+    """The running totals of one statement."""
 
     payer: str
     account: Account
@@ -40,14 +39,14 @@ class _Reading:
 
 
 class Statements:
-    """Makes statements.
+    """Builds statements.
 
     Args:
-        logs: the mirror.
-        origins: which logs there are.
-        store: where grants are.
-        prices: every price list that was ever cited, by version.
-        clock: limits what runs that have not ended may be billed.
+        logs: The mirror.
+        origins: Lists the logs.
+        store: Holds the grants.
+        prices: Every price list that was ever used, by version.
+        clock: Limits the billable time of runs that have not ended.
     """
 
     def __init__(
@@ -65,7 +64,7 @@ class Statements:
         self._prices = prices
 
     async def make(self, payer: str, start_ms: int, end_ms: int) -> bytes:
-        """The statement of a payer for [start_ms, end_ms), as JSON with sorted keys."""
+        """Return a payer's statement for [start_ms, end_ms) as JSON. An `end_ms` of 0 is open."""
         account = Account(payer, start_ms, end_ms or FOREVER_MS)
         reading = _Reading(payer, account, CitedGrants(self._store, self._clock))
         sizes: dict[str, int] = {}
@@ -79,9 +78,9 @@ class Statements:
         )
 
     async def _read(self, origin: str, into: _Reading) -> int:
-        """Read a whole log; how many entries it has."""
+        """Add the payer's records from one log, and return the number of entries in the log."""
         size = 0
-        mark = f'"payer":"{into.payer}"'.encode()  # canonical JSON writes it in this way only
+        mark = f'"payer":"{into.payer}"'.encode()  # Canonical JSON has only this spelling.
         region = region_of(origin)
         async for leaves in self._logs.proven(origin):
             size += len(leaves)
@@ -101,7 +100,7 @@ class Statements:
 async def _book(record: Mapping[str, Any], region: str | None, into: _Reading) -> None:
     metered = record["kind"] in _METERED
     if record["region"] == into.payer or (metered and not METERS[record["meter"]].billable):
-        return  # a region's own work has no price, nor has what only informs
+        return  # Native work and informational meters are not billed.
     if metered or record["kind"] == "run_end":
         why = await _judge(record, region, into)
         if why is not None:
@@ -109,7 +108,7 @@ async def _book(record: Mapping[str, Any], region: str | None, into: _Reading) -
 
 
 async def _judge(record: Mapping[str, Any], region: str | None, into: _Reading) -> Refusal | None:
-    """Count a record, or say why not."""
+    """Add a record to the account, or return why it is rejected."""
     if record["region"] != region:
         return Refusal.OTHER_LOG
     if record["kind"] == "run_end":

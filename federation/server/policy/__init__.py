@@ -1,1 +1,1 @@
-"""PolicyService, and what a replica's egress asks of the policy."""
+"""The residency policy: storage, PolicyService, and checks on incoming and outgoing data."""

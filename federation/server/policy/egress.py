@@ -1,7 +1,7 @@
-"""The federation's own check before bytes leave it: of a task to a reader, of a blob to a region.
+"""Check residency before the federation sends data to a reader or a region.
 
-A replica's place is in its configuration, and so are those of readers: a project's by its id, an
-administrator's as `admin/NAME`. The region checks the same again. Must not read any bytes.
+The locations of the replica and of the readers come from the configuration. The region repeats the
+check independently.
 """
 
 from collections.abc import Callable, Mapping
@@ -19,15 +19,16 @@ from intertie.transport.call import passed_by
 
 @dataclass(frozen=True, slots=True)
 class Egress:
-    """See the module's text.
+    """Checks outgoing logs, outputs and blobs against the residency policy.
 
     Args:
-        relay: jurisdiction path of this replica, empty if it has declared none.
-        readers: jurisdiction paths by project, or by `admin/NAME`.
-        policy: the one that holds.
-        place_of: the jurisdiction of a region, empty if it is not known.
-        clock: what expires goes by the day.
-        link_passed_by: where the replica is that passes a region's link on, None if none does.
+        relay: Jurisdiction path of this replica, or empty if undeclared.
+        readers: Jurisdiction paths by project or `admin/NAME`.
+        policy: Returns the current residency policy.
+        jurisdiction_of: Returns a region's jurisdiction, or empty if unknown.
+        clock: For transfer rules that expire.
+        session_forwarded_by: Returns the jurisdiction of the standby that forwards a region's
+            session, or None for a direct session.
     """
 
     relay: str
@@ -38,7 +39,7 @@ class Egress:
     link_passed_by: Callable[[str], str | None] = lambda _: None
 
     def reader(self, who: Identity) -> str:
-        """Where a caller reads; empty if that is not declared."""
+        """Return the caller's jurisdiction, or empty if undeclared."""
         if who.role is Role.SCHEDULER:
             return self.place_of(who.region or "")
         if who.role is Role.ADMIN:
@@ -46,16 +47,16 @@ class Egress:
         return self.readers.get(who.project or "", "")
 
     def relays(self) -> tuple[Stop, ...]:
-        """The replicas that the bytes of the present call go through: us, and who passes it on."""
+        """Return the replicas on the path of the current call: this one and any forwarder."""
         passing = passed_by()
         ours = Stop("relay", self.relay)
         return (ours,) if passing is None else (ours, Stop("relay", passing))
 
     def check(self, task: Task, region: str, who: Identity) -> None:
-        """Raise RESIDENCY_VIOLATION, naming the rule, unless the caller may have a task's bytes."""
+        """Raise RESIDENCY_VIOLATION unless the caller may read the task's logs and outputs."""
         spec = task.spec
         if spec is None:
-            return  # its region has the spec, and checks
+            return  # The region has the spec and does the check.
         passing = self.link_passed_by(region)
         way = () if passing is None else (Stop("relay", passing),)
         stops = (*way, *self.relays(), Stop("reader", self.reader(who)))
@@ -67,14 +68,15 @@ class Egress:
             Reason.RESIDENCY_VIOLATION,
             f"Logs and outputs of {task.name} may not be read from here: {ruling.reason} "
             f"(rule: {ruling.rule}).",
-            remedy="Read them where the task's residency allows it (docs/residency.md).",
+            remedy="Read them from a location that the task's residency allows (docs/residency.md).",
             metadata={"rule": ruling.rule},
         )
 
     def may_send(self, task: Task, sha256: str, region: str) -> bool:
-        """Whether the blob of a task's classed data may go from here to a region.
+        """Return whether a task's blob with a data class may be sent to a region.
 
-        Whatever the task says of copies there: a region that has one does not ask for it.
+        Copies that the task declares in that region are ignored: a region that has a copy does not
+        request the blob.
         """
         spec = task.spec
         assert spec is not None, "a live task holds its spec"

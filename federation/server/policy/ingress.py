@@ -71,7 +71,9 @@ class Ingress:
 
 
 def _refusal(replica: str, violation: Ruling) -> IntertieError:
-    remedy = _REMEDIES.get(violation.rule, "Use a federation whose replicas may all have them")
+    remedy = _REMEDIES.get(
+        violation.rule, "Use a federation whose replicas all satisfy the task's residency"
+    )
     return error(
         Reason.RESIDENCY_VIOLATION,
         "The task's command, environment and files may not pass through federation replica"

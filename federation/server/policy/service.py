@@ -1,13 +1,10 @@
-"""PolicyService: one policy, its versions, and what another one would change.
-
-Must not hold a policy of its own: the book does.
-"""
+"""PolicyService: read, set and rehearse the residency policy (docs/residency.md)."""
 
 from collections.abc import Iterator
 
 from federation.domain.core import LIVE, REGION
 from federation.domain.regions.registry import RegionRecord
-from federation.server.policy.book import PolicyBook, Version
+from federation.server.policy.store import PolicyBook, Version
 from intertie.api.federation.v1 import policy_service_pb2 as pb
 from intertie.api.federation.v1 import policy_service_pb2_grpc as pb_grpc
 from intertie.errors import Reason, error, invalid
@@ -28,7 +25,7 @@ _COLLECTION = "policies/"
 
 
 class PolicyServicer(pb_grpc.PolicyServiceServicer):
-    """See the protocol for what each method does."""
+    """Implements PolicyService. See docs/protocol.md for the methods."""
 
     def __init__(
         self, book: PolicyBook, pump: CommitLoop, tokens: Tokens, clock: Clock, here: str = ""
@@ -126,7 +123,7 @@ def _size(field: str, given: int) -> int:
 
 
 def _shown(version: Version, policy: Policy | None) -> pb.Policy:
-    """A version; without its policy as lists show it."""
+    """Convert a version to a message. Lists pass None to omit the body."""
     message = pb.Policy(
         name=f"{_COLLECTION}{version.sha256}",
         revision=version.revision,

@@ -1,1 +1,1 @@
-"""Regions: their links, and what is shown of them."""
+"""Sessions with regions, and RegionService."""

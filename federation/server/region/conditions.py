@@ -1,4 +1,4 @@
-"""How the regions are, as a replica sees them: reach, clock, certificate, metering log."""
+"""Status conditions of regions: reachability, clock skew, certificate expiry and metering log."""
 
 from collections.abc import Iterable, Iterator
 
@@ -6,9 +6,9 @@ from federation.domain.core import REGION
 from federation.domain.regions.fleet import Member
 from federation.domain.regions.registry import RegionRecord
 from federation.server.metering.logs import MeteringLogs
-from federation.server.region.checks import origin_of
-from federation.server.region.links import Links
-from federation.server.task.reads import Tasks
+from federation.server.region.sessions import Links
+from federation.server.region.validation import origin_of
+from federation.server.task.reader import Tasks
 from intertie.model.condition import Condition
 from intertie.model.states import Reachability, RegionState
 from intertie.ports import Now
@@ -16,21 +16,13 @@ from intertie.runtime.commit_loop import CommitLoop
 from intertie.transport.conditions.common import ago, expiry
 
 SKEW_MS = 5_000
-"""Clocks further apart are worth a look; 10 minutes apart nothing works."""
+"""Clock skew above this fails the status check. At 10 minutes, calls are rejected."""
 _MS = 1_000_000
 _GONE = frozenset({RegionState.LEFT, RegionState.REMOVED, RegionState.REQUESTED})
 
 
 class RegionConditions:
-    """See the module's text; `__call__` is the source.
-
-    Args:
-        pump: what is committed.
-        tasks: reads the core.
-        links: the links that stand.
-        logs: the mirror.
-        trust_domain: of the federation.
-    """
+    """A status source that reports on each region."""
 
     def __init__(
         self, pump: CommitLoop, tasks: Tasks, links: Links, logs: MeteringLogs, trust_domain: str
@@ -42,7 +34,7 @@ class RegionConditions:
         self._trust_domain = trust_domain
 
     async def __call__(self, now: Now) -> Iterable[Condition]:
-        """Tell of every region that belongs to the federation."""
+        """Return the conditions of all regions that are members of the federation."""
         records = [r for r in self._pump.runtime.view.values(REGION) if isinstance(r, RegionRecord)]
         told: list[Condition] = []
         for record in sorted(records, key=lambda record: record.id):
@@ -66,8 +58,8 @@ class RegionConditions:
         return Condition(
             subject=f"regions/{record.id}",
             name="metering log",
-            need="all that is mirrored is cosigned",
-            have=f"{head.published_size} cosigned" + (f", {waiting} wait" if waiting else ""),
+            need="all mirrored records are cosigned",
+            have=f"{head.published_size} cosigned" + (f", {waiting} pending" if waiting else ""),
             passed=waiting <= 0,
             runbook="Log not cosigned",
         )
@@ -77,7 +69,7 @@ def _reach(subject: str, member: Member | None, now: Now) -> Condition:
     reach = member.reachability if member is not None else Reachability.UNKNOWN
     have = reach.value
     if member is not None:
-        have += f", heard {ago((now.boot_ns - member.heard_ns) // _MS)} ago"
+        have += f", last seen {ago((now.boot_ns - member.heard_ns) // _MS)} ago"
     return Condition(
         subject=subject,
         name="link",
@@ -92,8 +84,8 @@ def _clock(subject: str, ahead_ms: int) -> Condition:
     return Condition(
         subject=subject,
         name="clock",
-        need=f"within {SKEW_MS // 1000} s of ours",
-        have=f"{abs(ahead_ms)} ms {'ahead of' if ahead_ms > 0 else 'behind'} ours",
+        need=f"within {SKEW_MS // 1000} s of this replica",
+        have=f"{abs(ahead_ms)} ms {'ahead' if ahead_ms > 0 else 'behind'}",
         passed=abs(ahead_ms) <= SKEW_MS,
         runbook="Clock skew",
     )

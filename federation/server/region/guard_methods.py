@@ -24,7 +24,7 @@ class GuardMethods:
     async def GetCircuitBreaker(
         self, request: pb.GetCircuitBreakerRequest, context: Context
     ) -> failure_pb2.CircuitBreakerStatus:
-        """Whether it holds reassignments."""
+        """Return whether the circuit breaker is holding back rescheduling."""
         core = self._pump.runtime.core
         if core is None:
             raise error(Reason.STORE_UNAVAILABLE, "The store is away.", remedy="Try again.")
@@ -34,15 +34,18 @@ class GuardMethods:
     async def AcknowledgeCircuitBreaker(
         self, request: pb.AcknowledgeCircuitBreakerRequest, context: Context
     ) -> failure_pb2.CircuitBreakerStatus:
-        """Let what it holds move."""
+        """Release the held runs. The breaker is not persisted, so a retry after a restart fails."""
         check_request_id(request.request_id)
         if not 0 < len(request.reason) <= MAX_REASON:
-            raise invalid("reason", f"must say how it is known, in 1 to {MAX_REASON} characters")
+            raise invalid(
+                "reason",
+                f"must explain how the failure was confirmed, in 1 to {MAX_REASON} characters",
+            )
         actor = str(caller())
         answer = await self._pump.call(
             lambda correlation_id: AcknowledgeCircuitBreaker(
                 correlation_id=correlation_id, reason=request.reason, actor=actor
             )
         )
-        assert isinstance(answer, CircuitBreakerStatus), f"a {type(answer).__name__} as answer"
+        assert isinstance(answer, CircuitBreakerStatus), "expected a circuit breaker status"
         return guard_to_pb(answer)

@@ -1,1 +1,1 @@
-"""A replica that does not own the shards: it passes calls on to the one that does."""
+"""The standby role: forward calls to the leader."""

@@ -1,9 +1,10 @@
-"""Every call of a client or region, passed on to the replica that owns the shards.
+"""Forward every call from a client or a region to the leader.
 
-Messages go through as bytes; who calls has been checked here, is named to the owner in metadata
-that only replicas may set, and is checked there again: rights, bans and bounds are the owner's.
-What the owner answers, errors included, is what the caller sees. A call that another replica has
-passed on is not passed on again, so that two that are wrong about the owner make no circle.
+Messages are forwarded as raw bytes. The standby authenticates the caller and passes the identity in
+metadata that only replicas may set. The leader applies authorization, bans and rate limits again.
+Its responses and errors reach the caller unchanged.
+
+A call is forwarded at most once, so that two replicas with stale leader addresses cannot loop.
 """
 
 import asyncio
@@ -33,7 +34,7 @@ Pairs = Iterable[tuple[str, str | bytes]]
 
 
 def services() -> Iterator[ServiceDescriptor]:
-    """All services of a replica, so that a new one is passed on without a word here."""
+    """Discover all services of a replica, so that a new service is forwarded automatically."""
     for package in (federation_api, metering_api):
         for found in pkgutil.iter_modules(package.__path__, f"{package.__name__}."):
             if found.name.endswith("_service_pb2"):
@@ -41,14 +42,14 @@ def services() -> Iterator[ServiceDescriptor]:
 
 
 class Forwarding:
-    """See the module's text.
+    """A generic gRPC proxy to the leader.
 
     Args:
-        channels: of our own identity.
-        server_name: the DNS name that every replica proves.
-        owner: host:port of the replica that owns the shards, "" if nobody knows.
-        clock: told to the owner.
-        place: jurisdiction path of this replica, told to the owner: bytes go through here.
+        channels: Channels that use this replica's identity.
+        server_name: The DNS name in every replica's certificate.
+        leader: Returns the leader's host:port, or empty if it is unknown.
+        clock: Its time is sent to the leader for the clock skew check.
+        jurisdiction: Location of this replica, which the leader needs for residency checks.
     """
 
     def __init__(
@@ -68,13 +69,13 @@ class Forwarding:
         self._ended = False
 
     def end(self) -> None:
-        """End what is being passed on: its callers are told to come again."""
+        """Cancel all forwarded calls. Their callers receive a retryable error."""
         self._ended = True
         for call in list(self._open):
             call.cancel()
 
     def add_to(self, server: Server) -> None:
-        """Add all services of a replica to a server that has not started yet."""
+        """Add handlers for all services to a server before it starts."""
         for service in services():
             server.add_registered_method_handlers(service.full_name, self._handlers(service))
 
@@ -106,7 +107,7 @@ class Forwarding:
 
     @contextmanager
     def _calling(self, call: Any) -> Iterator[Any]:  # noqa: ANN401 - of any kind
-        """Tell what becomes of a call to the owner; it ends with this context."""
+        """Track a forwarded call, translate its errors, and cancel it on exit."""
         self._open.add(call)
         try:
             yield call
@@ -125,7 +126,7 @@ class Forwarding:
 
     def _call(self, kind: str, path: str, request: object, context: Context) -> Any:  # noqa: ANN401 - of any kind
         owner = "" if self._ended else self._owner()
-        # The stubs say mapping; grpc.aio gives a tuple of pairs.
+        # The type stubs declare a mapping, but grpc.aio returns a tuple of pairs.
         metadata = cast(Pairs, context.invocation_metadata() or ())
         if not owner or any(key == ON_BEHALF_KEY for key, _ in metadata):
             raise no_owner()
@@ -139,10 +140,10 @@ class Forwarding:
 
 
 def no_owner() -> IntertieError:
-    """Nobody owns the shards, or nobody knows who."""
+    """Return the retryable error for a call that arrives while no leader is known."""
     return error(
         Reason.NOT_LEADER,
-        "No replica owns the shards at the moment.",
-        remedy="Retry with the same request_id: another replica takes over within seconds.",
+        "The federation has no leader at the moment.",
+        remedy="Retry with the same request_id. Another replica takes over within seconds.",
         retry_after_ms=500,
     )

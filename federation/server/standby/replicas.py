@@ -1,4 +1,4 @@
-"""Which replicas there are, as their sessions in etcd say, and which of them owns the shards."""
+"""The status condition that lists the replicas, from their sessions in etcd."""
 
 import json
 from collections.abc import Iterable
@@ -14,31 +14,31 @@ SESSIONS = "replicas/"
 
 
 def session_body(address: str, software: str) -> bytes:
-    """What a replica's session tells the others: where it is reached, and its version."""
+    """Encode the address and software version that a replica publishes in its etcd session."""
     return json.dumps({"address": address, "software": software}).encode()
 
 
 def replicas(id_: str, client: Membership, address: str) -> Source:
-    """Whether another replica could take over from us; for the owner, which tells it.
+    """Return a status source that checks whether a standby is available.
 
     Args:
-        id_: of this replica.
-        client: the cluster.
-        address: of this replica: the one that serves a status owns the shards.
+        id_: ID of this replica.
+        client: The etcd client.
+        address: Address of this replica. Only the leader serves status, so it is the leader.
     """
 
     async def ask(_: Now) -> Iterable[Condition]:
         try:
             sessions = (await client.list(SESSIONS)).entries
         except InfrastructureError:
-            return []  # which the conditions of etcd tell
+            return []  # The etcd conditions report this failure.
         told = [_told(entry, address) for entry in sessions]
         return [
             Condition(
                 subject=id_,
                 name="replicas",
-                need="another one stands by",
-                have=", ".join(told) or "none has a session",
+                need="at least one standby",
+                have=", ".join(told) or "no replica has a session",
                 passed=len(told) > 1,
                 runbook="Several replicas",
             )
@@ -49,5 +49,5 @@ def replicas(id_: str, client: Membership, address: str) -> Source:
 
 def _told(entry: Entry, owner: str) -> str:
     body = json.loads(body_of(entry.value) or b"{}")
-    does = "owns the shards" if body.get("address") == owner else "stands by"
+    does = "is the leader" if body.get("address") == owner else "is a standby"
     return f"{entry.key.split('/')[1]} {does} ({body.get('software', 'an older version')})"

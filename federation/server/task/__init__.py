@@ -1,1 +1,1 @@
-"""Tasks: submit, read, list, watch, and the bytes that they leave."""
+"""TaskService: submit, read, list and watch tasks, and read their logs and outputs."""

@@ -1,6 +1,6 @@
-"""Logs and outputs of tasks, relayed from their region chunk by chunk; never stored here.
+"""Relay the logs and outputs of tasks from their region, without storing them.
 
-Must not read ahead of the client: one chunk is asked for when the one before was taken.
+The next chunk is requested only after the client has consumed the previous one.
 """
 
 import asyncio
@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator
 from typing import Protocol
 
 from federation.server.policy.egress import Egress
-from federation.server.task.changes import Changes
+from federation.server.task.event_feed import Changes
 from federation.server.task.lists import outputs_of, run_of
-from federation.server.task.reads import Tasks, not_found
+from federation.server.task.reader import Tasks, not_found
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import invalid
 from intertie.model.federation_session import ByteChunk, ReadBytes
@@ -23,15 +23,15 @@ from intertie.values import changed
 CHUNK = 64 << 10
 FOLLOW_WAIT_MS = 5_000
 PAUSE_S = 0.1
-"""After an answer without bytes: a region that does not wait must not make us ask in a circle."""
+"""Delay after an empty response, to avoid a busy loop if the region does not long-poll."""
 STREAMS = ("stdout", "stderr")
 
 
 class Relay(Protocol):
-    """Asks a region for bytes; the id of the question is the relay's to choose."""
+    """Reads chunks from a region. The relay assigns the request ID."""
 
     async def read(self, region: str, question: ReadBytes) -> ByteChunk:
-        """The region's answer, or the error that it tells; REGION_UNREACHABLE without a link."""
+        """Return the region's response. Raises its error, or REGION_UNREACHABLE."""
         ...
 
 
@@ -55,10 +55,11 @@ class Files:
                 raise invalid(field, "must not be negative")
         run = await self._run(name, request)
         relay, reader = await self._may_read(name, run)
-        # Only who keeps a log knows where it ends: a negative offset counts from there.
+        # Only the region knows the size of the log, so a negative offset counts from the end.
         offset = -request.tail_bytes or request.offset
         while True:
-            has_ended = await self._has_ended(name, run.n)  # asked first: what follows is its all
+            # Check before the read: if the run has ended, the read sees the complete log.
+            has_ended = await self._has_ended(name, run.n)
             wait_ms = FOLLOW_WAIT_MS if request.follow else 0
             asked = _question(name, run, offset, stream=stream, rank=request.rank, wait_ms=wait_ms)
             answer = await self._relay.read(run.region, changed(asked, relay=relay, reader=reader))
@@ -73,7 +74,7 @@ class Files:
     async def output(
         self, request: pb.ReadTaskOutputRequest
     ) -> AsyncIterator[pb.ReadTaskOutputResponse]:
-        """Stream one result."""
+        """Stream one output file."""
         name = TaskName.parse(request.name)
         task = await self._tasks.get(name)
         file, run = _output(task, request.path, request.rank)
@@ -91,7 +92,7 @@ class Files:
             offset = answer.next_offset
 
     async def _run(self, name: TaskName, request: pb.ReadTaskLogsRequest) -> Run:
-        """The run that is asked for; a follower of a task that waits gets its first one."""
+        """Return the requested run. With `follow`, wait for the task's first run."""
         task = await self._tasks.get(name)
         while request.follow and not request.run and task.run is None and not task.is_final:
             await self._changes.wait(FOLLOW_WAIT_MS / 1000)
@@ -99,12 +100,10 @@ class Files:
         return run_of(task, request.run)
 
     async def _may_read(self, name: TaskName, run: Run) -> tuple[str, str]:
-        """The places on the way of the bytes, for the region; RESIDENCY_VIOLATION if one may not
-        have them.
-        """
+        """Check residency, and return the jurisdictions of the relay and the reader."""
         who = caller()
         self._egress.check(await self._tasks.get(name), run.region, who)
-        # The region checks one relay: the one that the reader is at, if another passes the call on.
+        # The region checks only one relay: the replica that the reader is connected to.
         return self._egress.relays()[-1].path, self._egress.reader(who)
 
     async def _has_ended(self, name: TaskName, n: int) -> bool:

@@ -1,9 +1,9 @@
-"""The filter of ListTasks: a small part of AIP-160, refused by name where it goes beyond.
+"""Parse and evaluate the filter of ListTasks, a small subset of AIP-160.
 
     state = "RUNNING" AND labels.team = "vision" AND display_name != nightly
 
-Comparisons with `=` and `!=`, joined by AND. A value is a quoted string or a bare word. Must not
-know how tasks are read.
+A filter consists of `=` and `!=` comparisons joined by AND. A value is a quoted string or a bare
+word. Other syntax is rejected with an error that names it.
 """
 
 import difflib
@@ -41,35 +41,35 @@ _VALUES: Mapping[str, Iterable[str]] = {
     "priority": [priority.value for priority in Priority],
     "failure_class": [failure.value for failure in FailureClass],
 }
-"""Fields with a closed set of values: another one is a mistake, not an empty answer."""
+"""The allowed values of enum fields. Any other value is an error instead of an empty result."""
 
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """One comparison; `negated` for `!=`."""
+    """One comparison. `negated` is true for `!=`."""
 
     field: str
     value: str
     negated: bool
 
     def holds(self, task: Task) -> bool:
-        """Whether a task passes."""
+        """Return whether a task satisfies the comparison."""
         return (_value(task, self.field) == self.value) is not self.negated
 
 
 @dataclass(frozen=True, slots=True)
 class Filter:
-    """A conjunction; the empty one lets everything pass."""
+    """A conjunction of comparisons. An empty filter matches every task."""
 
     comparisons: tuple[Comparison, ...] = ()
 
     def matches(self, task: Task) -> bool:
-        """Whether a task passes all comparisons."""
+        """Return whether a task satisfies all comparisons."""
         return all(comparison.holds(task) for comparison in self.comparisons)
 
 
 def parse_filter(text: str) -> Filter:
-    """Read a filter; INVALID_FIELD `filter` naming the place and what is served instead."""
+    """Parse a filter. Raises INVALID_FIELD with the position of the error and a hint."""
     if len(text) > MAX_FILTER:
         raise invalid("filter", f"is over {MAX_FILTER} characters")
     tokens = list(_tokens(text))
@@ -84,7 +84,7 @@ def parse_filter(text: str) -> Filter:
             return Filter(tuple(found))
         kind, word, where = tokens[at]
         if kind != "word" or word != "AND":
-            raise _fault(where, f"expected AND, got {word!r}", "Join comparisons by AND.")
+            raise _fault(where, f"expected AND, got {word!r}", "Join comparisons with AND.")
         if len(found) == MAX_COMPARISONS:
             raise invalid("filter", f"has more than {MAX_COMPARISONS} comparisons")
         at += 1
@@ -98,12 +98,12 @@ def _tokens(text: str) -> Iterable[_Token]:
     at = 0
     while at < end:
         match = _TOKEN.match(text, at)
-        assert match is not None, "the pattern takes any character"
+        assert match is not None, "the pattern matches any character"
         kind = match.lastgroup
         assert kind is not None, "each alternative has a name"
         if kind == "other":
             bad = match["other"]
-            raise _fault(match.start("other"), f"{bad!r} is not served", "Use = != AND only.")
+            raise _fault(match.start("other"), f"{bad!r} is not supported", "Use = != AND only.")
         yield kind, match[kind], match.start(kind)
         at = match.end()
 
@@ -111,12 +111,12 @@ def _tokens(text: str) -> Iterable[_Token]:
 def _comparison(tokens: list[_Token], end: int) -> Comparison:
     if len(tokens) < 3:
         where = tokens[-1][2] if tokens else end
-        raise _fault(where, "the comparison is not complete", 'Write field = "value".')
+        raise _fault(where, "the comparison is incomplete", 'Write field = "value".')
     (field_kind, field, where), (_, operator, op_at), (value_kind, raw, value_at) = tokens
     if field_kind != "word":
         raise _fault(where, f"expected a field, got {field!r}", 'Write field = "value".')
     if operator not in ("=", "!="):
-        raise _fault(op_at, f"{operator!r} is not served", "Compare with = or !=.")
+        raise _fault(op_at, f"{operator!r} is not supported", "Compare with = or !=.")
     if value_kind == "operator":
         raise _fault(value_at, f"expected a value, got {raw!r}", "Quote the value.")
     value = re.sub(r"\\(.)", r"\1", raw[1:-1]) if value_kind == "string" else raw
@@ -125,7 +125,7 @@ def _comparison(tokens: list[_Token], end: int) -> Comparison:
     if known is not None and value not in known:
         near = difflib.get_close_matches(value.upper(), list(known), n=1)
         hint = f"Did you mean {near[0]}?" if near else f"Use one of {', '.join(known)}."
-        raise _fault(value_at, f"{value[:60]!r} is no {field}", hint)
+        raise _fault(value_at, f"{value[:60]!r} is not a valid {field}", hint)
     return Comparison(field, value, operator == "!=")
 
 

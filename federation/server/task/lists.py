@@ -1,14 +1,14 @@
-"""Lists: tasks, events, runs and outputs, page by page (AIP-158).
+"""Paginated lists of tasks, events, runs and outputs (AIP-158).
 
-A page token holds where to go on and is bound to the other arguments. Must not read a whole project
-to fill one page: a filter that matches little gives short pages, not slow ones.
+A page token holds the position and is bound to the other request arguments. Each call scans a
+limited number of tasks, so a selective filter returns short pages instead of slow ones.
 """
 
 from collections.abc import Sequence
 
 from federation.domain.core import DONE, LIVE
 from federation.server.task.filters import Filter, parse_filter
-from federation.server.task.reads import Tasks, parse_project
+from federation.server.task.reader import Tasks, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import CallerError, Reason, error, invalid
 from intertie.model.names import RunName, TaskName, order_of_id
@@ -22,7 +22,7 @@ from intertie.wire.tokens import Tokens
 
 MAX_PAGE = 1_000
 MAX_LOOKED_AT = 5_000
-"""Tasks that one call looks at, at most, to find those that match."""
+"""Maximum number of tasks that one call scans."""
 _LOOK = 500
 
 decode_event = decoder(TaskEvent)
@@ -37,7 +37,7 @@ class Lists:
         self._tokens = tokens
 
     async def tasks(self, request: pb.ListTasksRequest) -> pb.ListTasksResponse:
-        """Tasks that match, newest first."""
+        """List matching tasks, newest first."""
         project = parse_project(request.parent)
         wanted = parse_filter(request.filter)
         self._check_names(project, wanted)
@@ -58,7 +58,7 @@ class Lists:
         )
 
     def _check_names(self, project: str, wanted: Filter) -> None:
-        """Refuse a filter whose region or group cannot exist. Empty values mean "none"."""
+        """Reject a filter whose region or group cannot exist. An empty value means "none"."""
         for comparison in wanted.comparisons:
             field, value = comparison.field, comparison.value
             if field == "region" and value and value not in self._tasks.core.records:
@@ -69,11 +69,13 @@ class Lists:
                 try:
                     TaskName.parse(f"projects/{project}/tasks/{value}")
                 except CallerError:
-                    remedy = "Use the whole GROUP of `intertie task list -o wide`."
-                    raise invalid("filter", f"{value[:60]!r} is no group", remedy=remedy) from None
+                    remedy = "Use the full GROUP shown by `intertie task list -o wide`."
+                    raise invalid(
+                        "filter", f"{value[:60]!r} is not a group", remedy=remedy
+                    ) from None
 
     async def _count(self, project: str, wanted: Filter, before: str) -> tuple[int, str]:
-        """The number of matches in one page, and where the next begins."""
+        """Return the number of matches in one page, and the position of the next page."""
         if not wanted.comparisons and not before:
             return await self._store.count_rows((LIVE, DONE), project), ""
         found, before = await self._matching(project, wanted, MAX_PAGE, before)
@@ -82,7 +84,7 @@ class Lists:
     async def _matching(
         self, project: str, wanted: Filter, size: int, before: str
     ) -> tuple[Sequence[Task], str]:
-        """Up to `size` tasks, and the order below which to go on ("" = there is no more)."""
+        """Return up to `size` tasks and the position of the next page, empty at the end."""
         found: list[Task] = []
         looked_at = 0
         while looked_at < MAX_LOOKED_AT:
@@ -100,7 +102,7 @@ class Lists:
         return found, before
 
     async def events(self, request: pb.ListTaskEventsRequest) -> pb.ListTaskEventsResponse:
-        """The changes of a task, oldest first."""
+        """List the events of a task, oldest first."""
         name = TaskName.parse(request.parent, "parent")
         await self._tasks.get(name)
         size = page_size(request.page_size, 100)
@@ -114,13 +116,13 @@ class Lists:
         )
 
     async def run(self, text: str) -> Run:
-        """One run of a task."""
+        """Return a run by its resource name."""
         name = RunName.parse(text)
         task = await self._tasks.get(name.task)
         return run_of(task, name.n)
 
     async def runs(self, request: pb.ListRunsRequest) -> pb.ListRunsResponse:
-        """The runs of a task, oldest first."""
+        """List the runs of a task, oldest first."""
         name = TaskName.parse(request.parent, "parent")
         task = await self._tasks.get(name)
         size = page_size(request.page_size, MAX_PAGE)
@@ -134,7 +136,7 @@ class Lists:
         )
 
     async def outputs(self, request: pb.ListTaskOutputsRequest) -> pb.ListTaskOutputsResponse:
-        """The results of a task, by path."""
+        """List the outputs of a task, sorted by path."""
         name = TaskName.parse(request.parent, "parent")
         task = await self._tasks.get(name)
         size = page_size(request.page_size, MAX_PAGE)
@@ -172,7 +174,7 @@ class Lists:
 
 
 def outputs_of(task: Task) -> Sequence[tuple[StoredFile, Run]]:
-    """The newest file of each rank under each path, with the run that made it, by path."""
+    """Return the latest output for each path and rank, with its run, sorted by path."""
     newest = {_position(file): (file, run) for run in task.runs for file in run.outputs}
     return [newest[path] for path in sorted(newest)]
 
@@ -182,7 +184,7 @@ def _position(file: StoredFile) -> str:
 
 
 def run_of(task: Task, n: int) -> Run:
-    """A run by its number, 0 = the newest. Raises NOT_FOUND."""
+    """Return run `n` of a task, or the latest run if `n` is 0. Raises NOT_FOUND."""
     run = task.run if n == 0 else next((run for run in task.runs if run.n == n), None)
     if run is None:
         missing = f"run {n}" if n else "run" if task.is_final else "run yet"
@@ -196,7 +198,7 @@ def run_of(task: Task, n: int) -> Run:
 
 
 def page_size(size: int, default: int) -> int:
-    """How many to return; AIP-158 cuts what is too large and refuses what is negative."""
+    """Return the page size. As in AIP-158, a large value is capped and a negative one fails."""
     if size < 0:
         raise invalid("page_size", "must not be negative")
     return min(size or default, MAX_PAGE)

@@ -1,40 +1,43 @@
-"""TaskService: one line per method, from the wire to those who do the work and back."""
+"""The federation's TaskService. Most methods delegate to another module of this package."""
 
 from collections.abc import AsyncIterator, Callable
 
 from federation.domain.events import AskPlan
+from federation.domain.routing.what_if import WhatIf
 from federation.domain.tasks import explain
 from federation.domain.tasks.admission import unknown_regions
 from federation.server.policy.ingress import Ingress
-from federation.server.task.after_failure import AfterFailure
 from federation.server.task.checkpoints import Checkpoints
 from federation.server.task.files import Files
 from federation.server.task.lists import Lists
-from federation.server.task.reads import Tasks, parse_project
+from federation.server.task.reader import Tasks, parse_project
+from federation.server.task.recovery import AfterFailure
 from federation.server.task.submit import Submissions, check_spec_project
-from federation.server.task.supposing import what_if_from_pb
 from federation.server.task.watch import Watches
 from intertie.api.federation.v1 import task_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1 import task_service_pb2_grpc as pb_grpc
-from intertie.errors import IntertieError, Reason
+from intertie.errors import IntertieError, Reason, invalid
 from intertie.model.names import TaskName
 from intertie.model.states import TaskState
 from intertie.model.task import Plan
 from intertie.model.validate import validate, with_defaults
 from intertie.pki.identity import Identity
 from intertie.ports import Clock
+from intertie.residency.reading import decode_policy
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.transport.call import Context, caller
 from intertie.values import changed
-from intertie.wire.tasks import plan_to_pb, run_to_pb, spec_from_pb, task_to_pb
+from intertie.wire.tasks import WHAT_IF_RECLAIM, plan_to_pb, run_to_pb, spec_from_pb, task_to_pb
+
+MOST = 1_000
+"""Maximum number of regions in one what-if request."""
 
 
 class TaskServicer(pb_grpc.TaskServiceServicer):
-    """See the protocol for what each method does.
+    """Implements TaskService. See docs/protocol.md for the methods.
 
-    Args:
-        principal_of: the opaque id under which a caller appears in usage.
+    `principal_of` returns the pseudonym that represents a caller in usage records.
     """
 
     def __init__(
@@ -116,14 +119,14 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         check_spec_project(spec, project)
         spec = with_defaults(spec)
         what_if = what_if_from_pb(request.what_if)
-        if what_if.policy is None:  # else the supposed one judges, and says what it lacks
+        if what_if.policy is None:  # With a what-if policy, the plan reports unknown zones itself.
             self._submissions.check_areas(spec)
         plan = await self._pump.call(
             lambda correlation_id: AskPlan(
                 correlation_id=correlation_id, spec=spec, project=project, what_if=what_if
             )
         )
-        assert isinstance(plan, Plan), "a plan is answered with a plan"
+        assert isinstance(plan, Plan), "expected a Plan"
         plan = changed(plan, warnings=unknown_regions(spec, self._tasks.core.records))
         try:
             await self._ingress.check(project, spec, what_if.policy)
@@ -180,3 +183,19 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         self, request: pb.ReadTaskCheckpointRequest, context: Context
     ) -> AsyncIterator[pb.ReadTaskCheckpointResponse]:
         return self._checkpoints.read(request)
+
+
+def what_if_from_pb(message: pb.WhatIf) -> WhatIf:
+    """Parse the what-if options of a plan. Raises INVALID_FIELD."""
+    if len(message.regions_down) + len(message.reclaims) > MOST:
+        raise invalid("what_if", f"names more than {MOST} regions")
+    reclaims = tuple(WHAT_IF_RECLAIM.from_pb(reclaim) for reclaim in message.reclaims)
+    for i, reclaim in enumerate(reclaims):
+        amounts = (reclaim.cpu, reclaim.memory, reclaim.devices)
+        if min(amounts) < 0 or not any(amounts):
+            raise invalid(f"what_if.reclaims[{i}]", "must reclaim a positive amount")
+    return WhatIf(
+        regions_down=frozenset(message.regions_down),
+        policy=decode_policy(message.policy) if message.policy else None,
+        reclaims=reclaims,
+    )

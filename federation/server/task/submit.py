@@ -1,7 +1,7 @@
-"""Submitting and cancelling: from a request to an event, and from its durable answer back.
+"""Submit and cancel tasks.
 
-Checks here are of the request alone; what depends on state is the core's. Items of a batch go to
-the core at once, so they share a commit, and each has its own result.
+This module validates the request. Checks that depend on state are in the core. The items of a batch
+reach the core together and share a commit, but each has its own result.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from federation.domain.events import CancelTask, CreateTask
 from federation.domain.tasks.blobs import blobs_of, digests_of
 from federation.server.policy.ingress import Ingress
 from federation.server.task.checkpoints import Checkpoints
-from federation.server.task.reads import Tasks, parse_project
+from federation.server.task.reader import Tasks, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import FieldViolation, IntertieError, Reason, error, invalid
 from intertie.model.names import REQUEST_ID, TaskName, shard_of, task_id
@@ -36,33 +36,34 @@ T = TypeVar("T")
 MAX_BATCH = 1_000
 MAX_REASON = 1_000
 STRETCH = 20
-"""Specs that are read at a stretch. Then whatever else waits has its turn: above all the core, so
-that one batch is read while another is written."""
+"""Number of specs to parse before yielding to the event loop, so that the core can commit one batch
+while the next is parsed.
+"""
 
 Question = tuple[EventFactory, RequestKey]
-"""What to ask the core, and under which request_id."""
-_UNSUPPORTED_ORDER = "is not served by this version"
+"""A factory for the core's request event, and the idempotency key of the request."""
+_UNSUPPORTED_ORDER = "is not supported by this version"
 
 
 class Uploads(Protocol):
-    """What projects have uploaded, see `federation.server.blob.rights`."""
+    """The blobs that projects have uploaded. See `federation.server.blob_access`."""
 
     async def missing(self, project: str, digests: Iterable[str]) -> frozenset[str]:
-        """The digests that a project has not uploaded."""
+        """Return the digests that a project has not uploaded."""
         ...
 
 
 class Submissions:
-    """Makes and ends tasks.
+    """Serves CreateTask, BatchCreateTasks and CancelTask.
 
     Args:
-        pump: the core.
-        tasks: reads, for what a replayed request made.
-        uploads: a task names only what its project has uploaded.
-        checkpoints: resolves `resume_from`.
-        clock: the time, for tasks that are checked and not created.
-        ids: makes the ids of tasks.
-        ingress: decides whether the replicas may store a payload.
+        pump: Submits requests to the core.
+        tasks: Reads tasks, to answer repeated requests.
+        uploads: Checks that the project has uploaded the task's files.
+        checkpoints: Resolves `resume_from`.
+        clock: Timestamps the results of `validate_only`.
+        ids: Generates task IDs.
+        ingress: Checks that the replicas may store the payload.
     """
 
     def __init__(
@@ -85,14 +86,14 @@ class Submissions:
         self._reading = asyncio.Lock()
 
     def check_areas(self, spec: TaskSpec) -> None:
-        """Refuse zones and data classes that the policy does not know."""
+        """Reject zones and data classes that the residency policy does not define."""
         check_against(self._ingress.policy(), spec)
 
     async def create(self, request: pb.CreateTaskRequest, caller: Identity, principal: str) -> Task:
-        """Create one task or array; durable when it returns. The first task of an array."""
+        """Create a task or an array. Return the (first) task after it is committed."""
         project = parse_project(request.parent)
         if request.submitter_signature:
-            raise invalid("submitter_signature", _UNSUPPORTED_ORDER, remedy="Leave it out.")
+            raise invalid("submitter_signature", _UNSUPPORTED_ORDER, remedy="Omit it.")
         asked = self._allowed(_valid(_read(request)), project)
         if request.pending_uploads and not request.validate_only:
             raise invalid("pending_uploads", "needs validate_only", remedy="Upload them first.")
@@ -122,15 +123,15 @@ class Submissions:
     async def create_batch(
         self, request: pb.BatchCreateTasksRequest, caller: Identity, principal: str
     ) -> pb.BatchCreateTasksResponse:
-        """Create many; each item succeeds or fails by itself."""
+        """Create several tasks. Each item succeeds or fails independently."""
         project = parse_project(request.parent)
         if request.submitter_signature:
-            raise invalid("submitter_signature", _UNSUPPORTED_ORDER, remedy="Leave it out.")
+            raise invalid("submitter_signature", _UNSUPPORTED_ORDER, remedy="Omit it.")
         if not 1 <= len(request.requests) <= MAX_BATCH:
             raise error(
                 Reason.TOO_LARGE if request.requests else Reason.INVALID_FIELD,
                 f"requests: {len(request.requests)} items; 1 to {MAX_BATCH} are allowed.",
-                remedy="Cut the batch.",
+                remedy="Split the batch.",
             )
         actor = str(caller)
         items = request.requests
@@ -149,7 +150,7 @@ class Submissions:
         return response
 
     async def cancel(self, request: pb.CancelTaskRequest, caller: Identity) -> Task:
-        """Ask that a task end; an end that has come already is told, not changed."""
+        """Request cancellation. Raises WRONG_STATE if the task has succeeded or failed."""
         name = TaskName.parse(request.name)
         check_request_id(request.request_id)
         if len(request.reason) > MAX_REASON:
@@ -191,9 +192,9 @@ class Submissions:
         specs: Sequence[TaskSpec | IntertieError],
         pending: Iterable[str] = (),
     ) -> Sequence[TaskSpec | IntertieError]:
-        """The specs; in the place of each that names what the project has not uploaded, an error.
+        """Replace each spec that references a missing blob with an error.
 
-        But a repeated request made its task then, and is answered with it.
+        Repeated requests are exempt, because they return the task that already exists.
         """
         named: set[str] = set()
         for spec in specs:
@@ -215,10 +216,11 @@ class Submissions:
     async def _specs(
         self, items: Sequence[pb.BatchCreateTasksItem], project: str
     ) -> Sequence[TaskSpec | IntertieError]:
-        """The specs of a batch, by stretches; one batch at a time, or their stretches would add up.
+        """Parse and validate the specs of a batch in chunks.
 
-        Step by step for all items, not item by item: while the processor has the code of one step
-        at hand, an item takes three quarters of the time.
+        The lock admits one batch at a time, so that the core waits for at most one chunk. Each step
+        runs over a whole chunk, which is about 25% faster than running all steps per item because
+        of CPU caching.
         """
         specs: list[TaskSpec | IntertieError] = []
         async with self._reading:
@@ -230,7 +232,7 @@ class Submissions:
         return specs
 
     async def _source(self, project: str, request_id: str, spec: TaskSpec) -> Task | None:
-        """The task to resume from. A repeated request needs none: it is answered with its task."""
+        """Return the task to resume from, or None for a repeated request."""
         if not spec.resume_from:
             return None
         check_request_id(request_id)
@@ -274,7 +276,7 @@ class Submissions:
         shard = shard_of(project, request_id)
         uuid7 = self._ids.uuid7
         if spec.array:
-            # Lists run from the highest ID down; this puts the members in the order of their index.
+            # Lists sort by descending ID, so this order lists the array by ascending index.
             ids = tuple(sorted((task_id(shard, uuid7()) for _ in range(spec.array)), reverse=True))
             sha256 = spec_sha256(spec)
         else:
@@ -301,7 +303,7 @@ class Submissions:
     def _checked(
         self, request: pb.CreateTaskRequest, project: str, spec: TaskSpec, principal: str
     ) -> Task:
-        """What `validate_only` answers: the task as it would be, without a name of its own."""
+        """Return the task that a `validate_only` request would create, without an ID."""
         check_request_id(request.request_id)
         count = max(1, spec.array)
         refusal = self._tasks.core.refusal(project, spec, count, request.fail_if_unmatched)
@@ -321,7 +323,7 @@ class Submissions:
     async def _made(self, answer: object) -> Task:
         if isinstance(answer, Replayed):
             return await self._tasks.get(TaskName.parse(answer.result))
-        assert isinstance(answer, Task), f"a {type(answer).__name__} as answer"
+        assert isinstance(answer, Task), f"expected a Task, got {type(answer).__name__}"
         return answer
 
 
@@ -331,7 +333,7 @@ def _read(request: pb.CreateTaskRequest | pb.BatchCreateTasksItem) -> TaskSpec:
         check_size(encode_spec(spec))
         return spec
     if request.HasField("spec"):
-        raise invalid("canonical_spec", "stands in the place of spec: give one of them")
+        raise invalid("canonical_spec", "cannot be combined with spec")
     check_size(request.canonical_spec)
     return read_spec(request.canonical_spec)
 
@@ -344,7 +346,7 @@ def _valid(spec: TaskSpec) -> TaskSpec:
 def _each(
     step: Callable[[T], TaskSpec], values: Iterable[T | IntertieError]
 ) -> list[TaskSpec | IntertieError]:
-    """The results of a step; an error stays in the place of its value."""
+    """Apply a step to each value. An error replaces its value and skips later steps."""
     results: list[TaskSpec | IntertieError] = []
     for value in values:
         try:
@@ -355,18 +357,19 @@ def _each(
 
 
 def _not_uploaded(project: str, spec: TaskSpec, missing: AbstractSet[str]) -> IntertieError | None:
-    """The error for a spec that names missing blobs; None if it names none of them."""
+    """Return the error for a spec that references missing blobs, or None."""
     named = [(field, sha256) for field, sha256, _ in blobs_of(spec) if sha256 in missing]
     if not named:
         return None
     field, sha256 = named[0]
-    more = f", nor {len(named) - 1} more" if len(named) > 1 else ""
+    more = f" and {len(named) - 1} more" if len(named) > 1 else ""
     return error(
         Reason.INVALID_FIELD,
         f"{field}: projects/{project} has not uploaded {sha256}{more}.",
-        remedy="Leave the digest out and name the file: `intertie submit` and the SDK's"
-        " `create_task` upload what lies beside the task file. Other clients call"
-        " BlobService.UploadBlob first.",
+        remedy=(
+            "Give the file's path instead of its digest: `intertie submit` and the SDK's "
+            "`create_task` upload local files. Other clients must call BlobService.UploadBlob first."
+        ),
         fields=[FieldViolation(f, "the project has not uploaded this blob") for f, _ in named],
         metadata={"sha256": sha256},
     )
@@ -378,24 +381,24 @@ def _fill(result: pb.BatchCreateTasksResult, answer: object) -> None:
     elif isinstance(answer, Replayed):
         result.task = answer.result
     else:
-        assert isinstance(answer, IntertieError), f"a {type(answer).__name__} as answer"
+        assert isinstance(answer, IntertieError), f"expected an error, got {type(answer).__name__}"
         result.status.CopyFrom(status_of(answer))
 
 
 def _already_over(task: Task) -> Task:
-    """Cancelling what is cancelled changes nothing; what ended otherwise cannot be cancelled."""
+    """Return a task that is already cancelled. Raise WRONG_STATE for any other final state."""
     if task.state is TaskState.CANCELLED:
         return task
     raise error(
         Reason.WRONG_STATE,
-        f"{task.name} has ended already: it is {task.state.value}.",
+        f"{task.name} has already ended: it is {task.state.value}.",
         remedy="Nothing is left to cancel.",
         metadata={"resource": str(task.name), "state": task.state.value},
     )
 
 
 def check_spec_project(spec: TaskSpec, project: str) -> None:
-    """Raise INVALID_FIELD if a spec names another project than its request."""
+    """Raise INVALID_FIELD if a spec names a different project than its request."""
     if spec.project and spec.project != project:
         raise invalid("project", f"{spec.project} is not the project of the request")
 

@@ -1,16 +1,15 @@
-"""Watching tasks: a resumable cursor over the change logs of all shards.
+"""Watch tasks with a resumable cursor over the event logs of all shards.
 
-A resume token holds the number of the last change seen in each shard, so a watcher that comes back
-misses none and sees none twice. Reads go no faster than the watcher takes them; nothing is queued
-for it.
+A resume token holds the last sequence number seen in each shard, so a watcher that reconnects sees
+each event exactly once. Events are read only as fast as the watcher consumes them.
 """
 
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 
 import msgspec
 
-from federation.server.task.changes import Changes
-from federation.server.task.reads import Tasks, parse_project
+from federation.server.task.event_feed import Changes
+from federation.server.task.reader import Tasks, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.names import TaskName
@@ -23,13 +22,13 @@ from intertie.wire.tokens import Tokens, invalid_token
 
 MAX_NAMED = 1_000
 PAGE = 200
-"""Changes of one shard in one message."""
+"""Maximum number of events read from one shard at a time."""
 HEARTBEAT_S = 5.0
 _PURPOSE = "watch"
 _MS = 1_000_000
 
 Cursor = dict[int, int]
-"""The last number seen, by shard."""
+"""The last sequence number seen, by shard."""
 
 
 class Watches:
@@ -50,7 +49,7 @@ class Watches:
         self._heartbeat_s = heartbeat_s
 
     async def watch(self, request: pb.WatchTasksRequest) -> AsyncIterator[pb.WatchTasksResponse]:
-        """Stream changes for ever, each with where to go on; heartbeats when nothing happens."""
+        """Stream events with resume tokens until cancelled. Send heartbeats while idle."""
         project = parse_project(request.parent)
         named = _named(request.tasks, project)
         bound = (project, *sorted(named))
@@ -82,7 +81,7 @@ class Watches:
     async def _next(
         self, cursor: Cursor, project: str, named: Mapping[str, TaskName]
     ) -> Sequence[LogEntry]:
-        """Move the cursor past one page of each shard; the entries that the watcher may see."""
+        """Advance the cursor by up to one page per shard, and return the matching events."""
         entries: list[LogEntry] = []
         for shard in self._behind(cursor):
             page = await self._changes.after(shard, cursor[shard], PAGE)
@@ -98,7 +97,7 @@ class Watches:
         return entries
 
     def _initial(self, tasks: Sequence[Task], token: str) -> Iterator[pb.WatchTasksResponse]:
-        """The present states; only the last part has a token, for before it some are not told."""
+        """Yield the current states. Only the last message has a resume token."""
         while True:
             part = fitting(task_to_pb(self._tasks.shown(task)) for task in tasks)
             tasks = tasks[len(part) :]
@@ -109,10 +108,10 @@ class Watches:
     async def _responses(
         self, entries: Sequence[LogEntry], bound: Sequence[str], told: Cursor, end: Cursor
     ) -> AsyncIterator[pb.WatchTasksResponse]:
-        """The entries from `told` to `end` with their tasks: in several parts, if large."""
+        """Yield the events from `sent` to `end` with their tasks, split to limit message size."""
         response, shown, size = pb.WatchTasksResponse(), set[str](), 0
         for entry in entries:
-            assert isinstance(entry.value, TaskEvent), "the log of tasks holds their events"
+            assert isinstance(entry.value, TaskEvent), "expected a TaskEvent"
             if entry.key not in shown:
                 if size >= MAX_BATCH_BYTES:
                     response.resume_token = self._token(bound, told)
@@ -120,7 +119,7 @@ class Watches:
                     response, shown, size = pb.WatchTasksResponse(), set(), 0
                 shown.add(entry.key)
                 task = await self._known(TaskName(entry.scope, entry.key))
-                if task is not None:  # or forgotten since: its changes are all that is left
+                if task is not None:  # A purged task has only its events left.
                     response.tasks.append(task_to_pb(self._tasks.shown(task)))
                     size += response.tasks[-1].ByteSize()
             response.events.append(event_to_pb(entry.value))

@@ -58,7 +58,7 @@ def restore(
     No replica may run. Tasks that were acknowledged after the copy was made are gone; runs of them
     are stopped when their regions attach.
     """
-    command = [sys.executable, "-m", "federation.adapters.restoring"]
+    command = [sys.executable, "-m", "federation.adapters.restore"]
     command += ["--config", str(config), "--reason", reason]
     sys.stdout.flush()
     sys.stderr.flush()

@@ -1,1 +1,1 @@
-"""How far other regions are: our beacon, and our probes of theirs."""
+"""Measure latency to other regions and bandwidth from the federation (docs/latency.md)."""

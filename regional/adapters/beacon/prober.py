@@ -1,8 +1,7 @@
-"""Probes the beacons that the federation names, and reports what it measured, again and again.
+"""Probe the beacons of other regions periodically and report the round-trip times.
 
-Rounds and the probes in them are spread at random, so that regions that started together do not
-probe together. A beacon is asked again once it answered or its time is over, which others need not
-wait for. What a region reports is its own row; it says nothing about anybody else's.
+Rounds and probes have random jitter, so that regions that start together do not probe together.
+Each beacon has at most one probe in flight, and a slow beacon does not delay the others.
 """
 
 import asyncio
@@ -16,12 +15,12 @@ from intertie.ports import Clock, IdSource
 from intertie.transport.beacons.probe import ask
 
 MOST_BEACONS = 256
-"""Beacons that one region probes; pairs beyond stay unmeasured."""
+"""Maximum number of beacons that one region probes. The rest stay unmeasured."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rhythm:
-    """How often beacons are probed, how long an echo may take, and how many probes count."""
+    """Probe settings. See the `beacon` section of the configuration."""
 
     every_ms: int
     timeout_ms: int
@@ -31,14 +30,14 @@ class Rhythm:
 
 
 class Prober:
-    """See the module's text.
+    """Probes the beacons that the federation lists.
 
     Args:
-        clock: time.
-        ids: for nonces.
-        rng: for spreading.
-        rhythm: intervals; `via` names other addresses of beacons, where we reach them by those.
-        report: takes what was measured; may be lost.
+        clock: Times the probes.
+        ids: Generates nonces.
+        rng: Generates jitter.
+        settings: Intervals and address overrides.
+        report: Sends the measurements. Delivery is best effort.
     """
 
     def __init__(
@@ -60,19 +59,20 @@ class Prober:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begin; nothing is probed until the federation names beacons."""
+        """Start the background task. It is idle until `set_beacons` is called."""
         self._task = asyncio.create_task(self._run(), name="beacon prober")
 
     async def stop(self) -> None:
-        """End; idempotent."""
+        """Stop probing. Idempotent."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
             self._task = None
 
     def heard(self, message: Beacons) -> None:
-        """Probe these from now on. A beacon that moved is measured again; one that is away for a
-        while keeps its window.
+        """Replace the list of beacons to probe.
+
+        A changed address resets a beacon's samples. A beacon that is briefly absent keeps them.
         """
         named = {b.region: self._rhythm.via.get(b.region, b.address) for b in message.beacons}
         self._addresses = dict(sorted(named.items())[:MOST_BEACONS])
@@ -94,7 +94,7 @@ class Prober:
         rtt_us = await ask(address, nonce, lambda: self._clock.now().boot_ns, timeout_s)
         self._asked.discard(region)
         if self._addresses.get(region) != address:
-            return  # named otherwise meanwhile
+            return  # The address changed during the probe.
         measured, window = self._windows.get(region, ("", None))
         if window is None or measured != address:
             window = Window(self._rhythm.window, self._rhythm.keep_ms)

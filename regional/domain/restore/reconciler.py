@@ -5,7 +5,7 @@ came later. So guests wait, and what lives on nodes goes on, until two have told
 them: our own metering log, fetched back from the mirror (`runs.relearned`), and then the
 federation, which judges all that we hold and sends again what we lack (ADR 10). A run is where the
 newest token puts it that the log, the federation or a node knows. Native work goes on. The mark is
-a row; whoever restores the store has the shell make it (`regional.adapters.log.relearn`).
+a row; whoever restores the store has the shell make it (`regional.metering.replay`).
 """
 
 from collections.abc import Mapping

@@ -27,10 +27,10 @@ from intertie.transport.channels import Channels
 from intertie.wire.tasks import spec_to_pb
 from regional.adapters.checkpoints import CheckpointIndex
 from regional.adapters.egress import Egress
-from regional.adapters.log.store import LogStore
-from regional.adapters.reading import RunReader
+from regional.adapters.run_reader import RunReader
 from regional.app import Application as Region
 from regional.config import Config as RegionConfig
+from regional.metering.store import LogStore
 from tests.support.edge_agent_harness import Site
 from tests.support.waiting import eventually
 

@@ -1,23 +1,16 @@
 """A real replica on loopback with mutual TLS, SQLite below tmp_path, and clients of every role."""
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from federation.app import Application
-from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.metering.dsse import StatementKey
-from intertie.model.spec import TaskSpec
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import (
     Place,
-    make_create,
-    make_request_id,
-    make_spec,
-    reason_of,
-    refusal_of,
 )
 from tests.support.pki import FederationPki, federation_pki
 
@@ -50,30 +43,5 @@ async def eu(place: Place, replica: Application) -> FakeRegion:
 
 
 @pytest.fixture
-def tasks(place: Place, replica: Application) -> Any:
+def tasks(place: Place, replica: Application) -> TaskServiceStub:
     return place.tasks(replica.address)
-
-
-@pytest.fixture
-def create() -> Callable[..., pb.CreateTaskRequest]:
-    return make_create
-
-
-@pytest.fixture
-def spec() -> Callable[..., TaskSpec]:
-    return make_spec
-
-
-@pytest.fixture
-def request_id() -> Callable[[int], str]:
-    return make_request_id
-
-
-@pytest.fixture
-def reason() -> Callable[[Any], Any]:
-    return reason_of
-
-
-@pytest.fixture
-def refusal() -> Callable[[Any], Any]:
-    return refusal_of

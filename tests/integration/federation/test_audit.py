@@ -2,7 +2,6 @@
 
 import asyncio
 import sqlite3
-from collections.abc import Callable
 from itertools import islice
 from typing import Any
 
@@ -14,6 +13,7 @@ from intertie.api.federation.v1 import audit_service_pb2 as pb
 from intertie.api.federation.v1 import region_service_pb2 as region_pb
 from intertie.api.federation.v1.audit_service_pb2_grpc import AuditServiceStub
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.audit.entry import AUDIT, AuditEntry, Kind, Wanted, settled
 from intertie.audit.export import ExportHeader
 from intertie.audit.verify import Report, Verifier
@@ -21,7 +21,7 @@ from intertie.errors import IntertieError, Reason
 from intertie.sdk.audit.client import AuditClient
 from intertie.sdk.connection import Endpoint
 from tests.support.fakes.region_client import FakeRegion
-from tests.support.federation_harness import Place
+from tests.support.federation_harness import Place, make_create, make_request_id, reason_of
 from tests.support.waiting import eventually
 
 ADMIN = "admin/root"
@@ -58,11 +58,13 @@ async def verified(place: Place, replica: Application) -> Report:
 
 
 async def test_an_act_is_recorded_with_who_what_why_and_outcome(
-    place: Place, replica: Application, eu: FakeRegion, request_id: Callable[[int], str]
+    place: Place,
+    replica: Application,
+    eu: FakeRegion,
 ) -> None:
-    regions: Any = RegionServiceStub(place.channel(replica.address, ADMIN))
+    regions = RegionServiceStub(place.channel(replica.address, ADMIN))
     cordon = region_pb.CordonRegionRequest(
-        name="regions/eu", reason="new switches", request_id=request_id(1)
+        name="regions/eu", reason="new switches", request_id=make_request_id(1)
     )
     cordon.until.FromSeconds(3600)
     await regions.CordonRegion(cordon)
@@ -81,14 +83,12 @@ async def test_an_act_is_recorded_with_who_what_why_and_outcome(
 async def test_an_act_that_fails_says_why(
     place: Place,
     replica: Application,
-    request_id: Callable[[int], str],
-    reason: Callable[[Any], Any],
 ) -> None:
-    regions: Any = RegionServiceStub(place.channel(replica.address, ADMIN))
+    regions = RegionServiceStub(place.channel(replica.address, ADMIN))
     remove = region_pb.RemoveRegionRequest(
-        name="regions/nowhere", reason="a test", request_id=request_id(1)
+        name="regions/nowhere", reason="a test", request_id=make_request_id(1)
     )
-    assert await reason(regions.RemoveRegion(remove)) is Reason.NOT_FOUND
+    assert await reason_of(regions.RemoveRegion(remove)) is Reason.NOT_FOUND
 
     async def told() -> bool:
         return [act.outcome for act in await entries(place, replica)] == ["NOT_FOUND"]
@@ -97,12 +97,13 @@ async def test_an_act_that_fails_says_why(
 
 
 async def test_refused_calls_are_counted_and_not_written_one_by_one(
-    place: Place, replica: Application, reason: Callable[[Any], Any]
+    place: Place,
+    replica: Application,
 ) -> None:
-    regions: Any = RegionServiceStub(place.channel(replica.address))
+    regions = RegionServiceStub(place.channel(replica.address))
     request = region_pb.CordonRegionRequest(name="regions/eu", reason="mine now")
     for _ in range(20):
-        assert await reason(regions.CordonRegion(request)) is Reason.PERMISSION_DENIED
+        assert await reason_of(regions.CordonRegion(request)) is Reason.PERMISSION_DENIED
 
     async def told() -> bool:
         found = await entries(place, replica, kinds=frozenset({Kind.REFUSED}))
@@ -116,9 +117,11 @@ async def test_refused_calls_are_counted_and_not_written_one_by_one(
 
 
 async def test_a_change_in_the_database_is_found_and_named(
-    place: Place, replica: Application, tasks: Any, create: Any
+    place: Place,
+    replica: Application,
+    tasks: TaskServiceStub,
 ) -> None:
-    made = [await tasks.CreateTask(create(n)) for n in range(1, 30)]
+    made = [await tasks.CreateTask(make_create(n)) for n in range(1, 30)]
     assert (await verified(place, replica)).findings == []
     shard = int(made[0].name.rpartition("/")[2][:2], 16)
     await asyncio.to_thread(_alter, place.state / "store.sqlite", shard)
@@ -138,23 +141,25 @@ def _alter(path: Any, shard: int) -> None:
     database.close()
 
 
-async def test_a_killed_replica_goes_on_with_its_chains(place: Place, create: Any) -> None:
+async def test_a_killed_replica_goes_on_with_its_chains(
+    place: Place,
+) -> None:
     process, address = await place.spawn()
     tasks = place.tasks(address)
-    calls = [asyncio.ensure_future(_created(tasks, create(n))) for n in range(1, 200)]
+    calls = [asyncio.ensure_future(_created(tasks, make_create(n))) for n in range(1, 200)]
     for acknowledged in islice(asyncio.as_completed(calls), 41):
         await acknowledged
     process.kill()
     acked = sum(await asyncio.gather(*calls))
     await process.wait()
     replica = await place.start()
-    await place.tasks(replica.address).CreateTask(create(1_000))
+    await place.tasks(replica.address).CreateTask(make_create(1_000))
     report = await verified(place, replica)
     assert report.findings == []
     assert report.entries > acked > 40
 
 
-async def _created(tasks: Any, request: Any) -> bool:
+async def _created(tasks: TaskServiceStub, request: Any) -> bool:
     """Whether a submission was acknowledged."""
     try:
         await tasks.CreateTask(request)
@@ -166,7 +171,7 @@ async def _created(tasks: Any, request: Any) -> bool:
 async def test_a_region_and_the_federation_tell_each_other_where_their_logs_stand(
     place: Place, replica: Application, eu: FakeRegion
 ) -> None:
-    stub: Any = AuditServiceStub(place.channel(replica.address, "eu:scheduler"))
+    stub = AuditServiceStub(place.channel(replica.address, "eu:scheduler"))
     head = pb.LogHead(shard=AUDIT, seq=7, link="ab" * 32)
     answer = await stub.ExchangeHeads(pb.ExchangeHeadsRequest(head=head))
     (entry,) = await entries(place, replica, kinds=frozenset({Kind.TOLD}))

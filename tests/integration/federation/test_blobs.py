@@ -2,7 +2,7 @@
 
 import hashlib
 import sqlite3
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -12,21 +12,19 @@ from federation.domain.tasks.blobs import ADOPTED
 from intertie.api.federation.v1 import blob_service_pb2 as blob_pb
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.clock import SystemClock
 from intertie.errors import IntertieError, Reason
 from intertie.model.spec import FileRef, RunSpec
 from intertie.ports import Now
 from intertie.values import changed
 from tests.support.fakes.region_client import FakeRegion
-from tests.support.federation_harness import Place
+from tests.support.federation_harness import Place, make_create, make_request_id, refusal_of
 from tests.support.waiting import eventually
 
 DATA = b"the weights of a project" * 1_000
 SHA = hashlib.sha256(DATA).hexdigest()
 ABSENT = hashlib.sha256(b"nobody has this").hexdigest()
-
-Create = Callable[..., pb.CreateTaskRequest]
-Refusal = Callable[..., Awaitable[IntertieError]]
 
 
 @pytest.fixture
@@ -55,43 +53,45 @@ async def exists(stub: Any, sha256: str = SHA) -> bool:
     return bool(stat.exists)
 
 
-def with_file(create: Create, n: int = 1, *, sha256: str = SHA, **more: Any) -> Any:
+def with_file(n: int = 1, *, sha256: str = SHA, **more: Any) -> Any:
     files = (FileRef(path="weights.bin", sha256=sha256, size=len(DATA)),)
-    return create(n, run=RunSpec(command=("true",), files=files), **more)
+    return make_create(n, run=RunSpec(command=("true",), files=files), **more)
 
 
 # --- projects -------------------------------------------------------------------------------------
 
 
 async def test_a_blob_is_seen_by_the_project_that_uploaded_it_and_by_no_other(
-    replica: Application, blobs: Callable[..., Any], refusal: Refusal
+    replica: Application,
+    blobs: Callable[..., Any],
 ) -> None:
     ann, bob, eve = blobs(), blobs("project/demo/bob"), blobs("project/other/eve")
     await upload(ann)
     assert await read(bob) == DATA
     assert await exists(bob)
     assert not await exists(eve)
-    hidden = await refusal(eve.ReadBlob(blob_pb.ReadBlobRequest(sha256=SHA)))
-    absent = await refusal(eve.ReadBlob(blob_pb.ReadBlobRequest(sha256=ABSENT)))
+    hidden = await refusal_of(eve.ReadBlob(blob_pb.ReadBlobRequest(sha256=SHA)))
+    absent = await refusal_of(eve.ReadBlob(blob_pb.ReadBlobRequest(sha256=ABSENT)))
     assert hidden.reason is absent.reason is Reason.NOT_FOUND
     assert hidden.message.replace(SHA, "") == absent.message.replace(ABSENT, "")
 
 
 async def test_naming_a_digest_is_not_having_its_bytes(
-    replica: Application, blobs: Callable[..., Any], refusal: Refusal
+    replica: Application,
+    blobs: Callable[..., Any],
 ) -> None:
     await upload(blobs())
     eve = blobs("project/other/eve")
     claim = blob_pb.UploadBlobRequest(sha256=SHA, size_bytes=len(DATA), offset=0)
-    refused = await refusal(eve.UploadBlob(iter([claim])))
+    refused = await refusal_of(eve.UploadBlob(iter([claim])))
     assert refused.reason is Reason.OFFSET_MISMATCH
     assert refused.metadata["expected_offset"] == "0"
     forged = blob_pb.UploadBlobRequest(
         sha256=SHA, size_bytes=len(DATA), offset=0, data=b"x" * len(DATA)
     )
-    assert (await refusal(eve.UploadBlob(iter([forged])))).reason is Reason.DIGEST_MISMATCH
+    assert (await refusal_of(eve.UploadBlob(iter([forged])))).reason is Reason.DIGEST_MISMATCH
     wrong_size = blob_pb.UploadBlobRequest(sha256=SHA, size_bytes=3, offset=0, data=b"abc")
-    assert (await refusal(eve.UploadBlob(iter([wrong_size])))).reason is Reason.DIGEST_MISMATCH
+    assert (await refusal_of(eve.UploadBlob(iter([wrong_size])))).reason is Reason.DIGEST_MISMATCH
     assert not await exists(eve)
     await upload(eve)
     assert await read(eve) == DATA
@@ -123,30 +123,29 @@ async def test_a_task_may_name_only_what_its_project_uploaded(
     place: Place,
     replica: Application,
     blobs: Callable[..., Any],
-    tasks: Any,
-    create: Create,
-    refusal: Refusal,
+    tasks: TaskServiceStub,
 ) -> None:
     await upload(blobs("project/other/eve"))
     for validate_only in (False, True):
-        request = with_file(create)
+        request = with_file()
         request.validate_only = validate_only
-        refused = await refusal(tasks.CreateTask(request))
+        refused = await refusal_of(tasks.CreateTask(request))
         assert refused.reason is Reason.INVALID_FIELD
         assert [v.field for v in refused.fields] == ["run.files[0].sha256"]
         assert SHA in refused.message
         assert "upload what lies beside" in refused.remedy
     await upload(blobs())
-    assert (await tasks.CreateTask(with_file(create))).name
+    assert (await tasks.CreateTask(with_file())).name
 
 
 async def test_items_of_a_batch_are_refused_one_by_one(
-    blobs: Callable[..., Any], tasks: Any, create: Create
+    blobs: Callable[..., Any],
+    tasks: TaskServiceStub,
 ) -> None:
     await upload(blobs())
     items = [
         pb.BatchCreateTasksItem(spec=request.spec, request_id=request.request_id)
-        for request in (with_file(create, 1), with_file(create, 2, sha256=ABSENT), create(3))
+        for request in (with_file(1), with_file(2, sha256=ABSENT), make_create(3))
     ]
     answer = await tasks.BatchCreateTasks(
         pb.BatchCreateTasksRequest(parent="projects/demo", requests=items)
@@ -156,11 +155,11 @@ async def test_items_of_a_batch_are_refused_one_by_one(
 
 
 async def test_an_item_without_blob_and_with_a_spoilt_request_id_spoils_no_other(
-    tasks: Any, create: Create
+    tasks: TaskServiceStub,
 ) -> None:
     items = [
-        pb.BatchCreateTasksItem(spec=with_file(create, 1).spec, request_id="no id\0"),
-        pb.BatchCreateTasksItem(spec=create(2).spec, request_id=create(2).request_id),
+        pb.BatchCreateTasksItem(spec=with_file(1).spec, request_id="no id\0"),
+        pb.BatchCreateTasksItem(spec=make_create(2).spec, request_id=make_create(2).request_id),
     ]
     answer = await tasks.BatchCreateTasks(
         pb.BatchCreateTasksRequest(parent="projects/demo", requests=items)
@@ -172,20 +171,18 @@ async def test_a_repeated_submission_is_answered_when_its_blob_is_gone(
     place: Place,
     replica: Application,
     blobs: Callable[..., Any],
-    tasks: Any,
-    create: Create,
-    request_id: Callable[[int], str],
+    tasks: TaskServiceStub,
 ) -> None:
     await upload(blobs())
-    made = await tasks.CreateTask(with_file(create))
-    await tasks.CancelTask(pb.CancelTaskRequest(name=made.name, request_id=request_id(99)))
+    made = await tasks.CreateTask(with_file())
+    await tasks.CancelTask(pb.CancelTaskRequest(name=made.name, request_id=make_request_id(99)))
     await replica.stop()
     place.overrides |= {"blob.keep": "10m", "blob.collect_every": "1h"}
     for path in (place.state / "blobs").rglob(SHA):
         path.unlink()
     again = await place.start()
     stub = place.tasks(again.address)
-    assert (await stub.CreateTask(with_file(create))).name == made.name
+    assert (await stub.CreateTask(with_file())).name == made.name
 
 
 # --- regions --------------------------------------------------------------------------------------
@@ -195,20 +192,18 @@ async def test_a_region_reads_a_blob_while_a_live_task_at_it_needs_it(
     place: Place,
     replica: Application,
     blobs: Callable[..., Any],
-    tasks: Any,
+    tasks: TaskServiceStub,
     eu: FakeRegion,
-    create: Create,
-    refusal: Refusal,
 ) -> None:
     await upload(blobs())
     at_eu, at_us = blobs("eu:scheduler"), blobs("us:scheduler")
     assert not await exists(at_eu)
-    made = await tasks.CreateTask(with_file(create))
+    made = await tasks.CreateTask(with_file())
     await eu.run_of(made.name)
     assert await exists(at_eu)
     assert await read(at_eu) == DATA
     assert not await exists(at_us)
-    refused = await refusal(at_us.ReadBlob(blob_pb.ReadBlobRequest(sha256=SHA)))
+    refused = await refusal_of(at_us.ReadBlob(blob_pb.ReadBlobRequest(sha256=SHA)))
     assert refused.reason is Reason.NOT_FOUND
     await eu.end(made.name)
 
@@ -224,9 +219,6 @@ async def test_a_region_reads_a_blob_while_a_live_task_at_it_needs_it(
 async def test_a_blob_goes_when_no_task_needs_it_and_nobody_asked_for_long(
     place: Place,
     blobs: Callable[..., Any],
-    create: Create,
-    request_id: Callable[[int], str],
-    refusal: Refusal,
 ) -> None:
     clock = _Shifted()
     place.overrides |= {"blob.keep": "10m", "blob.collect_every": "50ms"}
@@ -235,7 +227,7 @@ async def test_a_blob_goes_when_no_task_needs_it_and_nobody_asked_for_long(
     unneeded = b"nobody's" * 10
     await upload(stub)
     await upload(stub, unneeded)
-    made = await tasks.CreateTask(with_file(create))
+    made = await tasks.CreateTask(with_file())
     clock.shift_ms = 601_000
 
     def there(sha256: str) -> bool:
@@ -245,19 +237,20 @@ async def test_a_blob_goes_when_no_task_needs_it_and_nobody_asked_for_long(
     assert there(SHA), "a live task needs it"
     clock.shift_ms = 0
     assert await exists(stub)  # asked for: kept on for another while
-    await tasks.CancelTask(pb.CancelTaskRequest(name=made.name, request_id=request_id(99)))
+    await tasks.CancelTask(pb.CancelTaskRequest(name=made.name, request_id=make_request_id(99)))
     clock.shift_ms = 1_300_000
     await eventually(lambda: not there(SHA))
     clock.shift_ms = 0
     assert not await exists(stub)
-    refused = await refusal(tasks.CreateTask(with_file(create, 2)))
+    refused = await refusal_of(tasks.CreateTask(with_file(2)))
     assert refused.reason is Reason.INVALID_FIELD
     await upload(stub)
-    assert (await tasks.CreateTask(with_file(create, 2))).name
+    assert (await tasks.CreateTask(with_file(2))).name
 
 
 async def test_an_identity_has_so_many_unfinished_uploads(
-    place: Place, blobs: Callable[..., Any], refusal: Refusal
+    place: Place,
+    blobs: Callable[..., Any],
 ) -> None:
     place.overrides |= {"blob.unfinished": "2"}
     replica = await place.start()
@@ -266,7 +259,7 @@ async def test_an_identity_has_so_many_unfinished_uploads(
     async def part(stub: Any, number: int) -> IntertieError:
         sha256 = hashlib.sha256(b"%d" % number).hexdigest()
         first = blob_pb.UploadBlobRequest(sha256=sha256, size_bytes=10, offset=0, data=b"part")
-        return await refusal(stub.UploadBlob(iter([first])))
+        return await refusal_of(stub.UploadBlob(iter([first])))
 
     assert (await part(ann, 1)).reason is Reason.OFFSET_MISMATCH
     assert (await part(ann, 2)).reason is Reason.OFFSET_MISMATCH
@@ -289,16 +282,19 @@ class _Shifted(SystemClock):
 
 
 async def test_a_store_of_before_keeps_what_its_live_tasks_need(
-    place: Place, replica: Application, blobs: Callable[..., Any], tasks: Any, create: Create
+    place: Place,
+    replica: Application,
+    blobs: Callable[..., Any],
+    tasks: TaskServiceStub,
 ) -> None:
     await upload(blobs())
-    await tasks.CreateTask(with_file(create))
+    await tasks.CreateTask(with_file())
     await replica.stop()
     _as_before_rows(replica)
     again = await place.start()
     assert await exists(blobs(address=again.address))
     stub = place.tasks(again.address)
-    assert (await stub.CreateTask(with_file(create, 2))).name
+    assert (await stub.CreateTask(with_file(2))).name
     assert not await exists(blobs("project/other/eve", again.address))
 
 

@@ -2,9 +2,8 @@
 
 import asyncio
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import grpc.aio
 import pytest
@@ -12,25 +11,25 @@ import pytest
 from federation.app import Application
 from intertie.api.federation.v1 import states_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import Reason
 from intertie.transport.rpc_errors import error_from_rpc
 from tests.support.faulty_store import FaultyStore
-from tests.support.federation_harness import Place
+from tests.support.federation_harness import Place, make_create, make_request_id
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 PARENT = "projects/demo"
-Create = Callable[..., pb.CreateTaskRequest]
 BATCH = 50
 PENDING = states_pb2.TASK_STATE_PENDING
 
 
-def batch(create: Create, first: int) -> pb.BatchCreateTasksRequest:
-    requests = [create(n) for n in range(first, first + BATCH)]
+def batch(first: int) -> pb.BatchCreateTasksRequest:
+    requests = [make_create(n) for n in range(first, first + BATCH)]
     items = [pb.BatchCreateTasksItem(spec=r.spec, request_id=r.request_id) for r in requests]
     return pb.BatchCreateTasksRequest(parent=PARENT, requests=items)
 
 
-async def all_names(tasks: Any) -> set[str]:
+async def all_names(tasks: TaskServiceStub) -> set[str]:
     found: set[str] = set()
     token = ""
     while True:
@@ -45,7 +44,7 @@ async def all_names(tasks: Any) -> set[str]:
 
 @pytest.mark.parametrize("after", [1, 4])
 async def test_no_acked_task_is_lost_when_the_process_is_killed_amid_batches(
-    place: Place, create: Create, after: int
+    place: Place, after: int
 ) -> None:
     process, address = await place.spawn()
     tasks = place.tasks(address)
@@ -53,7 +52,7 @@ async def test_no_acked_task_is_lost_when_the_process_is_killed_amid_batches(
     answered = asyncio.Event()
 
     async def submit(first: int) -> None:
-        response = await tasks.BatchCreateTasks(batch(create, first))
+        response = await tasks.BatchCreateTasks(batch(first))
         acked.update(result.task for result in response.results)
         if len(acked) >= after * BATCH:
             answered.set()
@@ -71,15 +70,17 @@ async def test_no_acked_task_is_lost_when_the_process_is_killed_amid_batches(
     assert acked <= kept
     # Repeated with the same request_ids, all are there, and none is there twice.
     for n in range(40):
-        response = await again.BatchCreateTasks(batch(create, n * BATCH))
+        response = await again.BatchCreateTasks(batch(n * BATCH))
         acked.update(result.task for result in response.results)
     assert await all_names(again) == acked
     assert len(acked) == 40 * BATCH
 
 
-async def test_a_process_that_is_told_to_stop_ends_well(place: Place, create: Create) -> None:
+async def test_a_process_that_is_told_to_stop_ends_well(
+    place: Place,
+) -> None:
     process, address = await place.spawn()
-    await place.tasks(address).CreateTask(create())
+    await place.tasks(address).CreateTask(make_create())
     process.terminate()
     assert await asyncio.wait_for(process.wait(), WAIT_TIMEOUT_S) == 0
 
@@ -116,20 +117,21 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 
 async def test_on_a_full_disk_it_stops_acking_keeps_reading_and_recovers(
-    small_disk: Path, place: Place, create: Create
+    small_disk: Path,
+    place: Place,
 ) -> None:
     here = type(place)(place.pki, small_disk / "state")
     here.overrides["identity_dir"] = place.state.parent / "identity-r1"
     replica = await here.start()
     try:
         tasks = here.tasks(replica.address)
-        first = await tasks.CreateTask(create(1))
+        first = await tasks.CreateTask(make_create(1))
         ballast = small_disk / "ballast"
         ballast.write_bytes(b"\0" * _free(small_disk))
         refused = None
         for n in range(2, 200):
             try:
-                await tasks.CreateTask(create(n))
+                await tasks.CreateTask(make_create(n))
             except grpc.aio.AioRpcError as failure:
                 refused = error_from_rpc(failure)
                 break
@@ -141,7 +143,7 @@ async def test_on_a_full_disk_it_stops_acking_keeps_reading_and_recovers(
 
         async def takes_again() -> bool:
             try:
-                await tasks.CreateTask(create(n))
+                await tasks.CreateTask(make_create(n))
             except grpc.aio.AioRpcError:
                 return False
             return True
@@ -160,7 +162,8 @@ def _free(path: Path) -> int:
 
 
 async def test_regions_attach_again_after_the_store_was_away(
-    small_disk: Path, place: Place, create: Create
+    small_disk: Path,
+    place: Place,
 ) -> None:
     here = type(place)(place.pki, small_disk / "state")
     here.overrides["identity_dir"] = place.state.parent / "identity-r1"
@@ -174,7 +177,7 @@ async def test_regions_attach_again_after_the_store_was_away(
         ballast.write_bytes(b"\0" * _free(small_disk))
         for n in range(2, 200):
             try:
-                await tasks.CreateTask(create(n))
+                await tasks.CreateTask(make_create(n))
             except grpc.aio.AioRpcError:
                 break
         ballast.unlink()
@@ -190,22 +193,23 @@ async def test_regions_attach_again_after_the_store_was_away(
             return True
 
         await eventually(attached, every_s=0.1)
-        made = await tasks.CreateTask(create(900))
+        made = await tasks.CreateTask(make_create(900))
         await region.run_of(made.name)
     finally:
         await here.close()
 
 
 async def test_reads_show_nothing_that_is_not_durable_yet(
-    replica: Application, tasks: Any, create: Create, request_id: Callable[[int], str]
+    replica: Application,
+    tasks: TaskServiceStub,
 ) -> None:
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
     pump = replica._pump
     assert pump is not None
     store = FaultyStore(pump.store)
     pump.store = store
     gate = store.delay()
-    cancel = pb.CancelTaskRequest(name=made.name, request_id=request_id(2))
+    cancel = pb.CancelTaskRequest(name=made.name, request_id=make_request_id(2))
     cancelled = asyncio.ensure_future(tasks.CancelTask(cancel))
     await gate.reached()
     assert (await tasks.GetTask(pb.GetTaskRequest(name=made.name))).state == PENDING

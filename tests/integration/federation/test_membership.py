@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from federation.adapters.restoring.__main__ import restore
-from federation.adapters.restoring.evidence import KEY
+from federation.adapters.restore.__main__ import restore
+from federation.adapters.restore.etcd_monitor import KEY
 from federation.domain.core import REGION
 from federation.domain.regions.registry import RegionRecord
 from intertie.api.federation.v1 import region_service_pb2 as region_pb
@@ -25,7 +25,7 @@ from intertie.ports import Put, ShardCommit
 from intertie.store.codec import encode
 from intertie.store.open import open_store
 from tests.support.etcd_server import EtcdNode, EtcdServers, etcd_binary, running_etcd
-from tests.support.federation_harness import Place
+from tests.support.federation_harness import Place, make_create, reason_of, refusal_of
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 
@@ -61,8 +61,6 @@ async def test_a_replica_registers_and_gives_its_session_up_when_it_stops(
 async def test_a_ban_in_etcd_reaches_the_replica_and_is_lifted_again(
     place: Place,
     etcd: EtcdServers,
-    create: Callable[..., pb.CreateTaskRequest],
-    reason: Callable[[Any], Any],
 ) -> None:
     client = EtcdClient(etcd.endpoints)
     replica = await over(place, etcd.endpoints[0]).start()
@@ -72,9 +70,9 @@ async def test_a_ban_in_etcd_reaches_the_replica_and_is_lifted_again(
     key = "bans/id/spiffe://intertie.example/project/demo/ann"
     await client.txn((), (Write(key, b"lost laptop"),))
     await eventually(lambda: replica.bans.ids)
-    assert await reason(tasks.ListTasks(listing)) is Reason.BANNED
+    assert await reason_of(tasks.ListTasks(listing)) is Reason.BANNED
     etcd.nodes[0].kill()
-    assert await reason(tasks.ListTasks(listing)) is Reason.BANNED, "what is banned stays so"
+    assert await reason_of(tasks.ListTasks(listing)) is Reason.BANNED, "what is banned stays so"
     await client.close()
 
 
@@ -90,8 +88,6 @@ async def restart(etcd: EtcdServers, between: Callable[[EtcdNode], None]) -> Non
 async def test_an_etcd_that_is_restored_from_before_a_ban_gets_it_back(
     place: Place,
     etcd: EtcdServers,
-    create: Callable[..., pb.CreateTaskRequest],
-    reason: Callable[[Any], Any],
     tmp_path: Path,
 ) -> None:
     replica = await over(place, etcd.endpoints[0]).start()
@@ -110,7 +106,7 @@ async def test_an_etcd_that_is_restored_from_before_a_ban_gets_it_back(
     await eventually(is_back, every_s=0.1, what="the ban in the restored etcd")
     tasks = place.tasks(replica.address)
     listing = pb.ListTasksRequest(parent="projects/demo")
-    assert await reason(tasks.ListTasks(listing)) is Reason.BANNED
+    assert await reason_of(tasks.ListTasks(listing)) is Reason.BANNED
 
     async def is_registered() -> bool:
         return await client.get("replicas/r1/session") is not None
@@ -120,10 +116,12 @@ async def test_an_etcd_that_is_restored_from_before_a_ban_gets_it_back(
 
 
 async def test_submissions_go_on_without_any_etcd(
-    place: Place, create: Callable[..., pb.CreateTaskRequest]
+    place: Place,
 ) -> None:
     replica = await over(place, "127.0.0.1:9").start()
-    made = await asyncio.wait_for(place.tasks(replica.address).CreateTask(create()), WAIT_TIMEOUT_S)
+    made = await asyncio.wait_for(
+        place.tasks(replica.address).CreateTask(make_create()), WAIT_TIMEOUT_S
+    )
     assert made.name
 
 
@@ -134,29 +132,27 @@ async def kept(client: EtcdClient) -> Entry | None:
 async def test_a_restored_store_is_noticed_at_its_start_though_no_region_is_attached(
     place: Place,
     etcd: EtcdServers,
-    create: Callable[..., pb.CreateTaskRequest],
-    refusal: Callable[[Any], Any],
     tmp_path: Path,
 ) -> None:
     over(place, etcd.endpoints[0])
     await (await place.start()).stop()
     shutil.copytree(place.state, tmp_path / "copy")
     replica = await place.start()
-    await place.tasks(replica.address).CreateTask(create())
+    await place.tasks(replica.address).CreateTask(make_create())
     client = EtcdClient(etcd.endpoints)
     await eventually(lambda: kept(client), what="the mark in etcd")
     await replica.stop()
     shutil.rmtree(place.state)
     shutil.copytree(tmp_path / "copy", place.state)
     replica = await place.start()
-    refused = await refusal(place.tasks(replica.address).CreateTask(create(2)))
+    refused = await refusal_of(place.tasks(replica.address).CreateTask(make_create(2)))
     assert refused.reason is Reason.STORE_BEHIND
     assert "etcd was given the mark 1/" in refused.message
     await replica.stop()
     begun = await restore(replica.config, "the disk died")
     assert begun.number == 2
     replica = await place.start()
-    assert (await place.tasks(replica.address).CreateTask(create(2))).name
+    assert (await place.tasks(replica.address).CreateTask(make_create(2))).name
     await client.close()
 
 
@@ -170,10 +166,11 @@ async def have_left(url: str, **at_ms: int) -> None:
 
 
 async def test_tasks_of_a_restored_copy_wait_for_a_region_that_joined_since(
-    place: Place, etcd: EtcdServers, create: Callable[..., pb.CreateTaskRequest]
+    place: Place,
+    etcd: EtcdServers,
 ) -> None:
     replica = await over(place, etcd.endpoints[0]).start()
-    made = await place.tasks(replica.address).CreateTask(create())
+    made = await place.tasks(replica.address).CreateTask(make_create())
     await replica.stop()
     await have_left(replica.config.store_url, back=1, gone=3)
     client = EtcdClient(etcd.endpoints)

@@ -1,7 +1,7 @@
 """The mirror and witness over real calls: pushed, cosigned, pulled, proven, billed."""
 
 import json
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -12,7 +12,7 @@ from intertie.api.federation.v1 import task_service_pb2
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
 from intertie.clock import SystemClock
-from intertie.errors import IntertieError, Reason
+from intertie.errors import Reason
 from intertie.metering import records
 from intertie.metering.dsse import StatementKey, open_envelope
 from intertie.metering.grant import SignedGrant, parse_grant, verify_grant
@@ -32,11 +32,10 @@ from intertie.metering.observation import with_tolerance
 from intertie.metering.records import RunKey, Span
 from intertie.model.states import Outcome
 from tests.support.fakes.region_client import FakeRegion
-from tests.support.federation_harness import Place
+from tests.support.federation_harness import Place, make_create, refusal_of
 from tests.support.waiting import eventually
 
 ORIGIN = "intertie.example/region/eu/metering"
-Refusal = Callable[[Any], Awaitable[IntertieError]]
 HOUR_MS = 3_600_000
 
 
@@ -93,13 +92,15 @@ def reader(place: Place, replica: Application, identity: str = "billing/bob") ->
     return MeteringServiceStub(place.channel(replica.address, identity))
 
 
-async def push(scheduler: Any, log: Log, start: int = 0, end: int | None = None) -> int:
+async def push(
+    scheduler: MeteringServiceStub, log: Log, start: int = 0, end: int | None = None
+) -> int:
     entries = log.leaves[start:end]
     request = pb.PushEntriesRequest(origin=ORIGIN, start=start, entries=entries)
     return int((await scheduler.PushEntries(request)).mirrored_size)
 
 
-async def cosign(scheduler: Any, body: bytes) -> Any:
+async def cosign(scheduler: MeteringServiceStub, body: bytes) -> Any:
     return await scheduler.AddLogCheckpoint(pb.AddLogCheckpointRequest(body=body))
 
 
@@ -120,7 +121,7 @@ async def published(stub: Any) -> Sequence[bytes]:
 
 
 async def test_a_log_is_cosigned_and_read_by_billing_as_it_was_written(
-    place: Place, replica: Application, scheduler: Any, log: Log
+    place: Place, replica: Application, scheduler: MeteringServiceStub, log: Log
 ) -> None:
     log.add_heartbeats(700)
     assert await push(scheduler, log) == 700
@@ -137,7 +138,9 @@ async def test_a_log_is_cosigned_and_read_by_billing_as_it_was_written(
     assert (await pull(billing, 690, 695))[0] == log.leaves[690:695]
 
 
-async def test_a_log_that_grows_is_proven_consistent_each_time(scheduler: Any, log: Log) -> None:
+async def test_a_log_that_grows_is_proven_consistent_each_time(
+    scheduler: MeteringServiceStub, log: Log
+) -> None:
     size = 0
     for step in (1, 7, 250, 3, 600):
         log.add_heartbeats(step)
@@ -150,7 +153,9 @@ async def test_a_log_that_grows_is_proven_consistent_each_time(scheduler: Any, l
     assert Checkpoint.parse(Note.parse(known.note).text).size == size
 
 
-async def test_a_checkpoint_from_another_size_is_told_the_latest(scheduler: Any, log: Log) -> None:
+async def test_a_checkpoint_from_another_size_is_told_the_latest(
+    scheduler: MeteringServiceStub, log: Log
+) -> None:
     log.add_heartbeats(5)
     await cosign(scheduler, log.request(0))
     log.add_heartbeats(5)
@@ -164,7 +169,7 @@ def alarms(replica: Application) -> float:
 
 
 async def test_a_second_history_is_never_cosigned(
-    replica: Application, scheduler: Any, log: Log
+    replica: Application, scheduler: MeteringServiceStub, log: Log
 ) -> None:
     log.add_heartbeats(5)
     await cosign(scheduler, log.request(0))
@@ -176,7 +181,7 @@ async def test_a_second_history_is_never_cosigned(
 
 
 async def test_what_is_no_request_or_badly_signed_is_refused_by_status(
-    scheduler: Any, log: Log
+    scheduler: MeteringServiceStub, log: Log
 ) -> None:
     log.add_heartbeats(2)
     assert (await cosign(scheduler, b"nonsense")).status == 400
@@ -185,31 +190,34 @@ async def test_what_is_no_request_or_badly_signed_is_refused_by_status(
 
 
 async def test_pushing_again_changes_nothing_and_a_gap_is_refused(
-    scheduler: Any, log: Log, refusal: Refusal
+    scheduler: MeteringServiceStub,
+    log: Log,
 ) -> None:
     log.add_heartbeats(10)
     assert await push(scheduler, log, 0, 6) == 6
     assert await push(scheduler, log, 0, 6) == 6
     assert await push(scheduler, log, 3) == 10
     gap = pb.PushEntriesRequest(origin=ORIGIN, start=12, entries=[b"x"])
-    refused = await refusal(scheduler.PushEntries(gap))
+    refused = await refusal_of(scheduler.PushEntries(gap))
     assert refused.reason is Reason.OFFSET_MISMATCH
     assert refused.metadata["expected_offset"] == "10"
 
 
 async def test_entries_that_were_cosigned_cannot_be_replaced(
-    replica: Application, scheduler: Any, log: Log, refusal: Refusal
+    replica: Application,
+    scheduler: MeteringServiceStub,
+    log: Log,
 ) -> None:
     log.add_heartbeats(10)
     await push(scheduler, log)
     await cosign(scheduler, log.request(0))
     forged = pb.PushEntriesRequest(origin=ORIGIN, start=4, entries=[b"forged"])
-    assert (await refusal(scheduler.PushEntries(forged))).reason is Reason.LOG_FORK
+    assert (await refusal_of(scheduler.PushEntries(forged))).reason is Reason.LOG_FORK
     assert alarms(replica) == 1
 
 
 async def test_entries_that_no_checkpoint_covers_may_be_replaced(
-    place: Place, replica: Application, scheduler: Any, log: Log
+    place: Place, replica: Application, scheduler: MeteringServiceStub, log: Log
 ) -> None:
     log.add_heartbeats(10)
     await push(scheduler, log)
@@ -224,7 +232,10 @@ async def test_entries_that_no_checkpoint_covers_may_be_replaced(
 
 
 async def test_a_checkpoint_over_entries_that_differ_from_the_mirror_drops_them(
-    place: Place, replica: Application, scheduler: Any, log: Log, refusal: Refusal
+    place: Place,
+    replica: Application,
+    scheduler: MeteringServiceStub,
+    log: Log,
 ) -> None:
     log.add_heartbeats(10)
     await push(scheduler, log)
@@ -240,17 +251,18 @@ async def test_a_checkpoint_over_entries_that_differ_from_the_mirror_drops_them(
 
 
 async def test_entries_that_do_not_hash_to_what_was_cosigned_are_not_mirrored(
-    scheduler: Any, log: Log, refusal: Refusal
+    scheduler: MeteringServiceStub,
+    log: Log,
 ) -> None:
     log.add_heartbeats(5)
     await cosign(scheduler, log.request(0))
     wrong = pb.PushEntriesRequest(origin=ORIGIN, start=0, entries=[b"x"] * 5)
-    assert (await refusal(scheduler.PushEntries(wrong))).reason is Reason.LOG_FORK
+    assert (await refusal_of(scheduler.PushEntries(wrong))).reason is Reason.LOG_FORK
     assert await push(scheduler, log) == 5
 
 
 async def test_the_mirror_and_the_witness_survive_a_restart(
-    place: Place, replica: Application, scheduler: Any, log: Log
+    place: Place, replica: Application, scheduler: MeteringServiceStub, log: Log
 ) -> None:
     log.add_heartbeats(300)
     await push(scheduler, log)
@@ -297,7 +309,10 @@ def usage(project: str, interval: int, *, grant: str = "") -> records.Body:
 
 
 async def test_a_project_sees_its_own_records_and_only_hashes_of_others(
-    place: Place, replica: Application, scheduler: Any, log: Log, refusal: Refusal
+    place: Place,
+    replica: Application,
+    scheduler: MeteringServiceStub,
+    log: Log,
 ) -> None:
     log.add(usage("demo", 1), usage("other", 2), records.heartbeat("eu", 1))
     await push(scheduler, log)
@@ -312,27 +327,33 @@ async def test_a_project_sees_its_own_records_and_only_hashes_of_others(
     checked = check_receipt(receipt, trust)
     assert (checked.record, checked.index) == (log.leaves[0], 0)
     assert checked.opened.signed == note
-    refused = await refusal(demo.GetReceipt(pb.GetReceiptRequest(origin=ORIGIN, seq=1)))
+    refused = await refusal_of(demo.GetReceipt(pb.GetReceiptRequest(origin=ORIGIN, seq=1)))
     assert refused.reason is Reason.PERMISSION_DENIED
-    early = await refusal(demo.GetReceipt(pb.GetReceiptRequest(origin=ORIGIN, seq=3)))
+    early = await refusal_of(demo.GetReceipt(pb.GetReceiptRequest(origin=ORIGIN, seq=3)))
     assert early.reason is Reason.NOT_COSIGNED
 
 
 async def test_a_project_with_a_regions_name_sees_nothing_of_the_regions_own_work(
-    place: Place, replica: Application, scheduler: Any, log: Log, refusal: Refusal
+    place: Place,
+    replica: Application,
+    scheduler: MeteringServiceStub,
+    log: Log,
 ) -> None:
     log.add(usage("eu", 1))
     await push(scheduler, log)
     await cosign(scheduler, log.request(0))
     namesake = reader(place, replica, "project/eu/ann")
     assert await pull(namesake) == ([b""], [leaf_hash(log.leaves[0])])
-    refused = await refusal(namesake.GetStatement(pb.GetStatementRequest()))
+    refused = await refusal_of(namesake.GetStatement(pb.GetStatementRequest()))
     assert refused.reason is Reason.PERMISSION_DENIED
     assert "name of the region" in refused.message
 
 
 async def test_a_region_touches_its_own_log_only(
-    place: Place, replica: Application, eu: FakeRegion, log: Log, refusal: Refusal
+    place: Place,
+    replica: Application,
+    eu: FakeRegion,
+    log: Log,
 ) -> None:
     log.add_heartbeats(1)
     us = reader(place, replica, "us:scheduler")
@@ -346,14 +367,16 @@ async def test_a_region_touches_its_own_log_only(
         ),
     ]
     for call in calls:
-        assert (await refusal(call)).reason is Reason.PERMISSION_DENIED
+        assert (await refusal_of(call)).reason is Reason.PERMISSION_DENIED
 
 
 async def test_grants_are_handed_to_billing_and_to_their_own_project_only(
-    place: Place, replica: Application, eu: FakeRegion, create: Any, refusal: Refusal
+    place: Place,
+    replica: Application,
+    eu: FakeRegion,
 ) -> None:
     tasks = place.tasks(replica.address)
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
 
     async def granted() -> str:
         task = await tasks.GetTask(task_service_pb2.GetTaskRequest(name=made.name))
@@ -375,7 +398,7 @@ async def test_grants_are_handed_to_billing_and_to_their_own_project_only(
         (["0" * 63], Reason.INVALID_FIELD),
         (["0" * 64] * 1_001, Reason.TOO_LARGE),
     ):
-        refused = await refusal(billing.GetGrants(pb.GetGrantsRequest(sha256=bad)))
+        refused = await refusal_of(billing.GetGrants(pb.GetGrantsRequest(sha256=bad)))
         assert refused.reason is reason
 
 
@@ -393,9 +416,13 @@ class Granted:
 
 
 @pytest.fixture
-async def granted(place: Place, replica: Application, eu: FakeRegion, create: Any) -> Granted:
+async def granted(
+    place: Place,
+    replica: Application,
+    eu: FakeRegion,
+) -> Granted:
     tasks = place.tasks(replica.address)
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
 
     async def cited() -> str:
         task = await tasks.GetTask(task_service_pb2.GetTaskRequest(name=made.name))
@@ -416,7 +443,7 @@ async def stated(place: Place, replica: Application, payer: str = "demo") -> dic
 
 
 async def test_a_statement_bills_what_was_granted_and_counts_the_rest_apart(
-    place: Place, replica: Application, scheduler: Any, log: Log, granted: Granted
+    place: Place, replica: Application, scheduler: MeteringServiceStub, log: Log, granted: Granted
 ) -> None:
     log.add(granted.usage(1), usage("demo", 2))
     await push(scheduler, log)
@@ -429,7 +456,7 @@ async def test_a_statement_bills_what_was_granted_and_counts_the_rest_apart(
 
 
 async def test_each_record_is_compared_with_its_own_grant_also_after_one_that_fitted(
-    place: Place, replica: Application, scheduler: Any, log: Log, granted: Granted
+    place: Place, replica: Application, scheduler: MeteringServiceStub, log: Log, granted: Granted
 ) -> None:
     elsewhere = f"ff{granted.task[2:]}"  # cited before the honest record, from another shard
     log.add(
@@ -459,7 +486,7 @@ async def test_each_record_is_compared_with_its_own_grant_also_after_one_that_fi
 
 
 async def test_no_more_than_the_cap_of_a_grant_is_stated(
-    place: Place, replica: Application, scheduler: Any, log: Log, granted: Granted
+    place: Place, replica: Application, scheduler: MeteringServiceStub, log: Log, granted: Granted
 ) -> None:
     log.add(granted.usage(1))
     log.add(records.adjustment(log.leaves[0], n=1, quantity=HOUR_MS, reason="inflated"))
@@ -477,7 +504,7 @@ async def test_no_more_than_the_cap_of_a_grant_is_stated(
 
 
 async def test_a_region_cannot_make_a_statement_too_large_to_fetch(
-    place: Any, replica: Application, scheduler: Any, log: Log, granted: Granted
+    place: Any, replica: Application, scheduler: MeteringServiceStub, log: Log, granted: Granted
 ) -> None:
     log.add(granted.usage(1))
     for n in range(1, 901):
@@ -506,7 +533,7 @@ async def test_a_region_cannot_make_a_statement_too_large_to_fetch(
 
 
 async def test_a_leaf_that_is_no_record_stops_no_statement(
-    place: Place, replica: Application, scheduler: Any, log: Log, granted: Granted
+    place: Place, replica: Application, scheduler: MeteringServiceStub, log: Log, granted: Granted
 ) -> None:
     log.leaves += [
         b'{"payer":"demo"}',
@@ -522,8 +549,8 @@ async def test_a_leaf_that_is_no_record_stops_no_statement(
 
 
 async def test_a_payer_who_used_nothing_gets_a_statement_without_a_total(
-    create: Any, place: Place, replica: Application, scheduler: Any, log: Log
+    place: Place, replica: Application, scheduler: MeteringServiceStub, log: Log
 ) -> None:
-    await place.tasks(replica.address).CreateTask(create())
+    await place.tasks(replica.address).CreateTask(make_create())
     statement = await stated(place, replica, "demo")
     assert (statement["lines"], statement["totals"]) == ([], [])

@@ -14,12 +14,12 @@ from intertie.metering import records
 from intertie.metering.log.note import ED25519_COSIGNATURE, Signer
 from intertie.ports import Put, ShardCommit, ShardHead, Store
 from intertie.store.open import open_store
-from regional.adapters.log.publisher import Publisher
-from regional.adapters.log.sequencer import Sequencer
-from regional.adapters.log.signing import DurableSigner
-from regional.adapters.log.store import LOG_SHARD, LogStore
-from regional.adapters.log.witness import WitnessClient
 from regional.domain.core import PENDING, SHARD
+from regional.metering.publisher import Publisher
+from regional.metering.sequencer import Sequencer
+from regional.metering.signing import DurableSigner
+from regional.metering.store import LOG_SHARD, LogStore
+from regional.metering.witness import WitnessClient
 from tests.support.clock import FakeClock, SeededIds
 from tests.support.waiting import eventually
 

@@ -1,7 +1,7 @@
 """Reads: lists, filters, tokens, watches, and who may see what."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -10,38 +10,44 @@ from federation.app import Application
 from intertie.api.federation.v1 import region_service_pb2, states_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
-from intertie.errors import IntertieError, Reason
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
+from intertie.errors import Reason
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.faulty_store import Fault, FaultyStore
-from tests.support.federation_harness import Place
+from tests.support.federation_harness import (
+    Place,
+    make_create,
+    make_request_id,
+    reason_of,
+    refusal_of,
+)
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 PARENT = "projects/demo"
-Create = Callable[..., pb.CreateTaskRequest]
-ReasonOf = Callable[[Any], Awaitable[Reason]]
-Refusal = Callable[[Any], Awaitable[IntertieError]]
 
 
-async def names(tasks: Any, **more: Any) -> list[str]:
+async def names(tasks: TaskServiceStub, **more: Any) -> list[str]:
     listed = await tasks.ListTasks(pb.ListTasksRequest(parent=PARENT, **more))
     return [task.spec.name for task in listed.tasks]
 
 
 async def test_lists_show_the_newest_first_whether_live_or_done(
-    tasks: Any, create: Create, request_id: Callable[[int], str]
+    tasks: TaskServiceStub,
 ) -> None:
-    made = [await tasks.CreateTask(create(n, name=f"t{n}")) for n in range(6)]
+    made = [await tasks.CreateTask(make_create(n, name=f"t{n}")) for n in range(6)]
     for n in (0, 2, 4):
-        request = pb.CancelTaskRequest(name=made[n].name, request_id=request_id(90 + n))
+        request = pb.CancelTaskRequest(name=made[n].name, request_id=make_request_id(90 + n))
         await tasks.CancelTask(request)
     assert await names(tasks) == ["t5", "t4", "t3", "t2", "t1", "t0"]
     assert await names(tasks, filter="state = CANCELLED") == ["t4", "t2", "t0"]
     assert await names(tasks, filter='state != "CANCELLED"') == ["t5", "t3", "t1"]
 
 
-async def test_pages_follow_each_other_without_gap_or_repeat(tasks: Any, create: Create) -> None:
+async def test_pages_follow_each_other_without_gap_or_repeat(
+    tasks: TaskServiceStub,
+) -> None:
     for n in range(7):
-        await tasks.CreateTask(create(n, name=f"t{n}"))
+        await tasks.CreateTask(make_create(n, name=f"t{n}"))
     seen: list[str] = []
     token = ""
     sizes = []
@@ -58,9 +64,11 @@ async def test_pages_follow_each_other_without_gap_or_repeat(tasks: Any, create:
     assert seen == [f"t{n}" for n in reversed(range(7))]
 
 
-async def test_filters_join_labels_names_and_states(tasks: Any, create: Create) -> None:
-    await tasks.CreateTask(create(1, name="a", labels={"team": "vision"}))
-    await tasks.CreateTask(create(2, name="b", labels={"team": "speech"}))
+async def test_filters_join_labels_names_and_states(
+    tasks: TaskServiceStub,
+) -> None:
+    await tasks.CreateTask(make_create(1, name="a", labels={"team": "vision"}))
+    await tasks.CreateTask(make_create(2, name="b", labels={"team": "speech"}))
     assert await names(tasks, filter='labels.team = "vision"') == ["a"]
     assert await names(tasks, filter='state = "PENDING" AND display_name = b') == ["b"]
     assert await names(tasks, filter='labels.none = "x"') == []
@@ -79,19 +87,19 @@ async def test_filters_join_labels_names_and_states(tasks: Any, create: Create) 
     ids=["field", "value", "operator", "or", "short", "parenthesis"],
 )
 async def test_a_filter_beyond_what_is_served_is_refused_by_its_place(
-    tasks: Any, refusal: Refusal, text: str, part: str
+    tasks: TaskServiceStub, text: str, part: str
 ) -> None:
-    refused = await refusal(tasks.ListTasks(pb.ListTasksRequest(parent=PARENT, filter=text)))
+    refused = await refusal_of(tasks.ListTasks(pb.ListTasksRequest(parent=PARENT, filter=text)))
     assert refused.reason is Reason.INVALID_FIELD
     assert part in str(refused)
     assert "at character" in str(refused)
 
 
 async def test_a_page_token_works_for_the_same_question_only(
-    tasks: Any, create: Create, reason: ReasonOf
+    tasks: TaskServiceStub,
 ) -> None:
     for n in range(3):
-        await tasks.CreateTask(create(n))
+        await tasks.CreateTask(make_create(n))
     page = await tasks.ListTasks(pb.ListTasksRequest(parent=PARENT, page_size=1))
     token = page.next_page_token
     for request in (
@@ -100,15 +108,16 @@ async def test_a_page_token_works_for_the_same_question_only(
         pb.ListTasksRequest(parent=PARENT, page_size=1, page_token="x" * 9_000),
         pb.ListTasksRequest(parent=PARENT, page_size=1, page_token="not base64!"),
     ):
-        assert await reason(tasks.ListTasks(request)) is Reason.TOKEN_INVALID
+        assert await reason_of(tasks.ListTasks(request)) is Reason.TOKEN_INVALID
     events = pb.ListTaskEventsRequest(parent=page.tasks[0].name, page_token=token)
-    assert await reason(tasks.ListTaskEvents(events)) is Reason.TOKEN_INVALID
+    assert await reason_of(tasks.ListTaskEvents(events)) is Reason.TOKEN_INVALID
 
 
 async def test_runs_and_events_are_read_by_name(
-    tasks: Any, create: Create, eu: FakeRegion, reason: ReasonOf
+    tasks: TaskServiceStub,
+    eu: FakeRegion,
 ) -> None:
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
     await eu.run_of(made.name)
 
     async def running() -> Any:
@@ -121,7 +130,7 @@ async def test_runs_and_events_are_read_by_name(
     await eventually(begun)
     run = await eventually(running)
     assert (run.region, run.node) == ("eu", "n1")
-    assert await reason(tasks.GetRun(pb.GetRunRequest(name=f"{made.name}/runs/2"))) is (
+    assert await reason_of(tasks.GetRun(pb.GetRunRequest(name=f"{made.name}/runs/2"))) is (
         Reason.NOT_FOUND
     )
     seen = []
@@ -154,14 +163,16 @@ async def events_of(stream: Any, count: int) -> tuple[list[str], str]:
     return seen, token
 
 
-async def test_a_watch_shows_each_change_with_the_present_state(tasks: Any, create: Create) -> None:
+async def test_a_watch_shows_each_change_with_the_present_state(
+    tasks: TaskServiceStub,
+) -> None:
     stream = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT))
     first: asyncio.Task[Any] = asyncio.ensure_future(anext(aiter(stream)))
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
 
     async def came() -> bool:
         if not first.done():
-            await tasks.CreateTask(create(2))
+            await tasks.CreateTask(make_create(2))
         return first.done()
 
     await eventually(came)
@@ -173,14 +184,16 @@ async def test_a_watch_shows_each_change_with_the_present_state(tasks: Any, crea
 
 
 async def test_a_watch_that_resumes_misses_nothing_and_repeats_nothing(
-    place: Place, replica: Application, tasks: Any, create: Create
+    place: Place,
+    replica: Application,
+    tasks: TaskServiceStub,
 ) -> None:
-    await tasks.CreateTask(create(0))
+    await tasks.CreateTask(make_create(0))
     stream = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, tasks=[], send_initial=True))
     first = await anext(aiter(stream))
     token = first.resume_token
     stream.cancel()
-    made = [(await tasks.CreateTask(create(n))).name for n in range(1, 30)]
+    made = [(await tasks.CreateTask(make_create(n))).name for n in range(1, 30)]
     seen: list[str] = []
     while len(seen) < 29:
         resumed = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, resume_token=token))
@@ -189,15 +202,16 @@ async def test_a_watch_that_resumes_misses_nothing_and_repeats_nothing(
     assert sorted(seen) == sorted(f"{name}:SUBMITTED" for name in made)
 
 
-async def token_of_now(tasks: Any) -> str:
+async def token_of_now(tasks: TaskServiceStub) -> str:
     stream = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, send_initial=True))
     return (await events_of(stream, 0))[1]
 
 
 async def test_a_resumed_watch_sees_both_a_persons_change_and_a_run_update_that_came_at_once(
-    tasks: Any, create: Create, eu: FakeRegion, request_id: Callable[[int], str]
+    tasks: TaskServiceStub,
+    eu: FakeRegion,
 ) -> None:
-    one, other = [(await tasks.CreateTask(create(n))).name for n in range(2)]
+    one, other = [(await tasks.CreateTask(make_create(n))).name for n in range(2)]
 
     async def both_run() -> bool:
         return len(await names(tasks, filter="state = RUNNING")) == 2
@@ -206,7 +220,7 @@ async def test_a_resumed_watch_sees_both_a_persons_change_and_a_run_update_that_
         await eu.run_of(name)
     await eventually(both_run)
     resume = pb.WatchTasksRequest(parent=PARENT, resume_token=await token_of_now(tasks))
-    cancel = pb.CancelTaskRequest(name=one, request_id=request_id(9))
+    cancel = pb.CancelTaskRequest(name=one, request_id=make_request_id(9))
     await asyncio.gather(tasks.CancelTask(cancel), eu.end(other))
     seen, _ = await events_of(tasks.WatchTasks(resume), 3)
     assert sorted(seen) == sorted([f"{one}:CANCEL", f"{one}:CANCELLED", f"{other}:SUCCEEDED"])
@@ -214,40 +228,40 @@ async def test_a_resumed_watch_sees_both_a_persons_change_and_a_run_update_that_
 
 async def test_a_watch_sees_an_end_that_was_committed_and_never_published(
     replica: Application,
-    tasks: Any,
-    create: Create,
-    request_id: Callable[[int], str],
-    reason: ReasonOf,
+    tasks: TaskServiceStub,
 ) -> None:
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
     watch = pb.WatchTasksRequest(parent=PARENT, resume_token=await token_of_now(tasks))
     stream = tasks.WatchTasks(watch)
     assert replica._pump is not None
     store = replica._pump.store = FaultyStore(replica._pump.store)
     store.inject(Fault.FAIL_AFTER)
-    cancel = pb.CancelTaskRequest(name=made.name, request_id=request_id(9))
-    assert await reason(tasks.CancelTask(cancel)) is Reason.STORE_UNAVAILABLE
+    cancel = pb.CancelTaskRequest(name=made.name, request_id=make_request_id(9))
+    assert await reason_of(tasks.CancelTask(cancel)) is Reason.STORE_UNAVAILABLE
     assert (await events_of(stream, 1))[0] == [f"{made.name}:CANCEL"]
 
 
 async def test_a_reload_wakes_watchers_before_their_heartbeat(
-    replica: Application, tasks: Any, create: Create, reason: ReasonOf
+    replica: Application,
+    tasks: TaskServiceStub,
 ) -> None:
     assert replica._pump is not None
     store = replica._pump.store = FaultyStore(replica._pump.store)
     watcher = asyncio.create_task(replica._changes.wait(2 * WAIT_TIMEOUT_S))
     store.inject(Fault.FAIL_AFTER)
-    assert await reason(tasks.CreateTask(create())) is Reason.STORE_UNAVAILABLE
+    assert await reason_of(tasks.CreateTask(make_create())) is Reason.STORE_UNAVAILABLE
     await eventually(watcher.done, what="the watcher wakes")
 
 
 async def test_a_watch_resumes_after_a_restart_of_the_replica(
-    place: Place, replica: Application, tasks: Any, create: Create
+    place: Place,
+    replica: Application,
+    tasks: TaskServiceStub,
 ) -> None:
     stream = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, send_initial=True))
     token = (await anext(aiter(stream))).resume_token
     stream.cancel()
-    made = [(await tasks.CreateTask(create(n))).name for n in range(5)]
+    made = [(await tasks.CreateTask(make_create(n))).name for n in range(5)]
     await replica.stop()
     second = await place.start()
     again = place.tasks(second.address)
@@ -257,18 +271,18 @@ async def test_a_watch_resumes_after_a_restart_of_the_replica(
 
 
 async def test_a_watch_of_one_task_sends_its_state_first_and_then_only_its_changes(
-    tasks: Any, create: Create, request_id: Callable[[int], str]
+    tasks: TaskServiceStub,
 ) -> None:
-    made = await tasks.CreateTask(create(1))
-    await tasks.CreateTask(create(2))
+    made = await tasks.CreateTask(make_create(1))
+    await tasks.CreateTask(make_create(2))
     stream = tasks.WatchTasks(
         pb.WatchTasksRequest(parent=PARENT, tasks=[made.name], send_initial=True)
     )
     responses: AsyncIterator[Any] = aiter(stream)
     first = await anext(responses)
     assert [task.name for task in first.tasks] == [made.name]
-    await tasks.CreateTask(create(3))
-    await tasks.CancelTask(pb.CancelTaskRequest(name=made.name, request_id=request_id(9)))
+    await tasks.CreateTask(make_create(3))
+    await tasks.CancelTask(pb.CancelTaskRequest(name=made.name, request_id=make_request_id(9)))
     second = await anext(responses)
     assert [event.reason for event in second.events] == ["CANCEL"]
     assert second.tasks[0].state == states_pb2.TASK_STATE_CANCELLED
@@ -276,16 +290,16 @@ async def test_a_watch_of_one_task_sends_its_state_first_and_then_only_its_chang
 
 
 async def test_a_watch_token_is_bound_to_what_is_watched(
-    tasks: Any, create: Create, reason: ReasonOf
+    tasks: TaskServiceStub,
 ) -> None:
-    made = await tasks.CreateTask(create(1))
+    made = await tasks.CreateTask(make_create(1))
     stream = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, send_initial=True))
     token = (await anext(aiter(stream))).resume_token
     stream.cancel()
     other = pb.WatchTasksRequest(parent=PARENT, tasks=[made.name], resume_token=token)
-    assert await reason(tasks.WatchTasks(other)) is Reason.TOKEN_INVALID
+    assert await reason_of(tasks.WatchTasks(other)) is Reason.TOKEN_INVALID
     altered = pb.WatchTasksRequest(parent=PARENT, resume_token=token[:-3] + "AAA")
-    assert await reason(tasks.WatchTasks(altered)) is Reason.TOKEN_INVALID
+    assert await reason_of(tasks.WatchTasks(altered)) is Reason.TOKEN_INVALID
 
 
 # --- who may --------------------------------------------------------------------------------------
@@ -294,68 +308,69 @@ async def test_a_watch_token_is_bound_to_what_is_watched(
 async def test_another_projects_task_is_invisible_in_every_call(
     place: Place,
     replica: Application,
-    tasks: Any,
-    create: Create,
-    request_id: Callable[[int], str],
-    reason: ReasonOf,
+    tasks: TaskServiceStub,
 ) -> None:
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
     eve = place.tasks(replica.address, "project/other/eve")
     name = made.name
     for call in (
         eve.GetTask(pb.GetTaskRequest(name=name)),
-        eve.CancelTask(pb.CancelTaskRequest(name=name, request_id=request_id(9))),
+        eve.CancelTask(pb.CancelTaskRequest(name=name, request_id=make_request_id(9))),
         eve.ListTasks(pb.ListTasksRequest(parent=PARENT)),
         eve.ListTaskEvents(pb.ListTaskEventsRequest(parent=name)),
         eve.ExplainTask(pb.ExplainTaskRequest(name=name)),
         eve.ListRuns(pb.ListRunsRequest(parent=name)),
         eve.WatchTasks(pb.WatchTasksRequest(parent=PARENT)),
         eve.ReadTaskLogs(pb.ReadTaskLogsRequest(name=name)),
-        eve.CreateTask(create(2)),
+        eve.CreateTask(make_create(2)),
     ):
-        assert await reason(call) is Reason.PERMISSION_DENIED
+        assert await reason_of(call) is Reason.PERMISSION_DENIED
     own = f"projects/other/tasks/{name.rpartition('/')[2]}"
-    assert await reason(eve.GetTask(pb.GetTaskRequest(name=own))) is Reason.NOT_FOUND
+    assert await reason_of(eve.GetTask(pb.GetTaskRequest(name=own))) is Reason.NOT_FOUND
     watch = pb.WatchTasksRequest(parent="projects/other", tasks=[name])
-    assert await reason(eve.WatchTasks(watch)) is Reason.INVALID_FIELD
+    assert await reason_of(eve.WatchTasks(watch)) is Reason.INVALID_FIELD
 
 
 @pytest.mark.parametrize("identity", ["billing/bob", "eu:operator/joe", "eu:node/n1"])
 async def test_roles_that_have_no_business_with_tasks_are_refused(
-    place: Place, replica: Application, create: Create, reason: ReasonOf, identity: str
+    place: Place, replica: Application, identity: str
 ) -> None:
     stub = place.tasks(replica.address, identity)
-    assert await reason(stub.CreateTask(create())) is Reason.PERMISSION_DENIED
+    assert await reason_of(stub.CreateTask(make_create())) is Reason.PERMISSION_DENIED
     listing = stub.ListTasks(pb.ListTasksRequest(parent=PARENT))
-    assert await reason(listing) is Reason.PERMISSION_DENIED
+    assert await reason_of(listing) is Reason.PERMISSION_DENIED
 
 
 async def test_an_admin_reads_every_project_and_submits_in_none(
-    place: Place, replica: Application, tasks: Any, create: Create, reason: ReasonOf
+    place: Place,
+    replica: Application,
+    tasks: TaskServiceStub,
 ) -> None:
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
     admin = place.tasks(replica.address, "admin/root")
     assert (await admin.GetTask(pb.GetTaskRequest(name=made.name))).name == made.name
-    assert await reason(admin.CreateTask(create(2))) is Reason.PERMISSION_DENIED
+    assert await reason_of(admin.CreateTask(make_create(2))) is Reason.PERMISSION_DENIED
 
 
 async def test_an_operator_reads_its_own_region_only(
-    place: Place, replica: Application, eu: FakeRegion, reason: ReasonOf
+    place: Place,
+    replica: Application,
+    eu: FakeRegion,
 ) -> None:
-    stub: Any = RegionServiceStub(place.channel(replica.address, "us:operator/joe"))
+    stub = RegionServiceStub(place.channel(replica.address, "us:operator/joe"))
     request = region_service_pb2.GetRegionRequest(name="regions/eu")
-    assert await reason(stub.GetRegion(request)) is Reason.PERMISSION_DENIED
+    assert await reason_of(stub.GetRegion(request)) is Reason.PERMISSION_DENIED
 
 
 async def test_a_call_without_a_known_task_or_with_a_broken_name_says_which(
-    tasks: Any, reason: ReasonOf
+    tasks: TaskServiceStub,
 ) -> None:
     missing = f"{PARENT}/tasks/01-00000000-0000-7000-8000-000000000000"
-    assert await reason(tasks.GetTask(pb.GetTaskRequest(name=missing))) is Reason.NOT_FOUND
+    assert await reason_of(tasks.GetTask(pb.GetTaskRequest(name=missing))) is Reason.NOT_FOUND
     broken = pb.GetTaskRequest(name=f"{PARENT}/tasks/ff-x")
-    assert await reason(tasks.GetTask(broken)) is Reason.INVALID_FIELD
+    assert await reason_of(tasks.GetTask(broken)) is Reason.INVALID_FIELD
     other_shard = f"{PARENT}/tasks/ff-00000000-0000-7000-8000-000000000000"
-    assert await reason(tasks.GetTask(pb.GetTaskRequest(name=other_shard))) is Reason.NOT_FOUND
+    assert await reason_of(tasks.GetTask(pb.GetTaskRequest(name=other_shard))) is Reason.NOT_FOUND
 
 
 # --- large tasks ----------------------------------------------------------------------------------
@@ -364,18 +379,20 @@ STOCK_BYTES = 4 << 20
 """What a client of gRPC takes unless it is told otherwise."""
 
 
-async def large_tasks(tasks: Any, create: Create) -> list[str]:
+async def large_tasks(
+    tasks: TaskServiceStub,
+) -> list[str]:
     """More of them than such a message holds."""
-    requests = [create(n) for n in range(24)]
+    requests = [make_create(n) for n in range(24)]
     for request in requests:
         request.spec.run.env.update({"A": "a" * 100_000, "B": "b" * 100_000})
     return sorted([(await tasks.CreateTask(request)).name for request in requests])
 
 
 async def test_pages_of_large_tasks_end_early_and_leave_none_out(
-    tasks: Any, create: Create
+    tasks: TaskServiceStub,
 ) -> None:
-    made = await large_tasks(tasks, create)
+    made = await large_tasks(tasks)
     pages = [await tasks.ListTasks(pb.ListTasksRequest(parent=PARENT))]
     while token := pages[-1].next_page_token:
         pages.append(await tasks.ListTasks(pb.ListTasksRequest(parent=PARENT, page_token=token)))
@@ -384,10 +401,10 @@ async def test_pages_of_large_tasks_end_early_and_leave_none_out(
 
 
 async def test_a_watch_of_large_tasks_may_be_resumed_after_each_part(
-    tasks: Any, create: Create
+    tasks: TaskServiceStub,
 ) -> None:
     token = await token_of_now(tasks)
-    made = await large_tasks(tasks, create)
+    made = await large_tasks(tasks)
     seen: list[str] = []
     while len(seen) < len(made):
         resumed = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, resume_token=token))
@@ -398,9 +415,9 @@ async def test_a_watch_of_large_tasks_may_be_resumed_after_each_part(
 
 
 async def test_a_watch_gives_its_first_token_when_all_large_tasks_are_told(
-    tasks: Any, create: Create
+    tasks: TaskServiceStub,
 ) -> None:
-    made = await large_tasks(tasks, create)
+    made = await large_tasks(tasks)
     stream = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, tasks=made, send_initial=True))
     seen: list[str] = []
     async for part in stream:
@@ -413,9 +430,9 @@ async def test_a_watch_gives_its_first_token_when_all_large_tasks_are_told(
 
 
 async def test_a_spec_that_no_link_could_carry_is_refused(
-    tasks: Any, create: Create, refusal: Refusal
+    tasks: TaskServiceStub,
 ) -> None:
-    request = create()  # JSON takes six bytes for each of these
+    request = make_create()  # JSON takes six bytes for each of these
     request.spec.run.env.update({"A": "\1" * 125_000, "B": "\1" * 125_000})
     request.spec.run.command.append("\1" * 125_000)
-    assert "the limit is 2097152" in (await refusal(tasks.CreateTask(request))).message
+    assert "the limit is 2097152" in (await refusal_of(tasks.CreateTask(request))).message

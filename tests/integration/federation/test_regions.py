@@ -1,6 +1,5 @@
 """A scripted region over a real link: runs, ends, breaks, repairs, and what it may not say."""
 
-from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Any
 
@@ -11,6 +10,7 @@ from federation.app import Application
 from intertie.api.federation.v1 import region_service_pb2, states_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import IntertieError, Reason
 from intertie.model.federation_session import (
     Assign,
@@ -26,15 +26,13 @@ from intertie.model.token import Epoch, Token
 from intertie.telemetry.metrics import ALARMS
 from intertie.transport.rpc_errors import error_from_rpc
 from tests.support.fakes.region_client import FakeRegion
-from tests.support.federation_harness import Place
+from tests.support.federation_harness import Place, make_create, make_request_id, refusal_of
 from tests.support.waiting import eventually
 
-Create = Callable[..., pb.CreateTaskRequest]
-Refusal = Callable[[Any], Awaitable[IntertieError]]
 STRANGER = "projects/demo/tasks/01-00000000-0000-7000-8000-000000000000"
 
 
-async def reaches(tasks: Any, name: str, state: str) -> Any:
+async def reaches(tasks: TaskServiceStub, name: str, state: str) -> Any:
     """Wait until a task is in a state."""
     number = states_pb2.TaskState.Value(f"TASK_STATE_{state}")
 
@@ -46,9 +44,10 @@ async def reaches(tasks: Any, name: str, state: str) -> Any:
 
 
 async def test_a_task_runs_at_a_region_and_its_end_is_closed(
-    tasks: Any, eu: FakeRegion, create: Create
+    tasks: TaskServiceStub,
+    eu: FakeRegion,
 ) -> None:
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
     run = await eu.run_of(made.name)
     assert run.spec.run.command == ("true",)
     running = await reaches(tasks, made.name, "RUNNING")
@@ -67,10 +66,11 @@ async def test_a_lease_is_granted_as_configured(eu: FakeRegion) -> None:
 
 
 async def test_many_tasks_that_are_assigned_together_have_one_signature(
-    tasks: Any, eu: FakeRegion, create: Create
+    tasks: TaskServiceStub,
+    eu: FakeRegion,
 ) -> None:
     items = [
-        pb.BatchCreateTasksItem(spec=create(i).spec, request_id=create(i).request_id)
+        pb.BatchCreateTasksItem(spec=make_create(i).spec, request_id=make_create(i).request_id)
         for i in range(50)
     ]
     made = await tasks.BatchCreateTasks(
@@ -84,12 +84,13 @@ async def test_many_tasks_that_are_assigned_together_have_one_signature(
 
 
 async def test_a_running_task_is_cancelled_by_its_region(
-    tasks: Any, eu: FakeRegion, create: Create, request_id: Callable[[int], str]
+    tasks: TaskServiceStub,
+    eu: FakeRegion,
 ) -> None:
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
     await reaches(tasks, made.name, "RUNNING")
     answer = await tasks.CancelTask(
-        pb.CancelTaskRequest(name=made.name, reason="enough", request_id=request_id(99))
+        pb.CancelTaskRequest(name=made.name, reason="enough", request_id=make_request_id(99))
     )
     assert answer.state == states_pb2.TASK_STATE_CANCELLING
     done = await reaches(tasks, made.name, "CANCELLED")
@@ -97,10 +98,11 @@ async def test_a_running_task_is_cancelled_by_its_region(
 
 
 async def test_an_assignment_that_was_lost_is_repaired_after_the_link_broke(
-    tasks: Any, eu: FakeRegion, create: Create
+    tasks: TaskServiceStub,
+    eu: FakeRegion,
 ) -> None:
     eu.silent = {Assign}
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
     await reaches(tasks, made.name, "ASSIGNED")
     await eu.detach()
     eu.silent = set()
@@ -111,9 +113,10 @@ async def test_an_assignment_that_was_lost_is_repaired_after_the_link_broke(
 
 
 async def test_an_end_that_was_told_to_nobody_is_found_by_the_digest(
-    tasks: Any, eu: FakeRegion, create: Create
+    tasks: TaskServiceStub,
+    eu: FakeRegion,
 ) -> None:
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
     await reaches(tasks, made.name, "RUNNING")
     await eu.detach()
     await eu.end(made.name)
@@ -122,9 +125,10 @@ async def test_an_end_that_was_told_to_nobody_is_found_by_the_digest(
 
 
 async def test_a_region_that_forgot_a_run_frees_nothing_by_it(
-    tasks: Any, eu: FakeRegion, create: Create
+    tasks: TaskServiceStub,
+    eu: FakeRegion,
 ) -> None:
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
     await reaches(tasks, made.name, "RUNNING")
     await eu.detach()
     eu.runs.clear()
@@ -135,11 +139,14 @@ async def test_a_region_that_forgot_a_run_frees_nothing_by_it(
 
 
 async def test_a_task_that_may_move_runs_elsewhere_after_the_lease_and_never_twice(
-    place: Place, tasks: Any, replica: Application, eu: FakeRegion, create: Create
+    place: Place,
+    tasks: TaskServiceStub,
+    replica: Application,
+    eu: FakeRegion,
 ) -> None:
     us = place.region(replica.address, "us", jurisdiction="US/US-VA/iad1")
     tolerance = Tolerance(on_disconnect=OnDisconnect.MOVE, move_after=100)
-    made = await tasks.CreateTask(create(tolerance=tolerance))
+    made = await tasks.CreateTask(make_create(tolerance=tolerance))
     await reaches(tasks, made.name, "RUNNING")
     await eu.run_of(made.name)
     await eu.detach()
@@ -159,10 +166,11 @@ async def test_a_task_that_may_move_runs_elsewhere_after_the_lease_and_never_twi
 
 
 async def test_a_refusal_for_residency_is_remembered(
-    tasks: Any, eu: FakeRegion, create: Create
+    tasks: TaskServiceStub,
+    eu: FakeRegion,
 ) -> None:
     eu.refusal = "RESIDENCY_VIOLATION"
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
 
     async def refused() -> bool:
         task = await tasks.GetTask(pb.GetTaskRequest(name=made.name))
@@ -173,11 +181,14 @@ async def test_a_refusal_for_residency_is_remembered(
 
 
 async def test_a_plan_shows_every_region_with_its_checks(
-    place: Place, tasks: Any, replica: Application, eu: FakeRegion, create: Create
+    place: Place,
+    tasks: TaskServiceStub,
+    replica: Application,
+    eu: FakeRegion,
 ) -> None:
     us = place.region(replica.address, "us", jurisdiction="US/US-VA/iad1")
     await us.attach()
-    spec = create(residency=Residency(within=("DE",))).spec
+    spec = make_create(residency=Residency(within=("DE",))).spec
     request = pb.PlanTaskRequest(parent="projects/demo", spec=spec)
 
     async def both() -> Any:
@@ -192,8 +203,10 @@ async def test_a_plan_shows_every_region_with_its_checks(
     assert failed == ["residency"]
 
 
-async def test_explain_says_why_a_task_waits(tasks: Any, create: Create) -> None:
-    made = await tasks.CreateTask(create())
+async def test_explain_says_why_a_task_waits(
+    tasks: TaskServiceStub,
+) -> None:
+    made = await tasks.CreateTask(make_create())
 
     async def told() -> Any:
         plan = await tasks.ExplainTask(pb.ExplainTaskRequest(name=made.name))
@@ -207,9 +220,10 @@ async def test_explain_says_why_a_task_waits(tasks: Any, create: Create) -> None
 
 
 async def test_logs_are_relayed_from_the_region_as_the_task_wrote_them(
-    tasks: Any, eu: FakeRegion, create: Create
+    tasks: TaskServiceStub,
+    eu: FakeRegion,
 ) -> None:
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
     await reaches(tasks, made.name, "RUNNING")
     eu.logs[made.name, "stdout"] = bytes(range(256)) * 1_000
     request = pb.ReadTaskLogsRequest(name=made.name)
@@ -219,9 +233,10 @@ async def test_logs_are_relayed_from_the_region_as_the_task_wrote_them(
 
 
 async def test_the_tail_of_a_live_log_begins_that_many_bytes_before_its_end(
-    tasks: Any, eu: FakeRegion, create: Create
+    tasks: TaskServiceStub,
+    eu: FakeRegion,
 ) -> None:
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
     await reaches(tasks, made.name, "RUNNING")
     eu.logs[made.name, "stdout"] = b"x" * 200_000 + b"the end"
     request = pb.ReadTaskLogsRequest(name=made.name, tail_bytes=7)
@@ -230,9 +245,10 @@ async def test_the_tail_of_a_live_log_begins_that_many_bytes_before_its_end(
 
 
 async def test_the_tail_of_an_ended_log_is_found_by_who_keeps_it(
-    tasks: Any, eu: FakeRegion, create: Create
+    tasks: TaskServiceStub,
+    eu: FakeRegion,
 ) -> None:
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
     await reaches(tasks, made.name, "RUNNING")
     eu.logs[made.name, "stdout"] = b"x" * 100_000 + b"the end"
     await eu.end(made.name)
@@ -245,9 +261,10 @@ async def test_the_tail_of_an_ended_log_is_found_by_who_keeps_it(
 
 
 async def test_followed_logs_end_when_the_run_has_ended(
-    tasks: Any, eu: FakeRegion, create: Create
+    tasks: TaskServiceStub,
+    eu: FakeRegion,
 ) -> None:
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
     await reaches(tasks, made.name, "RUNNING")
     eu.logs[made.name, "stdout"] = b"one\n"
     stream = aiter(tasks.ReadTaskLogs(pb.ReadTaskLogsRequest(name=made.name, follow=True)))
@@ -258,9 +275,11 @@ async def test_followed_logs_end_when_the_run_has_ended(
 
 
 async def test_a_follower_of_a_task_that_waits_gets_the_log_of_its_first_run(
-    place: Place, replica: Application, tasks: Any, create: Create
+    place: Place,
+    replica: Application,
+    tasks: TaskServiceStub,
 ) -> None:
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
     stream = aiter(tasks.ReadTaskLogs(pb.ReadTaskLogsRequest(name=made.name, follow=True)))
     eu = place.region(replica.address, logs={(made.name, "stdout"): b"hello"})
     await eu.attach()
@@ -268,9 +287,10 @@ async def test_a_follower_of_a_task_that_waits_gets_the_log_of_its_first_run(
 
 
 async def test_outputs_are_listed_and_read_from_an_offset(
-    tasks: Any, eu: FakeRegion, create: Create
+    tasks: TaskServiceStub,
+    eu: FakeRegion,
 ) -> None:
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
     await reaches(tasks, made.name, "RUNNING")
     await eu.end(made.name, outputs={"b.txt": b"bb", "a.txt": b"0123456789"})
     await reaches(tasks, made.name, "SUCCEEDED")
@@ -285,22 +305,23 @@ async def test_outputs_are_listed_and_read_from_an_offset(
 
 
 async def test_logs_of_a_task_that_never_started_are_not_found(
-    tasks: Any, create: Create, refusal: Refusal
+    tasks: TaskServiceStub,
 ) -> None:
-    made = await tasks.CreateTask(create())
-    refused = await refusal(tasks.ReadTaskLogs(pb.ReadTaskLogsRequest(name=made.name)))
+    made = await tasks.CreateTask(make_create())
+    refused = await refusal_of(tasks.ReadTaskLogs(pb.ReadTaskLogsRequest(name=made.name)))
     assert refused.reason is Reason.NOT_FOUND
     empty = await tasks.ListTaskOutputs(pb.ListTaskOutputsRequest(parent=made.name))
     assert not empty.outputs
 
 
 async def test_reading_from_a_region_that_is_away_says_so(
-    tasks: Any, eu: FakeRegion, create: Create, refusal: Refusal
+    tasks: TaskServiceStub,
+    eu: FakeRegion,
 ) -> None:
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
     await reaches(tasks, made.name, "RUNNING")
     await eu.detach()
-    refused = await refusal(tasks.ReadTaskLogs(pb.ReadTaskLogsRequest(name=made.name)))
+    refused = await refusal_of(tasks.ReadTaskLogs(pb.ReadTaskLogsRequest(name=made.name)))
     assert refused.reason is Reason.REGION_UNREACHABLE
 
 
@@ -335,11 +356,9 @@ async def test_a_project_with_the_name_of_a_region_may_not_submit(
     place: Place,
     replica: Application,
     eu: FakeRegion,
-    create: Create,
-    refusal: Callable[[Any], Any],
 ) -> None:
     namesake = place.tasks(replica.address, "project/eu/ann")
-    refused = await refusal(namesake.CreateTask(create(parent="projects/eu")))
+    refused = await refusal_of(namesake.CreateTask(make_create(parent="projects/eu")))
     assert refused.reason is Reason.PERMISSION_DENIED
 
 
@@ -421,9 +440,12 @@ async def test_a_banned_region_is_cut_from_its_open_link(
 
 
 async def test_updates_of_another_regions_run_change_nothing(
-    place: Place, tasks: Any, replica: Application, eu: FakeRegion, create: Create
+    place: Place,
+    tasks: TaskServiceStub,
+    replica: Application,
+    eu: FakeRegion,
 ) -> None:
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
     run = await eu.run_of(made.name)
     us = place.region(replica.address, "us", jurisdiction="US/US-VA/iad1")
     await us.attach()
@@ -437,7 +459,7 @@ async def test_updates_of_another_regions_run_change_nothing(
 async def test_regions_are_listed_with_what_is_seen_of_them(
     place: Place, replica: Application, eu: FakeRegion
 ) -> None:
-    stub: Any = RegionServiceStub(place.channel(replica.address, "admin/ann"))
+    stub = RegionServiceStub(place.channel(replica.address, "admin/ann"))
 
     async def seen() -> Any:
         region = await stub.GetRegion(region_service_pb2.GetRegionRequest(name="regions/eu"))

@@ -1,6 +1,5 @@
 """Round trips that regions report, over a real replica: listed, held against bounds, refused."""
 
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -9,11 +8,12 @@ from federation.app import Application
 from intertie.api.federation.v1 import region_service_pb2 as regions_pb
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.model.federation_session import Beacons, RoundTrip, RttReport
-from intertie.model.spec import Latency, TaskSpec
+from intertie.model.spec import Latency
 from intertie.wire.tasks import spec_to_pb
 from tests.support.fakes.region_client import FakeRegion
-from tests.support.federation_harness import Place
+from tests.support.federation_harness import Place, make_spec
 from tests.support.waiting import eventually
 
 
@@ -36,14 +36,13 @@ async def test_what_a_region_measured_is_listed_and_held_against_a_bound(
     place: Place,
     replica: Application,
     eu: FakeRegion,
-    tasks: Any,
-    spec: Callable[..., TaskSpec],
+    tasks: TaskServiceStub,
     listed: Any,
 ) -> None:
     us = place.region(replica.address, "us", jurisdiction="US/US-VA/iad1")
     await us.attach()
     assert await listed() == dict.fromkeys([("eu", "eu"), ("eu", "us"), ("us", "eu"), ("us", "us")])
-    asked = spec_to_pb(spec(latency=Latency(max_rtt=50, origin="us")))
+    asked = spec_to_pb(make_spec(latency=Latency(max_rtt=50, origin="us")))
 
     async def verdict() -> tuple[str, bool]:
         plan = await tasks.PlanTask(pb.PlanTaskRequest(spec=asked, parent="projects/demo"))

@@ -1,22 +1,23 @@
 """Final tasks of a real replica after their time: what goes, what stays, what readers are told."""
 
-from collections.abc import Awaitable, Callable
 from typing import Any
 
-from federation.adapters.sweeping import tasks as task_retention
-from federation.adapters.sweeping.tasks import TaskRetention
+import pytest
+
+from federation.adapters import retention as task_retention
+from federation.adapters.retention import TaskRetention
 from federation.app import Application
 from federation.domain.core import DONE, SPEC
 from intertie.api.federation.v1 import states_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.clock import SystemClock
-from intertie.errors import IntertieError, Reason
+from intertie.errors import Reason
 from intertie.ports import Now
 from intertie.values import changed
+from tests.support.federation_harness import make_create, make_request_id, refusal_of
 
 DAY_MS = 86_400_000
-Create = Callable[..., pb.CreateTaskRequest]
-Refusal = Callable[..., Awaitable[IntertieError]]
 
 
 class Later(SystemClock):
@@ -42,7 +43,7 @@ async def kept(replica: Application, kind: str) -> int:
     return sum([1 for shard in range(64) async for _ in store.scan(shard, kind)])
 
 
-async def cancelled(tasks: Any, request: pb.CreateTaskRequest, request_id: str) -> Any:
+async def cancelled(tasks: TaskServiceStub, request: pb.CreateTaskRequest, request_id: str) -> Any:
     made = await tasks.CreateTask(request)
     await tasks.CancelTask(pb.CancelTaskRequest(name=made.name, request_id=request_id))
     return made
@@ -50,13 +51,10 @@ async def cancelled(tasks: Any, request: pb.CreateTaskRequest, request_id: str) 
 
 async def test_a_final_task_is_forgotten_after_its_time_and_a_live_one_is_not(
     replica: Application,
-    tasks: Any,
-    create: Create,
-    request_id: Callable[[int], str],
-    refusal: Refusal,
+    tasks: TaskServiceStub,
 ) -> None:
-    ended = await cancelled(tasks, create(1), request_id(91))
-    live = await tasks.CreateTask(create(2))
+    ended = await cancelled(tasks, make_create(1), make_request_id(91))
+    live = await tasks.CreateTask(make_create(2))
     assert await sweeper(replica, 89.9).sweep() == 0
     assert (await tasks.GetTask(pb.GetTaskRequest(name=ended.name))).name == ended.name
     assert await sweeper(replica, 90.1).sweep() == 1
@@ -64,17 +62,18 @@ async def test_a_final_task_is_forgotten_after_its_time_and_a_live_one_is_not(
         tasks.GetTask(pb.GetTaskRequest(name=ended.name)),
         tasks.ListTaskEvents(pb.ListTaskEventsRequest(parent=ended.name)),
     ):
-        assert (await refusal(call)).reason is Reason.NOT_FOUND
+        assert (await refusal_of(call)).reason is Reason.NOT_FOUND
     assert (await tasks.GetTask(pb.GetTaskRequest(name=live.name))).name == live.name
     listed = await tasks.ListTasks(pb.ListTasksRequest(parent="projects/demo"))
     assert [task.name for task in listed.tasks] == [live.name]
 
 
 async def test_a_watcher_that_comes_back_late_gets_the_changes_of_forgotten_tasks(
-    replica: Application, tasks: Any, create: Create, request_id: Callable[[int], str]
+    replica: Application,
+    tasks: TaskServiceStub,
 ) -> None:
     token = await _token(tasks)
-    ended = await cancelled(tasks, create(1), request_id(91))
+    ended = await cancelled(tasks, make_create(1), make_request_id(91))
     await sweeper(replica, 91).sweep()
     watch = tasks.WatchTasks(pb.WatchTasksRequest(parent="projects/demo", resume_token=token))
     async for message in watch:
@@ -87,21 +86,21 @@ async def test_a_watcher_that_comes_back_late_gets_the_changes_of_forgotten_task
 
 async def test_the_shared_spec_of_an_array_goes_a_sweep_after_its_last_task(
     replica: Application,
-    tasks: Any,
-    create: Create,
-    request_id: Callable[[int], str],
-    monkeypatch: Any,
+    tasks: TaskServiceStub,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(task_retention, "STEP", 2)
-    first = await tasks.CreateTask(create(1, array=3))
+    first = await tasks.CreateTask(make_create(1, array=3))
     listed = await tasks.ListTasks(pb.ListTasksRequest(parent="projects/demo"))
     for number, task in enumerate(listed.tasks):
         if task.name != first.name:
-            request = pb.CancelTaskRequest(name=task.name, request_id=request_id(90 + number))
+            request = pb.CancelTaskRequest(name=task.name, request_id=make_request_id(90 + number))
             await tasks.CancelTask(request)
     assert await sweeper(replica, 91).sweep() == 2
     assert await sweeper(replica, 91).sweep() == 0, "a live task shares the spec"
-    done = await tasks.CancelTask(pb.CancelTaskRequest(name=first.name, request_id=request_id(80)))
+    done = await tasks.CancelTask(
+        pb.CancelTaskRequest(name=first.name, request_id=make_request_id(80))
+    )
     assert done.state == states_pb2.TASK_STATE_CANCELLED
     assert await sweeper(replica, 91).sweep() == 1
     assert await kept(replica, SPEC) == 1
@@ -109,7 +108,7 @@ async def test_the_shared_spec_of_an_array_goes_a_sweep_after_its_last_task(
     assert await kept(replica, SPEC) == await kept(replica, DONE) == 0
 
 
-async def _token(tasks: Any) -> str:
+async def _token(tasks: TaskServiceStub) -> str:
     """Where the changes of the project stand now."""
     watch = tasks.WatchTasks(pb.WatchTasksRequest(parent="projects/demo", send_initial=True))
     async for message in watch:

@@ -12,8 +12,7 @@ from intertie.model.manifest import Manifest, encode_manifest
 from intertie.model.spec import FileRef, TaskSpec
 from intertie.ports import Now
 from intertie.store.codec import decoder
-from regional.adapters.sweeping.blobs import BlobNeeds
-from regional.adapters.sweeping.runs import RunRetention
+from regional.adapters.retention import BlobNeeds, RunRetention
 from regional.domain.core import DONE, RUN, SHARD
 from regional.domain.runs.run import RegionRun
 from tests.support.regional_harness import Place

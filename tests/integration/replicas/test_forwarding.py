@@ -57,7 +57,7 @@ async def test_a_replica_that_stands_by_takes_every_kind_of_call(
     assert wrong.reason in {Reason.NOT_FOUND, Reason.INVALID_FIELD}
     data = b"a script"
     digest = hashlib.sha256(data).hexdigest()
-    blobs: Any = BlobServiceStub(replicas.channel(replicas.address(other)))
+    blobs = BlobServiceStub(replicas.channel(replicas.address(other)))
     chunk = UploadBlobRequest(sha256=digest, size_bytes=len(data), offset=0, data=data)
     await blobs.UploadBlob(iter([chunk]))
     stat = await blobs.StatBlobs(StatBlobsRequest(sha256=[digest]))
@@ -97,7 +97,7 @@ async def test_what_either_replica_refuses_is_in_one_audit_log(
     for name, caller in ((owner, "billing/here"), (other, "billing/there")):
         wrong = await refused(replicas.tasks(name, caller).CreateTask(replicas.create(21)))
         assert wrong.reason is Reason.PERMISSION_DENIED
-    log: Any = AuditServiceStub(replicas.channel(replicas.address(other), "admin/root"))
+    log = AuditServiceStub(replicas.channel(replicas.address(other), "admin/root"))
     wanted = ListAuditEntriesRequest(kinds=["AUDIT_KIND_REFUSED"], actor="billing/")
 
     async def both_told() -> bool:

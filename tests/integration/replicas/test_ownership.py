@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from federation.adapters.ownership import Ownership
+from federation.adapters.election import Ownership
 from federation.domain import election as module
 from federation.domain.election import KEY, Event, Look, Ready, Seek
 from intertie.etcd.model.memory import MemoryEtcd

@@ -2,7 +2,6 @@
 
 import signal
 from collections.abc import Mapping
-from typing import Any
 
 from intertie.api.federation.v1.status_service_pb2 import GetStatusRequest
 from intertie.api.federation.v1.status_service_pb2_grpc import StatusServiceStub
@@ -15,7 +14,7 @@ from tests.support.waiting import eventually
 
 async def conditions(replicas: Replicas, name: str) -> Mapping[str, Condition]:
     """Of the replica itself, as a call at this one tells them."""
-    stub: Any = StatusServiceStub(replicas.channel(replicas.address(name), "admin/root"))
+    stub = StatusServiceStub(replicas.channel(replicas.address(name), "admin/root"))
     status = STATUS.from_pb(await stub.GetStatus(GetStatusRequest(), timeout=10))
     return {each.name: each for each in status.conditions if each.subject == status.id}
 

@@ -2,21 +2,21 @@
 
 import asyncio
 import getpass
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-from federation.adapters.restoring.__main__ import begin_generation
-from federation.adapters.restoring.__main__ import main as restore
+from federation.adapters.restore.__main__ import begin_generation
+from federation.adapters.restore.__main__ import main as restore
 from federation.app import Application
 from intertie.api.federation.v1 import region_service_pb2 as region_pb
 from intertie.api.federation.v1 import states_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.audit.entry import AuditEntry, settled
 from intertie.audit.log import AuditLog
 from intertie.clock import SystemClock
-from intertie.errors import IntertieError, Reason
+from intertie.errors import Reason
 from intertie.model.federation_session import LeaseGrant
 from intertie.model.spec import Tolerance
 from intertie.model.states import FailureClass, Outcome
@@ -24,15 +24,13 @@ from intertie.store.memory import MemoryStore
 from intertie.store.open import open_store
 from intertie.values import changed
 from tests.support.fakes.region_client import FakeRegion
-from tests.support.federation_harness import Place
+from tests.support.federation_harness import Place, make_create, make_request_id, refusal_of
 from tests.support.waiting import eventually
 
-Create = Callable[..., pb.CreateTaskRequest]
-Refusal = Callable[[Any], Awaitable[IntertieError]]
 ADMIN = "admin/root"
 
 
-async def _reaches(tasks: Any, name: str, state: str) -> Any:
+async def _reaches(tasks: TaskServiceStub, name: str, state: str) -> Any:
     number = states_pb2.TaskState.Value(f"TASK_STATE_{state}")
 
     async def there() -> Any:
@@ -43,12 +41,13 @@ async def _reaches(tasks: Any, name: str, state: str) -> Any:
 
 
 async def test_a_held_task_tells_why_and_runs_again_when_a_person_says_so(
-    tasks: Any, eu: FakeRegion, create: Create, request_id: Callable[[int], str], refusal: Refusal
+    tasks: TaskServiceStub,
+    eu: FakeRegion,
 ) -> None:
-    made = await tasks.CreateTask(create(tolerance=Tolerance(max_attempts=1)))
+    made = await tasks.CreateTask(make_create(tolerance=Tolerance(max_attempts=1)))
     await eu.run_of(made.name)
-    retry = pb.RetryTaskRequest(name=made.name, reason="more disk", request_id=request_id(7))
-    assert (await refusal(tasks.RetryTask(retry))).reason is Reason.WRONG_STATE
+    retry = pb.RetryTaskRequest(name=made.name, reason="more disk", request_id=make_request_id(7))
+    assert (await refusal_of(tasks.RetryTask(retry))).reason is Reason.WRONG_STATE
     await eu.end(made.name, Outcome.FAILED, failure=FailureClass.IO)
     held = await _reaches(tasks, made.name, "HELD")
     assert held.held.reason == "its only attempt is used up"
@@ -61,7 +60,7 @@ async def test_a_held_task_tells_why_and_runs_again_when_a_person_says_so(
     assert run.token.epoch.n == 2
     await eu.end(made.name)
     await _reaches(tasks, made.name, "SUCCEEDED")
-    assert (await refusal(tasks.RetryTask(replace_id(retry, request_id(8))))).reason is (
+    assert (await refusal_of(tasks.RetryTask(replace_id(retry, make_request_id(8))))).reason is (
         Reason.WRONG_STATE
     )
 
@@ -74,25 +73,22 @@ def replace_id(request: pb.RetryTaskRequest, id_: str) -> pb.RetryTaskRequest:
 async def test_only_an_administrator_vouches_for_a_run_and_only_of_a_silent_region(
     place: Place,
     replica: Application,
-    tasks: Any,
+    tasks: TaskServiceStub,
     eu: FakeRegion,
-    create: Create,
-    request_id: Callable[[int], str],
-    refusal: Refusal,
 ) -> None:
-    made = await tasks.CreateTask(create())
+    made = await tasks.CreateTask(make_create())
     await eu.run_of(made.name)
     await _reaches(tasks, made.name, "RUNNING")
     word = pb.FenceRunRequest(
-        name=made.name, attestation="the site burned down", request_id=request_id(9)
+        name=made.name, attestation="the site burned down", request_id=make_request_id(9)
     )
-    assert (await refusal(tasks.FenceRun(word))).reason is Reason.PERMISSION_DENIED
+    assert (await refusal_of(tasks.FenceRun(word))).reason is Reason.PERMISSION_DENIED
     admin = place.tasks(replica.address, ADMIN)
-    assert (await refusal(admin.FenceRun(word))).reason is Reason.WRONG_STATE
+    assert (await refusal_of(admin.FenceRun(word))).reason is Reason.WRONG_STATE
     await eu.detach()
     await _reaches(tasks, made.name, "UNKNOWN")
-    short = pb.FenceRunRequest(name=made.name, attestation="dead", request_id=request_id(10))
-    assert (await refusal(admin.FenceRun(short))).reason is Reason.INVALID_FIELD
+    short = pb.FenceRunRequest(name=made.name, attestation="dead", request_id=make_request_id(10))
+    assert (await refusal_of(admin.FenceRun(short))).reason is Reason.INVALID_FIELD
     fenced = await admin.FenceRun(word)
     assert fenced.state == states_pb2.TASK_STATE_PENDING
     assert fenced.runs[0].attestation.reason == "the site burned down"
@@ -100,17 +96,23 @@ async def test_only_an_administrator_vouches_for_a_run_and_only_of_a_silent_regi
 
 
 async def test_the_guard_is_shown_and_has_nothing_to_let_go(
-    place: Place, replica: Application, request_id: Callable[[int], str], refusal: Refusal
+    place: Place,
+    replica: Application,
 ) -> None:
     regions = RegionServiceStub(place.channel(replica.address, ADMIN))
     status = await regions.GetCircuitBreaker(region_pb.GetCircuitBreakerRequest())
     assert not status.frozen
-    word = region_pb.AcknowledgeCircuitBreakerRequest(reason="I looked", request_id=request_id(1))
-    assert (await refusal(regions.AcknowledgeCircuitBreaker(word))).reason is Reason.WRONG_STATE
+    word = region_pb.AcknowledgeCircuitBreakerRequest(
+        reason="I looked", request_id=make_request_id(1)
+    )
+    assert (await refusal_of(regions.AcknowledgeCircuitBreaker(word))).reason is Reason.WRONG_STATE
 
 
 async def test_a_region_is_told_marks_and_a_false_one_halts_nothing(
-    place: Place, replica: Application, eu: FakeRegion, tasks: Any, create: Create
+    place: Place,
+    replica: Application,
+    eu: FakeRegion,
+    tasks: TaskServiceStub,
 ) -> None:
     granted = await eventually(lambda: eu.heard_of(LeaseGrant))
     (mark,) = {grant.high_water for grant in granted[:1] if isinstance(grant, LeaseGrant)}
@@ -119,7 +121,7 @@ async def test_a_region_is_told_marks_and_a_false_one_halts_nothing(
     eu.high_water = changed(mark, mark_ms=mark.mark_ms + 10**6)
     await eu.detach()
     await eu.attach()
-    made = await tasks.CreateTask(create(2))
+    made = await tasks.CreateTask(make_create(2))
     await eu.run_of(made.name)
 
 

@@ -1,7 +1,6 @@
 """Somebody changes the federation's copy of a metering log, in the database of a live replica."""
 
 import sqlite3
-from collections.abc import Callable
 from contextlib import closing
 from typing import Any
 
@@ -18,7 +17,7 @@ from intertie.metering.log.checkpoint import Checkpoint, sign
 from intertie.metering.log.merkle import CompactRange
 from intertie.metering.log.note import Signer
 from intertie.metering.log.witness import build_request
-from tests.support.federation_harness import Place
+from tests.support.federation_harness import Place, refusal_of
 
 ORIGIN = "intertie.example/region/eu/metering"
 SIZE = 700
@@ -59,7 +58,9 @@ def read(place: Place) -> bytes:
 
 
 async def test_no_statement_rests_on_an_entry_that_was_changed_in_the_database(
-    place: Place, replica: Application, billing: Any, refusal: Callable[[Any], Any]
+    place: Place,
+    replica: Application,
+    billing: MeteringServiceStub,
 ) -> None:
     asked = pb.GetStatementRequest(payer="demo")
     await billing.GetStatement(asked)
@@ -67,7 +68,7 @@ async def test_no_statement_rests_on_an_entry_that_was_changed_in_the_database(
     write(
         place, "UPDATE rows SET body = ?", true.replace(b'"recorded_ms":411', b'"recorded_ms":412')
     )
-    refused = await refusal(billing.GetStatement(asked))
+    refused = await refusal_of(billing.GetStatement(asked))
     assert refused.reason is Reason.LOG_CHANGED
     assert ORIGIN in refused.message
     assert "A mirrored log was changed" in refused.remedy
@@ -76,19 +77,22 @@ async def test_no_statement_rests_on_an_entry_that_was_changed_in_the_database(
 
 
 async def test_no_statement_is_made_without_an_entry_that_was_deleted(
-    place: Place, billing: Any, refusal: Callable[[Any], Any]
+    place: Place,
+    billing: MeteringServiceStub,
 ) -> None:
     write(place, "DELETE FROM rows")
-    refused = await refusal(billing.GetStatement(pb.GetStatementRequest(payer="demo")))
+    refused = await refusal_of(billing.GetStatement(pb.GetStatementRequest(payer="demo")))
     assert refused.reason is Reason.LOG_CHANGED
 
 
 async def test_a_changed_record_gets_no_receipt_and_the_status_says_what_to_do(
-    place: Place, replica: Application, billing: Any, refusal: Callable[[Any], Any]
+    place: Place,
+    replica: Application,
+    billing: MeteringServiceStub,
 ) -> None:
     write(place, "UPDATE rows SET body = ?", b"forged")
     await billing.GetReceipt(pb.GetReceiptRequest(origin=ORIGIN, seq=CHANGED - 1))
-    refused = await refusal(billing.GetReceipt(pb.GetReceiptRequest(origin=ORIGIN, seq=CHANGED)))
+    refused = await refusal_of(billing.GetReceipt(pb.GetReceiptRequest(origin=ORIGIN, seq=CHANGED)))
     assert refused.reason is Reason.LOG_CHANGED
     admin = StatusServiceStub(place.channel(replica.address, "admin/eve"))
     told = await admin.GetStatus(status_service_pb2.GetStatusRequest())

@@ -1,23 +1,22 @@
 """A replica starts with a date far ahead, finds nobody who agrees, and does nothing that lasts."""
 
-from collections.abc import Callable
-
 from federation.app import Application
 from federation.domain.core import LIVE
 from intertie.api.federation.v1 import states_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.clock import SystemClock
 from intertie.model.spec import Tolerance
-from tests.support.federation_harness import Place
+from tests.support.federation_harness import Place, make_create
 from tests.support.waiting import consistently
 
 DAY_MS = 86_400_000
 
 
 async def test_a_start_with_a_wrong_date_fails_no_task_and_forgets_no_request(
-    place: Place, replica: Application, create: Callable[..., pb.CreateTaskRequest]
+    place: Place,
+    replica: Application,
 ) -> None:
-    request = create(1, tolerance=Tolerance(deadline=DAY_MS))
+    request = make_create(1, tolerance=Tolerance(deadline=DAY_MS))
     made = await place.tasks(replica.address).CreateTask(request)
     await replica.stop()
 

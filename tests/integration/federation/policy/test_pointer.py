@@ -1,13 +1,13 @@
 """The pointer to the policy in a real etcd: set, lost with it, and found again."""
 
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from federation.server.policy import book
-from federation.server.policy.book import POINTER
+from federation.server.policy import store
+from federation.server.policy.store import POINTER
 from intertie.api.federation.v1 import policy_service_pb2 as pb
 from intertie.api.federation.v1.policy_service_pb2_grpc import PolicyServiceStub
 from intertie.errors import Reason
@@ -15,7 +15,7 @@ from intertie.etcd.client import EtcdClient
 from intertie.etcd.port import Remove
 from intertie.residency import Policy, Zone
 from tests.support.etcd_server import EtcdServers, etcd_binary, running_etcd
-from tests.support.federation_harness import Place
+from tests.support.federation_harness import Place, make_request_id, refusal_of
 
 EU = Policy(zones=(Zone("EU", ("DE", "FR")),))
 ONLY_FR = Policy(zones=(Zone("EU", ("FR",)),))
@@ -56,14 +56,15 @@ def setting(policy: Policy, request_id: str, etag: str = "") -> pb.SetPolicyRequ
 
 
 async def test_a_pointer_that_was_lost_is_written_again_and_no_older_policy_comes_back(
-    start: Any, ledger: EtcdClient, request_id: Callable[[int], str]
+    start: Any,
+    ledger: EtcdClient,
 ) -> None:
     replica, policies = await start()
-    first = await policies.SetPolicy(setting(EU, request_id(1)))
+    first = await policies.SetPolicy(setting(EU, make_request_id(1)))
     kept = await ledger.get(POINTER)
     assert kept is not None
     await ledger.txn((), (Remove(POINTER),))
-    second = await policies.SetPolicy(setting(ONLY_FR, request_id(2), first.etag))
+    second = await policies.SetPolicy(setting(ONLY_FR, make_request_id(2), first.etag))
     assert second.revision == 2
     await ledger.txn((), (Remove(POINTER),))
     await replica.stop()
@@ -76,15 +77,13 @@ async def test_a_pointer_that_was_lost_is_written_again_and_no_older_policy_come
 async def test_while_etcd_is_away_the_last_known_policy_holds_and_none_is_set(
     start: Any,
     etcd: EtcdServers,
-    request_id: Callable[[int], str],
-    refusal: Callable[[Any], Any],
-    monkeypatch: Any,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(book, "POINTER_WITHIN_S", 0.5)
+    monkeypatch.setattr(store, "POINTER_WITHIN_S", 0.5)
     replica, policies = await start()
-    first = await policies.SetPolicy(setting(EU, request_id(1)))
+    first = await policies.SetPolicy(setting(EU, make_request_id(1)))
     etcd.nodes[0].kill()
-    refused = await refusal(policies.SetPolicy(setting(ONLY_FR, request_id(2)), timeout=9))
+    refused = await refusal_of(policies.SetPolicy(setting(ONLY_FR, make_request_id(2)), timeout=9))
     assert refused.reason is Reason.UNREACHABLE
     assert "etcd" in refused.message
     await replica.stop()
@@ -93,5 +92,5 @@ async def test_while_etcd_is_away_the_last_known_policy_holds_and_none_is_set(
     assert (held.revision, held.sha256) == (1, EU.sha256)
     etcd.start_node(etcd.nodes[0])
     etcd.wait_healthy(etcd.nodes[0])
-    made = await policies.SetPolicy(setting(ONLY_FR, request_id(3), first.etag))
+    made = await policies.SetPolicy(setting(ONLY_FR, make_request_id(3), first.etag))
     assert made.revision == 2

@@ -1,7 +1,6 @@
 """The residency policy over a real replica: set, followed, cited, and enforced on reads."""
 
 import hashlib
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +12,7 @@ from intertie.api.federation.v1 import task_service_pb2
 from intertie.api.federation.v1.blob_service_pb2 import StatBlobsRequest, UploadBlobRequest
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.api.federation.v1.policy_service_pb2_grpc import PolicyServiceStub
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import Reason
 from intertie.metering.grant import parse_grant
 from intertie.model.federation_session import Assign, PolicyUpdate
@@ -21,7 +21,7 @@ from intertie.residency import NO_POLICY, Policy, Zone
 from intertie.sdk.policy.file import load_policy
 from intertie.values import changed
 from tests.support.fakes.region_client import FakeRegion
-from tests.support.federation_harness import Place
+from tests.support.federation_harness import Place, make_create, make_request_id, refusal_of
 from tests.support.pki import FederationPki
 from tests.support.waiting import eventually
 
@@ -36,10 +36,12 @@ def policies(place: Place, replica: Application) -> Any:
 
 
 @pytest.fixture
-def change(policies: Any, request_id: Callable[[int], str]) -> Any:
+def change(
+    policies: PolicyServiceStub,
+) -> Any:
     async def set_policy(policy: Policy, n: int, etag: str = "") -> pb.Policy:
         request = pb.SetPolicyRequest(
-            body=policy.canonical, etag=etag, reason="a test", request_id=request_id(n)
+            body=policy.canonical, etag=etag, reason="a test", request_id=make_request_id(n)
         )
         version: pb.Policy = await policies.SetPolicy(request)
         return version
@@ -47,13 +49,13 @@ def change(policies: Any, request_id: Callable[[int], str]) -> Any:
     return set_policy
 
 
-async def test_before_any_policy_is_set_there_is_revision_0(policies: Any) -> None:
+async def test_before_any_policy_is_set_there_is_revision_0(policies: PolicyServiceStub) -> None:
     held = await policies.GetPolicy(pb.GetPolicyRequest())
     assert (held.revision, held.sha256, held.body) == (0, NO_POLICY, b"")
 
 
 async def test_versions_are_kept_by_digest_and_listed_newest_first(
-    policies: Any, change: Any
+    policies: PolicyServiceStub, change: Any
 ) -> None:
     first = await change(EU, 1)
     second = await change(load_policy(EXAMPLE), 2, first.etag)
@@ -69,11 +71,11 @@ async def test_versions_are_kept_by_digest_and_listed_newest_first(
 
 
 async def test_of_two_edits_at_once_the_second_is_refused(
-    change: Any, refusal: Callable[[Any], Any]
+    change: Any,
 ) -> None:
     first = await change(EU, 1)
     await change(ONLY_FR, 2, first.etag)
-    late = await refusal(change(EU, 3, first.etag))
+    late = await refusal_of(change(EU, 3, first.etag))
     assert late.reason is Reason.ETAG_MISMATCH
     assert "revision 2" in late.message
 
@@ -85,20 +87,18 @@ async def test_a_repeated_request_makes_no_second_version(change: Any) -> None:
 async def test_only_administrators_set_it(
     place: Place,
     replica: Application,
-    request_id: Callable[[int], str],
-    refusal: Callable[[Any], Any],
 ) -> None:
     stub = PolicyServiceStub(place.channel(replica.address))
-    request = pb.SetPolicyRequest(body=EU.canonical, reason="x", request_id=request_id(1))
-    assert (await refusal(stub.SetPolicy(request))).reason is Reason.PERMISSION_DENIED
+    request = pb.SetPolicyRequest(body=EU.canonical, reason="x", request_id=make_request_id(1))
+    assert (await refusal_of(stub.SetPolicy(request))).reason is Reason.PERMISSION_DENIED
     assert (await stub.GetPolicy(pb.GetPolicyRequest())).revision == 0
 
 
 async def test_bytes_that_are_no_policy_are_refused(
-    policies: Any, request_id: Callable[[int], str], refusal: Callable[[Any], Any]
+    policies: PolicyServiceStub,
 ) -> None:
-    request = pb.SetPolicyRequest(body=b"{}", reason="x", request_id=request_id(1))
-    assert (await refusal(policies.SetPolicy(request))).reason is Reason.INVALID_FIELD
+    request = pb.SetPolicyRequest(body=b"{}", reason="x", request_id=make_request_id(1))
+    assert (await refusal_of(policies.SetPolicy(request))).reason is Reason.INVALID_FIELD
 
 
 async def test_the_policy_outlives_the_replica(
@@ -113,31 +113,33 @@ async def test_the_policy_outlives_the_replica(
 
 
 async def test_an_unknown_zone_is_refused_at_submit_with_the_nearest(
-    tasks: Any, create: Any, change: Any, refusal: Callable[[Any], Any]
+    tasks: TaskServiceStub,
+    change: Any,
 ) -> None:
     await change(load_policy(EXAMPLE), 1)
-    fault = await refusal(tasks.CreateTask(create(residency=Residency(within=("EEAA",)))))
+    fault = await refusal_of(tasks.CreateTask(make_create(residency=Residency(within=("EEAA",)))))
     assert fault.fields[0].field == "residency.within[0]"
     assert "the nearest is EEA" in fault.message
-    asked = create(residency=Residency(within=("EEAA",)))
-    planned = await refusal(
+    asked = make_create(residency=Residency(within=("EEAA",)))
+    planned = await refusal_of(
         tasks.PlanTask(task_service_pb2.PlanTaskRequest(parent=asked.parent, spec=asked.spec))
     )
     assert planned.message == fault.message
 
 
 async def test_bounds_that_are_at_odds_by_the_zones_of_the_policy_are_refused(
-    tasks: Any, create: Any, change: Any, refusal: Callable[[Any], Any]
+    tasks: TaskServiceStub,
+    change: Any,
 ) -> None:
     await change(load_policy(EXAMPLE), 1)
-    at_odds = create(residency=Residency(within=("DE",), not_within=("EEA",)))
-    fault = await refusal(tasks.CreateTask(at_odds))
+    at_odds = make_create(residency=Residency(within=("DE",), not_within=("EEA",)))
+    fault = await refusal_of(tasks.CreateTask(at_odds))
     assert fault.reason is Reason.SPEC_CONTRADICTION
     assert "all of DE lies in residency.not_within" in fault.message
 
 
 async def test_a_region_hears_the_policy_and_a_grant_cites_it(
-    place: Place, replica: Application, tasks: Any, create: Any, change: Any
+    place: Place, replica: Application, tasks: TaskServiceStub, change: Any
 ) -> None:
     await change(EU, 1)
     region = place.region(replica.address, features=("policy",))
@@ -146,16 +148,16 @@ async def test_a_region_hears_the_policy_and_a_grant_cites_it(
     assert (update.revision, update.sha256, update.body) == (1, EU.sha256, EU.canonical)
     await change(ONLY_FR, 2)
     await eventually(lambda: len(region.heard_of(PolicyUpdate)) == 2)
-    await tasks.CreateTask(create())
+    await tasks.CreateTask(make_create())
     (assign,) = await eventually(lambda: region.heard_of(Assign))
     assert parse_grant(assign.grant).policy_sha256 == ONLY_FR.sha256
 
 
 async def test_a_rehearsal_says_what_would_change_and_changes_nothing(
-    policies: Any, tasks: Any, eu: FakeRegion, create: Any, change: Any
+    policies: PolicyServiceStub, tasks: TaskServiceStub, eu: FakeRegion, change: Any
 ) -> None:
     await change(EU, 1)
-    made = await tasks.CreateTask(create(residency=Residency(within=("EU",))))
+    made = await tasks.CreateTask(make_create(residency=Residency(within=("EU",))))
     await eu.run_of(made.name)
     told = await policies.RehearsePolicy(pb.RehearsePolicyRequest(body=ONLY_FR.canonical))
     (found,) = told.changes
@@ -165,27 +167,30 @@ async def test_a_rehearsal_says_what_would_change_and_changes_nothing(
 
 
 async def test_logs_of_a_restricted_task_are_for_declared_readers_within(
-    place: Place, pki: FederationPki, create: Any, refusal: Callable[[Any], Any]
+    place: Place,
+    pki: FederationPki,
 ) -> None:
     place.overrides |= {"jurisdiction": "FR", "readers.demo": "US"}
     replica = await place.start()
     tasks = place.tasks(replica.address)
     region = place.region(replica.address)
     await region.attach()
-    made = await tasks.CreateTask(create(residency=Residency(within=("DE", "FR"))))
-    free = await tasks.CreateTask(create(2))
+    made = await tasks.CreateTask(make_create(residency=Residency(within=("DE", "FR"))))
+    free = await tasks.CreateTask(make_create(2))
     for name in (made.name, free.name):
         await region.run_of(name)
-    fault = await refusal(tasks.ReadTaskLogs(task_service_pb2.ReadTaskLogsRequest(name=made.name)))
+    fault = await refusal_of(
+        tasks.ReadTaskLogs(task_service_pb2.ReadTaskLogsRequest(name=made.name))
+    )
     assert fault.reason is Reason.RESIDENCY_VIOLATION
     assert "the reader: US is not within DE, FR (rule: within DE, FR)" in fault.message
     undeclared = place.tasks(replica.address, "admin/root")
-    fault = await refusal(
+    fault = await refusal_of(
         undeclared.ReadTaskLogs(task_service_pb2.ReadTaskLogsRequest(name=made.name))
     )
     assert fault.metadata["rule"] == "undeclared reader"
     free_logs = tasks.ReadTaskLogs(task_service_pb2.ReadTaskLogsRequest(name=free.name))
-    assert (await refusal(free_logs)).reason is Reason.NOT_FOUND, "the region was asked"
+    assert (await refusal_of(free_logs)).reason is Reason.NOT_FOUND, "the region was asked"
 
 
 @pytest.fixture
@@ -199,9 +204,8 @@ async def test_who_is_said_to_have_a_copy_gets_classed_data_only_where_a_rule_le
     place: Place,
     replica: Application,
     change: Any,
-    tasks: Any,
+    tasks: TaskServiceStub,
     eu: FakeRegion,
-    create: Any,
     whose: str,
 ) -> None:
     """A task may claim a copy at a region: that brings the task there, and no bytes."""
@@ -218,7 +222,7 @@ async def test_who_is_said_to_have_a_copy_gets_classed_data_only_where_a_rule_le
         asked["residency"] = Residency(allow_relay=True)
     else:
         asked = {"data": (item,), "residency": Residency(data_class="personal", allow_relay=True)}
-    made = await tasks.CreateTask(create(1, **asked))
+    made = await tasks.CreateTask(make_create(1, **asked))
     await eu.run_of(made.name)
     stats = await at_eu.StatBlobs(StatBlobsRequest(sha256=[sha(classed), sha(free)]))
     assert [stat.exists for stat in stats.blobs] == [False, whose == "item"]

@@ -15,9 +15,9 @@ from intertie.metering.sequence import LogState
 from intertie.model.states import Outcome
 from intertie.ports import Put, ShardCommit
 from intertie.store.open import open_store
-from regional.adapters.log.sequencer import Sequencer
-from regional.adapters.log.store import APART, LOG_SHARD, LogStore
 from regional.domain.core import PENDING, SHARD
+from regional.metering.sequencer import Sequencer
+from regional.metering.store import APART, LOG_SHARD, LogStore
 from tests.support.clock import FakeClock, SeededIds
 from tests.support.faulty_store import Fault, FaultyStore
 from tests.support.waiting import eventually

@@ -8,7 +8,7 @@ from federation.domain.events import SendAssignment
 from federation.domain.restore.generation import GENERATION, ONLY, next_generation
 from federation.domain.restore.region_resync import ROUNDS
 from federation.domain.tasks.fence import FenceRun
-from federation.server.region.checks import is_granted
+from federation.server.region.validation import is_granted
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.grant import grant_sha256, sign_grants
 from intertie.model.federation_session import (

@@ -3,8 +3,8 @@
 import pytest
 
 from federation.domain.routing.latency import Estimated, KnownLatencies, Measured
-from federation.server.region.checks import check_hello, check_message
-from federation.server.region.distances import Distances
+from federation.server.region.latency import Distances
+from federation.server.region.validation import check_hello, check_message
 from intertie.errors import IntertieError, Reason
 from intertie.model.federation_session import BandwidthReport, RegionHello, RoundTrip, RttReport
 from intertie.pki.identity import Identity

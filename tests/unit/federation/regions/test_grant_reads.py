@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from federation.adapters.grant_reads import GrantReads
+from federation.adapters.grant_reader import GrantReads
 from federation.domain.core import GRANT
 from federation.domain.events import GrantRead, ReadGrant
 from intertie.model.token import Epoch

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from federation.domain.events import Send, SendAssignment
-from federation.server.region.links import Link, Links
+from federation.server.region.sessions import Link, Links
 from intertie.errors import IntertieError, Reason
 from intertie.model.federation_session import (
     FederationHello,

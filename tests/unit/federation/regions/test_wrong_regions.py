@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from federation.domain.events import SendAssignment
-from federation.server.region.checks import check_message
+from federation.server.region.validation import check_message
 from intertie.errors import PeerError
 from intertie.model.federation_session import (
     Offer,

@@ -3,8 +3,8 @@
 from types import SimpleNamespace
 from typing import Any
 
-from federation.server.region.banning import BanNews
-from federation.server.region.checks import BANS
+from federation.server.region.bans import BanNews
+from federation.server.region.validation import BANS
 from intertie.model.federation_session import BanList
 from intertie.pki.bans import ETCD, Bans
 

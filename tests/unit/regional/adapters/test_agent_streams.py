@@ -14,8 +14,8 @@ from intertie.pki.spiffe import Role
 from intertie.transport.call import set_caller
 from intertie.wire.agent import agent_message_to_pb
 from regional.domain.events import NodeConnected, NodeDisconnected
-from regional.server.agent_link import AgentSessionServicer
-from regional.server.node_links import NodeLinks
+from regional.server.agent.session_service import AgentSessionServicer
+from regional.server.agent.sessions import NodeLinks
 from tests.support.waiting import eventually
 
 HELLO = AgentHello(

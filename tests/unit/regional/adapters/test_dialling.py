@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from intertie.errors import Reason, error
-from regional.adapters.federation_link import MOST_BACKOFF_S, FederationLink, jittered_s
+from regional.adapters.federation_client import MOST_BACKOFF_S, FederationLink, jittered_s
 from tests.support.clock import FakeClock
 from tests.support.waiting import eventually
 

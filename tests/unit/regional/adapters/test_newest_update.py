@@ -3,7 +3,7 @@
 from intertie.model.federation_session import AssignAck, RunUpdate
 from intertie.model.states import Outcome, RunState
 from intertie.model.token import Epoch, Token
-from regional.adapters.newest import newest_only
+from regional.adapters.coalesce import newest_only
 from regional.domain.events import ToFederation
 
 EPOCH = Epoch(1, 1)

@@ -9,7 +9,7 @@ from intertie.model.task import StoredFile
 from intertie.model.token import Epoch, Token
 from intertie.values import changed
 from regional.domain.runs.classify import classify
-from regional.server.agent_checks import check_message
+from regional.server.agent.validation import check_message
 
 TASK = "projects/p1/tasks/07-01a22e89-65ab-704c-b12f-be4a9bae32c3"
 END = AgentRunUpdate(task=TASK, token=Token(Epoch(1, 1), 1), state=RunState.ENDED)

@@ -1,0 +1,79 @@
+"""Dispatch the core's external effects, in order, after their commit."""
+
+from collections.abc import Callable, Sequence
+
+from federation.adapters.assignments import SpecForms, assign_all
+from federation.domain.events import ReadGrant, Send, SendAssignment
+from federation.domain.regions.states import HangUp
+from federation.domain.restore.generation import FederationAlarm, KeepMark
+from intertie.metering.dsse import StatementSigner
+from intertie.model.circuit_breaker import CircuitBreakerChanged
+from intertie.model.federation_session import FromFederation, HighWater
+from intertie.telemetry.circuit_breaker import report_circuit_breaker
+from intertie.telemetry.logs import logger
+from intertie.telemetry.metrics import ALARMS
+from intertie.telemetry.registry import Metrics
+
+SendTo = Callable[[str, FromFederation, int], bool]
+"""Queues a message on a region's session with the given number. Returns False if that session has
+ended. The next run inventory repairs lost messages.
+"""
+
+
+_log = logger(__name__)
+
+
+class Release:
+    """Routes each effect to the adapter that performs it.
+
+    Args:
+        send: Sends a message to a region.
+        read_grant: Starts reading a stored grant, without blocking.
+        signer: Signs grants.
+        specs: Provides the canonical bytes of specs.
+        disconnect: Closes the session of a region.
+        metrics: Counts alarms.
+        save_mark: Saves the store's high-water mark in etcd.
+    """
+
+    def __init__(
+        self,
+        send: SendTo,
+        read_grant: Callable[[ReadGrant], None],
+        signer: StatementSigner,
+        specs: SpecForms,
+        hang_up: Callable[[HangUp], None],
+        metrics: Metrics,
+        keep_mark: Callable[[HighWater], None],
+    ) -> None:
+        self._send = send
+        self._read_grant = read_grant
+        self._signer = signer
+        self._specs = specs
+        self._hang_up = hang_up
+        self._metrics = metrics
+        self._keep_mark = keep_mark
+
+    def __call__(self, effects: Sequence[object]) -> None:
+        """Dispatch the effects of one commit. Its assignments share one signature."""
+        assignments = [effect for effect in effects if isinstance(effect, SendAssignment)]
+        signed = iter(assign_all(assignments, self._signer, self._specs))
+        for effect in effects:
+            match effect:
+                case Send():
+                    self._send(effect.region, effect.message, effect.link)
+                case SendAssignment():
+                    self._send(effect.task.region, next(signed), effect.link)
+                case ReadGrant():
+                    self._read_grant(effect)
+                case HangUp():
+                    self._hang_up(effect)
+                case FederationAlarm(kind=kind, message=message, region=region):
+                    self._metrics.counter(ALARMS, kind).inc()
+                    _log.error(f"ALARM: {kind}", problem=message, region=region)
+                case KeepMark(mark=mark):
+                    self._keep_mark(mark)
+                case CircuitBreakerChanged():
+                    report_circuit_breaker(self._metrics, effect)
+                case _:
+                    raise AssertionError(f"unknown effect {type(effect).__name__}")

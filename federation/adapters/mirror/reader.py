@@ -1,0 +1,92 @@
+"""Read entries, roots and proofs of mirrored logs from the store."""
+
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+from federation.adapters.mirror.rows import ENTRY, SHARD, TILE, order, tile_key
+from intertie.metering.faults import Fault, MeteringError
+from intertie.metering.log.merkle import CompactRange, inclusion_proof
+from intertie.metering.log.tiles import (
+    Tile,
+    TileReader,
+    TreeEdge,
+    load_edge,
+    load_range,
+    stored_nodes,
+)
+from intertie.ports import Store
+
+T = TypeVar("T")
+
+
+class Reads:
+    """Read-only access to mirrored logs, by origin."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+
+    async def entries(self, origin: str, start: int, end: int) -> Sequence[bytes]:
+        """Return entries [start, end). Raises MeteringError if any is missing."""
+        rows = await self._store.list_rows(
+            ENTRY,
+            origin,
+            after=order(start - 1) if start else "",
+            before=order(end),
+            limit=end - start,
+        )
+        if len(rows) != end - start:
+            raise MeteringError(
+                Fault.SEQ_GAP, f"expected entries [{start}, {end}), found {len(rows)} of them"
+            )
+        return [row.body for row in rows]
+
+    async def edge_at(self, origin: str, size: int) -> TreeEdge:
+        """Return the right edge of the tree at `size`, which is needed to append."""
+        return await self._with_tiles(origin, lambda tiles: load_edge(tiles, size))
+
+    async def root_at(self, origin: str, size: int) -> bytes:
+        """Return the root hash of the first `size` entries."""
+
+        def root(tiles: TileReader) -> bytes:
+            return CompactRange(size, load_range(tiles, size)).root()
+
+        return await self._with_tiles(origin, root)
+
+    async def proof(self, origin: str, seq: int, size: int) -> Sequence[bytes]:
+        """Return the inclusion proof of entry `seq` in the tree of `size` entries."""
+        return await self._with_tiles(
+            origin, lambda tiles: inclusion_proof(stored_nodes(tiles, size), seq, size)
+        )
+
+    async def _with_tiles(self, origin: str, compute: Callable[[TileReader], T]) -> T:
+        """Run a computation over stored tiles, reading those that it turns out to need."""
+        known: dict[tuple[int, int], bytes] = {}
+        while True:
+            try:
+                return compute(_Known(known))
+            except _NotReadError as missing:
+                tile = missing.tile
+                body = await self._store.get(SHARD, TILE, tile_key(origin, tile))
+                known[tile.level, tile.index] = body or b""
+
+
+class _NotReadError(Exception):
+    """A tile is needed that was not read yet."""
+
+    def __init__(self, tile: Tile) -> None:
+        super().__init__(tile.path())
+        self.tile = tile
+
+
+class _Known:
+    """The tiles that were read so far."""
+
+    def __init__(self, known: dict[tuple[int, int], bytes]) -> None:
+        self._known = known
+
+    def hashes(self, tile: Tile) -> bytes:
+        """See `TileReader.hashes`."""
+        data = self._known.get((tile.level, tile.index))
+        if data is None:
+            raise _NotReadError(tile)
+        return data

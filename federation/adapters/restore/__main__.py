@@ -1,0 +1,141 @@
+"""Start a new generation of a restored store: `python -m federation.adapters.restore`.
+
+Epochs of the new generation are higher than all earlier ones, so runs from before the restore are
+fenced. An operator runs this while all replicas are stopped.
+"""
+
+import argparse
+import asyncio
+import getpass
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from federation.adapters.etcd import connect_etcd
+from federation.adapters.restore.etcd_monitor import KEY, mark_of
+from federation.config import Config
+from federation.domain.core import REGION
+from federation.domain.regions.registry import RegionRecord
+from federation.domain.restore.generation import GENERATION, ONLY, Generation, next_generation
+from intertie.audit.entry import AuditEntry, Kind
+from intertie.audit.log import AuditLog
+from intertie.clock import SystemClock
+from intertie.config import load
+from intertie.enrollment.registry import Registry
+from intertie.enrollment.requests import JoinRequest, JoinState
+from intertie.errors import IntertieError
+from intertie.model.federation_session import HighWater
+from intertie.model.states import RegionState
+from intertie.ports import Clock, Put, ShardCommit, Store
+from intertie.store.codec import decoder, encode
+from intertie.store.open import open_store
+from intertie.values import changed
+
+_decode, _record = decoder(Generation), decoder(RegionRecord)
+
+
+async def begin_generation(
+    store: Store,
+    clock: Clock,
+    by: str,
+    reason: str,
+    kept: HighWater | None = None,
+    joined: Sequence[JoinRequest] = (),
+) -> Generation:
+    """Commit the next generation. This fences the current owner of shard 0.
+
+    Args:
+        store: The restored store.
+        clock: Timestamps the generation.
+        by: The user who restores.
+        reason: Recorded with the generation.
+        high_water: The mark saved in etcd. The new generation exceeds it, because the backup may
+            predate earlier restores.
+        joined: Approved join requests. Regions that joined after the backup are added again, so
+            that their tasks are not rescheduled before they resync.
+    """
+    head = await store.acquire(0)
+    body = await store.get(0, GENERATION, ONLY)
+    before = _decode(body) if body is not None else None
+    after = next_generation(before, clock.now().utc_ms, by, reason, kept)
+    puts = [Put(GENERATION, ONLY, encode(after))]
+    newest = {each.region: each for each in sorted(joined, key=lambda each: each.decided_ms)}
+    for region, request in newest.items():
+        record = _with_join(await store.get(0, REGION, region), request)
+        puts.append(Put(REGION, region, encode(record)))
+    await store.commit([ShardCommit(0, head.epoch, head.last_seq + 1, tuple(puts))])
+    return after
+
+
+def _with_join(stored: bytes | None, request: JoinRequest) -> RegionRecord:
+    """Return a region's record, updated with an approval that the backup may lack."""
+    at_ms = request.decided_ms
+    if stored is None:
+        return RegionRecord(id=request.region, jurisdiction=request.jurisdiction, joined_ms=at_ms)
+    record = _record(stored)
+    if record.state is not RegionState.LEFT or at_ms < record.state_ms:
+        return record
+    return changed(
+        record,
+        state=RegionState.ACTIVE,
+        state_reason="approved",
+        state_actor=request.decider,
+        state_ms=at_ms,
+    )
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the command. Return an exit code from docs/errors.md."""
+    parser = argparse.ArgumentParser(description="Start a new generation of a restored store.")
+    parser.add_argument("--config", type=Path, required=True)
+    parser.add_argument("--reason", required=True)
+    options = parser.parse_args(arguments)
+    try:
+        config = load(Config, file=options.config, flags=[])
+        made = asyncio.run(restore(config, options.reason))
+    except IntertieError as problem:
+        sys.stderr.write(f"{problem}\n")
+        return problem.entry.exit
+    sys.stdout.write(f"The store is at generation {made.number} now. Start the federation.\n")
+    return 0
+
+
+async def _in_etcd(config: Config, clock: Clock) -> tuple[HighWater | None, list[JoinRequest]]:
+    """Return the high-water mark and the approved joins. Raises if etcd is unreachable."""
+    etcd = config.etcd
+    if not etcd.endpoints:
+        return None, []
+    client = connect_etcd(config)
+    try:
+        asked = await Registry(client, clock).requests()
+        return mark_of(await client.get(KEY)), [a for a in asked if a.state is JoinState.APPROVED]
+    finally:
+        await client.close()
+
+
+async def restore(config: Config, reason: str) -> Generation:
+    """Start a new generation in the configured store, and record it in the audit log."""
+    store = open_store(config.store_url, shared=config.is_shared)
+    clock, by, log = SystemClock(), getpass.getuser(), AuditLog(store)
+    act = AuditEntry(
+        kind=Kind.ACT, at_ms=clock.now().utc_ms, actor=by, act="federation restore", reason=reason
+    )
+    try:
+        kept, joined = await _in_etcd(config, clock)
+        number = await log.append(act)
+        made = await begin_generation(store, clock, by, reason, kept, joined)
+        outcome = AuditEntry(
+            kind=Kind.OUTCOME,
+            at_ms=clock.now().utc_ms,
+            of=number,
+            outcome="OK",
+            subject=f"generations/{made.number}",
+        )
+        await log.append(outcome)
+        return made
+    finally:
+        await store.close()
+
+
+if __name__ == "__main__":
+    sys.exit(main())

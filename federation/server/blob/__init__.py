@@ -1,1 +1,0 @@
-"""Blobs of clients: who may know of which."""

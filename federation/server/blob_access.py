@@ -1,0 +1,174 @@
+"""Access control and retention for blobs at the federation.
+
+A project can access the blobs that it uploaded, until they have been unused for the retention
+period. A region can access the blobs that its live tasks need. Other callers have no access.
+
+Each access renews the retention period. A blob therefore cannot expire between `StatBlobs` or a
+submission and the creation of the task that needs it.
+"""
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Sequence
+
+from federation.domain.events import AdoptBlobs, ForgetBlob, KeepBlob
+from federation.domain.tasks.blobs import ADOPTED, BLOB, BlobOwner, blob_key, blob_shard
+from federation.server.task.reader import Tasks
+from intertie.blobs.store import BlobStore
+from intertie.model.task import Task
+from intertie.pki.identity import Identity
+from intertie.pki.spiffe import Role
+from intertie.ports import Clock
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.store.codec import decoder
+
+MAX_REMEMBERED = 200_000
+"""Maximum number of cached last-use times."""
+FRESH_PARTS = 8
+"""A row's last-use time is rewritten at most this many times per retention period."""
+_PAGE = 1_000
+
+_decode = decoder(BlobOwner)
+
+
+MaySend = Callable[[Task, str, str], bool]
+"""Takes a live task, a blob digest and a region."""
+
+
+class Rights:
+    """Decides which blobs a caller can access, and which blobs can be deleted.
+
+    Args:
+        pump: Commits ownership rows.
+        tasks: Provides the blobs that live tasks need.
+        blobs: Its per-blob locks keep rows and content consistent.
+        clock: Timestamps each use.
+        retention_ms: How long a blob that no live task needs is kept after its last use.
+        may_send: Returns whether the residency policy allows a task's blob to go to a region.
+    """
+
+    def __init__(
+        self,
+        pump: CommitLoop,
+        tasks: Tasks,
+        blobs: BlobStore,
+        clock: Clock,
+        keep_ms: int,
+        may_send: MaySend,
+    ) -> None:
+        assert keep_ms > 0, "retention must be positive"
+        self._pump = pump
+        self._tasks = tasks
+        self._blobs = blobs
+        self._clock = clock
+        self._may_send = may_send
+        self._fresh_ms = keep_ms // FRESH_PARTS
+        self._used_ms: OrderedDict[tuple[str, str], int] = OrderedDict()
+
+    async def adopt(self) -> None:
+        """Create ownership rows for live tasks, once, in a store that predates such rows."""
+        await self._pump.call(
+            lambda correlation_id: AdoptBlobs(correlation_id=correlation_id), ADOPTED
+        )
+
+    # --- access ----------------------------------------------------------------------------------
+
+    async def known(self, who: Identity, digests: Sequence[str]) -> frozenset[str]:
+        """Return the digests that the caller can access."""
+        if who.role is Role.PROJECT:
+            assert who.project is not None, "a project identity names its project"
+            return frozenset(digests) - await self.missing(who.project, digests)
+        if who.role is Role.SCHEDULER:
+            assert who.region is not None, "a scheduler's identity names its region"
+            return frozenset(d for d in digests if self._may_fetch(who.region, d))
+        return frozenset()
+
+    def _may_fetch(self, region: str, sha256: str) -> bool:
+        """Return whether a live task in the region needs the blob and residency allows it."""
+        core = self._tasks.core
+        needs = core.blobs.needs
+        if not needs.at(region, sha256):
+            return False
+        here = [t for t in needs.classed.get(sha256, ()) if core.tasks[t].region == region]
+        if len(here) < needs.counts()[sha256][region]:
+            return True  # Another task needs the blob and gives it no data class.
+        return any(self._may_send(core.tasks[id_], sha256, region) for id_ in here)
+
+    async def uploaded(self, who: Identity, sha256: str, size: int) -> None:
+        """Record that a project uploaded a blob. The caller must hold the blob's lock."""
+        assert who.project is not None, "only projects may upload"
+        await self._keep(who.project, sha256, size)
+
+    async def missing(self, project: str, digests: Iterable[str]) -> frozenset[str]:
+        """Return the digests that a project has not uploaded or that expired. Renew the others."""
+        now_ms = self._clock.now().utc_ms
+        old = [d for d in set(digests) if not self._is_fresh(project, d, now_ms)]
+        if not old:
+            return frozenset()
+        return frozenset([d for d in old if not await self._has(project, d)])
+
+    async def _has(self, project: str, sha256: str) -> bool:
+        async with self._blobs.hold(sha256):
+            key = blob_key(sha256, project)
+            body = await self._pump.store.get(blob_shard(sha256), BLOB, key)
+            if body is None:
+                return False
+            (stat,) = await self._blobs.stat([sha256])
+            if not stat.exists:
+                return False
+            self._remember(_decode(body))
+            if not self._is_fresh(project, sha256, self._clock.now().utc_ms):
+                await self._keep(project, sha256, stat.size)
+        return True
+
+    async def _keep(self, project: str, sha256: str, size: int) -> None:
+        def make(correlation_id: int) -> KeepBlob:
+            return KeepBlob(
+                correlation_id=correlation_id, project=project, sha256=sha256, size=size
+            )
+
+        owner = await self._pump.call(make)
+        assert isinstance(owner, BlobOwner), "expected a BlobOwner"
+        self._remember(owner)
+
+    # --- garbage collection ----------------------------------------------------------------------
+
+    async def let_go(self, sha256: str, before_utc_ms: int) -> bool:
+        """Delete ownership rows last used before the cutoff. The caller must hold the blob's lock.
+
+        Returns:
+            True if the blob can be deleted: no row remains and no task needs it.
+        """
+        rows = await self._owners(sha256)
+        old = tuple(row.project for row in rows if row.used_ms < before_utc_ms)
+        if rows and not old:
+            return False
+        is_free = await self._pump.call(
+            lambda correlation_id: ForgetBlob(
+                correlation_id=correlation_id, sha256=sha256, projects=old
+            )
+        )
+        if is_free:
+            for project in old:
+                self._used_ms.pop((sha256, project), None)
+        return is_free is True and len(old) == len(rows)
+
+    async def _owners(self, sha256: str) -> Sequence[BlobOwner]:
+        owners: list[BlobOwner] = []
+        after = ""
+        while True:
+            rows = await self._pump.store.list_rows(BLOB, sha256, after=after, limit=_PAGE)
+            owners += [_decode(row.body) for row in rows]
+            if len(rows) < _PAGE:
+                return owners
+            after = rows[-1].ord
+
+    # --- cache -----------------------------------------------------------------------------------
+
+    def _is_fresh(self, project: str, sha256: str, now_ms: int) -> bool:
+        used_ms = self._used_ms.get((sha256, project))
+        return used_ms is not None and now_ms - used_ms < self._fresh_ms
+
+    def _remember(self, owner: BlobOwner) -> None:
+        self._used_ms[owner.sha256, owner.project] = owner.used_ms
+        if len(self._used_ms) > MAX_REMEMBERED:
+            self._used_ms.popitem(last=False)

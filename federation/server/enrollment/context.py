@@ -1,0 +1,79 @@
+"""Dependencies shared by the enrollment handlers."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+from federation.domain.regions.registry import RegionRecord
+from federation.server.enrollment.issuer import Signer
+from intertie.api.federation.v1 import join_pb2 as pb
+from intertie.enrollment.bans import BanList
+from intertie.enrollment.registry import Registry
+from intertie.enrollment.throttle import JoinThrottle
+from intertie.errors import Reason, error
+from intertie.model.states import RegionState
+from intertie.ports import Clock, IdSource
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Access:
+    """The addresses and public keys that a new member needs.
+
+    `price_version` returns the version of a region's price list.
+    """
+
+    trust_domain: str
+    endpoints: Sequence[str]
+    join_endpoints: Sequence[str]
+    grant_keys: Sequence[str]
+    witnesses: Sequence[str]
+    price_version: Callable[[str], str]
+
+    def to_pb(self, region: str = "") -> pb.FederationAccess:
+        """Convert to a message for a region, or for a user if `region` is empty."""
+        return pb.FederationAccess(
+            trust_domain=self.trust_domain,
+            endpoints=self.endpoints,
+            grant_keys=self.grant_keys,
+            witnesses=self.witnesses,
+            price_version=self.price_version(region) if region else "",
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Office:
+    """State shared by the enrollment handlers.
+
+    `record_of` returns a region's committed record, or None. A replica without a CA has no
+    `signing`; it still serves WhoAmI and bans.
+    """
+
+    registry: Registry
+    bans: BanList
+    access: Access
+    clock: Clock
+    ids: IdSource
+    record_of: Callable[[str], RegionRecord | None]
+    signing: Signer | None = None
+    guesses: JoinThrottle = field(default_factory=JoinThrottle)
+
+    @property
+    def signer(self) -> Signer:
+        """The certificate issuer. Raises CONFIG_INVALID if no CA is configured."""
+        if self.signing is None:
+            raise error(
+                Reason.CONFIG_INVALID,
+                "This replica has no CA key, so it cannot issue certificates.",
+                remedy="Set enrollment.ca_dir and enrollment.listen in its configuration.",
+            )
+        return self.signing
+
+    def check_region(self, region: str) -> None:
+        """Raise PERMISSION_DENIED if the region was removed. Removal is permanent."""
+        record = self.record_of(region)
+        if record is not None and record.state is RegionState.REMOVED:
+            raise error(
+                Reason.PERMISSION_DENIED,
+                f"Region {region} was permanently removed from the federation.",
+                remedy="Join under another id.",
+                metadata={"region": region},
+            )

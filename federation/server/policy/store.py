@@ -1,0 +1,267 @@
+"""Store the versions of the residency policy.
+
+Policy bodies are in the SQL store, keyed by digest. A pointer to the current version is in the
+ledger (etcd, if configured), where every replica watches it. The pointer is updated by
+compare-and-swap. During an etcd outage the last known version stays in force, even across a
+restart.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import aclosing
+from dataclasses import dataclass
+
+from intertie.enrollment.ledger import Ledger
+from intertie.errors import IntertieError, Reason, error
+from intertie.etcd.port import (
+    Absent,
+    Entry,
+    Membership,
+    Resync,
+    Unchanged,
+    WatchEvent,
+    Write,
+)
+from intertie.etcd.port import Put as KeyPut
+from intertie.model.federation_session import PolicyUpdate
+from intertie.ports import Clock, FencedError, Put, ShardCommit, Store, StoreUnavailableError
+from intertie.residency import NONE, Policy
+from intertie.residency.reading import decode_policy
+from intertie.store.codec import decoder, encode
+from intertie.telemetry.logs import logger
+
+SHARD = 81
+"""The store shard for policies, separate from those of tasks, the mirror and enrollment."""
+BODY, VERSION = "policy_body", "policy_version"
+PREFIX = "policy/"
+POINTER = "policy/current"
+AGAIN_S = 1.0
+POINTER_WITHIN_S = 3.0
+"""Timeout for reading the pointer, so that an etcd outage does not block startup."""
+
+_log = logger(__name__)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Version:
+    """Metadata of one policy version. Revisions start at 1."""
+
+    revision: int = 0
+    sha256: str = NONE.sha256
+    set_ms: int = 0
+    setter: str = ""
+    reason: str = ""
+    request_id: str = ""
+
+    @property
+    def etag(self) -> str:
+        """A value that changes with every version."""
+        return f"{self.revision}-{self.sha256[:16]}"
+
+
+_version = decoder(Version)
+
+
+class PolicyBook:
+    """Holds the current residency policy and its history.
+
+    Args:
+        store: Holds the policy bodies and the history.
+        ledger: Holds the pointer to the current version.
+        clock: Timestamps new versions.
+        on_change: Called after a new version takes effect.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        ledger: Ledger,
+        clock: Clock,
+        changed: Callable[[Policy], None],
+    ) -> None:
+        self._store = store
+        self._ledger = ledger
+        self._clock = clock
+        self._changed = changed
+        self._watching: asyncio.Task[None] | None = None
+        self._lock = asyncio.Lock()
+        self.version = Version()
+        self.policy: Policy = NONE
+
+    async def open(self) -> None:
+        """Load the newest version from the store, then from the ledger if it is reachable."""
+        known = await self.versions(1)
+        if known:
+            await self._take(known[0])
+        try:
+            async with asyncio.timeout(POINTER_WITHIN_S):
+                await self._read_pointer()
+        except (IntertieError, TimeoutError) as problem:
+            _log.warning(
+                "could not read the policy pointer; using the last known policy", why=str(problem)
+            )
+
+    def follow(self, etcd: Membership) -> None:
+        """Apply versions that other replicas set, in the background."""
+        self._watching = asyncio.create_task(self._watch(etcd), name="policy pointer")
+
+    async def close(self) -> None:
+        """Stop watching etcd. Idempotent."""
+        if self._watching is not None:
+            self._watching.cancel()
+            await asyncio.gather(self._watching, return_exceptions=True)
+            self._watching = None
+
+    async def set(
+        self, policy: Policy, *, etag: str, setter: str, reason: str, request_id: str
+    ) -> Version:
+        """Make a policy the current version. Repeating a request returns the same version.
+
+        Raises:
+            IntertieError: ETAG_MISMATCH, STORE_UNAVAILABLE, or UNREACHABLE if etcd is down.
+        """
+        async with self._lock:
+            try:
+                async with asyncio.timeout(POINTER_WITHIN_S):
+                    entry = await self._ledger.get(POINTER)
+            except TimeoutError:
+                raise _away() from None
+            standing = self._newest(entry)
+            if standing.request_id == request_id and standing.sha256 == policy.sha256:
+                await self._take(standing)
+                return standing
+            if etag and etag != standing.etag:
+                raise _replaced(standing)
+            made = Version(
+                revision=standing.revision + 1,
+                sha256=policy.sha256,
+                set_ms=self._clock.now().utc_ms,
+                setter=setter,
+                reason=reason,
+                request_id=request_id,
+            )
+            await self._commit([Put(BODY, made.sha256, policy.canonical if policy.is_set else b"")])
+            if not await self._point(entry, made):
+                raise _replaced(standing)
+            await self._take(made)
+            return made
+
+    def update(self) -> PolicyUpdate:
+        """Return the message that sends the current version to a region."""
+        body = self.policy.canonical if self.policy.is_set else b""
+        return PolicyUpdate(revision=self.version.revision, sha256=self.version.sha256, body=body)
+
+    async def get(self, sha256: str) -> tuple[Version, Policy] | None:
+        """Return the newest version with this digest, or None."""
+        for version in await self.versions(1_000):
+            if version.sha256 == sha256:
+                return version, await self._body(sha256)
+        return None
+
+    async def versions(self, limit: int, before: int = 0) -> list[Version]:
+        """Return up to `limit` versions, newest first, below revision `before` if it is set."""
+        rows = await self._store.list_rows(
+            VERSION, VERSION, before=_order(before) if before else "", limit=limit, descending=True
+        )
+        return [_version(row.body) for row in rows]
+
+    # --- applying versions -----------------------------------------------------------------------
+
+    async def _read_pointer(self) -> None:
+        """Apply the version in the ledger. Rewrite the pointer if it is missing or stale."""
+        entry = await self._ledger.get(POINTER)
+        standing = self._newest(entry)
+        if entry is None or _version(entry.value).revision < standing.revision:
+            if standing.revision and await self._point(entry, standing):
+                _log.warning(
+                    "rewrote a missing or stale policy pointer", revision=standing.revision
+                )
+            return
+        await self._take(standing)
+
+    def _newest(self, entry: Entry | None) -> Version:
+        """Return the newer of the ledger's version and the local one.
+
+        A ledger that was restored or wiped must not roll the policy back.
+        """
+        named = _version(entry.value) if entry is not None else Version()
+        return named if named.revision >= self.version.revision else self.version
+
+    async def _point(self, entry: Entry | None, version: Version) -> bool:
+        """Compare-and-swap the pointer. Return False if it changed after `entry` was read."""
+        guard = Absent(POINTER) if entry is None else Unchanged(POINTER, entry.mod_revision)
+        done = await self._ledger.txn((guard,), (Write(POINTER, encode(version)),))
+        return done.succeeded
+
+    async def _take(self, version: Version) -> None:
+        """Make a version current, unless it is older than the current one."""
+        if version.revision <= self.version.revision:
+            return
+        policy = await self._body(version.sha256)
+        order = _order(version.revision)
+        await self._commit([Put(VERSION, order, encode(version), VERSION, order)])
+        self.version, self.policy = version, policy
+        _log.info("residency policy applied", revision=version.revision, sha256=version.sha256)
+        self._changed(policy)
+
+    async def _body(self, sha256: str) -> Policy:
+        body = await self._store.get(SHARD, BODY, sha256)
+        if body is None:
+            raise error(Reason.STORE_UNAVAILABLE, f"The body of policy {sha256} is not stored yet.")
+        return decode_policy(body)
+
+    async def _commit(self, puts: list[Put]) -> None:
+        try:
+            head = await self._store.acquire(SHARD)
+            await self._store.commit([ShardCommit(SHARD, head.epoch, 0, puts)])
+        except (FencedError, StoreUnavailableError) as problem:
+            raise error(
+                Reason.STORE_UNAVAILABLE, f"The store did not confirm the write: {problem}."
+            ) from None
+
+    async def _watch(self, etcd: Membership) -> None:
+        async with aclosing(etcd.watch(PREFIX)) as changes:
+            async for change in changes:
+                for value in _values(change):
+                    await self._take_at_last(_version(value))
+
+    async def _take_at_last(self, version: Version) -> None:
+        while True:
+            try:
+                async with self._lock:
+                    return await self._take(version)
+            except (IntertieError, StoreUnavailableError) as problem:
+                _log.warning("could not apply the policy; retrying", why=str(problem))
+                await asyncio.sleep(AGAIN_S)
+
+
+def _values(change: WatchEvent) -> list[bytes]:
+    match change:
+        case Resync(entries=entries):
+            return [entry.value for entry in entries if entry.key == POINTER]
+        case KeyPut(entry=entry) if entry.key == POINTER:
+            return [entry.value]
+        case _:
+            return []
+
+
+def _order(revision: int) -> str:
+    return f"{revision:012d}"
+
+
+def _away() -> IntertieError:
+    return error(
+        Reason.UNREACHABLE,
+        "The current policy version cannot be read because etcd is unreachable.",
+        remedy="The policy is unchanged. Retry when etcd is available.",
+    )
+
+
+def _replaced(standing: Version) -> IntertieError:
+    who = f" by {standing.setter}" if standing.setter else ""
+    return error(
+        Reason.ETAG_MISMATCH,
+        f"The policy was changed{who} and is now at revision {standing.revision}.",
+        remedy="Read it again (intertie policy get), then retry with the new etag.",
+        metadata={"etag": standing.etag},
+    )

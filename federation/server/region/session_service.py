@@ -1,0 +1,207 @@
+"""The bidirectional stream between a region and the federation.
+
+Each region has one session, which starts with a hello. Received messages are validated and passed
+to the core in order. Outgoing messages are sent in batches.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+
+from federation.domain.events import Heard, LinkDown, LinkUp
+from federation.server.region.bans import BanNews
+from federation.server.region.latency import Distances
+from federation.server.region.sessions import Link, Links
+from federation.server.region.validation import (
+    BEACONS,
+    FEATURES,
+    POLICY,
+    check_hello,
+    check_message,
+    is_granted,
+)
+from intertie.api.federation.v1 import session_service_pb2 as pb
+from intertie.api.federation.v1 import session_service_pb2_grpc as pb_grpc
+from intertie.errors import Reason, error, invalid
+from intertie.metering.dsse import StatementKey
+from intertie.model.federation_session import (
+    BandwidthReport,
+    ByteChunk,
+    FederationHello,
+    PolicyUpdate,
+    RegionHello,
+    ResyncPage,
+    ResyncRun,
+    RttReport,
+)
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.telemetry.logs import logger
+from intertie.transport.call import Context, caller, clock_ahead_ms, passed_by
+from intertie.transport.layers.idle_timeout import with_idle_timeout
+from intertie.transport.versions import software
+from intertie.values import changed
+from intertie.wire.federation_session import region_message_from_pb
+
+HELLO_WITHIN_S = 10.0
+MAX_BACKLOG = 20_000
+"""Events that wait for the core before a link's reader pauses; gRPC then holds the region back."""
+
+_log = logger(__name__)
+
+
+class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
+    """Serves the sessions of regions.
+
+    Args:
+        pump: Receives events for the core.
+        links: The registry of open sessions.
+        on_chunk: Receives responses to ReadBytes, with the region that sent them.
+        replica: ID of this replica.
+        generation: Generation of the store.
+        trust_domain: The federation's trust domain.
+        policy: Returns the current residency policy, which each new session receives.
+        distances: Receives the measurements and coordinates of regions.
+        bans: Sends the ban list to each new session.
+        idle_timeout_s: Time without messages after which a session is closed.
+        grant_key: Verifies the grants that regions return during a resync.
+    """
+
+    def __init__(
+        self,
+        pump: CommitLoop,
+        links: Links,
+        chunks: Callable[[str, ByteChunk], None],
+        *,
+        replica: str,
+        generation: int,
+        trust_domain: str,
+        policy: Callable[[], PolicyUpdate],
+        distances: Distances,
+        bans: BanNews,
+        silence_s: float,
+        grant_key: StatementKey,
+    ) -> None:
+        self._pump = pump
+        self._links = links
+        self._chunks = chunks
+        self._replica = replica
+        self._generation = generation
+        self._trust_domain = trust_domain
+        self._policy = policy
+        self._distances = distances
+        self._bans = bans
+        self._silence_s = silence_s
+        self._grant_key = grant_key
+
+    async def Attach(
+        self, request_iterator: AsyncIterator[pb.AttachRequest], context: Context
+    ) -> None:
+        """Serve one session until the region, a ban or a shutdown ends it."""
+        requests = aiter(request_iterator)
+        first = await self._first(requests)
+        hello = region_message_from_pb(first.messages[0])
+        if not isinstance(hello, RegionHello):
+            raise invalid("messages[0]", "must be the hello")
+        protocol = check_hello(hello, caller(), self._trust_domain)
+        link = self._links.open(hello, caller(), clock_ahead_ms(), passed_by())
+        try:
+            await self._admit(link, self._welcome(protocol, hello))
+            if POLICY in hello.features:
+                link.send(self._policy())
+            self._bans.tell(link)
+            self._links.tell_beacons(BEACONS, link)
+            self._distances.placed(hello.region, hello.coordinates)
+            _log.info("region attached", region=hello.region, incarnation=hello.incarnation)
+            await self._serve(link, first, requests, context)
+        finally:
+            self._links.forget(link)
+            self._links.tell_beacons(BEACONS)
+            self._pump.post(LinkDown(link=link.number, region=hello.region))
+            _log.info(
+                "region detached", region=hello.region, reason=str(link.outbox.fault or "ended")
+            )
+
+    async def _first(self, requests: AsyncIterator[pb.AttachRequest]) -> pb.AttachRequest:
+        try:
+            async with asyncio.timeout(HELLO_WITHIN_S):
+                first = await anext(requests)
+        except (TimeoutError, StopAsyncIteration):
+            raise error(Reason.DEADLINE_EXCEEDED, "No hello came in time.") from None
+        if not first.messages:
+            raise invalid("messages", "must not be empty")
+        return first
+
+    async def _admit(self, link: Link, welcome: FederationHello) -> None:
+        """Register the session with the core, which sends the welcome or raises an error."""
+
+        def make(correlation_id: int) -> LinkUp:
+            return LinkUp(
+                correlation_id=correlation_id, link=link.number, hello=link.hello, welcome=welcome
+            )
+
+        await self._pump.call(make)
+
+    def _welcome(self, protocol: int, hello: RegionHello) -> FederationHello:
+        return FederationHello(
+            replica=self._replica,
+            software=software(),
+            protocol=protocol,
+            generation=self._generation,
+            features=tuple(feature for feature in FEATURES if feature in hello.features),
+        )
+
+    async def _serve(
+        self,
+        link: Link,
+        first: pb.AttachRequest,
+        requests: AsyncIterator[pb.AttachRequest],
+        context: Context,
+    ) -> None:
+        reader = asyncio.create_task(self._read(link, first, requests), name="link reader")
+        try:
+            async for batch in link.outbox.batches():
+                await context.write(pb.AttachResponse(messages=batch))
+        finally:
+            reader.cancel()
+            await asyncio.wait([reader])
+        if not reader.cancelled():
+            reader.result()  # raises what broke it
+        if link.outbox.fault is not None:
+            raise link.outbox.fault
+
+    async def _read(
+        self, link: Link, first: pb.AttachRequest, requests: AsyncIterator[pb.AttachRequest]
+    ) -> None:
+        try:
+            self._hear(link, first, start=1)
+            async for request in with_idle_timeout(requests, self._silence_s, link.hello.region):
+                self._hear(link, request, start=0)
+                await self._pump.wait_for_backlog(MAX_BACKLOG)
+        finally:
+            link.outbox.close()
+
+    def _hear(self, link: Link, request: pb.AttachRequest, *, start: int) -> None:
+        region = link.hello.region
+        self._links.heard(link)
+        for envelope in request.messages[start:]:
+            message = region_message_from_pb(envelope)
+            check_message(message, link.hello)
+            if isinstance(message, ResyncPage):
+                runs = tuple(self._believed(run, region) for run in message.runs)
+                message = changed(message, runs=runs)
+            if isinstance(message, ByteChunk):
+                self._chunks(region, message)
+            elif isinstance(message, (RttReport, BandwidthReport)):
+                self._distances.heard(region, message)
+            else:
+                self._pump.post(Heard(link=link.number, region=region, message=message))
+
+    def _believed(self, run: ResyncRun, region: str) -> ResyncRun:
+        """Strip an invalid grant from a run, so that one bad run does not fail the whole resync."""
+        if not run.grant or is_granted(run, region, self._grant_key):
+            return run
+        _log.error(
+            "region returned a grant that this federation did not sign",
+            region=region,
+            task=run.update.task,
+        )
+        return ResyncRun(update=run.update)

@@ -1,0 +1,237 @@
+"""Validate messages from regions before they reach the core.
+
+The core asserts its invariants, so invalid input must be rejected here. An invalid message ends the
+session with an error. A region's identity comes only from its certificate.
+"""
+
+import re
+
+from intertie.blobs.root import is_digest
+from intertie.errors import IntertieError, PeerError, Reason, error, invalid
+from intertie.latency import MAX_RTT_US
+from intertie.metering.dsse import StatementKey
+from intertie.metering.grant import SignedGrant, verify_grant
+from intertie.metering.log.note import ED25519_NOTE, Key
+from intertie.model.federation_session import (
+    RESTORES,
+    AssignAck,
+    BandwidthReport,
+    FromRegion,
+    GrantRequest,
+    Offer,
+    RegionHello,
+    ResyncPage,
+    ResyncRun,
+    RttReport,
+    RunInventory,
+    RunUpdate,
+)
+from intertie.model.jurisdiction import Jurisdiction
+from intertie.model.names import REGION, TaskName
+from intertie.model.pool import Summary
+from intertie.model.position import position
+from intertie.model.states import RunState
+from intertie.model.task import CheckpointRef
+from intertie.model.token import Token
+from intertie.model.validate.limits import MAX_GANG
+from intertie.pki.identity import Identity
+from intertie.transport.versions import agree
+
+POLICY = "policy"
+BEACONS = "beacons"
+BANS = "bans"
+FEATURES = ("read_bytes", "digest", POLICY, BEACONS, BANS, RESTORES)
+"""Optional protocol features that this version supports."""
+
+MAX_INCARNATION = 64
+MAX_CLASSES = 1_000
+MAX_BLOCK = 1_024
+"""Maximum devices per block. The router keeps a column for every block size that it has seen."""
+MAX_ROUND_TRIPS = 1_000
+MAX_COUNT = 1_000_000
+MAX_BANDWIDTH = 10**12
+"""In bytes per second (8 Tbit/s)."""
+
+_TIME_FIELDS = ("started_ms", "ended_ms", "run_ms", "useful_ms", "lost_ms", "reclaimed_ms")
+_MAX_TIME_MS = 253_402_300_799_000
+"""The end of the year 9999, the limit of a protobuf Timestamp."""
+_ADDRESS = re.compile(r"([A-Za-z0-9.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\]):([0-9]{1,5})")
+
+
+def origin_of(trust_domain: str, region: str) -> str:
+    """Return the origin (name) of a region's metering log."""
+    return f"{trust_domain}/region/{region}/metering"
+
+
+def check_hello(hello: RegionHello, peer: Identity, trust_domain: str) -> int:
+    """Validate a hello against the caller's certificate, and return the protocol version to use.
+
+    Raises:
+        IntertieError: PERMISSION_DENIED, INVALID_FIELD or VERSION_UNSUPPORTED.
+    """
+    if hello.region != peer.region:
+        raise error(
+            Reason.PERMISSION_DENIED,
+            f"{peer} may not attach as region {hello.region[:60]}.",
+            remedy="Set the region's id to the one in its certificate.",
+        )
+    if not 1 <= len(hello.incarnation) <= MAX_INCARNATION:
+        raise invalid("hello.incarnation", f"must have 1 to {MAX_INCARNATION} characters")
+    Jurisdiction.parse(hello.jurisdiction, "hello.jurisdiction")
+    if hello.beacon and not _is_address(hello.beacon):
+        raise invalid("hello.beacon", f"{hello.beacon[:80]!r} is not host:port")
+    if hello.coordinates and position(hello.coordinates) is None:
+        told = f"{hello.coordinates[:60]!r} is not latitude,longitude"
+        raise invalid("hello.coordinates", told)
+    if hello.log_vkey:
+        _check_log_key(hello.log_vkey, origin_of(trust_domain, hello.region))
+    return agree(hello.region, hello.protocol_min, hello.protocol_max)
+
+
+def _check_log_key(vkey: str, origin: str) -> None:
+    key = Key.parse(vkey)
+    if key.name != origin or key.kind != ED25519_NOTE:
+        raise invalid("hello.log_vkey", f"must be an Ed25519 note key named {origin}")
+
+
+def check_message(message: FromRegion, hello: RegionHello) -> None:
+    """Raise INVALID_FIELD if a message violates the protocol or contradicts the hello."""
+    match message:
+        case RunUpdate():
+            _check_update(message)
+        case ResyncPage():
+            for run in message.runs:
+                _check_update(run.update)
+        case AssignAck() | GrantRequest():
+            kind = "assign_ack" if isinstance(message, AssignAck) else "grant_request"
+            TaskName.parse(message.task, f"{kind}.task")
+        case RunInventory():
+            for entry in message.entries:
+                TaskName.parse(entry.task, "run_inventory.entries.task")
+                _check_token(entry.token)
+        case Summary():
+            _check_place(message, hello)
+            _check_summary(message)
+        case Offer():
+            _check_offer(message)
+        case RttReport():
+            _check_report(message)
+        case BandwidthReport():
+            _check_bandwidth(message)
+        case RegionHello():
+            raise _broken("a second hello")
+        case _:
+            pass
+
+
+def is_granted(run: ResyncRun, region: str, key: StatementKey) -> bool:
+    """Return whether a run has a grant that this federation signed for this run and region."""
+    signed = SignedGrant(run.grant, run.grant_index, run.proof, run.envelope)
+    try:
+        grant = verify_grant(signed, (key,))
+    except IntertieError:
+        return False
+    granted = (str(TaskName(grant.project, grant.task)), grant.epoch, grant.region)
+    return granted == (run.update.task, str(run.update.token.epoch), region)
+
+
+def _check_update(update: RunUpdate) -> None:
+    TaskName.parse(update.task, "run_update.task")
+    _check_token(update.token)
+    # These are stored in the task. A value that the API cannot encode would fail every listing.
+    for field in _TIME_FIELDS:
+        if not 0 <= getattr(update, field) <= _MAX_TIME_MS:
+            raise _broken(f"run_update.{field}: must be between 0 and {_MAX_TIME_MS}")
+    if update.checkpoint is not None:
+        _check_checkpoint(update.checkpoint)
+    if update.state is RunState.ASSIGNED:
+        raise _broken("run_update.state: only the federation may set ASSIGNED")
+    if update.checkpoint is not None and update.checkpoint.token > update.token:
+        raise _broken("run_update.checkpoint: its token is newer than the run's token")
+    if (update.state is RunState.ENDED) != (update.outcome is not None):
+        raise _broken("run_update.outcome: must be set if and only if the state is ENDED")
+
+
+def _check_checkpoint(checkpoint: CheckpointRef) -> None:
+    """The next region of the task receives this checkpoint and trusts its form."""
+    for snapshot in checkpoint.snapshots:
+        if min(snapshot.step, snapshot.size) < 0:
+            raise _broken("run_update.checkpoint: step and size must not be negative")
+        manifests = snapshot.manifests
+        if not 1 <= len(manifests) <= MAX_GANG or not all(map(is_digest, manifests)):
+            raise _broken("run_update.checkpoint: needs one SHA-256 digest for each rank")
+
+
+def _check_place(summary: Summary, hello: RegionHello) -> None:
+    for field in ("region", "jurisdiction"):
+        said, meant = getattr(summary, field), getattr(hello, field)
+        if said != meant:
+            raise _broken(f"summary.{field}: {said[:60]} differs from {meant} in the hello")
+
+
+def _check_summary(summary: Summary) -> None:
+    if not 0.0 <= summary.health <= 1.0:
+        raise _broken(f"summary.health: {summary.health} is not between 0 and 1")
+    if min(summary.queued, summary.running, summary.revision) < 0:
+        raise _broken("summary: counts must not be negative")
+    if len(summary.classes) > MAX_CLASSES:
+        raise _broken(f"summary.classes: at most {MAX_CLASSES}")
+    terms = summary.lending
+    if terms is not None:
+        left = (terms.left_cpu, terms.left_memory, terms.left_devices)
+        if min(*left, terms.closes_in_ms, terms.longest_run_ms, terms.notice_ms) < 0:
+            raise _broken("summary.lending: numbers must not be negative")
+    for c in summary.classes:
+        numbers = (
+            *(c.nodes, c.max_cpu, c.max_memory, c.max_disk, c.max_devices, c.device_memory),
+            *(c.free_cpu, c.free_memory),
+            *c.free_blocks.keys(),
+            *c.free_blocks.values(),
+        )
+        if min(numbers) < 0:
+            raise _broken("summary.classes: numbers must not be negative")
+        if max(c.free_blocks, default=0) > MAX_BLOCK:
+            raise _broken(f"summary.classes: a block has at most {MAX_BLOCK} devices")
+
+
+def _is_address(text: str) -> bool:
+    found = _ADDRESS.fullmatch(text)
+    return found is not None and 0 < int(found[2]) < 65_536
+
+
+def _check_report(report: RttReport) -> None:
+    if len(report.round_trips) > MAX_ROUND_TRIPS:
+        raise _broken(f"rtt_report: at most {MAX_ROUND_TRIPS} round trips")
+    named = {trip.region for trip in report.round_trips}
+    if len(named) < len(report.round_trips):
+        raise _broken("rtt_report: a region is named twice")
+    for trip in report.round_trips:
+        if REGION.fullmatch(trip.region) is None:
+            raise _broken(f"rtt_report: {trip.region[:60]!r} is not a region id")
+        if not 0 <= trip.p50_us <= trip.p95_us <= MAX_RTT_US:
+            raise _broken(
+                f"rtt_report: p50 {trip.p50_us} us and p95 {trip.p95_us} us are not plausible"
+            )
+        if not (0 < trip.samples <= MAX_COUNT and 0 <= trip.lost <= MAX_COUNT and trip.age_ms >= 0):
+            raise _broken("rtt_report: a count or an age is out of range")
+
+
+def _check_offer(offer: Offer) -> None:
+    if min(offer.units, offer.units_now, offer.expected_wait_ms, offer.hold_ms) < 0:
+        raise _broken("offer: units and times must not be negative")
+
+
+def _check_bandwidth(report: BandwidthReport) -> None:
+    if not 0 < report.bytes_per_s <= MAX_BANDWIDTH:
+        raise _broken(f"bandwidth_report: {report.bytes_per_s} bytes per second is out of range")
+    if report.transfers < 1 or report.age_ms < 0:
+        raise _broken("bandwidth_report: counts and ages must not be negative")
+
+
+def _check_token(token: Token) -> None:
+    if token.epoch.generation < 1 or token.epoch.n < 1 or token.sub < 0:
+        raise _broken(f"token: {token} was never issued")
+
+
+def _broken(what: str) -> IntertieError:
+    return PeerError(Reason.INVALID_FIELD, what, remedy="Update the region's software.")

@@ -1,0 +1,131 @@
+"""Read tasks: live ones from the committed in-memory view, finished ones from the store."""
+
+from collections.abc import Sequence
+
+from federation.domain.core import DONE, LIVE, SPEC, FederationCore
+from federation.domain.routing.decisions import DECISION
+from federation.domain.tasks import explain
+from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model.decision import Decision
+from intertie.model.names import PROJECT, TaskName, shard_of_id
+from intertie.model.spec import TaskSpec
+from intertie.model.tags import nearest
+from intertie.model.task import Task
+from intertie.pki.identity import Identity
+from intertie.ports import Clock, Row
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.runtime.runtime import commit_unconfirmed_error
+from intertie.store.codec import decoder
+from intertie.values import changed
+
+decode_task = decoder(Task)
+decode_spec = decoder(TaskSpec)
+decode_decision = decoder(Decision)
+
+
+class Tasks:
+    """Read-only access to tasks. A task of another project is reported as not found."""
+
+    def __init__(self, pump: CommitLoop, clock: Clock) -> None:
+        self._pump = pump
+        self._clock = clock
+
+    @property
+    def core(self) -> FederationCore:
+        """The core, for read-only queries. Raises STORE_UNAVAILABLE while it is not loaded."""
+        core = self._pump.runtime.core
+        if core is None:
+            raise commit_unconfirmed_error()
+        assert isinstance(core, FederationCore), "expected a FederationCore"
+        return core
+
+    async def get(self, name: TaskName) -> Task:
+        """Return the committed state of a task. Raises NOT_FOUND."""
+        task = self._live(name.id)
+        if task is None and name.shard in self._pump.heads:
+            body = await self._pump.store.get(name.shard, DONE, name.id)
+            # The task may have ended, or been retried, between the two reads.
+            task = self._whole(decode_task(body)) if body is not None else self._live(name.id)
+        if task is None or task.project != name.project:
+            raise not_found(name)
+        return task
+
+    def check_project(self, project: str, caller: Identity, what: str = "project") -> None:
+        """Raise NOT_FOUND unless a project is the caller's own or has ever submitted a task."""
+        if project != caller.project and project not in self.core.projects:
+            hint = nearest(project, tuple(self.core.projects))
+            raise error(
+                Reason.NOT_FOUND,
+                f"{what}: unknown {what} {project!r}{hint}.",
+                remedy="Check the name. A project is known once it has submitted a task.",
+                metadata={"resource": f"projects/{project}"},
+            )
+
+    async def decision(self, task: Task, run: int) -> Decision:
+        """Return the routing decision that created a run. Raises NOT_FOUND."""
+        key = next((r.decision for r in task.runs if r.n == run), "")
+        body = None
+        if key:
+            body = await self._pump.store.get(shard_of_id(key.partition("/")[0]), DECISION, key)
+        if body is None:
+            raise error(
+                Reason.NOT_FOUND,
+                f"No routing decision is stored for run {run} of {task.name}.",
+                remedy="Decisions are kept for 7 days; see the runs (intertie task runs).",
+                metadata={"resource": str(task.name)},
+            )
+        return decode_decision(body)
+
+    def shown(self, task: Task) -> Task:
+        """Return the task with its current wait reason filled in."""
+        core = self._pump.runtime.core
+        if task.is_final or not isinstance(core, FederationCore):
+            return task
+        return changed(task, wait=explain.wait_of(core, task, self._clock.now()))
+
+    async def page(self, project: str, before: str, limit: int) -> Sequence[tuple[str, Task]]:
+        """Return a page of live and finished tasks with their sort keys, newest first."""
+        store = self._pump.store
+        found: dict[str, Row] = {}
+        for kind in (LIVE, DONE):  # In this order, a task that ends meanwhile is not missed.
+            rows = await store.list_rows(kind, project, before=before, limit=limit, descending=True)
+            found.update((row.ord, row) for row in rows)
+        newest = sorted(found.values(), key=lambda row: row.ord, reverse=True)[:limit]
+        return [(row.ord, self._read(row)) for row in newest]
+
+    def _read(self, row: Row) -> Task:
+        live = self._live(row.key) if row.kind == LIVE else None
+        return live if live is not None else self._whole(decode_task(row.body))
+
+    def _live(self, id_: str) -> Task | None:
+        task = self._pump.runtime.view.get(LIVE, id_)
+        if task is None:
+            return None
+        assert isinstance(task, Task), "expected a Task"
+        return self._whole(task)
+
+    def _whole(self, task: Task) -> Task:
+        """Fill in the spec, which the tasks of an array share."""
+        if task.spec is not None:
+            return task
+        spec = self._pump.runtime.view.get(SPEC, task.spec_ref)
+        assert isinstance(spec, TaskSpec), f"no spec {task.spec_ref}"
+        return changed(task, spec=spec)
+
+
+def parse_project(parent: str, field: str = "parent") -> str:
+    """Return the project in `projects/{project}`. Raises INVALID_FIELD."""
+    collection, _, project = parent.partition("/")
+    if collection != "projects" or not PROJECT.fullmatch(project):
+        raise invalid(field, f"{parent[:120]!r} is not projects/PROJECT")
+    return project
+
+
+def not_found(name: object) -> IntertieError:
+    """Return the NOT_FOUND error for a task or a run."""
+    return error(
+        Reason.NOT_FOUND,
+        f"There is no {name}.",
+        remedy="List the tasks (intertie task list).",
+        metadata={"resource": str(name)},
+    )

@@ -1,0 +1,62 @@
+"""Connect the region's audit log with the federation.
+
+The two sides exchange the heads of their audit logs, so that each can prove it if the other
+rewrites its history. A failed exchange is repeated at the next interval. The region also records
+ban lists from the federation, which appear in no other log.
+"""
+
+import json
+from collections.abc import Awaitable, Callable
+
+import grpc.aio
+
+from intertie.api.federation.v1 import audit_service_pb2 as pb
+from intertie.audit.entry import AUDIT, AuditEntry, Kind
+from intertie.audit.heads import heads_of
+from intertie.audit.log import AuditLog
+from intertie.audit.service import told
+from intertie.audit.trail import OK, Trail
+from intertie.model.federation_session import BanList
+from intertie.ports import Clock
+from intertie.transport.rpc_errors import error_from_rpc
+from intertie.wire.audit import HEAD
+from regional.adapters.bans import FederationBans
+from regional.adapters.stubs import FederationStubs
+
+CALL_S = 20.0
+
+
+def exchange(stubs: FederationStubs, clock: Clock) -> Callable[[AuditLog], Awaitable[None]]:
+    """Return a function that exchanges audit log heads with the federation."""
+
+    async def tell(log: AuditLog) -> None:
+        own = await heads_of(log.store, (AUDIT,))
+        if not own or not stubs.has_any:
+            return
+        request = pb.ExchangeHeadsRequest(head=HEAD.to_pb(own[0]))
+        try:
+            answer = await stubs.audit().ExchangeHeads(request, timeout=CALL_S)
+        except grpc.aio.AioRpcError as failure:
+            raise error_from_rpc(failure) from failure
+        head = HEAD.from_pb(answer.head, "head")
+        await log.append(told("federation", "federation", head, clock.now().utc_ms))
+
+    return tell
+
+
+def noted(bans: FederationBans, trail: Trail, clock: Clock) -> Callable[[BanList], None]:
+    """Return a handler that applies the federation's ban list and audits each change."""
+
+    def heard(message: BanList) -> None:
+        if bans.heard(message):
+            entry = AuditEntry(
+                kind=Kind.ACT,
+                at_ms=clock.now().utc_ms,
+                actor="federation",
+                act="FederationSessionService/Banned",
+                details=json.dumps({"ids": message.ids, "serials": message.serials}),
+                outcome=OK,
+            )
+            trail.note(entry)
+
+    return heard

@@ -1,0 +1,43 @@
+"""The ban list that the federation last sent to this region.
+
+The list is saved in a file, so that bans still apply if the region restarts while the federation is
+unreachable.
+"""
+
+import json
+from pathlib import Path
+
+from intertie.model.federation_session import BanList
+from intertie.pki.bans import LINK, Bans
+from intertie.pki.files import read_private, write_private
+
+FEATURE = "bans"
+"""The protocol feature that enables `BanList` messages."""
+
+
+class FederationBans:
+    """Applies the federation's list to `bans`, and saves it in the state `directory`."""
+
+    def __init__(self, directory: Path, bans: Bans) -> None:
+        self._path = directory / "federation-bans.json"
+        self._bans = bans
+        self._last = BanList()
+
+    def load(self) -> None:
+        """Apply the list that an earlier process saved."""
+        if self._path.exists():
+            kept = json.loads(read_private(self._path))
+            self._take(BanList(ids=tuple(kept["ids"]), serials=tuple(kept["serials"])))
+
+    def heard(self, message: BanList) -> bool:
+        """Apply a list immediately, then save it. Return whether it changed."""
+        if message == self._last:
+            return False
+        self._take(message)
+        kept = {"ids": message.ids, "serials": message.serials}
+        write_private(self._path, json.dumps(kept).encode())
+        return True
+
+    def _take(self, message: BanList) -> None:
+        self._last = message
+        self._bans.replace(message.serials, message.ids, LINK)

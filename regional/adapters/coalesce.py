@@ -1,0 +1,29 @@
+"""Drop run updates that a later update in the same commit supersedes.
+
+Each update carries the run's complete state. Placing, staging and starting often happen in one
+commit, and the federation would store each step although no reader could observe it. RUNNING,
+STOPPING and ENDED are always sent.
+"""
+
+from collections.abc import Sequence
+
+from intertie.model.federation_session import RunUpdate
+from intertie.model.states import RunState
+from regional.domain.events import ToFederation
+
+_ALWAYS_TOLD = frozenset({RunState.RUNNING, RunState.STOPPING, RunState.ENDED})
+
+
+def newest_only(effects: Sequence[object]) -> Sequence[object]:
+    """Return the effects of one commit, in order, without superseded run updates."""
+    kept: list[object] = []
+    later: set[tuple[str, int]] = set()
+    for effect in reversed(effects):
+        if isinstance(effect, ToFederation) and isinstance(effect.message, RunUpdate):
+            run = (effect.message.task, effect.session_id)
+            if run in later and effect.message.state not in _ALWAYS_TOLD:
+                continue
+            later.add(run)
+        kept.append(effect)
+    kept.reverse()
+    return kept

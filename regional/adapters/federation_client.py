@@ -1,0 +1,368 @@
+"""The region's side of the federation session: connect, exchange messages, reconnect.
+
+The region renews its lease six times per period. The lease counts from just before the renewal is
+sent. A broken session only causes delay, because the next run inventory repairs lost messages.
+"""
+
+import asyncio
+import itertools
+import random
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Protocol
+
+import grpc.aio
+
+from intertie.api.federation.v1 import session_pb2
+from intertie.api.federation.v1 import session_service_pb2 as pb
+from intertie.api.federation.v1.session_service_pb2_grpc import FederationSessionServiceStub
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.federation_session import (
+    RESTORES,
+    Assign,
+    BanList,
+    Beacons,
+    FederationHello,
+    FromFederation,
+    FromRegion,
+    LeaseGrant,
+    LeaseRenew,
+    PolicyUpdate,
+    ReadBytes,
+    RegionHello,
+    ResyncRequest,
+)
+from intertie.model.pool import Summary
+from intertie.ports import Clock, Store, StoreUnavailableError
+from intertie.telemetry.logs import logger
+from intertie.transport.channels import Channels
+from intertie.transport.client import clock_metadata
+from intertie.transport.outbox import Outbox
+from intertie.transport.rpc_errors import error_of_call, told_why
+from intertie.transport.versions import agree
+from intertie.wire.federation_session import federation_message_from_pb, region_message_to_pb
+from regional.adapters.assignments import Assignments
+from regional.adapters.egress import policy_heard
+from regional.adapters.resync import recall
+from regional.domain.events import (
+    FederationConnected,
+    FederationDisconnected,
+    FederationMessage,
+    RenewalSent,
+)
+
+FIRST_BACKOFF_S, MOST_BACKOFF_S = 0.2, 1.0
+FIRST_RENEWAL_S = 1.0
+RENEWALS = 6
+"""Number of renewals per lease period (docs/safety.md)."""
+MAX_BACKLOG = 20_000
+
+_log = logger(__name__)
+_numbers = itertools.count(1)
+
+
+class Core(Protocol):
+    """What takes events: the pump."""
+
+    def post(self, event: object) -> None:
+        """Queue an event."""
+        ...
+
+    async def wait_for_backlog(self, most: int) -> None:
+        """Return when at most so many events wait."""
+        ...
+
+
+class Reader(Protocol):
+    """Serves ReadBytes requests."""
+
+    async def read(self, request: ReadBytes) -> FromRegion:
+        """Return the chunk, or the error, as a message."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class Peers:
+    """The parts of the region that the client depends on."""
+
+    core: Core
+    store: Store
+    reader: Reader
+    assignments: Assignments
+    hello: Callable[[], RegionHello]
+    channels: Channels
+    clock: Clock
+    rng: random.Random
+    beacons: Callable[[Beacons], None]
+    banned: Callable[[BanList], None]
+
+
+def jittered_s(backoff_s: float, rng: random.Random) -> float:
+    """Return 50% to 100% of the backoff, so that regions do not all reconnect at once."""
+    return rng.uniform(backoff_s / 2, backoff_s)
+
+
+class FederationLink:
+    """Keeps one session to the federation open.
+
+    Args:
+        target: The gRPC target of the replicas.
+        server_name: The DNS name expected in the replica's certificate.
+        deps: The parts of the region that handle messages.
+        hello_timeout_s: Timeout for the replica's hello.
+    """
+
+    def __init__(self, target: str, server_name: str, peers: Peers, *, hello_s: float) -> None:
+        self._target = target
+        self._server_name = server_name
+        self._peers = peers
+        self._hello_s = hello_s
+        self._number = 0
+        self._outbox: Outbox[session_pb2.RegionMessage] | None = None
+        self._has_told = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+        self._renew_s = FIRST_RENEWAL_S
+        self._seq = 0
+        self._features: tuple[str, ...] = ()
+        self._said = (0, "")
+
+    @property
+    def number(self) -> int:
+        """The number of the current session, or 0 while disconnected."""
+        return self._number if self._outbox is not None else 0
+
+    def start(self) -> None:
+        """Start connecting in the background. Idempotent."""
+        self._task = self._task or asyncio.create_task(
+            self._run(), name=f"federation session {self._target}"
+        )
+
+    async def stop(self) -> None:
+        """Disconnect and stop. Idempotent."""
+        task, self._task = self._task, None
+        if task is not None:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+
+    def send(self, number: int, message: FromRegion) -> None:
+        """Queue a message on the session with this number. Drop it if that session has ended."""
+        if self._outbox is not None and self._number == number:
+            self._outbox.put(region_message_to_pb(message))
+            if isinstance(message, Summary):
+                self._has_told.set()
+
+    def tell(self, feature: str, message: FromRegion) -> None:
+        """Queue a message on the current session, if the replica supports the feature."""
+        if self._outbox is not None and feature in self._features:
+            self._outbox.put(region_message_to_pb(message))
+
+    def hang_up(self, why: IntertieError, number: int = 0) -> None:
+        """Close the session with this number (0 for the current one). The client reconnects."""
+        if self._outbox is not None and number in (0, self._number):
+            self._outbox.close(why)
+
+    # --- connection loop -------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        backoff_s = FIRST_BACKOFF_S
+        # Do not rely on cancellation alone: a TaskGroup drops it if a child fails simultaneously.
+        while self._task is asyncio.current_task():
+            attached_ns = self._peers.clock.now().boot_ns
+            try:
+                await self._attach()
+            except IntertieError as problem:
+                self._say(problem)
+            except asyncio.CancelledError:
+                # grpc.aio also raises this when the channel is closed during a call.
+                task = asyncio.current_task()
+                if task is None or task.cancelling():
+                    raise
+            lived_s = (self._peers.clock.now().boot_ns - attached_ns) / 1e9
+            backoff_s = FIRST_BACKOFF_S if lived_s > MOST_BACKOFF_S else backoff_s * 2
+            backoff_s = min(backoff_s, MOST_BACKOFF_S)
+            await asyncio.sleep(jittered_s(backoff_s, self._peers.rng))
+
+    def _say(self, problem: IntertieError) -> None:
+        """Log why a session ended. The same error on consecutive attempts is logged once."""
+        ending = (self._number, str(problem))
+        if ending != self._said:
+            log = _log.error if problem.reason is Reason.SESSION_TAKEN else _log.warning
+            log("federation session ended", target=self._target, problem=str(problem))
+        self._said = ending
+
+    async def _attach(self) -> None:
+        """Run one session. Raises the error that ended it, if there is one."""
+        channel = self._peers.channels.get(self._target, self._server_name)
+        metadata = clock_metadata(self._peers.clock)
+        call = told_why(FederationSessionServiceStub(channel).Attach(metadata=metadata))
+        try:
+            await call.write(pb.AttachRequest(messages=[region_message_to_pb(self._peers.hello())]))
+            async with asyncio.timeout(self._hello_s):
+                first = await _read(call)
+            await self._exchange(call, self._hello(first), first)
+        except grpc.aio.AioRpcError as failure:
+            raise self._peers.channels.told(failure) from failure
+        except TimeoutError:
+            raise error(
+                Reason.UNREACHABLE, f"{self._target} did not respond to the hello."
+            ) from None
+        except asyncio.InvalidStateError:  # The stream had already ended when it was written to.
+            if (told := await error_of_call(call)) is not None:
+                raise told from None
+        finally:
+            call.cancel()
+
+    def _hello(self, first: pb.AttachResponse) -> FederationHello:
+        hello = federation_message_from_pb(first.messages[0]) if first.messages else None
+        if not isinstance(hello, FederationHello):
+            raise error(Reason.VERSION_UNSUPPORTED, f"{self._target} did not send a hello.")
+        agree(self._target, hello.protocol, hello.protocol)
+        self._features = hello.features
+        _log.info("attached to the federation", target=self._target, replica=hello.replica)
+        return hello
+
+    async def _exchange(
+        self,
+        call: grpc.aio.StreamStreamCall[pb.AttachRequest, pb.AttachResponse],
+        hello: FederationHello,
+        first: pb.AttachResponse,
+    ) -> None:
+        self._number = number = next(_numbers)
+        outbox: Outbox[session_pb2.RegionMessage] = Outbox()
+        self._outbox = outbox
+        self._has_told = asyncio.Event()
+        core = self._peers.core
+        core.post(
+            FederationConnected(
+                session_id=number,
+                replica=hello.replica,
+                generation=hello.generation,
+                shard_epoch=hello.shard_epoch,
+                supports_resync=RESTORES in hello.features,
+            )
+        )
+        try:
+            async with asyncio.TaskGroup() as group:
+                tasks = [
+                    group.create_task(self._write(call, outbox)),
+                    group.create_task(self._renew(outbox)),
+                ]
+                await self._hear(call, first, number, group)
+                outbox.close()
+                for task in tasks:
+                    task.cancel()
+        except BaseExceptionGroup as several:
+            raise _first_of(several) from None
+        finally:
+            outbox.close()
+            self._outbox = None
+            core.post(FederationDisconnected(session_id=number))
+
+    async def _write(
+        self,
+        call: grpc.aio.StreamStreamCall[pb.AttachRequest, pb.AttachResponse],
+        outbox: Outbox[session_pb2.RegionMessage],
+    ) -> None:
+        async for batch in outbox.batches():
+            await call.write(pb.AttachRequest(messages=batch))
+        if outbox.fault is not None:
+            raise outbox.fault
+
+    async def _renew(self, outbox: Outbox[session_pb2.RegionMessage]) -> None:
+        """Renew the lease periodically, starting after the core has sent its runs and summary.
+
+        That order lets the federation stop reassigned runs before it grants a lease. Otherwise a
+        `move` run that waits for a lease could start in parallel with its replacement.
+        """
+        await self._has_told.wait()
+        while not outbox.is_closed:
+            self._seq += 1
+            sent_ns = self._peers.clock.now().boot_ns
+            self._peers.core.post(RenewalSent(seq=self._seq, sent_ns=sent_ns))
+            outbox.put(region_message_to_pb(LeaseRenew(seq=self._seq)))
+            await asyncio.sleep(self._renew_s)
+
+    async def _hear(
+        self,
+        call: grpc.aio.StreamStreamCall[pb.AttachRequest, pb.AttachResponse],
+        first: pb.AttachResponse,
+        number: int,
+        group: asyncio.TaskGroup,
+    ) -> None:
+        start = 1
+        async for response in _responses(call, first):
+            for envelope in response.messages[start:]:
+                message = federation_message_from_pb(envelope)
+                if isinstance(message, ReadBytes):
+                    group.create_task(self._answer(message, number))
+                elif isinstance(message, ResyncRequest):
+                    group.create_task(self._recall(message, number))
+                else:
+                    self._dispatch(number, message)
+            start = 0
+            await self._peers.core.wait_for_backlog(MAX_BACKLOG)
+
+    def _dispatch(self, number: int, message: FromFederation) -> None:
+        peers = self._peers
+        match message:
+            case Assign():
+                utc_ms = peers.clock.now().utc_ms
+                peers.core.post(peers.assignments.read(number, message, utc_ms))
+            case Beacons():
+                peers.beacons(message)
+            case BanList():
+                peers.banned(message)
+            case PolicyUpdate():
+                peers.core.post(policy_heard(message))
+            case FederationHello():
+                raise error(Reason.INVALID_FIELD, f"{self._target} sent a second hello.")
+            case _:
+                if isinstance(message, LeaseGrant) and message.lease_ms > 0:
+                    self._renew_s = max(0.1, message.lease_ms / 1000 / RENEWALS)
+                peers.core.post(FederationMessage(session_id=number, message=message))
+
+    async def _answer(self, request: ReadBytes, number: int) -> None:
+        self.send(number, await self._peers.reader.read(request))
+
+    async def _recall(self, asked: ResyncRequest, number: int) -> None:
+        # The federation asks again at the next run inventory.
+        with suppress(StoreUnavailableError):
+            self.send(number, await recall(self._peers.store, asked))
+
+
+async def _read(
+    call: grpc.aio.StreamStreamCall[pb.AttachRequest, pb.AttachResponse],
+) -> pb.AttachResponse:
+    response = await call.read()
+    if not isinstance(response, pb.AttachResponse):  # grpc.aio.EOF
+        raise error(Reason.UNREACHABLE, "The replica ended the stream.")
+    return response
+
+
+async def _responses(
+    call: grpc.aio.StreamStreamCall[pb.AttachRequest, pb.AttachResponse],
+    first: pb.AttachResponse,
+) -> AsyncIterator[pb.AttachResponse]:
+    """Yield all responses, starting with `first`, until the replica ends the stream."""
+    yield first
+    with suppress(IntertieError):
+        while True:
+            yield await _read(call)
+
+
+def _first_of(several: BaseExceptionGroup[BaseException]) -> BaseException:
+    """Return the most informative error, preferring a status to a failed write after it."""
+    found = list(_leaves(several))
+    named = [fault for fault in found if not isinstance(fault, asyncio.InvalidStateError)]
+    return (named or found)[0]
+
+
+def _leaves(several: BaseExceptionGroup[BaseException]) -> list[BaseException]:
+    leaves: list[BaseException] = []
+    for fault in several.exceptions:
+        if isinstance(fault, BaseExceptionGroup):
+            leaves += _leaves(fault)
+        else:
+            leaves.append(fault)
+    return leaves

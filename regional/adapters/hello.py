@@ -1,0 +1,31 @@
+"""Build the first message of a federation session."""
+
+from intertie.model.federation_session import RESTORES, RegionHello
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
+from regional.adapters.bans import FEATURE as BANS
+from regional.adapters.beacon.monitor import BEACONS
+from regional.adapters.keys import Keys
+from regional.adapters.rows import high_water
+from regional.config import Config
+
+FEATURES = ("read_bytes", "digest", "policy", BEACONS, BANS, RESTORES)
+
+
+def region_hello(
+    config: Config, incarnation: str, keys: Keys, beacon: str, pump: CommitLoop
+) -> RegionHello:
+    """Return the region's hello. `beacon` is the beacon's address, or empty if it is disabled."""
+    return RegionHello(
+        region=config.region,
+        incarnation=incarnation,
+        jurisdiction=config.jurisdiction,
+        software=software(),
+        protocol_min=PROTOCOL_MIN,
+        protocol_max=PROTOCOL_MAX,
+        features=FEATURES,
+        log_vkey=keys.log.key.vkey,
+        beacon=beacon,
+        high_water=high_water(pump),
+        coordinates=config.coordinates,
+    )

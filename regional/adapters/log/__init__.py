@@ -1,1 +1,0 @@
-"""The metering log of a region: sequenced, signed, mirrored, cosigned."""

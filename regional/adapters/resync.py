@@ -1,0 +1,57 @@
+"""List all stored guest runs, with their grants, for a federation that was restored.
+
+Live runs are listed before finished ones. A run that finishes during the listing may appear twice,
+but is never missed. A page token consists of the row kind and the last sort key.
+"""
+
+from intertie.metering.grant import SignedGrant
+from intertie.model.federation_session import ResyncPage, ResyncRequest, ResyncRun
+from intertie.ports import Store
+from intertie.store.codec import decoder
+from regional.domain.core import DONE, GRANT, LISTED, RUN, SHARD
+from regional.domain.runs.gangs import build_update
+from regional.domain.runs.run import RegionRun, key_of
+
+PAGE_ROWS = 200
+PAGE_BYTES = 1 << 20
+"""Maximum bytes of rows per page. A run's message is smaller than its row."""
+
+_run, _grant = decoder(RegionRun), decoder(SignedGrant)
+_NO_GRANT = SignedGrant(b"", 0, (), b"")
+
+
+async def recall(store: Store, asked: ResyncRequest) -> ResyncPage:
+    """Return one page of runs. Raises StoreUnavailableError."""
+    named, _, after = asked.page.partition("/")
+    kind = DONE if named == DONE else RUN
+    runs: list[ResyncRun] = []
+    size, next_ = 0, f"{DONE}/" if kind == RUN else ""
+    for row in await store.list_rows(kind, LISTED, after=after, limit=PAGE_ROWS):
+        run = _run(row.body)
+        if not run.native and not run.rank and (told := await _told(store, run)) is not None:
+            runs.append(told)
+        size, next_ = size + len(row.body), f"{kind}/{row.ord}"
+        if size >= PAGE_BYTES:
+            break
+    return ResyncPage(page=asked.page, runs=tuple(runs), next=next_)
+
+
+async def _told(store: Store, head: RegionRun) -> ResyncRun | None:
+    """Describe a run, given its rank 0. Return None if the run is being purged."""
+    ranks = [head]
+    for rank in range(1, head.resources.nodes):
+        key = key_of(head.task, head.token.epoch, rank)
+        body = await store.get(SHARD, RUN, key) or await store.get(SHARD, DONE, key)
+        if body is None:
+            return None
+        ranks.append(_run(body))
+    kept = await store.get(SHARD, GRANT, head.key)
+    signed = _grant(kept) if kept is not None else _NO_GRANT
+    return ResyncRun(
+        update=build_update(ranks),
+        variant=head.variant,
+        grant=signed.grant,
+        grant_index=signed.index,
+        proof=signed.proof,
+        envelope=signed.envelope,
+    )

@@ -1,0 +1,142 @@
+"""Purge expired request IDs, finished runs and unreferenced blobs."""
+
+import asyncio
+from collections.abc import Iterator
+
+from intertie.blobs.collector import BlobCollector
+from intertie.blobs.store import BlobStore
+from intertie.errors import IntertieError, Reason
+from intertie.model.inputs import staged_files
+from intertie.model.manifest import MAX_BYTES, decode_manifest
+from intertie.model.names import order_at_ms
+from intertie.ports import Clock, Store
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.store.codec import decoder
+from intertie.store.request_ids import Retention
+from intertie.store.sweeper import Sweeper
+from regional.config import Config
+from regional.domain.core import DONE, LISTED, REQUESTS, RUN, SHARD
+from regional.domain.forgetting import PurgeRuns
+from regional.domain.nodes.fencing import UNFENCED
+from regional.domain.runs.run import RegionRun
+
+_UNREADABLE = {Reason.NOT_FOUND, Reason.TOO_LARGE, Reason.INVALID_FIELD}
+"""Errors that mean a manifest is not stored here or is unusable, so it references no files."""
+
+STEP = 500
+"""Maximum rows per commit, so that purging delays other work by at most one batch."""
+PAUSE_S = 0.05
+
+_decode = decoder(RegionRun)
+
+
+class RunRetention:
+    """Purges runs that ended more than `retention_ms` ago, which releases their logs and outputs.
+
+    Rows are scanned in order of task creation, up to the cutoff. Usage stays in the metering log.
+    """
+
+    def __init__(self, pump: CommitLoop, clock: Clock, keep_ms: int) -> None:
+        assert keep_ms > 0, "retention must be positive"
+        self._pump = pump
+        self._clock = clock
+        self._keep_ms = keep_ms
+
+    async def sweep(self) -> int:
+        """Purge all expired runs and return their number."""
+        before_ms = self._clock.now().utc_ms - self._keep_ms
+        after, gone = "", 0
+        while True:
+            rows = await self._pump.store.list_rows(
+                DONE, LISTED, after=after, before=order_at_ms(before_ms), limit=STEP
+            )
+            runs = [_decode(row.body) for row in rows]
+            due = tuple(run.key for run in runs if run.ended_ms < before_ms)
+            if due:
+                await self._forget(due)
+                gone += len(due)
+            if len(rows) < STEP:
+                return gone
+            after = rows[-1].ord
+            await asyncio.sleep(PAUSE_S)
+
+    async def _forget(self, due: tuple[str, ...]) -> None:
+        await self._pump.call(
+            lambda correlation_id: PurgeRuns(correlation_id=correlation_id, runs=due)
+        )
+
+
+class BlobNeeds:
+    """Decides which blobs can be deleted.
+
+    A live run needs its files, data and checkpoint. A finished run needs its logs, its outputs and
+    both checkpoint snapshots, from which a task may resume. Reading a blob renews it, and a deleted
+    input is fetched from the federation again.
+
+    Runs are scanned once per sweep. A new cutoff time identifies a new sweep.
+    """
+
+    def __init__(self, store: Store, blobs: BlobStore) -> None:
+        self._store = store
+        self._blobs = blobs
+        self._read_for_ms = -1
+        self._needed: frozenset[bytes] = frozenset()
+
+    async def let_go(self, sha256: str, before_utc_ms: int) -> bool:
+        """Return whether a blob is unneeded and unused since the cutoff. Hold the blob's lock."""
+        if before_utc_ms != self._read_for_ms:
+            self._needed = await self._all_needed()
+            self._read_for_ms = before_utc_ms
+        if bytes.fromhex(sha256) in self._needed:
+            return False
+        return await self._blobs.is_aged(sha256, before_utc_ms)
+
+    async def _all_needed(self) -> frozenset[bytes]:
+        needed: set[str] = set()
+        manifests: set[str] = set()
+        for kind in (RUN, DONE, UNFENCED):
+            async for row in self._store.scan(SHARD, kind):
+                run = _decode(row.body)
+                needed.update(_own(run))
+                if run.checkpoint is not None:
+                    manifests.update(*(s.manifests for s in run.checkpoint.snapshots))
+        for manifest in manifests:
+            needed.update(await self._files_of(manifest))
+        return frozenset(bytes.fromhex(sha256) for sha256 in needed | manifests)
+
+    async def _files_of(self, manifest: str) -> list[str]:
+        try:
+            files = decode_manifest(await self._blobs.get(manifest, MAX_BYTES)).files
+        except IntertieError as fault:
+            if fault.reason not in _UNREADABLE:
+                raise
+            return []
+        return [ref.sha256 for ref in files]
+
+
+def _own(run: RegionRun) -> Iterator[str]:
+    """Yield the digests that a run references directly."""
+    for file in (*run.logs, *run.outputs):
+        yield file.sha256
+    if run.is_live:
+        yield from (ref.sha256 for ref in staged_files(run.spec))
+        if run.spec.run.function:
+            yield run.spec.run.function
+
+
+def sweepers(
+    config: Config, pump: CommitLoop, blobs: BlobStore, clock: Clock
+) -> tuple[Sweeper, ...]:
+    """Create the sweepers of a region, without starting them."""
+    collector = BlobCollector(
+        blobs,
+        clock,
+        upload_ms=config.blob.give_up_after,
+        keep_ms=config.blob.keep,
+        let_go=BlobNeeds(pump.store, blobs).let_go,
+    )
+    return (
+        Sweeper("request ids", Retention(pump.store, clock, REQUESTS).sweep),
+        Sweeper("ended runs", RunRetention(pump, clock, config.retention.runs).sweep),
+        Sweeper("blobs", collector.sweep, config.blob.collect_every / 1000),
+    )

@@ -1,0 +1,273 @@
+"""Sign checkpoints of the metering log, push its entries to the mirror, and get them cosigned.
+
+If the witness is at an unexpected size, the publisher retries with a new consistency proof. If it
+detects a fork, it raises an alarm and signs nothing more until the process restarts. While the
+federation is unreachable, the log grows without checkpoints.
+"""
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable
+
+from intertie.errors import IntertieError, Reason, error
+from intertie.metering.faults import MeteringError
+from intertie.metering.log import strict
+from intertie.metering.log.checkpoint import Checkpoint, add_lines
+from intertie.metering.log.note import Note
+from intertie.metering.log.witness import SIZE_TYPE, build_request
+from intertie.metering.sequence import LogState
+from intertie.ports import Clock, FencedError, StoreUnavailableError
+from intertie.telemetry.logs import logger
+from regional.metering.recovery import recover
+from regional.metering.signing import DurableSigner
+from regional.metering.store import LogStore
+from regional.metering.witness import Answer, WitnessClient
+
+FIRST_BACKOFF_S, MOST_BACKOFF_S = 0.2, 5.0
+MAX_PUSH_BYTES = 1 << 20
+OK, CONFLICT, BAD_PROOF = 200, 409, 422
+MAX_ROUNDS = 5
+"""Maximum attempts to cosign one checkpoint when the witness reports a different size."""
+
+_log = logger(__name__)
+
+
+class Publisher:
+    """Publishes the log in the background.
+
+    Args:
+        log: The stored log.
+        client: The federation's MeteringService.
+        signer: Signs checkpoints after it has verified the stored entries.
+        clock: Timestamps recovered entries.
+        rng: Generates backoff jitter.
+        on_behind: Receives the local log size before missing entries are recovered.
+        on_ready: Called after the first handshake with the witness. The log may then grow.
+        on_cosigned: Receives the size of each cosigned checkpoint.
+        on_fork: Called when a fork is detected.
+    """
+
+    def __init__(
+        self,
+        log: LogStore,
+        client: WitnessClient,
+        signer: DurableSigner,
+        clock: Clock,
+        rng: random.Random,
+        *,
+        behind: Callable[[int], Awaitable[None]],
+        ready: Callable[[], Awaitable[None]],
+        cosigned: Callable[[int], None],
+        forked: Callable[[], None],
+    ) -> None:
+        self._log = log
+        self._client = client
+        self._signer = signer
+        self._clock = clock
+        self._rng = rng
+        self._behind = behind
+        self._ready = ready
+        self._tell_cosigned = cosigned
+        self._forked = forked
+        self._target: LogState | None = None
+        self._grown = asyncio.Event()
+        self._witnessed = 0
+        self._mirrored = 0
+        self._task: asyncio.Task[None] | None = None
+        self._is_open = False
+        self.is_forked = False
+        self.cosigned_size = 0
+
+    @property
+    def sequenced_size(self) -> int:
+        """The last reported number of records in the log."""
+        return self._target.size if self._target is not None else self.cosigned_size
+
+    def start(self) -> None:
+        """Start the background task, which begins with a handshake."""
+        self._task = asyncio.create_task(self._run(), name="publisher")
+
+    async def stop(self) -> None:
+        """Stop the background task. Idempotent."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+            self._task = None
+
+    def appended(self, state: LogState) -> None:
+        """Schedule publication of a newly committed state."""
+        self._target = state
+        self._grown.set()
+
+    async def _run(self) -> None:
+        backoff_s = FIRST_BACKOFF_S
+        while not self.is_forked:
+            try:
+                await self._handshake()
+                backoff_s = FIRST_BACKOFF_S
+                while True:
+                    await self._grown.wait()
+                    self._grown.clear()
+                    await self._publish()
+            except (IntertieError, StoreUnavailableError, FencedError) as fault:
+                if isinstance(fault, IntertieError) and fault.reason is Reason.LOG_FORK:
+                    self._alarm(fault)
+                    return
+                _log.warning("could not publish the metering log; retrying", problem=str(fault))
+            self._grown.set()  # Retry the unpublished state.
+            await asyncio.sleep(backoff_s * (0.5 + self._rng.random() / 2))
+            backoff_s = min(backoff_s * 2, MOST_BACKOFF_S)
+
+    def _alarm(self, fault: IntertieError) -> None:
+        self.is_forked = True
+        _log.error("ALARM: metering log fork; signing has stopped", problem=str(fault))
+        self._forked()
+
+    # --- handshake -------------------------------------------------------------------------------
+
+    async def _handshake(self) -> None:
+        """Compare the local log with the witness's checkpoint, and recover missing entries."""
+        witnessed = await self._client.witnessed()
+        state = await self._log.load()
+        head = witnessed.head
+        if head is not None and head.size > state.size:
+            if self._is_open:
+                raise _fork(head, "this process never signed that many records")
+            await self._behind(state.size)
+            await recover(self._log, self._client.pull, head, self._clock)
+            state = await self._log.load()
+        checked = await self._log.range_at(head.size if head is not None else 0)
+        if head is not None and checked.root() != head.root:
+            raise _fork(head, f"the log on disk has root {checked.root().hex()} at that size")
+        self._signer.begin(checked)
+        self._witnessed = self.cosigned_size = checked.size
+        self._mirrored = min(witnessed.mirrored, state.size)
+        await self._remind()
+        if not self._is_open:
+            await self._ready()
+            self._is_open = True
+
+    async def _remind(self) -> None:
+        """Resend the stored cosigned checkpoint to a witness that was restored from a backup."""
+        note = await self._log.cosigned()
+        if not note or not self._client.is_cosigned(note):
+            return
+        head = Checkpoint.parse(Note.parse(note).text)
+        if head.size > self._witnessed:
+            await self._mirror_while_taken(head.size)
+            answer = await self._client.cosign(build_request(head.size, [], note))
+            if answer.status == OK:
+                self._signer.begin(await self._log.range_at(head.size))
+                self._witnessed = self.cosigned_size = head.size
+
+    # --- one checkpoint --------------------------------------------------------------------------
+
+    async def _publish(self) -> None:
+        """Sign the latest state, mirror its entries and get it cosigned."""
+        state = self._target
+        if state is None:
+            return
+        if state.size > self.cosigned_size:
+            signed = await self._signer.sign(state)
+            await self._mirror_while_taken(state.size)
+            await self._have_cosigned(state, signed)
+        await self._mirror(state.size)
+
+    async def _have_cosigned(self, state: LogState, signed: bytes) -> None:
+        for _ in range(MAX_ROUNDS):
+            proof = await self._log.proof(self._witnessed, state.size)
+            body = build_request(self._witnessed, proof, signed)
+            answer = await self._client.cosign(body)
+            if answer.status == OK:
+                await self._cosigned(state, signed, answer)
+                return
+            self._witnessed = self._other_size(answer, state)
+        raise error(Reason.UNREACHABLE, f"The witness changed its size {MAX_ROUNDS} times.")
+
+    async def _mirror_while_taken(self, end: int) -> None:
+        """Push entries up to the mirror's limit. The rest follow after the next checkpoint."""
+        try:
+            await self._mirror(end)
+        except IntertieError as fault:
+            if fault.reason is not Reason.RATE_LIMITED:
+                raise
+            _log.info(
+                "mirror needs a checkpoint before more entries", mirrored=self._mirrored, size=end
+            )
+
+    async def _mirror(self, end: int) -> None:
+        entries: list[bytes] = []
+        size = 0
+        async for piece in self._log.leaves(self._mirrored, end):
+            for leaf in piece:
+                entries.append(leaf)
+                size += len(leaf)
+                if size >= MAX_PUSH_BYTES:
+                    await self._push(entries)
+                    entries, size = [], 0
+        await self._push(entries)
+
+    async def _push(self, entries: list[bytes]) -> None:
+        if entries:
+            self._mirrored = await self._client.push(self._mirrored, entries)
+
+    async def _cosigned(self, state: LogState, signed: bytes, answer: Answer) -> None:
+        try:
+            note = add_lines(signed, answer.body)
+        except MeteringError as fault:
+            raise _disbelieved(state.origin, fault.message) from fault
+        if not self._client.is_cosigned(note):
+            raise _disbelieved(state.origin, "it is not signed by a trusted witness")
+        await self._log.keep_cosigned(note)
+        self._witnessed = self.cosigned_size = state.size
+        self._tell_cosigned(state.size)
+
+    def _other_size(self, answer: Answer, state: LogState) -> int:
+        """Return the size in the witness's conflict response. Raise for any other rejection."""
+        text = answer.body.decode(errors="replace").strip()
+        if answer.status == BAD_PROOF or (
+            answer.status == CONFLICT and answer.content_type != SIZE_TYPE
+        ):
+            raise error(
+                Reason.LOG_FORK,
+                (
+                    f"{state.origin}: the witness rejected size {state.size} with status "
+                    f"{answer.status}: {text[:200]}."
+                ),
+                remedy="Do not sign. Compare the log with the federation's mirror.",
+                metadata={"origin": state.origin, "status": str(answer.status)},
+            )
+        if answer.status != CONFLICT:
+            raise error(
+                Reason.NOT_COSIGNED,
+                f"The witness returned status {answer.status}: {text[:200]}.",
+                remedy="Ask the federation's operator to register this region's log key.",
+                metadata={"status": str(answer.status)},
+            )
+        size = strict.size(text, "the witness's size")
+        if size > state.size:
+            # An earlier incarnation signed more than this store holds. The next handshake recovers
+            # it.
+            raise error(
+                Reason.UNREACHABLE,
+                f"The witness is at size {size}, but the local log is at {state.size}.",
+            )
+        return size
+
+
+def _fork(head: Checkpoint, what: str) -> IntertieError:
+    return error(
+        Reason.LOG_FORK,
+        f"{head.origin}: the witness has size {head.size} root {head.root.hex()}, but {what}.",
+        remedy="Do not sign. Compare both histories with the federation's operator.",
+        metadata={"origin": head.origin, "size": str(head.size)},
+    )
+
+
+def _disbelieved(origin: str, what: str) -> IntertieError:
+    return error(
+        Reason.NOT_COSIGNED,
+        f"{origin}: the witness's response is not a valid cosignature: {what}.",
+        remedy="Add the federation's current witness key to federation.witnesses.",
+        metadata={"origin": origin},
+    )

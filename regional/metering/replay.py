@@ -1,0 +1,97 @@
+"""Replay the metering log of a restored region, to find out what its runs did after the backup.
+
+This runs after `recovery` has completed the log. The core interprets the result.
+"""
+
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from intertie.metering import canonical
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.runtime.runtime import commit_unconfirmed_error
+from intertie.store.backup.archive import RESTORED
+from regional.domain.core import RegionCore
+from regional.domain.events import LogReplayed, NoFederation, RestoreDetected
+from regional.domain.restore.replay import LogReplay
+from regional.metering.store import LogStore
+
+_NO_FEWER = -1
+"""The size that is reported when the log is not known to be behind the witness."""
+
+
+class Relearner:
+    """Reports a restore to the core and replays the recovered records.
+
+    Args:
+        pump: Submits events to the core.
+        log: The stored log.
+        state: The state directory, where `intertie backup restore` leaves a marker file.
+        on_done: Called when the log matches the witness and the replay is committed.
+    """
+
+    def __init__(
+        self, pump: CommitLoop, log: LogStore, state: Path, then: Sequence[Callable[[], None]]
+    ) -> None:
+        self._pump = pump
+        self._log = log
+        self._mark = state / RESTORED
+        self._then = then
+
+    @property
+    def waits(self) -> bool:
+        """Whether the store was restored and the log has not been replayed yet."""
+        copy = self._core().restore.marker
+        return copy is not None and not copy.is_replayed
+
+    async def begin(self, *, is_alone: bool) -> None:
+        """Check for the restore marker. Call this before any node can connect.
+
+        A standalone region has no witness to wait for, so it continues immediately.
+        """
+        if self._mark.exists():
+            await self.behind(_NO_FEWER)
+            self._mark.unlink()
+        if is_alone:
+            self._pump.post(NoFederation())
+            self._go_on()
+
+    async def behind(self, size: int) -> None:
+        """Commit that the log has only `size` records. Call this before recovering the rest."""
+        await self._pump.call(
+            lambda correlation_id: RestoreDetected(correlation_id=correlation_id, size=size)
+        )
+
+    async def ready(self) -> None:
+        """Replay the log if needed, now that it matches the witness, then call `on_done`."""
+        if self.waits:
+            found = await self._read()
+            since, others = found.known_runs(), found.unknown_runs()
+            await self._pump.call(
+                lambda correlation_id: LogReplayed(
+                    correlation_id=correlation_id, known_runs=since, unknown_runs=others
+                )
+            )
+        self._go_on()
+
+    def _go_on(self) -> None:
+        for step in self._then:
+            step()
+
+    async def _read(self) -> LogReplay:
+        core = self._core()
+        copy = core.restore.marker
+        assert copy is not None, "the store was not restored"
+        found = LogReplay(core.runs.values())
+        if copy.size < 0:
+            return found  # The backup already had every cosigned record.
+        async for piece in self._log.leaves(copy.size, (await self._log.load()).size):
+            for leaf in piece:
+                found.add(canonical.parse(leaf))
+        return found
+
+    def _core(self) -> RegionCore:
+        core = self._pump.runtime.core
+        if core is None:
+            raise commit_unconfirmed_error()
+        assert isinstance(core, RegionCore), "expected a RegionCore"
+        return core

@@ -1,0 +1,35 @@
+"""Sign checkpoints of the metering log after verifying the stored entries."""
+
+from intertie.metering.log.merkle import CompactRange
+from intertie.metering.log.note import Signer
+from intertie.metering.sequence import LogState, sign_durable
+from regional.metering.store import LogStore
+
+
+class DurableSigner:
+    """Reads new leaves back from the store, and signs only if they hash to the expected root.
+
+    The verified prefix is kept as a compact range, so each leaf is read back once.
+    """
+
+    def __init__(self, log: LogStore, signer: Signer) -> None:
+        self._log = log
+        self._signer = signer
+        self._checked = CompactRange()
+
+    def begin(self, checked: CompactRange) -> None:
+        """Continue from a prefix that is already verified because a witness cosigned it."""
+        self._checked = checked
+
+    async def sign(self, state: LogState) -> bytes:
+        """Return the signed checkpoint of a committed state.
+
+        Raises:
+            IntertieError: DIGEST_MISMATCH if the stored leaves differ from the sequenced ones.
+        """
+        before, last = self._checked, list[bytes]()
+        async for piece in self._log.leaves(before.size, state.size):
+            before, last = before.absorb(last), piece
+        signed = sign_durable(before, last, state, self._signer)
+        self._checked = state.edge.range
+        return signed

@@ -1,0 +1,276 @@
+"""Storage of the metering log in shard 1 of the region's store.
+
+    kind      key           content
+    leaves    <first seq>   an entry bundle of up to 256 leaves
+    tile      <path>        hashes; a wider tile replaces a narrower one
+    head      head          size and counters
+    span      <run>/<rank>  first and last seq of the usage of a live run
+    cosigned  cosigned      the latest cosigned checkpoint
+    rejected  <rid>         usage that could not become a leaf, with the reason
+
+Claims of kind `rid` keep records unique. Pending usage is in shard 0, which the core owns. This
+module deletes only pending rows that it has read, in the transaction that appends them.
+"""
+
+import json
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TypeVar
+
+from intertie.metering.log.merkle import CompactRange, consistency_proof
+from intertie.metering.log.tiles import (
+    WIDTH,
+    Tile,
+    bundle,
+    load_edge,
+    load_range,
+    parse_bundle,
+    stored_nodes,
+)
+from intertie.metering.rids import stands_once
+from intertie.metering.sequence import Batch, LogState
+from intertie.ports import Change, Claim, Delete, FencedError, Put, ShardCommit, ShardHead, Store
+from regional.domain.core import PENDING, SHARD
+
+LOG_SHARD = 1
+LEAVES, TILE, HEAD, SPAN, COSIGNED, APART = "leaves", "tile", "head", "span", "cosigned", "apart"
+RID = "rid"
+
+T = TypeVar("T")
+
+_ROWS = 32
+"""Number of bundle rows per read."""
+
+
+@dataclass(frozen=True, slots=True)
+class Pending:
+    """A row of pending usage. Its key is the record ID (rid)."""
+
+    key: str
+    body: bytes
+
+
+class _MissingTileError(Exception):
+    """A proof needs a tile that was not read yet."""
+
+    def __init__(self, tile: Tile) -> None:
+        super().__init__(tile.path())
+        self.tile = tile
+
+
+class _Tiles:
+    """Tiles read so far; asks for more by raising, because proofs are made without waiting."""
+
+    def __init__(self) -> None:
+        self.known: dict[tuple[int, int], bytes] = {}
+
+    def hashes(self, tile: Tile) -> bytes:
+        """See `TileReader.hashes`."""
+        data = self.known.get((tile.level, tile.index))
+        if data is None:
+            raise _MissingTileError(tile)
+        return data
+
+
+class LogStore:
+    """Reads and writes the metering log.
+
+    Args:
+        store: The region's store.
+        heads: Returns the current shard heads, which change when the core is reloaded.
+        origin: Name of the log.
+        region: ID of this region.
+    """
+
+    def __init__(
+        self, store: Store, heads: Callable[[], Mapping[int, ShardHead]], origin: str, region: str
+    ) -> None:
+        self._store = store
+        self._heads = heads
+        self.origin = origin
+        self.region = region
+
+    # --- reading ---------------------------------------------------------------------------------
+
+    async def has_head(self) -> bool:
+        """Return whether the log exists."""
+        return await self._store.get(LOG_SHARD, HEAD, HEAD) is not None
+
+    async def load(self) -> LogState:
+        """Return the committed state of the log."""
+        head = await self._head()
+        size = head["size"]
+        edge = await self._with_tiles(lambda tiles: load_edge(tiles, size))
+        return LogState(
+            origin=self.origin,
+            region=self.region,
+            edge=edge,
+            heartbeats=head.get("heartbeats", 0),
+            key_rotations=head.get("key_rotations", 0),
+        )
+
+    async def _head(self) -> Mapping[str, int]:
+        body = await self._store.get(LOG_SHARD, HEAD, HEAD)
+        return dict(json.loads(body)) if body is not None else {"size": 0}
+
+    async def proof(self, old: int, new: int) -> list[bytes]:
+        """Return the consistency proof between two sizes of the log."""
+        return await self._with_tiles(
+            lambda tiles: consistency_proof(stored_nodes(tiles, new), old, new)
+        )
+
+    async def range_at(self, size: int) -> CompactRange:
+        """Return the compact range of the first `size` leaves."""
+        hashes = await self._with_tiles(lambda tiles: load_range(tiles, size))
+        return CompactRange(size, hashes)
+
+    async def _with_tiles(self, make: Callable[[_Tiles], T]) -> T:
+        """Make something of tiles, reading those that it turns out to need."""
+        tiles = _Tiles()
+        while True:
+            try:
+                return make(tiles)
+            except _MissingTileError as missing:
+                tile = missing.tile
+                data = await self._store.get(LOG_SHARD, TILE, _row(tile))
+                tiles.known[tile.level, tile.index] = data or b""
+
+    async def leaves(self, start: int, end: int) -> AsyncIterator[list[bytes]]:
+        """Yield leaves [start, end) in order, in pages of at most 256.
+
+        Stops silently at the first missing leaf. Callers that need all leaves must count or hash
+        them.
+        """
+        at, before = start, -1
+        while before < at < end:
+            before = at
+            first = await self._store.list_rows(
+                LEAVES, "", before=_order(at + 1), limit=1, descending=True
+            )
+            rest = await self._store.list_rows(LEAVES, "", after=_order(at), limit=_ROWS)
+            for row in (*first, *rest):
+                begin, found = int(row.key), parse_bundle(row.body)
+                if at >= end or begin > at:
+                    break
+                piece = found[at - begin : end - begin]
+                at += len(piece)
+                if piece:
+                    yield piece
+
+    async def leaf(self, seq: int) -> bytes | None:
+        """Return one leaf, or None if it is beyond the end of the log."""
+        async for piece in self.leaves(seq, seq + 1):
+            return piece[0]
+        return None
+
+    async def is_taken(self, rid: str) -> bool:
+        """Return whether a record with this ID is in the log or pending."""
+        waits = await self._store.get(SHARD, PENDING, rid) is not None
+        return waits or bool(await self.known([rid]))
+
+    async def cosigned(self) -> bytes:
+        """Return the latest cosigned checkpoint, or empty bytes if there is none."""
+        return await self._store.get(LOG_SHARD, COSIGNED, COSIGNED) or b""
+
+    async def pending(self, most: int) -> list[Pending]:
+        """Return up to `limit` rows of pending usage, sorted by rid."""
+        found: list[Pending] = []
+        async for row in self._store.scan(SHARD, PENDING):
+            found.append(Pending(row.key, row.body))
+            if len(found) == most:
+                break
+        return found
+
+    async def known(self, rids: Sequence[str]) -> dict[str, str]:
+        """Return the digests of those records that are already in the log, by uniqueness key."""
+        claims = await self._store.claims([(RID, stands_once(rid)) for rid in rids])
+        return {name: claim.digest for (_, name), claim in claims.items()}
+
+    async def spans(self) -> dict[str, tuple[int, int]]:
+        """Return the first and last seq of each run that has usage but no run_end in the log."""
+        found: dict[str, tuple[int, int]] = {}
+        async for row in self._store.scan(LOG_SHARD, SPAN):
+            first, last = json.loads(row.body)
+            found[row.key] = (first, last)
+        return found
+
+    # --- writing ---------------------------------------------------------------------------------
+
+    async def append(
+        self,
+        batch: Batch,
+        taken: Sequence[Pending],
+        *,
+        spans: Mapping[str, tuple[int, int] | None],
+        utc_ms: int,
+    ) -> None:
+        """Commit a batch and delete its pending rows, in one transaction.
+
+        Args:
+            batch: The result of sequencing.
+            taken: The pending rows, indexed by the positions in the batch.
+            spans: The span rows to write. None deletes a row.
+            utc_ms: Timestamp of the claims.
+
+        Raises:
+            FencedError: Another process owns the shard, or has appended since the state was read.
+        """
+        changes: list[Change] = []
+        for start in range(0, len(batch.leaves), WIDTH):
+            piece = batch.leaves[start : start + WIDTH]
+            key = _order(piece[0].seq)
+            changes.append(Put(LEAVES, key, bundle(leaf.data for leaf in piece), "", key))
+        changes += [
+            Claim(RID, stands_once(leaf.rid), leaf.digest, str(leaf.seq), utc_ms)
+            for leaf in batch.leaves
+        ]
+        changes += [Put(TILE, _row(write.tile), write.data) for write in batch.tiles]
+        changes += [
+            Delete(SPAN, run) if span is None else Put(SPAN, run, json.dumps(span).encode())
+            for run, span in spans.items()
+        ]
+        changes += [
+            Put(
+                APART, taken[refusal.position].key, _apart(taken[refusal.position], refusal.message)
+            )
+            for refusal in (*batch.conflicts, *batch.poison)
+            if refusal.position < len(taken)
+        ]
+        changes.append(Put(HEAD, HEAD, _head(batch.state)))
+        commits = [self._commit(LOG_SHARD, changes)]
+        if taken:
+            commits.insert(0, self._commit(SHARD, [Delete(PENDING, row.key) for row in taken]))
+        # Check after the commits have captured the epochs: any later writer fences them.
+        if (await self._head())["size"] != batch.state.size - len(batch.leaves):
+            raise FencedError("another process has appended to the log")
+        await self._store.commit(commits)
+
+    async def keep_cosigned(self, note: bytes) -> None:
+        """Store the latest cosigned checkpoint."""
+        await self._store.commit([self._commit(LOG_SHARD, [Put(COSIGNED, COSIGNED, note)])])
+
+    def _commit(self, shard: int, changes: Sequence[Change]) -> ShardCommit:
+        head = self._heads()[shard]
+        return ShardCommit(shard=shard, epoch=head.epoch, first_seq=0, changes=changes)
+
+
+def _order(seq: int) -> str:
+    return f"{seq:016d}"
+
+
+def _row(tile: Tile) -> str:
+    """Return a tile's row key. It omits the width, so a wider tile replaces a narrower one."""
+    return Tile(tile.level, tile.index).path()
+
+
+def _head(state: LogState) -> bytes:
+    head = {
+        "size": state.size,
+        "heartbeats": state.heartbeats,
+        "key_rotations": state.key_rotations,
+    }
+    return json.dumps(head).encode()
+
+
+def _apart(row: Pending, reason: str) -> bytes:
+    return json.dumps({"reason": reason, "body": row.body.decode(errors="replace")}).encode()

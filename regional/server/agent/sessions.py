@@ -1,0 +1,197 @@
+"""The registry of open sessions with agents.
+
+Each node has one session. A second process with the same node ID is rejected while the first is
+alive. If the same process reconnects, its new session replaces the old one immediately.
+"""
+
+import asyncio
+import itertools
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from intertie.api.agent.v1 import session_pb2
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.agent_session import AgentByteChunk, AgentHello, AgentRead, FromRegionToAgent
+from intertie.ports import Clock
+from intertie.telemetry.logs import logger
+from intertie.transport.outbox import Outbox
+from intertie.wire.agent import scheduler_message_to_pb
+
+MS = 1_000_000
+ANSWER_MARGIN_S = 5.0
+"""Time to wait for a log chunk in addition to the request's own `wait_ms`."""
+
+_log = logger(__name__)
+
+
+@dataclass(slots=True)
+class NodeLink:
+    """One stream from an agent."""
+
+    number: int
+    hello: AgentHello
+    heard_ns: int
+    outbox: Outbox[session_pb2.SchedulerMessage] = field(default_factory=Outbox)
+
+
+class NodeLinks:
+    """The current session of each node.
+
+    Args:
+        clock: Measures how long a session has been idle.
+        takeover_after_ms: Idle time after which another process may use the node's ID.
+        max_nodes: Maximum number of connected nodes.
+        alarm: Called if two agents claim one node ID.
+    """
+
+    def __init__(
+        self, clock: Clock, *, silence_ms: int, most: int, alarm: Callable[[str], None]
+    ) -> None:
+        self._clock = clock
+        self._silence_ns = silence_ms * MS
+        self._most = most
+        self._alarm = alarm
+        self._by_node: dict[str, NodeLink] = {}
+        self._numbers = itertools.count(1)
+        self._reads: dict[tuple[str, int], asyncio.Future[AgentByteChunk]] = {}
+        self._read_ids = itertools.count(1)
+
+    def __len__(self) -> int:
+        return len(self._by_node)
+
+    def open(self, hello: AgentHello) -> NodeLink:
+        """Register a new session.
+
+        Raises:
+            IntertieError: SESSION_TAKEN if another live process has this node ID; QUOTA_EXCEEDED if
+                the region is full.
+        """
+        now_ns = self._clock.now().boot_ns
+        before = self._by_node.get(hello.node)
+        if before is None and len(self._by_node) >= self._most:
+            raise error(
+                Reason.QUOTA_EXCEEDED,
+                f"The region has reached its limit of {self._most} connected nodes.",
+                remedy="Raise max_nodes.",
+            )
+        if before is not None:
+            if before.hello.incarnation != hello.incarnation and self._lives(before, now_ns):
+                _log.error(
+                    "ALARM: two agents claim the same node ID",
+                    node=hello.node,
+                    attached=before.hello.incarnation,
+                    refused=hello.incarnation,
+                )
+                self._alarm("node_session_taken")
+                raise _taken(before)
+            before.outbox.close(_taken(before))
+        link = NodeLink(next(self._numbers), hello, now_ns)
+        self._by_node[hello.node] = link
+        return link
+
+    def heard(self, link: NodeLink) -> None:
+        """Record that a message arrived on a session."""
+        link.heard_ns = self._clock.now().boot_ns
+
+    def forget(self, link: NodeLink) -> None:
+        """Close and remove a session whose stream has ended."""
+        link.outbox.close()
+        if self._by_node.get(link.hello.node) is link:
+            del self._by_node[link.hello.node]
+
+    def send(self, node: str, number: int, message: FromRegionToAgent) -> None:
+        """Queue a message on the session with this number. Drop it if that session has ended."""
+        link = self._by_node.get(node)
+        if link is not None and link.number == number:
+            link.outbox.put(scheduler_message_to_pb(message))
+
+    def turn_away(self, node: str, number: int, run: str) -> None:
+        """Close a session because `run` may still be alive under a different supervisor."""
+        link = self._by_node.get(node)
+        if link is not None and link.number == number:
+            _log.error("ALARM: a node reconnected with a different supervisor", node=node, run=run)
+            self._alarm("node_session_taken")
+            link.outbox.close(_other_supervisor(node, run))
+
+    def close_all(self, reason: IntertieError) -> None:
+        """Close all sessions."""
+        for link in list(self._by_node.values()):
+            link.outbox.close(reason)
+
+    def _lives(self, link: NodeLink, now_ns: int) -> bool:
+        return not link.outbox.is_closed and now_ns - link.heard_ns < self._silence_ns
+
+    # --- reading live logs -----------------------------------------------------------------------
+
+    async def read(self, node: str, request: AgentRead) -> AgentByteChunk:
+        """Read a chunk of a live log from a node. This method assigns the request ID.
+
+        Raises:
+            IntertieError: NODE_UNREACHABLE.
+        """
+        link = self._by_node.get(node)
+        if link is None:
+            raise _unreachable(node)
+        id_ = next(self._read_ids)
+        future: asyncio.Future[AgentByteChunk] = asyncio.get_running_loop().create_future()
+        self._reads[node, id_] = future
+        link.outbox.put(
+            scheduler_message_to_pb(
+                AgentRead(
+                    id=id_,
+                    task=request.task,
+                    run=request.run,
+                    stream=request.stream,
+                    offset=request.offset,
+                    limit=request.limit,
+                    wait_ms=request.wait_ms,
+                )
+            )
+        )
+        try:
+            async with asyncio.timeout(request.wait_ms / 1000 + ANSWER_MARGIN_S):
+                return await future
+        except TimeoutError:
+            raise _unreachable(node) from None
+        finally:
+            del self._reads[node, id_]
+
+    def answered(self, node: str, chunk: AgentByteChunk) -> None:
+        """Deliver a reply, unless the request has timed out or was sent to another node."""
+        future = self._reads.get((node, chunk.id))
+        if future is not None and not future.done():
+            future.set_result(chunk)
+
+
+def _taken(before: NodeLink) -> IntertieError:
+    return error(
+        Reason.SESSION_TAKEN,
+        f"Another process is attached as node {before.hello.node} "
+        f"(incarnation {before.hello.incarnation[:60]}).",
+        remedy="Stop one of them, or give it its own identity.",
+        metadata={"node": before.hello.node},
+    )
+
+
+def _other_supervisor(node: str, run: str) -> IntertieError:
+    return error(
+        Reason.SESSION_TAKEN,
+        (
+            f"{run} may still be running under another supervisor of {node}, on another machine or "
+            "with another state_dir."
+        ),
+        remedy=(
+            "Start the agent on its former machine with its former state_dir. If that is lost, stop "
+            f"all tasks there and confirm it: intertie node remove {node} --it-is-dead."
+        ),
+        metadata={"node": node},
+    )
+
+
+def _unreachable(node: str) -> IntertieError:
+    return error(
+        Reason.NODE_UNREACHABLE,
+        f"Node {node} is unreachable.",
+        remedy="Try again. The region stores the log after the run has ended.",
+        retry_after_ms=2_000,
+    )

@@ -1,0 +1,318 @@
+"""The region's EnrollmentService (docs/joining.md).
+
+Enroll validates the token before the rest of the request. A node gets its certificate immediately,
+because the operator's token counts as approval.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from typing import NoReturn
+
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from intertie.api.federation.v1 import enrollment_service_pb2 as enrollment_pb
+from intertie.api.federation.v1 import join_pb2
+from intertie.api.regional.v1 import enrollment_service_pb2 as pb
+from intertie.api.regional.v1 import enrollment_service_pb2_grpc as pb_grpc
+from intertie.api.regional.v1.enrollment_service_pb2_grpc import (
+    add_EnrollmentServiceServicer_to_server,
+)
+from intertie.enrollment.bans import Ban, BanList
+from intertie.enrollment.issuance import Issuance
+from intertie.enrollment.join_string import (
+    JoinString,
+    Purpose,
+    hash_secret,
+    new_join_string,
+    parse_join_string,
+)
+from intertie.enrollment.peers import peer_address
+from intertie.enrollment.public_keys import key_digest
+from intertie.enrollment.registry import Bearer, Registry
+from intertie.enrollment.requests import JoinRequest
+from intertie.enrollment.throttle import JoinThrottle
+from intertie.enrollment.tokens import Token, refused
+from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.pki.authority import Authority, region_trust_pem, root_pin
+from intertie.pki.issue import issue, public_key_of_csr
+from intertie.pki.profile import HOUR_MS
+from intertie.pki.spiffe import Role, SpiffeId, parse
+from intertie.ports import Clock, IdSource
+from intertie.telemetry.logs import logger
+from intertie.transport.call import Context, caller
+from intertie.transport.server import Server
+from intertie.transport.versions import agree
+from intertie.wire.join import ban_to_pb, credentials_to_pb, serial_of, token_to_pb
+from intertie.wire.scalars import FieldError, ms_of_duration
+from intertie.wire.tokens import Tokens
+from regional.config import Config
+from regional.server.validation import check_reason, page_size
+
+MAX_TEXT = 256
+
+_log = logger(__name__)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Site:
+    """The settings that a new node needs to connect to the region."""
+
+    region: str
+    trust_domain: str
+    jurisdiction: str
+    endpoints: Sequence[str]
+    join_endpoints: Sequence[str]
+
+    @classmethod
+    def of(cls, config: Config, address: str, join_address: str) -> "Site":
+        """Build from the configuration. The listen addresses are the default endpoints."""
+        return cls(
+            region=config.region,
+            trust_domain=config.trust_domain,
+            jurisdiction=config.jurisdiction,
+            endpoints=config.enrollment.endpoints or (address,),
+            join_endpoints=config.enrollment.join_endpoints or (join_address,),
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Desk:
+    """The registry, the ban list and the CA. A region without a CA has no `signing`."""
+
+    registry: Registry
+    bans: BanList
+    site: Site
+    clock: Clock
+    ids: IdSource
+    signing: Authority | None = None
+    guesses: JoinThrottle = field(default_factory=JoinThrottle)
+
+    @property
+    def authority(self) -> Authority:
+        """The region's CA. Raises CONFIG_INVALID if none is configured."""
+        if self.signing is None:
+            raise error(
+                Reason.CONFIG_INVALID,
+                "This scheduler has no CA key, so it cannot issue certificates.",
+                remedy="Set enrollment.ca_dir and enrollment.listen in its configuration.",
+            )
+        return self.signing
+
+    @property
+    def pin(self) -> str:
+        """The hash of this region's CA key, by which a joining node verifies the server."""
+        return root_pin(self.authority.cert)
+
+    def credentials(self, issuance: Issuance) -> join_pb2.Credentials:
+        """Return a certificate with the trust anchors of the federation and of this region."""
+        root_pem = self.authority.root.public_bytes(serialization.Encoding.PEM)
+        return credentials_to_pb(issuance, root_pem, region_trust_pem(self.authority))
+
+    def node(self, id_: str) -> SpiffeId:
+        """Return the SPIFFE ID of a node. Raises IDENTITY_INVALID for an invalid node ID."""
+        domain = f"{self.site.region}.{self.site.trust_domain}"
+        return parse(f"spiffe://{domain}/node/{id_}", self.site.trust_domain)
+
+    def own(self, name: str) -> str:
+        """Resolve `nodes/ID` or a SPIFFE ID to a node or operator of this region.
+
+        Raises:
+            IntertieError: IDENTITY_INVALID or INVALID_FIELD.
+        """
+        if name.startswith("nodes/"):
+            return str(self.node(name.removeprefix("nodes/")))
+        found = parse(name, self.site.trust_domain)
+        if found.region != self.site.region or found.role not in (Role.NODE, Role.OPERATOR):
+            raise invalid(
+                "subject",
+                f"{found} is not a node or operator of {self.site.region}.",
+                remedy="Ask a federation administrator to ban other identities.",
+            )
+        return str(found)
+
+    def leaf(self, subject: str, key: ec.EllipticCurvePublicKey, token_id: str = "") -> Issuance:
+        """Issue a leaf certificate to a node or an operator."""
+        now = self.clock.now()
+        issued = issue(self.authority, parse(subject, self.site.trust_domain), key, now)
+        return Issuance(
+            subject=subject,
+            key_sha256=key_digest(key),
+            serial=issued.serial,
+            issued_ms=now.utc_ms,
+            expires_ms=issued.not_after_ms,
+            cert_pem=issued.cert_pem.decode(),
+            chain_pem=issued.chain_pem.decode(),
+            token_id=token_id,
+        )
+
+
+class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
+    """Implements EnrollmentService. See docs/protocol.md for the methods."""
+
+    def __init__(self, desk: Desk, tokens: Tokens) -> None:
+        self._desk = desk
+        self._tokens = tokens
+
+    # --- tokens ----------------------------------------------------------------------------------
+
+    async def CreateNodeToken(
+        self, request: pb.CreateNodeTokenRequest, context: Context
+    ) -> join_pb2.JoinToken:
+        desk, who = self._desk, str(caller())
+        asked = f"{who}\n{request.request_id}" if request.request_id else ""
+        region = desk.site.region
+        made = new_join_string(Purpose.NODE, desk.pin, desk.ids, region=region, request=asked)
+        now_ms = desk.clock.now().utc_ms
+        token = await desk.registry.create_token(
+            Token(
+                id=made.token_id,
+                purpose=Purpose.NODE,
+                secret_sha256=hash_secret(made.secret),
+                subject=str(desk.node(request.node)) if request.node else "",
+                creator=who,
+                created_ms=now_ms,
+                expires_ms=now_ms + _ttl_ms(request),
+                max_uses=request.max_uses or 1,
+                networks=tuple(request.networks),
+                pre_approved=True,
+            )
+        )
+        _log.info("node token created", token=token.id, uses=token.max_uses, by=who)
+        message = token_to_pb(token, revealed=made.reveal())
+        message.endpoints.extend(desk.site.join_endpoints)
+        return message
+
+    async def ListNodeTokens(
+        self, request: pb.ListNodeTokensRequest, context: Context
+    ) -> pb.ListNodeTokensResponse:
+        size, skip = page_size(request.page_size), 0
+        if request.page_token:
+            skip = int(self._tokens.open("nodetokens", (), request.page_token, "page_token"))
+        found = list(await self._desk.registry.tokens())[skip:]
+        more = str(skip + size).encode() if len(found) > size else b""
+        return pb.ListNodeTokensResponse(
+            tokens=[token_to_pb(token) for token in found[:size]],
+            next_page_token=self._tokens.seal("nodetokens", (), more) if more else "",
+        )
+
+    async def RevokeNodeToken(
+        self, request: pb.RevokeNodeTokenRequest, context: Context
+    ) -> join_pb2.JoinToken:
+        collection, _, id_ = request.name.partition("/")
+        if collection != "joinTokens" or not id_:
+            raise invalid("name", f"{request.name[:120]!r} is not joinTokens/ID.")
+        token = await self._desk.registry.change_token(id_, lambda t: replace(t, revoked=True))
+        _log.info("node token revoked", token=id_, by=str(caller()), reason=request.reason[:500])
+        return token_to_pb(token)
+
+    # --- nodes -----------------------------------------------------------------------------------
+
+    async def Enroll(self, request: pb.EnrollRequest, context: Context) -> pb.Enrollment:
+        address, desk = peer_address(context), self._desk
+        desk.guesses.check(address, desk.clock.now())
+        shown = parse_join_string(request.token)
+        try:
+            return await self._enroll(request, shown, address)
+        except IntertieError as problem:
+            self._tell(problem, shown, address)
+
+    async def _enroll(
+        self, request: pb.EnrollRequest, shown: JoinString, address: str
+    ) -> pb.Enrollment:
+        desk = self._desk
+        if shown.purpose is not Purpose.NODE or shown.region != desk.site.region:
+            meant = f"nodes of {shown.region}" if shown.region else f"a {shown.purpose}"
+            raise refused("server", f"This token is for {meant}, not for nodes of this region.")
+        await desk.registry.token(shown)
+        agree("the node", request.protocol_min, request.protocol_max)
+        if len(request.software) > MAX_TEXT:
+            raise invalid("software", f"has over {MAX_TEXT} characters.")
+        subject = str(desk.node(request.node))
+        if request.validate_only:
+            given = key_digest(public_key_of_csr(request.csr_pem)) if request.csr_pem else ""
+            bearer = Bearer(subject=subject, key_sha256=given, address=address)
+            await desk.registry.check(shown, bearer)
+            return self._answer(subject, None)
+        key = public_key_of_csr(request.csr_pem)
+        bearer = Bearer(subject=subject, key_sha256=key_digest(key), address=address)
+
+        def make(used: Token) -> tuple[Issuance, JoinRequest | None]:
+            return desk.leaf(subject, key, used.id), None
+
+        redeemed = await desk.registry.redeem(shown, bearer, make)
+        _log.info("node enrolled", node=request.node, token=shown.token_id, address=address)
+        return self._answer(subject, redeemed.issuance)
+
+    def _answer(self, subject: str, issuance: Issuance | None) -> pb.Enrollment:
+        site = self._desk.site
+        message = pb.Enrollment(
+            subject=subject,
+            region=site.region,
+            trust_domain=site.trust_domain,
+            jurisdiction=site.jurisdiction,
+            endpoints=site.endpoints,
+        )
+        if issuance is not None:
+            message.credentials.CopyFrom(self._desk.credentials(issuance))
+        return message
+
+    def _tell(self, problem: IntertieError, shown: JoinString, address: str) -> NoReturn:
+        if problem.reason is Reason.JOIN_TOKEN_INVALID:
+            _log.warning("enrollment refused", token=shown.token_id, address=address)
+            if problem.metadata.get("why") == "unknown":
+                self._desk.guesses.wrong(address, self._desk.clock.now())
+        raise problem
+
+    async def Renew(self, request: pb.RenewRequest, context: Context) -> join_pb2.Credentials:
+        who, desk = caller(), self._desk
+        key = public_key_of_csr(request.csr_pem)
+        issuance = await desk.registry.renew(who, key_digest(key), lambda: desk.leaf(str(who), key))
+        _log.info("certificate renewed", subject=str(who), serial=issuance.serial)
+        return desk.credentials(issuance)
+
+    # --- bans ------------------------------------------------------------------------------------
+
+    async def RevokeIdentity(
+        self, request: pb.RevokeIdentityRequest, context: Context
+    ) -> enrollment_pb.Ban:
+        desk = self._desk
+        check_reason(request.reason)
+        if bool(request.subject) == bool(request.serial):
+            raise invalid("subject", "and serial: give one of the two.")
+        ban = await desk.bans.add(
+            Ban(
+                subject=desk.own(request.subject) if request.subject else "",
+                serial=serial_of(request.serial) if request.serial else "",
+                reason=request.reason,
+                banner=str(caller()),
+                at_ms=desk.clock.now().utc_ms,
+            )
+        )
+        _log.warning(
+            "banned", subject=ban.subject, serial=ban.serial, by=ban.banner, reason=ban.reason
+        )
+        return ban_to_pb(ban)
+
+    async def ListBans(self, request: pb.ListBansRequest, context: Context) -> pb.ListBansResponse:
+        size, begin = page_size(request.page_size), 0
+        if request.page_token:
+            begin = int(self._tokens.open("bans", (), request.page_token, "page_token"))
+        found = list(await self._desk.bans.all())[begin:]
+        more = str(begin + size).encode() if len(found) > size else b""
+        return pb.ListBansResponse(
+            bans=[ban_to_pb(ban) for ban in found[:size]],
+            next_page_token=self._tokens.seal("bans", (), more) if more else "",
+        )
+
+
+def _ttl_ms(request: pb.CreateNodeTokenRequest) -> int:
+    try:
+        return ms_of_duration(request.ttl) or HOUR_MS
+    except FieldError as fault:
+        raise invalid("ttl", fault.text) from None
+
+
+def add_enrollment(server: Server, desk: Desk, tokens: Tokens) -> None:
+    """Add it."""
+    add_EnrollmentServiceServicer_to_server(EnrollmentServicer(desk, tokens), server)

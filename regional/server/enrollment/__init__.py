@@ -1,1 +1,0 @@
-"""Joining the region: node tokens, enrolment, renewal."""

@@ -1,0 +1,1 @@
+"""PoolService: nodes, runs, lending and failure handling."""

@@ -1,0 +1,263 @@
+"""The PoolService methods for the lending policy and reclaims (docs/operators.md)."""
+
+from collections.abc import Awaitable, Callable
+
+from google.protobuf.message import Message
+
+from intertie.api.regional.v1 import lending_pb2
+from intertie.api.regional.v1 import pool_service_pb2 as pb
+from intertie.errors import Reason, error, invalid
+from intertie.model.lending import (
+    FULL_SHARE,
+    MINUTES_PER_DAY,
+    Hours,
+    Lending,
+    ProjectCap,
+    Quantity,
+    Reclaim,
+)
+from intertie.model.names import PROJECT
+from intertie.model.spec import Kind
+from intertie.model.tags import nearest
+from intertie.ports import IdSource, Store
+from intertie.residency.reading import decode_policy
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.runtime.effects import Replayed
+from intertie.store.codec import decoder
+from intertie.transport.call import Context
+from intertie.wire.canonical import request_digest
+from intertie.wire.mapping import mapper
+from regional.domain.admission.lending import LENDING, ONLY, RECLAIM, RECLAIMS
+from regional.domain.admission.residency import ONLY as POLICY_KEY
+from regional.domain.admission.residency import POLICY, KnownPolicy
+from regional.domain.core import REQUESTS, SHARD
+from regional.domain.events import CreateReclaim, ReturnReclaim, SetLending
+from regional.server.validation import Pages, check_reason, check_request_id, page_size
+
+LENDING_PB = mapper(Lending, lending_pb2.Lending)
+RECLAIM_PB = mapper(Reclaim, lending_pb2.Reclaim)
+_QUANTITY = mapper(Quantity, lending_pb2.Quantity)
+_decode_lending, _decode_reclaim = decoder(Lending), decoder(Reclaim)
+_MAX_LIST = 1_000
+_MAX_WORD = 128
+_WEEK = 7
+_MAX_LASTS_MS = 366 * 86_400_000
+
+
+class LendingMethods:
+    """A mixin of `PoolServicer`. It validates requests and submits them to the core.
+
+    Args:
+        pump: Submits requests to the core.
+        store: Holds the lending policy and the reclaims.
+        pages: Creates and verifies page tokens.
+        ids: Generates the names of reclaims.
+        kill_ms: The time to kill a task, which is the minimum deadline of a reclaim.
+    """
+
+    def __init__(
+        self, pump: CommitLoop, store: Store, pages: Pages, ids: IdSource, kill_ms: int
+    ) -> None:
+        self._pump = pump
+        self._store = store
+        self._pages = pages
+        self._ids = ids
+        self._kill_ms = kill_ms
+
+    async def GetLendingPolicy(
+        self, request: pb.GetLendingPolicyRequest, context: Context
+    ) -> lending_pb2.Lending:
+        """Return the lending policy."""
+        del request, context
+        return await self._policy()
+
+    async def _policy(self) -> lending_pb2.Lending:
+        body = await self._store.get(SHARD, LENDING, ONLY)
+        return LENDING_PB.to_pb(_decode_lending(body) if body is not None else Lending())
+
+    async def SetLendingPolicy(
+        self, request: pb.SetLendingPolicyRequest, context: Context
+    ) -> lending_pb2.Lending:
+        """Replace the lending policy."""
+        del context
+        check_request_id(request.request_id)
+        check_reason(request.reason)
+        if request.etag and not request.etag.isdecimal():
+            raise invalid(
+                "etag",
+                f"{request.etag[:40]!r} is not a policy revision",
+                remedy="Give the revision that intertie pool lending shows.",
+            )
+        policy = LENDING_PB.from_pb(request.policy, "policy")
+        check_policy(policy)
+        row = self._pump.runtime.view.get(POLICY, POLICY_KEY)
+        classes = dict(decode_policy(row.body).data_classes) if isinstance(row, KnownPolicy) else {}
+        for name in policy.data_classes:
+            if classes and name not in classes:
+                problem = f"unknown data class {name!r}{nearest(name, classes)}"
+                raise invalid("policy.data_classes", problem, remedy="See `intertie policy get`.")
+
+        def make(correlation_id: int, digest: str) -> SetLending:
+            return SetLending(
+                correlation_id=correlation_id,
+                policy=policy,
+                revision=int(request.etag) if request.etag else -1,
+                request_id=request.request_id,
+                request_digest=digest,
+            )
+
+        answer = await self._ask(request, request.request_id, make)
+        if isinstance(answer, Replayed):
+            return await self._policy()
+        assert isinstance(answer, Lending), f"expected a Lending, got {type(answer).__name__}"
+        return LENDING_PB.to_pb(answer)
+
+    async def CreateReclaim(
+        self, request: pb.CreateReclaimRequest, context: Context
+    ) -> lending_pb2.Reclaim:
+        """Reclaim resources from guest tasks."""
+        del context
+        check_request_id(request.request_id)
+        check_reason(request.reason)
+        quantity = _QUANTITY.from_pb(request.quantity, "quantity")
+        _check_quantity("quantity", quantity)
+        if quantity == Quantity():
+            raise invalid("quantity", "must not be zero", remedy="Specify devices, cpu or memory.")
+        deadline_ms = request.deadline.ToMilliseconds()
+        if deadline_ms < self._kill_ms:
+            raise invalid(
+                "deadline",
+                f"{deadline_ms} ms is too short: killing a task may take {self._kill_ms} ms",
+            )
+        lasts_ms = request.duration.ToMilliseconds()
+        if not 0 <= lasts_ms <= _MAX_LASTS_MS:
+            raise invalid("duration", "is not between 0 and 366 days")
+        name = f"reclaims/{self._ids.uuid7()}"
+
+        def make(correlation_id: int, digest: str) -> CreateReclaim:
+            return CreateReclaim(
+                correlation_id=correlation_id,
+                name=name,
+                quantity=quantity,
+                deadline_ms=deadline_ms,
+                for_ms=lasts_ms,
+                reason=request.reason,
+                request_id=request.request_id,
+                request_digest=digest,
+            )
+
+        return await self._reclaim(await self._ask(request, request.request_id, make))
+
+    async def GetReclaim(
+        self, request: pb.GetReclaimRequest, context: Context
+    ) -> lending_pb2.Reclaim:
+        """Return one reclaim."""
+        del context
+        return await self._stored(request.name)
+
+    async def _stored(self, name: str) -> lending_pb2.Reclaim:
+        body = await self._store.get(SHARD, RECLAIM, name)
+        if body is None:
+            raise error(
+                Reason.NOT_FOUND,
+                f"There is no reclaim {name[:80]!r}.",
+                remedy="List them: intertie pool reclaims.",
+            )
+        return RECLAIM_PB.to_pb(_decode_reclaim(body))
+
+    async def ListReclaims(
+        self, request: pb.ListReclaimsRequest, context: Context
+    ) -> pb.ListReclaimsResponse:
+        """List reclaims, newest first."""
+        del context
+        size = page_size(request.page_size)
+        before = self._pages.opened("reclaims", (), request.page_token)
+        rows = await self._store.list_rows(
+            RECLAIM, RECLAIMS, before=before, limit=size + 1, descending=True
+        )
+        more = rows[size - 1].ord if len(rows) > size else ""
+        return pb.ListReclaimsResponse(
+            reclaims=[RECLAIM_PB.to_pb(_decode_reclaim(row.body)) for row in rows[:size]],
+            next_page_token=self._pages.sealed("reclaims", (), more),
+        )
+
+    async def CancelReclaim(
+        self, request: pb.CancelReclaimRequest, context: Context
+    ) -> lending_pb2.Reclaim:
+        """Make the reclaimed resources available to guests again."""
+        del context
+        check_request_id(request.request_id)
+        standing = await self._stored(request.name)
+        if standing.state == lending_pb2.RECLAIM_STATE_RETURNED:
+            return standing
+
+        def make(correlation_id: int, digest: str) -> ReturnReclaim:
+            return ReturnReclaim(
+                correlation_id=correlation_id,
+                name=request.name,
+                request_id=request.request_id,
+                request_digest=digest,
+            )
+
+        return await self._reclaim(await self._ask(request, request.request_id, make))
+
+    async def _reclaim(self, answer: object) -> lending_pb2.Reclaim:
+        if isinstance(answer, Replayed):
+            return await self._stored(answer.result)
+        assert isinstance(answer, Reclaim), f"expected a Reclaim, got {type(answer).__name__}"
+        return RECLAIM_PB.to_pb(answer)
+
+    def _ask(
+        self, request: Message, request_id: str, make: Callable[[int, str], object]
+    ) -> Awaitable[object]:
+        digest = request_digest(request)
+        return self._pump.call(
+            lambda correlation_id: make(correlation_id, digest), (REQUESTS, request_id, digest)
+        )
+
+
+def check_policy(policy: Lending) -> None:
+    """Validate a lending policy. Raises INVALID_FIELD naming the field."""
+    if not 0 <= policy.share <= FULL_SHARE:
+        raise invalid(
+            "policy.share", f"{policy.share} is not between 0 and {FULL_SHARE} thousandths"
+        )
+    _check_quantity("policy.floor", policy.floor)
+    for name in ("models", "projects", "kinds", "data_classes"):
+        words: tuple[str, ...] = getattr(policy, name)
+        if len(words) > _MAX_LIST or any(not 0 < len(w) <= _MAX_WORD for w in words):
+            raise invalid(f"policy.{name}", f"is not a list of up to {_MAX_LIST} names")
+    for kind in policy.kinds:
+        if kind not in tuple(Kind):
+            raise invalid("policy.kinds", f"{kind!r} is not one of {', '.join(Kind)}")
+    _check_caps(policy.caps)
+    for i, hours in enumerate(policy.hours):
+        _check_hours(f"policy.hours[{i}]", hours)
+    for name, value in (("longest_run", policy.longest_run), ("notice", policy.notice)):
+        if not 0 <= value <= _MAX_LASTS_MS:
+            raise invalid(f"policy.{name}", "is not between 0 and 366 days")
+
+
+def _check_caps(caps: tuple[ProjectCap, ...]) -> None:
+    seen: set[str] = set()
+    for i, cap in enumerate(caps):
+        if not PROJECT.fullmatch(cap.project):
+            raise invalid(f"policy.caps[{i}].project", f"{cap.project[:80]!r} is not a project ID")
+        if cap.project in seen:
+            raise invalid(f"policy.caps[{i}].project", f"{cap.project} already has a cap")
+        seen.add(cap.project)
+        _check_quantity(f"policy.caps[{i}].limit", cap.limit)
+
+
+def _check_quantity(field: str, quantity: Quantity) -> None:
+    for name in ("cpu", "memory", "devices"):
+        if getattr(quantity, name) < 0:
+            raise invalid(f"{field}.{name}", "must not be negative")
+
+
+def _check_hours(field: str, hours: Hours) -> None:
+    if not hours.days or any(not 0 <= day < _WEEK for day in hours.days):
+        raise invalid(f"{field}.days", "must have days from 0 (Monday) to 6")
+    for name in ("start_minute", "end_minute"):
+        if not 0 <= getattr(hours, name) <= MINUTES_PER_DAY:
+            raise invalid(f"{field}.{name}", f"is not between 0 and {MINUTES_PER_DAY}")

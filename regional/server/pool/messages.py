@@ -1,0 +1,104 @@
+"""Convert the domain's nodes and runs to PoolService messages."""
+
+from google.protobuf.timestamp_pb2 import Timestamp
+
+from intertie.api.federation.v1 import task_pb2
+from intertie.api.regional.v1 import pool_service_pb2 as pb
+from intertie.model.states import RunState, WaitReason
+from intertie.model.task import Wait
+from intertie.wire.failures import ATTESTATION, failure_to_pb
+from intertie.wire.mapping import mapper
+from intertie.wire.pool import capability_to_pb, checkpoint_to_pb, token_to_pb
+from intertie.wire.tasks import stored_file_to_pb
+from regional.domain.core import RegionCore
+from regional.domain.nodes.monitor import outlook
+from regional.domain.nodes.pool import Node
+from regional.domain.runs.run import RegionRun
+from regional.domain.scheduler.resources import Room, could
+
+_WAIT = mapper(Wait, task_pb2.Wait)
+
+
+def node_to_pb(core: RegionCore, node: Node) -> pb.Node:
+    """Convert a node. For an unreachable node, include what will happen next."""
+    message = pb.Node(
+        name=f"nodes/{node.id}",
+        reachability=f"REACHABILITY_{node.reachability.value}",
+        seen_time=_instant(node.last_seen_ms),
+        capability=capability_to_pb(node.hello.capability),
+        free_cpu_millis=max(0, node.free_cpu),
+        free_memory_bytes=max(0, node.free_memory),
+        free_disk_bytes=max(0, node.free_disk),
+        free_devices=len(node.free_devices()),
+        runs=len(node.allocation.runs),
+        incarnation=node.hello.incarnation,
+        unfenced_runs=len(node.allocation.unfenced),
+    )
+    aside = core.quarantine.of(node.id)
+    if aside is not None:
+        message.quarantine.by, message.quarantine.reason = aside.by, aside.reason
+        message.quarantine.since_time.FromMilliseconds(aside.since_ms)
+    message.next, due_ms = outlook(core, node.id)
+    if due_ms:
+        message.next_time.FromMilliseconds(due_ms)
+    return message
+
+
+def missing_node_to_pb(core: RegionCore, node: str) -> pb.Node:
+    """Convert a node that has runs but has not connected since the scheduler started."""
+    next_, due_ms = outlook(core, node)
+    return pb.Node(
+        name=f"nodes/{node}",
+        reachability="REACHABILITY_UNKNOWN",
+        runs=len(core.held_by(node).runs),
+        next=next_,
+        next_time=_instant(due_ms),
+    )
+
+
+def run_to_pb(core: RegionCore, run: RegionRun) -> pb.PoolRun:
+    """Convert a run. For a queued run, include why it is waiting."""
+    message = pb.PoolRun(
+        task=run.task,
+        token=token_to_pb(run.token),
+        state=f"RUN_STATE_{run.state.value}",
+        outcome=f"OUTCOME_{run.outcome.value}" if run.outcome is not None else None,
+        native=run.native,
+        node=run.node,
+        queue_time=_instant(run.queued_ms),
+        start_time=_instant(run.first_started_ms or run.started_ms),
+        end_time=_instant(run.ended_ms),
+        message=run.message,
+        outputs=[stored_file_to_pb(file) for file in run.outputs],
+        failures=[failure_to_pb(failure) for failure in run.failures],
+        rank=run.rank,
+    )
+    if run.attestation is not None:
+        ATTESTATION.fill(run.attestation, message.attestation)
+    if run.wait is not None:
+        _WAIT.fill(run.wait, message.wait)
+    elif run.state is RunState.QUEUED:
+        _WAIT.fill(_why_queued(core, run), message.wait)
+    if run.exit_code is not None:
+        message.exit_code = run.exit_code
+    if run.checkpoint is not None:
+        message.checkpoint.CopyFrom(checkpoint_to_pb(run.checkpoint))
+    return message
+
+
+def _why_queued(core: RegionCore, run: RegionRun) -> Wait:
+    reason, detail = WaitReason.QUEUED_IN_REGION, "waiting for a node"
+    if not could(
+        (Room.whole(node) for node in core.nodes.values() if node.is_schedulable), run.resources
+    ):
+        reason, detail = WaitReason.NO_CAPACITY, "it fits on no available node, even an idle one"
+    return Wait(reason=reason, detail=detail, since_ms=run.queued_ms)
+
+
+def _instant(utc_ms: int) -> Timestamp | None:
+    """Convert a time to a Timestamp, or to None if it is 0."""
+    if not utc_ms:
+        return None
+    instant = Timestamp()
+    instant.FromMilliseconds(utc_ms)
+    return instant

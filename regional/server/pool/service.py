@@ -1,0 +1,350 @@
+"""PoolService, the API of a region's operator (docs/operators.md).
+
+Mutations carry a request_id, and a repeated request returns the original result.
+"""
+
+import asyncio
+import hashlib
+import unicodedata
+from collections.abc import Awaitable, Mapping
+from typing import Any, Protocol
+
+from intertie.api.regional.v1 import pool_service_pb2 as pb
+from intertie.api.regional.v1 import pool_service_pb2_grpc as pb_grpc
+from intertie.blobs.store import BlobStore
+from intertie.errors import Reason, error, invalid
+from intertie.metering import records
+from intertie.metering.schema import MAX_TEXT
+from intertie.model.inputs import digest_of, items_of
+from intertie.model.names import TaskName, shard_of, task_id
+from intertie.model.spec import TaskSpec
+from intertie.model.token import Token
+from intertie.model.validate import validate, with_defaults
+from intertie.pki.identity import Identity
+from intertie.ports import IdSource, Store
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.runtime.effects import Replayed
+from intertie.store.codec import decoder
+from intertie.transport.call import Context, caller
+from intertie.transport.outbox import fitting
+from intertie.wire.canonical import check_size, encode_spec, request_digest
+from intertie.wire.tasks import spec_from_pb
+from intertie.wire.tokens import Tokens
+from regional.domain.core import DONE, LISTED, REQUESTS, RUN, SHARD, RegionCore
+from regional.domain.events import AdjustUsage, CreateNative, EvictRun, RemoveNode
+from regional.domain.nodes.monitor import missing_nodes
+from regional.domain.runs.run import RegionRun, key_of
+from regional.server.pool.failures import FailureMethods, node_id
+from regional.server.pool.lending import LendingMethods
+from regional.server.pool.messages import missing_node_to_pb, node_to_pb, run_to_pb
+from regional.server.validation import Pages, check_reason, check_request_id, page_size
+
+MAX_ADJUSTMENTS = 10_000
+MAX_QUANTITY = 1 << 53
+
+_decode = decoder(RegionRun)
+
+
+class Log(Protocol):
+    """The part of the metering log that adjustments need."""
+
+    async def leaf(self, seq: int) -> bytes | None:
+        """Return one leaf, or None if it is beyond the end of the log."""
+        ...
+
+    async def is_taken(self, rid: str) -> bool:
+        """Return whether a record with this ID is in the log or pending."""
+        ...
+
+
+class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
+    """Implements PoolService. See docs/protocol.md for the methods.
+
+    Args:
+        pump: Submits requests to the core.
+        store: Holds the runs.
+        blobs: Holds the files of native tasks.
+        log: The metering log.
+        tokens: Creates and verifies page tokens.
+        ids: Generates the IDs of native tasks and reclaims.
+        region: ID of this region.
+        kill_ms: Maximum time to kill a task.
+    """
+
+    def __init__(
+        self,
+        pump: CommitLoop,
+        store: Store,
+        blobs: BlobStore,
+        log: Log,
+        tokens: Tokens,
+        ids: IdSource,
+        region: str,
+        kill_ms: int,
+    ) -> None:
+        super().__init__(pump, store, Pages(tokens), ids, kill_ms)
+        self._blobs = blobs
+        self._log = log
+        self._region = region
+        self._adjusting = asyncio.Lock()
+
+    # --- nodes -----------------------------------------------------------------------------------
+
+    async def ListNodes(
+        self, request: pb.ListNodesRequest, context: Context
+    ) -> pb.ListNodesResponse:
+        """List nodes, sorted by ID."""
+        del context
+        size = page_size(request.page_size)
+        after = self._pages.opened("nodes", (), request.page_token)
+        core = self._core()
+        nodes = [*core.nodes, *missing_nodes(core)]
+        names = sorted(name for name in nodes if name > after)
+        more = names[size - 1] if len(names) > size else ""
+        return pb.ListNodesResponse(
+            nodes=[self._node(name) for name in names[:size]],
+            next_page_token=self._pages.sealed("nodes", (), more),
+        )
+
+    async def GetNode(self, request: pb.GetNodeRequest, context: Context) -> pb.Node:
+        """Return one node."""
+        del context
+        return self._node(node_id(request.name))
+
+    def _node(self, name: str) -> pb.Node:
+        core = self._core()
+        if name not in core.nodes and name in missing_nodes(core):
+            return missing_node_to_pb(core, name)
+        if name not in core.nodes:
+            raise error(
+                Reason.NOT_FOUND,
+                f"Node {name[:63]} has not attached since this scheduler started.",
+                remedy="List the nodes: intertie node list.",
+            )
+        return node_to_pb(core, core.nodes[name])
+
+    async def RemoveNode(
+        self, request: pb.RemoveNodeRequest, context: Context
+    ) -> pb.RemoveNodeResponse:
+        """Declare a node dead."""
+        del context
+        check_request_id(request.request_id)
+        check_reason(request.reason)
+        node = node_id(request.name)
+        if not request.dead:
+            raise invalid(
+                "dead",
+                (
+                    "must be true. The node's runs may then start elsewhere, and run twice if "
+                    "the node is alive"
+                ),
+                remedy="Power off or reboot the machine before you declare it dead.",
+            )
+        digest = request_digest(request)
+
+        def make(correlation_id: int) -> RemoveNode:
+            return RemoveNode(
+                correlation_id=correlation_id,
+                node=node,
+                reason=request.reason,
+                request_id=request.request_id,
+                request_digest=digest,
+            )
+
+        answer = await self._pump.call(make, (REQUESTS, request.request_id, digest))
+        runs = int(answer.result) if isinstance(answer, Replayed) else answer
+        assert isinstance(runs, int), f"expected a run count, got {type(runs).__name__}"
+        return pb.RemoveNodeResponse(runs=runs)
+
+    # --- runs ------------------------------------------------------------------------------------
+
+    async def ListRuns(self, request: pb.ListRunsRequest, context: Context) -> pb.ListRunsResponse:
+        """List native and guest runs, newest first."""
+        del context
+        size = page_size(request.page_size)
+        bound = (str(request.live_only),)
+        before = self._pages.opened("runs", bound, request.page_token)
+        kinds = (RUN,) if request.live_only else (RUN, DONE)
+        found: dict[str, RegionRun] = {}
+        for kind in kinds:
+            rows = await self._store.list_rows(
+                kind, LISTED, before=before, limit=size + 1, descending=True
+            )
+            found |= {row.ord: _decode(row.body) for row in rows}
+        page = sorted(found, reverse=True)
+        runs = fitting(run_to_pb(self._core(), found[order]) for order in page[:size])
+        more = page[len(runs) - 1] if len(page) > len(runs) else ""
+        return pb.ListRunsResponse(
+            runs=[run for run in runs if not (request.live_only and run.outcome)],
+            next_page_token=self._pages.sealed("runs", bound, more),
+        )
+
+    async def CreateNativeTask(
+        self, request: pb.CreateNativeTaskRequest, context: Context
+    ) -> pb.PoolRun:
+        """Queue a native task."""
+        del context
+        check_request_id(request.request_id)
+        spec = await self._spec(request)
+        check_size(encode_spec(spec))
+        digest = request_digest(request)
+        id_ = task_id(shard_of(self._region, request.request_id), self._ids.uuid7())
+        principal = _principal(caller())
+
+        def make(correlation_id: int) -> CreateNative:
+            return CreateNative(
+                correlation_id=correlation_id,
+                task=str(TaskName(self._region, id_)),
+                spec=spec,
+                principal=principal,
+                request_id=request.request_id,
+                request_digest=digest,
+            )
+
+        return await self._run(self._pump.call(make, (REQUESTS, request.request_id, digest)))
+
+    async def EvictRun(self, request: pb.EvictRunRequest, context: Context) -> pb.PoolRun:
+        """Stop one run."""
+        del context
+        check_request_id(request.request_id)
+        TaskName.parse(request.task, "task")
+        check_reason(request.reason)
+        digest = request_digest(request)
+
+        def make(correlation_id: int) -> EvictRun:
+            return EvictRun(
+                correlation_id=correlation_id,
+                task=request.task,
+                reason=request.reason,
+                request_id=request.request_id,
+                request_digest=digest,
+            )
+
+        return await self._run(self._pump.call(make, (REQUESTS, request.request_id, digest)))
+
+    async def _spec(self, request: pb.CreateNativeTaskRequest) -> TaskSpec:
+        spec = spec_from_pb(request.spec)
+        validate(spec)
+        if spec.project and spec.project != self._region:
+            raise invalid("spec.project", f"native tasks belong to {self._region} itself")
+        if spec.resume_from:
+            raise invalid("spec.resume_from", "works only for tasks submitted to the federation")
+        if spec.array:
+            raise invalid("spec.array", "native tasks must be submitted individually")
+        named = [
+            (f"run.files[{i}].sha256", f.sha256) for i, f in enumerate(spec.run.files) if f.is_file
+        ]
+        named += [(f"{field}.uri", digest_of(item)) for field, item in items_of(spec)]
+        digests = [digest for _, digest in named]
+        for (field, _), stat in zip(named, await self._blobs.stat(digests), strict=True):
+            if not stat.exists:
+                raise invalid(
+                    f"spec.{field}",
+                    f"the region has no blob {stat.sha256}",
+                    remedy="Upload it to the region first.",
+                )
+        return with_defaults(spec)
+
+    async def _run(self, answer: Awaitable[object]) -> pb.PoolRun:
+        run = await answer
+        if isinstance(run, Replayed):
+            return run_to_pb(self._core(), await self._made(run.result))
+        assert isinstance(run, RegionRun), f"expected a RegionRun, got {type(run).__name__}"
+        return run_to_pb(self._core(), run)
+
+    async def _made(self, key: str) -> RegionRun:
+        """Load the run that the original request returned, live or finished."""
+        for kind in (RUN, DONE):
+            body = await self._store.get(0, kind, key)
+            if body is not None:
+                return _decode(body)
+        raise error(Reason.NOT_FOUND, f"The run {key} of this request has been purged.")
+
+    # --- adjustments -----------------------------------------------------------------------------
+
+    async def CreateAdjustment(
+        self, request: pb.CreateAdjustmentRequest, context: Context
+    ) -> pb.CreateAdjustmentResponse:
+        """Correct a usage record by appending an adjustment."""
+        del context
+        check_request_id(request.request_id)
+        check_reason(request.reason)
+        reason = unicodedata.normalize("NFC", request.reason)  # Records must be in NFC.
+        if len(reason) > MAX_TEXT:
+            raise invalid("reason", f"is over {MAX_TEXT} characters, the limit of a record")
+        if not 0 < abs(request.quantity) < MAX_QUANTITY:
+            raise invalid("quantity", f"{request.quantity} is zero or too large")
+        digest = request_digest(request)
+        claim = (REQUESTS, request.request_id, digest)
+        async with self._adjusting:  # Otherwise two adjustments of one record could get one number.
+            original, record = await self._usage(request.seq)
+            n = await self._next_number(record["rid"])
+            key = _run_key(record)
+            body = await self._store.get(SHARD, DONE, key)
+            closed = _decode(body) if body is not None else None
+
+            def make(correlation_id: int) -> AdjustUsage:
+                return AdjustUsage(
+                    correlation_id=correlation_id,
+                    original=original,
+                    run=key,
+                    closed=closed,
+                    n=n,
+                    quantity=request.quantity,
+                    reason=reason,
+                    request_id=request.request_id,
+                    request_digest=digest,
+                )
+
+            answer = await self._pump.call(make, claim)
+        made = answer.result if isinstance(answer, Replayed) else answer
+        assert isinstance(made, str), f"expected a record ID, got {type(made).__name__}"
+        return pb.CreateAdjustmentResponse(rid=made)
+
+    async def _usage(self, seq: int) -> tuple[bytes, Mapping[str, Any]]:
+        leaf = await self._log.leaf(seq) if seq >= 0 else None
+        if leaf is None:
+            raise error(
+                Reason.NOT_FOUND,
+                f"The metering log has no record {seq}.",
+                remedy="Use the seq of a record of this region's log.",
+            )
+        record = records.parse_record(leaf)
+        if record["kind"] != "usage":
+            raise invalid(
+                "seq", f"record {seq} is a {record['kind']}; only usage records can be corrected"
+            )
+        return leaf, record
+
+    async def _next_number(self, rid: str) -> int:
+        for n in range(1, MAX_ADJUSTMENTS):
+            if not await self._log.is_taken(f"{rid}/adj/{n}"):
+                return n
+        raise error(
+            Reason.QUOTA_EXCEEDED,
+            f"{rid} was corrected {MAX_ADJUSTMENTS} times.",
+            remedy="Correct another record.",
+        )
+
+    def _core(self) -> RegionCore:
+        core = self._pump.runtime.core
+        if core is None:
+            raise error(
+                Reason.STORE_UNAVAILABLE,
+                "The store is unavailable.",
+                remedy="Try again.",
+                retry_after_ms=1_000,
+            )
+        assert isinstance(core, RegionCore), "expected a RegionCore"
+        return core
+
+
+def _run_key(record: Mapping[str, Any]) -> str:
+    """Return the store key of a record's run and rank. All placements of a run share it."""
+    task = str(TaskName(record["project"], record["task"]))
+    return key_of(task, Token.parse(record["run"]).epoch, record["rank"])
+
+
+def _principal(identity: Identity) -> str:
+    """Return the pseudonym that represents an operator in usage records."""
+    return f"op-{hashlib.sha256(str(identity).encode()).hexdigest()[:24]}"

@@ -1,0 +1,41 @@
+"""Register the region's services, and define which roles may call them.
+
+The region has its own authorization table, because it serves blobs to its nodes and operators, and
+its audit log to its operators. Those roles cannot call the same methods at the federation.
+"""
+
+from collections.abc import Mapping
+
+from intertie.api.agent.v1.session_service_pb2_grpc import add_AgentSessionServiceServicer_to_server
+from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
+from intertie.api.regional.v1.pool_service_pb2_grpc import add_PoolServiceServicer_to_server
+from intertie.blobs.service import BlobServicer
+from intertie.pki.spiffe import Role
+from intertie.transport.methods import METHODS
+from intertie.transport.server import Server
+from regional.server.agent.session_service import AgentSessionServicer
+from regional.server.pool.service import PoolServicer
+
+_BLOBS = "/intertie.api.federation.v1.BlobService/"
+_AUDIT = "/intertie.api.federation.v1.AuditService/"
+_LOCAL = frozenset({Role.NODE, Role.OPERATOR})
+
+REGION_METHODS: Mapping[str, frozenset[Role]] = {
+    **METHODS,
+    _BLOBS + "UploadBlob": _LOCAL,
+    _BLOBS + "StatBlobs": _LOCAL,
+    _BLOBS + "ReadBlob": _LOCAL,
+    _AUDIT + "ListAuditEntries": frozenset({Role.OPERATOR}),
+    _AUDIT + "ExportLogs": frozenset({Role.OPERATOR}),
+    _AUDIT + "ExchangeHeads": frozenset(),
+}
+"""The authorization table of a region's server."""
+
+
+def add_services(
+    server: Server, agents: AgentSessionServicer, blobs: BlobServicer, pool: PoolServicer
+) -> None:
+    """Add the session, blob and pool services to a server before it starts."""
+    add_AgentSessionServiceServicer_to_server(agents, server)
+    add_BlobServiceServicer_to_server(blobs, server)
+    add_PoolServiceServicer_to_server(pool, server)
