@@ -397,7 +397,7 @@ class Application:
             reads.ask,
             keys.statements,
             self._specs,
-            lambda effect: self._links.close(effect.region, effect.why),
+            lambda effect: self._links.close(effect.region, effect.error),
             self.metrics,
             self._evidence.keep,
         )

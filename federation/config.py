@@ -103,7 +103,7 @@ class TimingSection(Section):
             offer_wait_ms=self.offer_wait,
             hold_ms=self.hold,
             summary_max_age_ms=self.summary_max_age,
-            digest_every_ms=self.digest_every,
+            inventory_interval_ms=self.digest_every,
             grant_ahead_ms=self.grant_ahead,
         )
 

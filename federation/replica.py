@@ -25,15 +25,15 @@ from federation.adapters.replica_locations import register_location
 from federation.app import Application
 from federation.config import Config
 from federation.domain.election import (
+    Campaign,
+    Deposed,
     Event,
-    Look,
-    Over,
-    Overtaken,
+    ReadKey,
     Ready,
-    Seek,
     Serve,
     StandBy,
     Step,
+    StoreUnavailable,
 )
 from federation.server.services import open_server
 from federation.server.standby.forwarding import Forwarding
@@ -183,7 +183,7 @@ class Replica:
 
     async def _carry_out(self, step: Step, ownership: Ownership) -> Event:
         match step:
-            case Look() | Seek():
+            case ReadKey() | Campaign():
                 return await ownership.carry_out(step)
             case Serve():
                 since_ns = self._clock.now().boot_ns
@@ -194,8 +194,8 @@ class Replica:
                         raise
                     _log.warning("lost leadership", fault=str(fault))
                     if not isinstance(fault, FencedError):
-                        return Over()
-                return Overtaken((self._clock.now().boot_ns - since_ns) // 1_000_000)
+                        return StoreUnavailable()
+                return Deposed((self._clock.now().boot_ns - since_ns) // 1_000_000)
             case StandBy():
                 # Run both concurrently: stopping may wait for an unresponsive store, and that must
                 # not delay the next leader.
@@ -279,7 +279,7 @@ class _Standby:
         self._server = open_server(config, bans, clock, ids, self.metrics, self._trail)
         name = federation_dns_name(config.trust_domain)
         self._forwarding = Forwarding(
-            self._channels, name, lambda: ownership.election.owner, clock, config.jurisdiction
+            self._channels, name, lambda: ownership.election.leader, clock, config.jurisdiction
         )
         self._forwarding.add_to(self._server)
         self._telemetry = TelemetryServer(self.metrics.registry, lambda: True)

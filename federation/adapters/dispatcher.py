@@ -4,8 +4,8 @@ from collections.abc import Callable, Sequence
 
 from federation.adapters.assignments import SpecForms, assign_all
 from federation.domain.events import ReadGrant, Send, SendAssignment
-from federation.domain.regions.states import HangUp
-from federation.domain.restore.generation import FederationAlarm, KeepMark
+from federation.domain.regions.states import CloseSession
+from federation.domain.restore.generation import FederationAlarm, PublishMark
 from intertie.metering.dsse import StatementSigner
 from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.federation_session import FromFederation, HighWater
@@ -42,7 +42,7 @@ class Release:
         read_grant: Callable[[ReadGrant], None],
         signer: StatementSigner,
         specs: SpecForms,
-        hang_up: Callable[[HangUp], None],
+        hang_up: Callable[[CloseSession], None],
         metrics: Metrics,
         keep_mark: Callable[[HighWater], None],
     ) -> None:
@@ -61,17 +61,17 @@ class Release:
         for effect in effects:
             match effect:
                 case Send():
-                    self._send(effect.region, effect.message, effect.link)
+                    self._send(effect.region, effect.message, effect.session)
                 case SendAssignment():
-                    self._send(effect.task.region, next(signed), effect.link)
+                    self._send(effect.task.region, next(signed), effect.session)
                 case ReadGrant():
                     self._read_grant(effect)
-                case HangUp():
+                case CloseSession():
                     self._hang_up(effect)
                 case FederationAlarm(kind=kind, message=message, region=region):
                     self._metrics.counter(ALARMS, kind).inc()
                     _log.error(f"ALARM: {kind}", problem=message, region=region)
-                case KeepMark(mark=mark):
+                case PublishMark(mark=mark):
                     self._keep_mark(mark)
                 case CircuitBreakerChanged():
                     report_circuit_breaker(self._metrics, effect)

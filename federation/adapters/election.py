@@ -4,13 +4,13 @@ import asyncio
 
 from federation.domain.election import (
     KEY,
-    Beaten,
+    Campaign,
     Election,
+    EtcdUnreachable,
     Event,
-    Look,
-    Seek,
-    Seen,
-    Silent,
+    KeyRead,
+    Lost,
+    ReadKey,
     Won,
 )
 from intertie.errors import InfrastructureError
@@ -56,9 +56,9 @@ class Ownership:
         self._registration: Registration | None = None
         self._taken = asyncio.Event()
 
-    async def carry_out(self, step: Look | Seek) -> Event:
+    async def carry_out(self, step: ReadKey | Campaign) -> Event:
         """Read or acquire the key, and return the result as an election event."""
-        if isinstance(step, Look):
+        if isinstance(step, ReadKey):
             await asyncio.sleep(step.after_ms / 1000)
             return await self._look()
         return await self._seek()
@@ -78,8 +78,8 @@ class Ownership:
             holder = await self._client.get(KEY)
         except InfrastructureError as fault:
             _log.warning("could not read the leader key from etcd", fault=str(fault))
-            return Silent()
-        return Seen(body_of(holder.value).decode() if holder is not None else "")
+            return EtcdUnreachable()
+        return KeyRead(body_of(holder.value).decode() if holder is not None else "")
 
     async def _seek(self) -> Event:
         self._taken.clear()
@@ -98,7 +98,7 @@ class Ownership:
             await registration.wait_held()
         except SessionTakenError as rival:
             await self.release()
-            return Beaten(body_of(rival.holder.value).decode())
+            return Lost(body_of(rival.holder.value).decode())
         except BaseException:
             await self.release()
             raise

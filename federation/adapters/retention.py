@@ -8,7 +8,7 @@ from itertools import islice
 from federation.config import Config
 from federation.domain.core import DONE, REQUESTS, SPEC
 from federation.domain.routing.decisions import DECISION, KEEP_MS
-from federation.domain.tasks.purge import ForgetDecisions, ForgetTasks, created_ms_of
+from federation.domain.tasks.purge import PurgeDecisions, PurgeTasks, created_ms_of
 from intertie.blobs.collector import BlobCollector, LetGo
 from intertie.blobs.store import BlobStore
 from intertie.model.decision import Decision
@@ -56,7 +56,7 @@ class TaskRetention:
 
     async def _forget_decisions(self, shard: int, keys: tuple[str, ...]) -> int:
         return await self._ask(
-            lambda correlation_id: ForgetDecisions(
+            lambda correlation_id: PurgeDecisions(
                 correlation_id=correlation_id, shard=shard, decisions=keys
             )
         )
@@ -91,12 +91,12 @@ class TaskRetention:
         self, shard: int, *, tasks: tuple[str, ...] = (), specs: tuple[str, ...] = ()
     ) -> int:
         return await self._ask(
-            lambda correlation_id: ForgetTasks(
+            lambda correlation_id: PurgeTasks(
                 correlation_id=correlation_id, shard=shard, tasks=tasks, specs=specs
             )
         )
 
-    async def _ask(self, make: Callable[[int], ForgetTasks | ForgetDecisions]) -> int:
+    async def _ask(self, make: Callable[[int], PurgeTasks | PurgeDecisions]) -> int:
         gone = await self._pump.call(make)
         assert isinstance(gone, int), "expected a row count"
         await asyncio.sleep(PAUSE_S)

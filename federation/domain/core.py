@@ -11,23 +11,23 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from federation.domain.events import (
     AdoptBlobs,
-    AskPlan,
     CancelTask,
     CreateTask,
-    ForgetBlob,
     GrantRead,
-    Heard,
-    KeepBlob,
-    LinkDown,
-    LinkUp,
+    MessageReceived,
+    PlanTask,
     PolicyChanged,
+    PurgeBlob,
+    RetainBlob,
     Send,
     SendAssignment,
+    SessionClosed,
+    SessionOpened,
 )
-from federation.domain.payers import ProjectRecord, project_refusal
+from federation.domain.payers import ProjectRecord, project_name_error
 from federation.domain.recovery.recovery import Recovery
 from federation.domain.regions.fleet import MS, Fleet, Timing
-from federation.domain.regions.registry import RegionRecord, attached
+from federation.domain.regions.registry import RegionRecord, record_after_hello
 from federation.domain.regions.sessions import Regions
 from federation.domain.regions.states import States
 from federation.domain.restore.generation import GENERATION
@@ -39,15 +39,15 @@ from federation.domain.routing.prices import Prices
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.tasks import lifecycle, purge
-from federation.domain.tasks.admission import unknown_origin
+from federation.domain.tasks.admission import origin_error
 from federation.domain.tasks.blobs import Blobs
 from federation.domain.tasks.deadlines import Deadlines
 from federation.domain.tasks.fence import FenceRun
 from federation.domain.tasks.ledger import Ledger
 from federation.domain.tasks.price_changes import ANNOUNCED, AnnouncedPrices, describe_change
-from federation.domain.tasks.purge import ForgetDecisions, ForgetTasks
-from federation.domain.tasks.queue import Queue, SentBack
-from federation.domain.tasks.resume import resuming
+from federation.domain.tasks.purge import PurgeDecisions, PurgeTasks
+from federation.domain.tasks.queue import DelayedTask, TaskQueue
+from federation.domain.tasks.resume import resume_from
 from federation.domain.tasks.retries import RetryTask
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import RegionHello
@@ -141,7 +141,7 @@ class FederationCore:
         self.router.policy = policy
         if place:
             self.router.places[FEDERATION] = place
-        self.queue = Queue()
+        self.queue = TaskQueue()
         self.ledger = Ledger(self.emit, timing.grant_ahead_ms)
         self._announced = AnnouncedPrices()
         self.offers = Offers(self)
@@ -164,7 +164,7 @@ class FederationCore:
             if isinstance(row.value, RegionRecord):
                 record = self.records[row.key] = self.recovery.recall.with_lost_leases(row.value)
                 self.router.places[row.key] = record.jurisdiction
-                self.fleet.granted_before(row.key, record.lease_ms)
+                self.fleet.assume_lease_at_start(row.key, record.lease_ms)
             self.states.load(row.value)
             self.learning.load(row.value)
             self.ledger.load(row.value)
@@ -183,14 +183,14 @@ class FederationCore:
                 assert isinstance(spec, TaskSpec)
                 task = with_spec(task, spec)
             self._index(task)
-            self.blobs.needs.change(None, task)
+            self.blobs.needs.on_task_change(None, task)
 
     # --- the only mutator ------------------------------------------------------------------------
 
     @property
     def deadline(self) -> int | None:
         """The next instant at which a Tick has something to do, as boot_ns."""
-        if self.recovery.generations.behind:
+        if self.recovery.generations.read_only_reason:
             return None
         return earliest(
             self.queue.deadline,
@@ -206,14 +206,14 @@ class FederationCore:
         """Apply one event; see `federation.domain.events`."""
         self.recovery.guard.woke(now)
         self.now, self._out = now, []
-        if self.recovery.generations.behind:
+        if self.recovery.generations.read_only_reason:
             return self.recovery.generations.read_only(event)
         if self._new_prices is not None:
             self._announce(self._new_prices)
         self._apply(event)
         for id_ in self.ledger.take_woken():
             if id_ in self.queue:
-                self.seek(self.tasks[id_], self.queue.take_back(id_))
+                self.seek(self.tasks[id_], self.queue.pop(id_))
         return self._out
 
     def _announce(self, prices: AnnouncedPrices) -> None:
@@ -231,27 +231,27 @@ class FederationCore:
                 self._create(event)
             case CancelTask():
                 self._cancel(event)
-            case Heard():
+            case MessageReceived():
                 self.regions.heard(event)
-            case KeepBlob() | ForgetBlob() | AdoptBlobs():
+            case RetainBlob() | PurgeBlob() | AdoptBlobs():
                 self.blobs.handle(event)
             case PolicyChanged(policy=policy):
                 self.router.policy = policy
-                self.queue.hurry(self.now.boot_ns)
-            case AskPlan():
+                self.queue.wake(self.now.boot_ns)
+            case PlanTask():
                 self.plans.ask(event)
-            case ForgetTasks() | ForgetDecisions():
+            case PurgeTasks() | PurgeDecisions():
                 purge.forget(self, event, DONE, SPEC)
             case GrantRead():
                 self.offers.grant_read(event)
-            case LinkUp():
+            case SessionOpened():
                 self.regions.up(event)
-            case LinkDown():
+            case SessionClosed():
                 self.regions.down(event)
             case Tick():
                 self.recovery.guard.tick()
                 self.deadlines.tick()
-                self.queue.join_due(self.now.boot_ns)
+                self.queue.release_due(self.now.boot_ns)
                 self.regions.tick()
                 self.states.tick()
                 self.plans.tick()
@@ -264,10 +264,10 @@ class FederationCore:
     def emit(self, effect: object) -> None:
         """Add an effect to those of the present event; messages go by the link that stands now."""
         match effect:
-            case Send(link=0):
-                effect = changed(effect, link=self.fleet.link_of(effect.region))
-            case SendAssignment(link=0):
-                effect = changed(effect, link=self.fleet.link_of(effect.task.region))
+            case Send(session=0):
+                effect = changed(effect, session=self.fleet.session_of(effect.region))
+            case SendAssignment(session=0):
+                effect = changed(effect, session=self.fleet.session_of(effect.task.region))
         self._out.append(effect)
 
     # --- clients ---------------------------------------------------------------------------------
@@ -280,7 +280,7 @@ class FederationCore:
         assert len(event.ids) == max(1, event.spec.array), "an id for each task of an array"
         made = [self._new(event, index, id_) for index, id_ in enumerate(event.ids)]
         if event.source is not None:
-            made = resuming(made, event.source, self.router, self.now)
+            made = resume_from(made, event.source, self.router, self.now)
         shard = shard_of_id(event.ids[0])
         is_array = event.spec.array > 0
         if is_array:
@@ -292,7 +292,7 @@ class FederationCore:
         self.open[event.project] = self.open.get(event.project, 0) + len(made)
         for task in made:
             self._index(task)
-            self.blobs.needs.change(None, task)
+            self.blobs.needs.on_task_change(None, task)
             self._write(task)
             self._record(None, task, "SUBMITTED", event.actor)
         self.reserve(event, made[0])
@@ -302,7 +302,7 @@ class FederationCore:
         self, project: str, spec: TaskSpec, count: int, must_match: bool
     ) -> IntertieError | None:
         """Why a valid spec is not taken now; reads ask this for `validate_only`."""
-        wrong = project_refusal(project, self.records) or unknown_origin(spec, self.records)
+        wrong = project_name_error(project, self.records) or origin_error(spec, self.records)
         if wrong is not None:
             return wrong
         open_now = self.open.get(project, 0)
@@ -368,7 +368,7 @@ class FederationCore:
             self.emit(Reply(event.correlation_id, task))
             return
         to = TaskState.CANCELLING if task.state in _HOLDS_RUN else TaskState.CANCELLED
-        after = lifecycle.moved(task, to, self.now.utc_ms, cancel_reason=event.reason)
+        after = lifecycle.transition(task, to, self.now.utc_ms, cancel_reason=event.reason)
         self.change(task, after, "CANCEL", event.actor, event.reason)
         for region in task.regions:
             self.regions.cancel(after, region)
@@ -383,7 +383,9 @@ class FederationCore:
 
     def remember(self, hello: RegionHello) -> None:
         """Make durable what a region's hello says of it."""
-        self.write_region(attached(self.records.get(hello.region), hello, self.now.utc_ms))
+        self.write_region(
+            record_after_hello(self.records.get(hello.region), hello, self.now.utc_ms)
+        )
 
     def write_region(self, record: RegionRecord) -> None:
         """Make a region's record durable."""
@@ -418,7 +420,7 @@ class FederationCore:
                 self._settle_unreported(after, region)
         if stays and (after.region != before.region or before.state is TaskState.UNKNOWN):
             self.regions.looks_after(after.region)
-        self.blobs.needs.change(before, None if after.is_final else after)
+        self.blobs.needs.on_task_change(before, None if after.is_final else after)
         self.learning.changed(before, after)
         if after.is_final:
             del self.tasks[after.id]
@@ -450,7 +452,7 @@ class FederationCore:
         """Make a FAILED task live again."""
         self.open[after.project] = self.open.get(after.project, 0) + 1
         self._index(after)
-        self.blobs.needs.change(None, after)
+        self.blobs.needs.on_task_change(None, after)
         self.emit(Erase(shard_of_id(after.id), DONE, after.id))
         self._write(after)
         self._record(failed, after, "RETRY", actor, message)
@@ -470,11 +472,11 @@ class FederationCore:
         if self.recovery.recall.holds(task):
             self.recovery.recall.hold(task, scheduling_class)
         elif task.backoff:
-            self.queue.add_later(task.id, self._sent_back(task, scheduling_class))
+            self.queue.add_delayed(task.id, self._sent_back(task, scheduling_class))
         else:
             self.queue.add(task.id, scheduling_class, self.now.boot_ns)
 
-    def _sent_back(self, task: Task, scheduling_class: SchedulingClass) -> SentBack:
+    def _sent_back(self, task: Task, scheduling_class: SchedulingClass) -> DelayedTask:
         """How long a task waits that was sent back: longer each time in a row."""
         delay_ms = min(_BACK_MS << min(task.backoff, _BACK_DOUBLINGS), _BACK_MOST_MS)
         delay_ms = int(delay_ms * (0.5 + self.rng.random()))
@@ -486,7 +488,7 @@ class FederationCore:
             next="looks for a region again",
             next_ms=self.now.utc_ms + delay_ms,
         )
-        return SentBack(scheduling_class, self.now.boot_ns + delay_ms * MS, wait)
+        return DelayedTask(scheduling_class, self.now.boot_ns + delay_ms * MS, wait)
 
     def _write(self, task: Task) -> None:
         shard, ord_ = shard_of_id(task.id), order_of_id(task.id)
@@ -537,7 +539,7 @@ def changed_meanwhile(task: Task) -> IntertieError:
 
 def _waits_on(before: Task, after: Task) -> bool:
     """Whether a task that waits for a region goes on waiting as it did."""
-    waits = after.state is TaskState.PENDING or lifecycle.wants_another(after)
+    waits = after.state is TaskState.PENDING or lifecycle.needs_duplicate(after)
     return waits and after.state is before.state and after.excluded == before.excluded
 
 

@@ -23,29 +23,29 @@ from collections.abc import Mapping
 from intertie.values import Value
 
 KEY = "federation/owner"
-LOOK_MS = 250
+POLL_INTERVAL_MS = 250
 """How often those who stand by look whether the key is free: an owner that ends is followed that
 soon."""
-AGAIN_MS = 1_000
+MIN_BACKOFF_MS = 1_000
 """How long a replica that has lost the shards leaves them to others, at least."""
-AGAIN_MOST_MS = 30_000
+MAX_BACKOFF_MS = 30_000
 """And at most: the others may be dead."""
-CALM_MS = 300_000
+BACKOFF_RESET_MS = 300_000
 """Who was overtaken after that time was not overtaken soon."""
 
 
-class Look(Value, frozen=True):
-    """Read the key after a while. Comes back: `Seen`, or `Silent`."""
+class ReadKey(Value, frozen=True):
+    """Read the key after a while. Comes back: `KeyRead`, or `EtcdUnreachable`."""
 
     after_ms: int = 0
 
 
-class Seek(Value, frozen=True):
-    """Take the key, under a lease. Comes back: `Won` or `Beaten`."""
+class Campaign(Value, frozen=True):
+    """Take the key, under a lease. Comes back: `Won` or `Lost`."""
 
 
 class Serve(Value, frozen=True):
-    """Take the shards and serve. Comes back: `Over`."""
+    """Take the shards and serve. Comes back: `StoreUnavailable`."""
 
 
 class StandBy(Value, frozen=True):
@@ -56,13 +56,13 @@ class Ready(Value, frozen=True):
     """It stands by."""
 
 
-class Seen(Value, frozen=True):
+class KeyRead(Value, frozen=True):
     """What stands under the key: where its holder is reached, "" = nobody."""
 
     holder: str
 
 
-class Silent(Value, frozen=True):
+class EtcdUnreachable(Value, frozen=True):
     """etcd did not answer."""
 
 
@@ -70,28 +70,28 @@ class Won(Value, frozen=True):
     """The key is ours."""
 
 
-class Beaten(Value, frozen=True):
+class Lost(Value, frozen=True):
     """Somebody was first; where they are reached."""
 
     holder: str
 
 
-class Over(Value, frozen=True):
+class StoreUnavailable(Value, frozen=True):
     """We cannot serve: the store does not answer us."""
 
 
-class Overtaken(Value, frozen=True):
+class Deposed(Value, frozen=True):
     """Another replica has the shards, or the key, after we had them for so long."""
 
     after_ms: int
 
 
-Step = Look | Seek | Serve | StandBy
-Event = Ready | Seen | Silent | Won | Beaten | Over | Overtaken
-_COMES_BACK: Mapping[type, tuple[type, ...]] = {
-    Look: (Seen, Silent),
-    Seek: (Won, Beaten),
-    Serve: (Over, Overtaken),
+Step = ReadKey | Campaign | Serve | StandBy
+Event = Ready | KeyRead | EtcdUnreachable | Won | Lost | StoreUnavailable | Deposed
+_EXPECTED_EVENTS: Mapping[type, tuple[type, ...]] = {
+    ReadKey: (KeyRead, EtcdUnreachable),
+    Campaign: (Won, Lost),
+    Serve: (StoreUnavailable, Deposed),
     StandBy: (Ready,),
 }
 
@@ -105,49 +105,53 @@ class Election:
         self._step: Step = StandBy()
         self._holder = ""
         self._pause_ms = 0
-        self._spread_ms = 0
-        self._leave_ms = 0.0
+        self._backoff_ms = 0
+        self._backoff_left_ms = 0.0
         # Seeded by what no other replica has, so no two draw alike.
         self._rng = random.Random(address)
 
     @property
-    def owner(self) -> str:
+    def leader(self) -> str:
         """Where the owner is reached, as last seen; "" if there is none, or it is us."""
         return "" if self._holder == self._address else self._holder
 
     def handle(self, event: Event) -> Step:
         """Take what came of the last step; returns the next one."""
-        under_way = type(self._step)
-        assert isinstance(event, _COMES_BACK[under_way]), f"{event} after {under_way.__name__}"
+        step_type = type(self._step)
+        assert isinstance(event, _EXPECTED_EVENTS[step_type]), f"{event} after {step_type.__name__}"
         self._step = self._next(event)
-        assert self.owner != self._address, "an owner passes nothing on to itself"
+        assert self.leader != self._address, "an owner passes nothing on to itself"
         return self._step
 
     def _next(self, event: Event) -> Step:
         match event:
             case Ready():
-                pause_ms, self._pause_ms = self._pause_ms, AGAIN_MS
-                return Look(pause_ms)
-            case Silent():
-                return Look(LOOK_MS)
-            case Seen(holder=holder):
+                pause_ms, self._pause_ms = self._pause_ms, MIN_BACKOFF_MS
+                return ReadKey(pause_ms)
+            case EtcdUnreachable():
+                return ReadKey(POLL_INTERVAL_MS)
+            case KeyRead(holder=holder):
                 self._holder = holder
-                self._leave_ms -= LOOK_MS
+                self._backoff_left_ms -= POLL_INTERVAL_MS
                 # Our own address: what an earlier life of ours left there is ours to take.
                 is_free = holder in ("", self._address)
-                return Seek() if is_free and self._leave_ms <= 0 else Look(LOOK_MS)
-            case Beaten(holder=holder):
+                return (
+                    Campaign()
+                    if is_free and self._backoff_left_ms <= 0
+                    else ReadKey(POLL_INTERVAL_MS)
+                )
+            case Lost(holder=holder):
                 self._holder = holder
-                return Look(LOOK_MS)
+                return ReadKey(POLL_INTERVAL_MS)
             case Won():
                 self._holder = self._address
                 return Serve()
-            case Over():
+            case StoreUnavailable():
                 self._holder = ""
                 return StandBy()
-            case Overtaken(after_ms=after_ms):
+            case Deposed(after_ms=after_ms):
                 self._holder = ""
-                longer_ms = min(max(2 * self._spread_ms, AGAIN_MS), AGAIN_MOST_MS)
-                self._spread_ms = 0 if after_ms >= CALM_MS else longer_ms
-                self._leave_ms = self._rng.uniform(0.5, 1) * self._spread_ms
+                doubled_ms = min(max(2 * self._backoff_ms, MIN_BACKOFF_MS), MAX_BACKOFF_MS)
+                self._backoff_ms = 0 if after_ms >= BACKOFF_RESET_MS else doubled_ms
+                self._backoff_left_ms = self._rng.uniform(0.5, 1) * self._backoff_ms
                 return StandBy()

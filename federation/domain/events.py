@@ -64,7 +64,7 @@ class PolicyChanged(Value, frozen=True, kw_only=True):
     policy: Policy
 
 
-class AskPlan(Value, frozen=True, kw_only=True):
+class PlanTask(Value, frozen=True, kw_only=True):
     """A client asks what would happen to a spec, as things are or as they might be."""
 
     correlation_id: int
@@ -73,7 +73,7 @@ class AskPlan(Value, frozen=True, kw_only=True):
     what_if: WhatIf = NOTHING
 
 
-class KeepBlob(Value, frozen=True, kw_only=True):
+class RetainBlob(Value, frozen=True, kw_only=True):
     """A project has shown that it has a blob, or asked for its own again: keep it for a while."""
 
     correlation_id: int
@@ -82,7 +82,7 @@ class KeepBlob(Value, frozen=True, kw_only=True):
     size: int
 
 
-class ForgetBlob(Value, frozen=True, kw_only=True):
+class PurgeBlob(Value, frozen=True, kw_only=True):
     """Nobody asked for these rows of a blob for long; answered with whether they are gone.
 
     They stay while a live task needs the blob.
@@ -102,37 +102,37 @@ class AdoptBlobs(Value, frozen=True, kw_only=True):
     correlation_id: int
 
 
-class LinkUp(Value, frozen=True, kw_only=True):
-    """A region attaches; the stream waits for the answer. `link` tells it from earlier ones.
+class SessionOpened(Value, frozen=True, kw_only=True):
+    """A region attaches; the stream waits for the answer. `session` tells it from earlier ones.
 
     `welcome` is sent first if the region is admitted.
     """
 
     correlation_id: int
-    link: int
+    session: int
     hello: RegionHello
     welcome: FederationHello
 
 
-class LinkDown(Value, frozen=True, kw_only=True):
+class SessionClosed(Value, frozen=True, kw_only=True):
     """A region's stream ended."""
 
-    link: int
+    session: int
     region: str
 
 
-class Heard(Value, frozen=True, kw_only=True):
+class MessageReceived(Value, frozen=True, kw_only=True):
     """A message of a region."""
 
-    link: int
+    session: int
     region: str
     message: FromRegion
 
 
-class EtcdSeen(Value, frozen=True, kw_only=True):
+class EtcdObserved(Value, frozen=True, kw_only=True):
     """Whether etcd responds, whether our session exists, and the newest mark stored there."""
 
-    answers: bool = True
+    is_reachable: bool = True
     has_session: bool = True
     mark: HighWater | None = None
 
@@ -140,20 +140,20 @@ class EtcdSeen(Value, frozen=True, kw_only=True):
 class Send(Value, frozen=True, kw_only=True):
     """Outward: a message to a region, by the link that stood when it was decided, and by no other.
 
-    The core fills `link` in: 0 = the region had none, and the message is lost. What is lost is
+    The core fills `session` in: 0 = the region had none, and the message is lost. What is lost is
     repaired by digests.
     """
 
     region: str
     message: FromFederation
-    link: int = 0
+    session: int = 0
 
 
 class SendAssignment(Value, frozen=True, kw_only=True):
     """Outward: send the newest run of a task to its region, with its signed grant.
 
     Encoding the spec and signing `grant` (its canonical bytes) are the shell's. `places`,
-    `deadline_ms` and `last_heard` as in `Assignment`, `link` as in `Send`.
+    `deadline_ms` and `last_heard` as in `Assignment`, `session` as in `Send`.
     """
 
     task: Task
@@ -164,7 +164,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
     places: Mapping[str, str] = field(default_factory=dict)
     deadline_ms: int = 0
     last_heard: LastSeenRun | None = None
-    link: int = 0
+    session: int = 0
 
 
 class ReadGrant(Value, frozen=True, kw_only=True):

@@ -19,7 +19,7 @@ class ProjectRecord(Value, frozen=True, kw_only=True):
     since_ms: int = 0
 
 
-def project_refusal(project: str, regions: Container[str]) -> IntertieError | None:
+def project_name_error(project: str, regions: Container[str]) -> IntertieError | None:
     """Why a project may not submit: a region has its name."""
     if project not in regions:
         return None
@@ -32,7 +32,7 @@ def project_refusal(project: str, regions: Container[str]) -> IntertieError | No
     )
 
 
-def region_refusal(region: str, projects: Container[str]) -> IntertieError | None:
+def region_name_error(region: str, projects: Container[str]) -> IntertieError | None:
     """Why a region may not attach: a project has its name."""
     if region not in projects:
         return None

@@ -10,7 +10,7 @@ submission and the creation of the task that needs it.
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 
-from federation.domain.events import AdoptBlobs, ForgetBlob, KeepBlob
+from federation.domain.events import AdoptBlobs, PurgeBlob, RetainBlob
 from federation.domain.tasks.blobs import ADOPTED, BLOB, BlobOwner, blob_key, blob_shard
 from federation.server.task.reader import Tasks
 from intertie.blobs.store import BlobStore
@@ -86,9 +86,9 @@ class Rights:
         """Return whether a live task in the region needs the blob and residency allows it."""
         core = self._tasks.core
         needs = core.blobs.needs
-        if not needs.at(region, sha256):
+        if not needs.is_needed_at(region, sha256):
             return False
-        here = [t for t in needs.classed.get(sha256, ()) if core.tasks[t].region == region]
+        here = [t for t in needs.classified.get(sha256, ()) if core.tasks[t].region == region]
         if len(here) < needs.counts()[sha256][region]:
             return True  # Another task needs the blob and gives it no data class.
         return any(self._may_send(core.tasks[id_], sha256, region) for id_ in here)
@@ -121,8 +121,8 @@ class Rights:
         return True
 
     async def _keep(self, project: str, sha256: str, size: int) -> None:
-        def make(correlation_id: int) -> KeepBlob:
-            return KeepBlob(
+        def make(correlation_id: int) -> RetainBlob:
+            return RetainBlob(
                 correlation_id=correlation_id, project=project, sha256=sha256, size=size
             )
 
@@ -143,7 +143,7 @@ class Rights:
         if rows and not old:
             return False
         is_free = await self._pump.call(
-            lambda correlation_id: ForgetBlob(
+            lambda correlation_id: PurgeBlob(
                 correlation_id=correlation_id, sha256=sha256, projects=old
             )
         )

@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterable
 from federation.domain.core import FederationCore
 from federation.domain.events import (
     GrantRead,
-    Heard,
-    LinkDown,
-    LinkUp,
+    MessageReceived,
     ReadGrant,
     Send,
     SendAssignment,
+    SessionClosed,
+    SessionOpened,
 )
 from federation.domain.regions.fleet import Timing as FederationTiming
 from federation.domain.tasks.explain import wait_of
@@ -196,8 +196,11 @@ class World:
         welcome = FederationHello(replica="fed-1", software="1", protocol=1, generation=1)
         self.correlation_ids += 1
         self.federation.push(
-            LinkUp(
-                correlation_id=self.correlation_ids, link=self.links, hello=hello, welcome=welcome
+            SessionOpened(
+                correlation_id=self.correlation_ids,
+                session=self.links,
+                hello=hello,
+                welcome=welcome,
             )
         )
         self.region.push(
@@ -210,7 +213,7 @@ class World:
     def unlink(self) -> None:
         """Disconnect the region from the federation."""
         self.is_linked = False
-        self.federation.push(LinkDown(link=self.uplink, region="suzhou"))
+        self.federation.push(SessionClosed(session=self.uplink, region="suzhou"))
         self.region.push(FederationDisconnected(session_id=self.uplink))
         self.settle()
 
@@ -327,8 +330,8 @@ class World:
         core = self.federation.core
         assert isinstance(core, FederationCore)
         member = core.fleet.members.get("suzhou")
-        link = member.link if member else 0
-        self.federation.push(Heard(link=link, region="suzhou", message=message))  # type: ignore[arg-type] # a FromRegion
+        link = member.session if member else 0
+        self.federation.push(MessageReceived(session=link, region="suzhou", message=message))  # type: ignore[arg-type] # a FromRegion
 
     def _from_region(self, effect: object) -> None:
         match effect:

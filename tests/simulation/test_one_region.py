@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from federation.domain.events import AskPlan, CancelTask
+from federation.domain.events import CancelTask, PlanTask
 from intertie.model.names import TaskName
 from intertie.model.spec import Resources, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import (
@@ -282,7 +282,7 @@ def test_cancel_stops_a_running_task_and_records_the_cause(
 def test_a_plan_names_the_region_and_every_check(world: World) -> None:
     world.run(3_000)
     answer = world.ask(
-        lambda correlation_id: AskPlan(
+        lambda correlation_id: PlanTask(
             correlation_id=correlation_id, spec=TaskSpec(run=RunSpec(command=("x",)))
         )
     )
@@ -294,7 +294,7 @@ def test_a_plan_names_the_region_and_every_check(world: World) -> None:
 def test_plan_for_an_oversized_task_suggests_a_remedy(world: World) -> None:
     world.run(3_000)
     big = TaskSpec(run=RunSpec(command=("x",)), resources=Resources(memory=1 << 40))
-    answer = world.ask(lambda correlation_id: AskPlan(correlation_id=correlation_id, spec=big))
+    answer = world.ask(lambda correlation_id: PlanTask(correlation_id=correlation_id, spec=big))
     assert isinstance(answer, Plan)
     assert answer.chosen == ""
     assert "memory" in answer.remedy

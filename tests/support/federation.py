@@ -11,18 +11,18 @@ from federation.domain.events import (
     CancelTask,
     CreateTask,
     GrantRead,
-    Heard,
-    LinkDown,
-    LinkUp,
+    MessageReceived,
     ReadGrant,
     Send,
     SendAssignment,
+    SessionClosed,
+    SessionOpened,
 )
 from federation.domain.regions.fleet import Timing
 from federation.domain.routing.prices import NO_PRICES, Prices
 from federation.domain.tasks.blobs import blobs_of
 from federation.domain.tasks.explain import wait_of
-from federation.domain.tasks.lifecycle import wants_another
+from federation.domain.tasks.lifecycle import needs_duplicate
 from intertie.billing.prices import PriceList
 from intertie.model.federation_session import (
     AssignAck,
@@ -56,7 +56,7 @@ TIMING = Timing(
     offer_wait_ms=1_000,
     hold_ms=3_000,
     summary_max_age_ms=10_000,
-    digest_every_ms=60_000,
+    inventory_interval_ms=60_000,
 )
 
 
@@ -71,7 +71,7 @@ def make_spec(**changes: Any) -> TaskSpec:
     )
 
 
-def make_class(**changes: Any) -> NodeClass:
+def make_node_class(**changes: Any) -> NodeClass:
     fields: dict[str, Any] = {
         "architecture": "x86_64",
         "nodes": 2,
@@ -85,7 +85,7 @@ def make_class(**changes: Any) -> NodeClass:
 
 
 @dataclass
-class Room:
+class CoreHarness:
     """A core with everything that it has said so far, and what the store would hold of it."""
 
     timing: Timing = TIMING
@@ -94,12 +94,12 @@ class Room:
     seed: int = 0
     prices: str = "p1"
     price_list: PriceList = NO_PRICES
-    said: list[object] = field(default_factory=list)
+    effects: list[object] = field(default_factory=list)
     features: tuple[str, ...] = ()
     rows: dict[tuple[str, str], object] = field(default_factory=dict)
     core: FederationCore = field(init=False)
     _ids: SeededIds = field(init=False)
-    _links: dict[str, int] = field(default_factory=dict)
+    sessions: dict[str, int] = field(default_factory=dict)
     _answered: set[str] = field(default_factory=set)
     _count: int = 0
     _revision: int = 0
@@ -113,7 +113,7 @@ class Room:
     def restart(self) -> None:
         """A new process over what is durable; no link stands."""
         loaded = [LoadedRow(kind, key, value) for (kind, key), value in self.rows.items()]
-        self._links.clear()
+        self.sessions.clear()
         self.core = FederationCore(
             [row for row in loaded if row.kind != DONE],
             self.clock.now(),
@@ -127,7 +127,7 @@ class Room:
             shard_epochs=dict.fromkeys(range(64), 1),
         )
 
-    def give(self, event: object) -> list[object]:
+    def handle(self, event: object) -> list[object]:
         """Handle one event; what follows from it."""
         effects = list(self.core.handle(event, self.clock.now()))
         for effect in effects:
@@ -136,18 +136,18 @@ class Room:
                     self.rows[effect.kind, effect.key] = effect.value
                 case Erase():
                     del self.rows[effect.kind, effect.key]
-        self.said += effects
-        for asked in some(effects, ReadGrant):
-            effects += self.give(self.read_grant(asked))
+        self.effects += effects
+        for requests in all_of(effects, ReadGrant):
+            effects += self.handle(self.read_grant(requests))
         return effects
 
-    def read_grant(self, asked: ReadGrant) -> GrantRead:
+    def read_grant(self, request: ReadGrant) -> GrantRead:
         """What the store answers."""
-        grant = self.rows[GRANT, asked.sha256]
+        grant = self.rows[GRANT, request.sha256]
         assert isinstance(grant, bytes)
-        return GrantRead(task=asked.task, epoch=asked.epoch, grant=grant)
+        return GrantRead(task=request.task, epoch=request.epoch, grant=grant)
 
-    def wait(self, seconds: float) -> list[object]:
+    def advance(self, seconds: float) -> list[object]:
         """Let time pass, with a Tick at every deadline on the way."""
         effects: list[object] = []
         until = self.clock.now().boot_ns + round(seconds * 1e9)
@@ -157,7 +157,7 @@ class Room:
             if due is None or due > until:
                 break
             self.clock.advance_ns(max(0, due - now))
-            effects += self.give(Tick())
+            effects += self.handle(Tick())
         else:
             raise AssertionError("the core ticks without end")
         self.clock.advance_ns(max(0, until - self.clock.now().boot_ns))
@@ -171,7 +171,7 @@ class Room:
         spec = spec or make_spec()
         self._count += 1
         ids = tuple(task_id(1, self._ids.uuid7()) for _ in range(max(1, spec.array)))
-        return self.give(
+        return self.handle(
             CreateTask(
                 correlation_id=self._count,
                 project=project,
@@ -192,7 +192,7 @@ class Room:
 
     def cancel(self, task: Task, *, etag: str = "", project: str = PROJECT) -> list[object]:
         self._count += 1
-        return self.give(
+        return self.handle(
             CancelTask(
                 correlation_id=self._count,
                 id=task.id,
@@ -207,16 +207,16 @@ class Room:
 
     # --- regions ---------------------------------------------------------------------------------
 
-    def attach(
+    def connect(
         self, region: str = "eu", *, jurisdiction: str = "DE/DE-HE/fra1", **summary: Any
     ) -> list[object]:
         """A region says hello and what it has."""
-        effects = self.hello(region, jurisdiction)
-        return effects + self.summarise(region, jurisdiction=jurisdiction, **summary)
+        effects = self.open_session(region, jurisdiction)
+        return effects + self.send_summary(region, jurisdiction=jurisdiction, **summary)
 
-    def hello(self, region: str, jurisdiction: str = "DE/DE-HE/fra1") -> list[object]:
+    def open_session(self, region: str, jurisdiction: str = "DE/DE-HE/fra1") -> list[object]:
         """A region attaches by a new link."""
-        link = self._links[region] = max(self._links.values(), default=0) + 1 + self._count
+        link = self.sessions[region] = max(self.sessions.values(), default=0) + 1 + self._count
         self._count += 1
         hello = RegionHello(
             region=region,
@@ -228,27 +228,31 @@ class Room:
             features=self.features,
         )
         welcome = FederationHello(replica="r1", software="0.1.0", protocol=1, generation=1)
-        return self.give(LinkUp(correlation_id=link, link=link, hello=hello, welcome=welcome))
+        return self.handle(
+            SessionOpened(correlation_id=link, session=link, hello=hello, welcome=welcome)
+        )
 
-    def summarise(self, region: str = "eu", **changes: Any) -> list[object]:
+    def send_summary(self, region: str = "eu", **changes: Any) -> list[object]:
         self._revision += 1
         fields: dict[str, Any] = {
             "jurisdiction": "DE/DE-HE/fra1",
-            "classes": (make_class(),),
+            "classes": (make_node_class(),),
             "revision": self._revision,
         }
         summary = Summary(region=region, incarnation=f"{region}-1", **(fields | changes))
-        return self.hear(summary, region)
+        return self.receive(summary, region)
 
-    def hear(self, message: Any, region: str = "eu") -> list[object]:
-        return self.give(Heard(link=self._links[region], region=region, message=message))
+    def receive(self, message: Any, region: str = "eu") -> list[object]:
+        return self.handle(
+            MessageReceived(session=self.sessions[region], region=region, message=message)
+        )
 
-    def lose(self, region: str = "eu") -> list[object]:
+    def disconnect(self, region: str = "eu") -> list[object]:
         """The region's stream ends."""
-        return self.give(LinkDown(link=self._links[region], region=region))
+        return self.handle(SessionClosed(session=self.sessions[region], region=region))
 
     def renew(self, region: str = "eu", seq: int = 1) -> list[object]:
-        return self.hear(LeaseRenew(seq=seq), region)
+        return self.receive(LeaseRenew(seq=seq), region)
 
     def offer(self, request: OfferRequest, region: str = "eu", **changes: Any) -> list[object]:
         fields: dict[str, Any] = {
@@ -258,29 +262,29 @@ class Room:
             "hold_ms": request.hold_ms,
             "incarnation": f"{region}-1",
         }
-        return self.hear(Offer(id=request.id, **(fields | changes)), region)
+        return self.receive(Offer(id=request.id, **(fields | changes)), region)
 
     def place(self, region: str = "eu") -> list[SendAssignment]:
         """Answer the offers that the region is asked for; the assignments that follow."""
-        self.wait(0.001)
+        self.advance(0.001)
         given: list[object] = []
-        for to, request in sends(self.said, OfferRequest):
+        for to, request in messages(self.effects, OfferRequest):
             if to == region and request.id not in self._answered:
                 self._answered.add(request.id)
                 given += self.offer(request, region)
-        return some(given, SendAssignment)
+        return all_of(given, SendAssignment)
 
-    def place_again(self, region: str = "eu") -> list[SendAssignment]:
+    def place_after_backoff(self, region: str = "eu") -> list[SendAssignment]:
         """Let the time pass for which a task that was sent back waits, and place it."""
-        self.wait(61)
-        self.summarise(region)
-        self.wait(1)  # at the latest then, its news have let the class look again
+        self.advance(61)
+        self.send_summary(region)
+        self.advance(1)  # at the latest then, its news have let the class look again
         return self.place(region)
 
-    def running(self, spec: TaskSpec | None = None, region: str = "eu") -> Task:
+    def run_task(self, spec: TaskSpec | None = None, region: str = "eu") -> Task:
         """A task that runs at a region."""
-        if region not in self._links:
-            self.attach(region)
+        if region not in self.sessions:
+            self.connect(region)
         task = self.submit(spec)
         self.place(region)
         self.accept(task, region)
@@ -289,11 +293,11 @@ class Room:
 
     def accept(self, task: Task, region: str = "eu") -> list[object]:
         ack = AssignAck(task=str(task.name), epoch=self.task(task).epoch, accepted=True)
-        return self.hear(ack, region)
+        return self.receive(ack, region)
 
     def reject(self, task: Task, reason: str, region: str = "eu") -> list[object]:
         epoch = self.task(task).epoch
-        return self.hear(
+        return self.receive(
             AssignAck(task=str(task.name), epoch=epoch, accepted=False, reason=reason), region
         )
 
@@ -305,7 +309,7 @@ class Room:
         update = RunUpdate(
             task=str(task.name), token=token, revision=self._revision, state=state, **changes
         )
-        return self.hear(update, region)
+        return self.receive(update, region)
 
     def end(
         self,
@@ -316,12 +320,14 @@ class Room:
     ) -> list[object]:
         return self.update(task, RunState.ENDED, outcome=outcome, failure_class=failure, **changes)
 
-    def digest(
+    def send_inventory(
         self, effects: Iterable[object], runs: Sequence[InventoryEntry] = (), region: str = "eu"
     ) -> list[object]:
         """Answer the digest that was asked for in these effects."""
-        asked = [r for to, r in sends(effects, InventoryRequest) if to == region]
-        return self.hear(RunInventory(id=asked[-1].id, entries=tuple(runs), last=True), region)
+        requests = [r for to, r in messages(effects, InventoryRequest) if to == region]
+        return self.receive(
+            RunInventory(id=requests[-1].id, entries=tuple(runs), last=True), region
+        )
 
     # --- what stands -----------------------------------------------------------------------------
 
@@ -342,10 +348,10 @@ class Room:
         return self.task(task).state
 
     def events(self, task: Task) -> list[TaskEvent]:
-        records = [r for r in some(self.said, Record) if r.key == task.id]
+        records = [r for r in all_of(self.effects, Record) if r.key == task.id]
         return [r.value for r in records if isinstance(r.value, TaskEvent)]
 
-    def check(self) -> None:
+    def check_invariants(self) -> None:
         """What must hold after every event."""
         core = self.core
         stored = {key for kind, key in self.rows if kind == LIVE}
@@ -354,14 +360,16 @@ class Room:
         for task in core.tasks.values():
             assert not task.is_final
             waits = task.state is TaskState.PENDING
-            assert (task.id in core.queue) == waits or wants_another(task)
+            assert (task.id in core.queue) == waits or needs_duplicate(task)
         held = {(region, task.id) for task in core.tasks.values() for region in task.regions}
         assert held == {(region, id_) for region, ids in core.at_region.items() for id_ in ids}
         assert sum(core.open.values()) == len(core.tasks)
         for task in core.tasks.values():
             assert task.spec is not None
             for _, sha256, _ in blobs_of(task.spec):
-                assert all(core.blobs.needs.at(at, sha256) for at in task.regions or ("",))
+                assert all(
+                    core.blobs.needs.is_needed_at(at, sha256) for at in task.regions or ("",)
+                )
         for sha256, regions in core.blobs.needs.counts().items():
             needing = [t for t in core.tasks.values() if sha256 in _digests(t)]
             where = [region for t in needing for region in t.regions or ("",)]
@@ -373,21 +381,21 @@ def _digests(task: Task) -> set[str]:
     return {sha256 for _, sha256, _ in blobs_of(task.spec)}
 
 
-def some(effects: Iterable[object], of: type[T]) -> list[T]:
+def all_of(effects: Iterable[object], of: type[T]) -> list[T]:
     """The effects of one type."""
     return [effect for effect in effects if isinstance(effect, of)]
 
 
 def one(effects: Iterable[object], of: type[T]) -> T:
     """The only effect of one type."""
-    found = some(effects, of)
-    assert len(found) == 1, f"{len(found)} of {of.__name__} in {effects}"
-    return found[0]
+    matching = all_of(effects, of)
+    assert len(matching) == 1, f"{len(matching)} of {of.__name__} in {effects}"
+    return matching[0]
 
 
-def sends(effects: Iterable[object], of: type[T]) -> list[tuple[str, T]]:
+def messages(effects: Iterable[object], of: type[T]) -> list[tuple[str, T]]:
     """Messages of one type, with the region that each goes to."""
-    return [(s.region, s.message) for s in some(effects, Send) if isinstance(s.message, of)]
+    return [(s.region, s.message) for s in all_of(effects, Send) if isinstance(s.message, of)]
 
 
 def reply(effects: Iterable[object], of: type[T]) -> T:

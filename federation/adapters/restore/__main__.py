@@ -16,7 +16,12 @@ from federation.adapters.restore.etcd_monitor import KEY, mark_of
 from federation.config import Config
 from federation.domain.core import REGION
 from federation.domain.regions.registry import RegionRecord
-from federation.domain.restore.generation import GENERATION, ONLY, Generation, next_generation
+from federation.domain.restore.generation import (
+    GENERATION,
+    GENERATION_KEY,
+    Generation,
+    next_generation,
+)
 from intertie.audit.entry import AuditEntry, Kind
 from intertie.audit.log import AuditLog
 from intertie.clock import SystemClock
@@ -55,10 +60,10 @@ async def begin_generation(
             that their tasks are not rescheduled before they resync.
     """
     head = await store.acquire(0)
-    body = await store.get(0, GENERATION, ONLY)
+    body = await store.get(0, GENERATION, GENERATION_KEY)
     before = _decode(body) if body is not None else None
     after = next_generation(before, clock.now().utc_ms, by, reason, kept)
-    puts = [Put(GENERATION, ONLY, encode(after))]
+    puts = [Put(GENERATION, GENERATION_KEY, encode(after))]
     newest = {each.region: each for each in sorted(joined, key=lambda each: each.decided_ms)}
     for region, request in newest.items():
         record = _with_join(await store.get(0, REGION, region), request)

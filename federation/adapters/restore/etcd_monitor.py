@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
-from federation.domain.events import EtcdSeen
-from federation.domain.restore.generation import is_given
+from federation.domain.events import EtcdObserved
+from federation.domain.restore.generation import is_authentic
 from intertie.enrollment.ledger import Ledger
 from intertie.errors import InfrastructureError
 from intertie.etcd.claims import swap
@@ -37,7 +37,7 @@ class EtcdEvidence:
         self._key = b""
         self._tell: Callable[[object], None] = lambda _: None
         self._newest: HighWater | None = None
-        self._seen: EtcdSeen | None = None
+        self._seen: EtcdObserved | None = None
         self._had_session = False
         self._asked = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -84,7 +84,7 @@ class EtcdEvidence:
             self._asked.set()
             await asyncio.sleep(EVERY_S)
 
-    async def _look(self, etcd: Membership) -> EtcdSeen:
+    async def _look(self, etcd: Membership) -> EtcdObserved:
         """Read the mark and the session, and save the newest mark."""
         try:
             entry = await etcd.get(KEY)
@@ -92,18 +92,18 @@ class EtcdEvidence:
             await self._keep(etcd, entry, kept)
             has_session = await etcd.get(self._session) is not None
         except InfrastructureError as fault:
-            if self._seen is None or self._seen.answers:
+            if self._seen is None or self._seen.is_reachable:
                 _log.warning("etcd is unreachable", fault=str(fault))
-            return EtcdSeen(answers=False)
+            return EtcdObserved(is_reachable=False)
         self._had_session = self._had_session or has_session
-        return EtcdSeen(has_session=has_session or not self._had_session, mark=kept)
+        return EtcdObserved(has_session=has_session or not self._had_session, mark=kept)
 
     async def _keep(self, etcd: Membership, entry: Entry | None, kept: HighWater | None) -> None:
         """Write the newest mark, unless etcd holds an authentic mark that is ahead of it."""
         newest = self._newest
         if newest is None or newest == kept:
             return
-        if kept is None or newest.is_newer_than(kept) or not is_given(kept, self._key):
+        if kept is None or newest.is_newer_than(kept) or not is_authentic(kept, self._key):
             with suppress(LookupError):  # The key was deleted. The next poll writes it.
                 await swap(etcd, KEY, encode(newest), seen=entry)
 

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from federation.domain.events import EtcdSeen
+from federation.domain.events import EtcdObserved
 from federation.domain.regions.circuit_breaker import AcknowledgeCircuitBreaker, RegionGuard
 from federation.domain.regions.leases import PlannedStop, Stopping
 from federation.domain.restore.federation_resync import Recalling
@@ -42,10 +42,10 @@ class Recovery:
                 fence(self._core, event)
             case PlannedStop():
                 self.stopping.ordered(event)
-            case EtcdSeen():
+            case EtcdObserved():
                 self.guard.heard(event)
                 if event.mark is not None:
-                    self.generations.shown(event.mark, "etcd")
+                    self.generations.check_mark(event.mark, "etcd")
             case AcknowledgeCircuitBreaker():
                 self.guard.acknowledge(event)
             case _:

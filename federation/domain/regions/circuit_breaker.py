@@ -6,7 +6,7 @@ tells people. What it knows is of this life only: a restart waits a whole lease 
 
 from typing import TYPE_CHECKING
 
-from federation.domain.events import EtcdSeen
+from federation.domain.events import EtcdObserved
 from federation.domain.regions.sessions import is_move
 from intertie.errors import Reason, error
 from intertie.failure.guard import Guard
@@ -41,7 +41,7 @@ class RegionGuard:
         self._heartbeat_ms = min(HEARTBEAT_MS, lease_ms)
         self._guard = Guard(lease_ms=lease_ms, heartbeat_ms=self._heartbeat_ms)
         self._due: int | None = None
-        self._seen = EtcdSeen()
+        self._seen = EtcdObserved()
         """Without an etcd nothing speaks against us."""
 
     @property
@@ -68,7 +68,7 @@ class RegionGuard:
         if was is None and not self._core.regions.silent:
             return
         silent = self._silent()
-        attached = sum(bool(m.link) for m in self._core.fleet.members.values())
+        attached = sum(bool(m.session) for m in self._core.fleet.members.values())
         if fault := self._fault():
             self._guard.fault(fault, now_ns)
         self._guard.look(silent, attached + len(silent), now_ns)
@@ -76,14 +76,14 @@ class RegionGuard:
             self._guard.holds(self._held(), now_ns)
         self._tell(was is not None, "enough are back, or nothing is held any longer")
 
-    def heard(self, seen: EtcdSeen) -> None:
+    def heard(self, seen: EtcdObserved) -> None:
         """What etcd says has changed."""
         self._seen = seen
         self.tick()
 
     def _fault(self) -> str:
         """What etcd says for a fault of our own; empty if nothing."""
-        if not self._seen.answers:
+        if not self._seen.is_reachable:
             return "etcd does not answer us"
         if not self._seen.has_session:
             return "our session in etcd is lost"
@@ -122,7 +122,7 @@ class RegionGuard:
     def _silent(self) -> dict[str, int]:
         """When the lease of each region is over that is unreachable (boot_ns)."""
         core = self._core
-        return {region: core.fleet.may_reassign_at(region) for region in core.regions.silent}
+        return {region: core.fleet.lease_expiry_ns(region) for region in core.regions.silent}
 
     def _held(self) -> int:
         """How many runs are due to move and wait for the guard."""

@@ -16,7 +16,11 @@ from typing import TYPE_CHECKING
 
 from federation.domain.events import Send
 from federation.domain.regions.fleet import MS
-from federation.domain.regions.registry import missing, restricting_admin, restriction_error
+from federation.domain.regions.registry import (
+    region_not_found,
+    restricting_admin,
+    restriction_error,
+)
 from federation.domain.tasks.lifecycle import LIVE_STATE
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import CancelRun
@@ -155,7 +159,7 @@ class Drains:
         if drain is None:
             name = f"regions/{event.region}/drains/{event.id}"
             known = core.records if event.region not in core.records else ()
-            core.emit(Fail(event.correlation_id, missing(event.region, known, name)))
+            core.emit(Fail(event.correlation_id, region_not_found(event.region, known, name)))
             return
         if drain.state is DrainState.RUNNING:
             record = core.records[event.region]
@@ -179,7 +183,7 @@ class Drains:
     def _refusal(self, region: str) -> IntertieError | None:
         record = self._core.records.get(region)
         if record is None:
-            return missing(region, self._core.records)
+            return region_not_found(region, self._core.records)
         running = next(iter(self._running(region)), None)
         if running is not None:
             return error(
@@ -227,7 +231,7 @@ class Drains:
         self._ordered = {i: at for i, at in self._ordered.items() if i in core.tasks}
         self._schedule()
 
-    def waited_for(self, drain: Drain) -> int:
+    def count_blocking_runs(self, drain: Drain) -> int:
         """How many of the runs that are left may not be interrupted yet."""
         assert drain.state is DrainState.RUNNING, "a drain that ended waits for nobody"
         core = self._core

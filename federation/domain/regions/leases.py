@@ -44,12 +44,12 @@ class Stopping:
             core.emit(CheckOwnership(0))
         for region, member in sorted(core.fleet.members.items()):
             seq = self._renewals.get(region)
-            if not member.link or seq is None:
+            if not member.session or seq is None:
                 continue
             record = core.records[region]
             if record.lease_ms < lease_ms:
                 core.write_region(changed(record, lease_ms=lease_ms))
-            core.fleet.extended(region, core.now, lease_ms)
+            core.fleet.record_extended_lease(region, core.now, lease_ms)
             core.regions.send_lease(region, seq, lease_ms)
             extended += 1
         assert extended <= len(core.fleet.members), "a region has one lease"

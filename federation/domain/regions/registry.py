@@ -19,9 +19,9 @@ class RegionRecord(Value, frozen=True, kw_only=True):
     `log_vkeys` are the keys of its metering log, the newest last; none is ever taken away.
     `lease_ms` is the longest lease that it may hold: it grows before such a lease is granted, and
     shrinks when every longer one is over. `until_ms` is when a cordon ends by itself, 0 = never.
-    `recalled` is the newest generation of the store in which it has told all that it was assigned,
-    `admitted` the one in which it was admitted. `restricted_by` is the administrator whose cordon
-    or drain is in force, if any.
+    `resynced_generation` is the newest generation of the store in which it has told all that it was
+    assigned, `admitted_generation` the one in which it was admitted. `restricted_by` is the
+    administrator whose cordon or drain is in force, if any.
     """
 
     id: str
@@ -36,12 +36,12 @@ class RegionRecord(Value, frozen=True, kw_only=True):
     state_actor: str = ""
     state_ms: int = 0
     until_ms: int = 0
-    recalled: int = 1
-    admitted: int = 1
+    resynced_generation: int = 1
+    admitted_generation: int = 1
     restricted_by: str = ""
 
 
-def missing(region: str, known: Iterable[str], name: str = "") -> IntertieError:
+def region_not_found(region: str, known: Iterable[str], name: str = "") -> IntertieError:
     """NOT_FOUND for a region, or for `name` of it; the nearest that there is is named."""
     hint = nearest(region, tuple(known))
     return error(
@@ -52,7 +52,7 @@ def missing(region: str, known: Iterable[str], name: str = "") -> IntertieError:
     )
 
 
-def refusal(record: RegionRecord | None, hello: RegionHello) -> IntertieError | None:
+def identity_error(record: RegionRecord | None, hello: RegionHello) -> IntertieError | None:
     """Why a hello is not believed: the region had another log key, or was elsewhere, before."""
     if record is None:
         return None
@@ -79,9 +79,11 @@ def refusal(record: RegionRecord | None, hello: RegionHello) -> IntertieError | 
     return None
 
 
-def attached(before: RegionRecord | None, hello: RegionHello, now_ms: int) -> RegionRecord:
+def record_after_hello(
+    before: RegionRecord | None, hello: RegionHello, now_ms: int
+) -> RegionRecord:
     """The record after a hello."""
-    assert refusal(before, hello) is None, "a hello that is not believed"
+    assert identity_error(before, hello) is None, "a hello that is not believed"
     record = before or RegionRecord(id=hello.region, joined_ms=now_ms)
     assert record.id == hello.region, "a record of another region"
     keys = record.log_vkeys

@@ -9,11 +9,11 @@ from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from typing import TYPE_CHECKING
 
-from federation.domain.events import Heard, LinkDown, LinkUp, Send
-from federation.domain.payers import region_refusal
+from federation.domain.events import MessageReceived, Send, SessionClosed, SessionOpened
+from federation.domain.payers import region_name_error
 from federation.domain.regions.fleet import MS, Member
-from federation.domain.regions.registry import refusal
-from federation.domain.regions.states import gone
+from federation.domain.regions.registry import identity_error
+from federation.domain.regions.states import membership_error
 from federation.domain.tasks import lifecycle
 from intertie.model.federation_session import (
     AssignAck,
@@ -95,13 +95,13 @@ class Regions:
 
     # --- links -----------------------------------------------------------------------------------
 
-    def up(self, event: LinkUp) -> None:
+    def up(self, event: SessionOpened) -> None:
         """A region attached: its digest will say which of its tasks it really has."""
         core, region = self._core, event.hello.region
         record = core.records.get(region)
-        refused = gone(record) or refusal(record, event.hello)
+        refused = membership_error(record) or identity_error(record, event.hello)
         refused = refused or core.recovery.generations.refusal(event.hello)
-        refused = refused or region_refusal(region, core.projects | core.open.keys())
+        refused = refused or region_name_error(region, core.projects | core.open.keys())
         if refused is not None:
             core.emit(Fail(event.correlation_id, refused))
             return
@@ -110,33 +110,33 @@ class Regions:
             generation=core.recovery.generations.current.number,
             shard_epoch=core.shard_epochs.get(0, 0),  # where regions are, and the first to be taken
         )
-        core.emit(Send(region=region, message=welcome, link=event.link))
+        core.emit(Send(region=region, message=welcome, session=event.session))
         core.emit(Reply(event.correlation_id, None))
-        core.fleet.attach(event.link, event.hello, core.now)
+        core.fleet.attach(event.session, event.hello, core.now)
         core.remember(event.hello)
         core.states.mark(region)
         self._silent.pop(region, None)
         self._newest.pop(region, None)
         core.recovery.recall.attached(event.hello)
         self.ask_digest(region)
-        core.queue.hurry(core.now.boot_ns)
+        core.queue.wake(core.now.boot_ns)
         self._schedule()
 
-    def down(self, event: LinkDown) -> None:
+    def down(self, event: SessionClosed) -> None:
         """A stream ended. Nothing is moved; the clock of silence starts."""
-        if self._core.fleet.detach(event.link, event.region):
+        if self._core.fleet.detach(event.session, event.region):
             self._silent[event.region] = self._core.now.boot_ns
             self._core.offers.forget_region(event.region)
             self._core.recovery.recall.look_again(event.region)
             self._schedule()
 
-    def heard(self, event: Heard) -> None:
+    def heard(self, event: MessageReceived) -> None:
         """A message of a region, by its present link only."""
         core = self._core
         member = core.fleet.members.get(event.region)
-        if member is None or member.link != event.link:
+        if member is None or member.session != event.session:
             return
-        member = core.fleet.update(member, heard_ns=core.now.boot_ns)
+        member = core.fleet.update(member, last_seen_ns=core.now.boot_ns)
         match event.message:
             case LeaseRenew(seq=seq):
                 self._renew(event.region, seq)
@@ -167,13 +167,13 @@ class Regions:
         """
         core, lease_ms = self._core, self._core.timing.lease_ms
         longest_ms = core.records[region].lease_ms
-        over_ns = core.fleet.started_ns + core.timing.lease_over_ms(longest_ms) * MS
+        over_ns = core.fleet.started_ns + core.timing.lease_wait_ms(longest_ms) * MS
         if lease_ms > longest_ms or (lease_ms < longest_ms and core.now.boot_ns >= over_ns):
             core.write_region(changed(core.records[region], lease_ms=lease_ms))
         if core.is_shared:
             core.emit(CheckOwnership(0))
         core.recovery.stopping.renewed(region, seq)
-        core.fleet.granted(region, core.now)
+        core.fleet.record_lease(region, core.now)
         self.send_lease(region, seq, lease_ms)
 
     def send_lease(self, region: str, seq: int, lease_ms: int) -> None:
@@ -194,7 +194,7 @@ class Regions:
         if member.summary is not None and summary.revision < member.summary.revision:
             return
         core.fleet.update(member, summary=summary, summary_ns=core.now.boot_ns, inflight=0)
-        core.queue.hurry(core.now.boot_ns)
+        core.queue.wake(core.now.boot_ns)
 
     # --- runs ------------------------------------------------------------------------------------
 
@@ -231,7 +231,7 @@ class Regions:
         """Renew the grants of live runs; settle those of runs that neither side has any more."""
         core = self._core
         listed = {(name.rpartition("/")[2], entry.token.epoch) for name, entry in entries.items()}
-        for reservation in core.ledger.at(region):
+        for reservation in core.ledger.open_at(region):
             task = core.tasks.get(reservation.task)
             run = task.run_at(region) if task is not None else None
             is_current = run is not None and run.token.epoch == reservation.epoch
@@ -248,10 +248,10 @@ class Regions:
         task, run = held
         if run.state is not RunState.ASSIGNED and task.state is not TaskState.CANCELLING:
             return  # a refusal of a repeated assignment frees nothing
-        told = lifecycle.told_by(task, run)
-        after = lifecycle.rejected(told, ack.reason, ack.message, core.now.utc_ms)
+        told = lifecycle.with_primary_run(task, run)
+        after = lifecycle.reject_run(told, ack.reason, ack.message, core.now.utc_ms)
         if ack.reason in _REFUSED_FOR_GOOD and not after.is_final:
-            after = lifecycle.excluding(after, region)
+            after = lifecycle.exclude_region(after, region)
         core.router.rejections.note(core.router.classes.of_task(after), region, core.now.boot_ns)
         core.change(task, after, "REJECTED", region, ack.message)
 
@@ -270,7 +270,7 @@ class Regions:
             self._ended(task, run, update)
             return
         is_told_by = run is task.run
-        report = lifecycle.reported if is_told_by else lifecycle.reported_beside
+        report = lifecycle.apply_update if is_told_by else lifecycle.apply_duplicate_update
         after = report(task, update, core.now.utc_ms)
         if after.run_at(region) == run and after.state is task.state:
             core.recovery.duplicates.look(task)
@@ -284,17 +284,17 @@ class Regions:
     def _ended(self, task: Task, run: Run, update: RunUpdate) -> None:
         """A run has ended: what comes of its task, and of a run beside it."""
         core, region = self._core, run.region
-        ending = core.recovery.recall.as_it_was(lifecycle.told_by(task, run), update)
-        after = lifecycle.ended(ending, update, core.now.utc_ms)
+        ending = core.recovery.recall.as_it_was(lifecycle.with_primary_run(task, run), update)
+        after = lifecycle.end_run(ending, update, core.now.utc_ms)
         if update.outcome is Outcome.REJECTED and not after.is_final:
-            after = lifecycle.excluding(after, region)  # a node of it found that it may not
+            after = lifecycle.exclude_region(after, region)  # a node of it found that it may not
         reason, detail = str(update.outcome), update.message
         hourly_nanos = self.settle(region, update, is_current=True)
         if update.failure_class is FailureClass.BUDGET and after.state is TaskState.PENDING:
             shortfall = core.ledger.shortfall(after, hourly_nanos, core.router.prices.of(region))
             if shortfall is not None and shortfall.final:
                 reason, detail = "BUDGET_EXHAUSTED", shortfall.message
-                after = lifecycle.out_of_budget(after, detail, core.now.utc_ms)
+                after = lifecycle.fail_for_budget(after, detail, core.now.utc_ms)
         told_by = after.run
         assert told_by is not None, "a run that ended stays with its task"
         assert not after.is_final or told_by.n == run.n, "a result is that of the run that ended"
@@ -323,7 +323,7 @@ class Regions:
         core, task = self._core, self._core.tasks.get(TaskName.parse(update.task).id)
         if task is None or update.state is not RunState.ENDED:
             return
-        after = lifecycle.shunning(task, region, update, core.now.utc_ms)
+        after = lifecycle.exclude_nodes(task, region, update, core.now.utc_ms)
         if after is not task:
             core.change(task, after, "SHUNS", region)
 
@@ -353,13 +353,15 @@ class Regions:
         self._digests += 1
         self._digest[region] = {}
         member = core.fleet.members[region]
-        core.fleet.update(member, digest=self._digests, digest_ns=core.now.boot_ns)
+        core.fleet.update(
+            member, inventory_id=self._digests, inventory_requested_ns=core.now.boot_ns
+        )
         if not core.recovery.recall.ask(region):
             self._send(region, InventoryRequest(id=self._digests))
 
     def _digest_part(self, region: str, part: RunInventory) -> None:
         member = self._core.fleet.members[region]
-        if part.id != member.digest:
+        if part.id != member.inventory_id:
             return
         entries = self._digest.setdefault(region, {})
         entries.update((entry.task, entry) for entry in part.entries)
@@ -412,7 +414,7 @@ class Regions:
             core.offers.send_again(task, run)
         is_unknown = task.state is TaskState.UNKNOWN and run is task.run
         if is_unknown and entry.state is not RunState.ENDED:
-            after = lifecycle.found(task, entry.state, core.now.utc_ms)
+            after = lifecycle.confirm_run(task, entry.state, core.now.utc_ms)
             core.change(task, after, "IN_TOUCH", task.region)
         core.recovery.duplicates.look(core.tasks[task.id])
 
@@ -437,14 +439,16 @@ class Regions:
         core = self._core
         message = f"{task.region} no longer knows a run that it had accepted"
         if task.state is not TaskState.UNKNOWN:
-            after = lifecycle.moved(task, TaskState.UNKNOWN, core.now.utc_ms)
+            after = lifecycle.transition(task, TaskState.UNKNOWN, core.now.utc_ms)
             core.change(task, after, "MISSING", core.replica, message)
             core.recovery.duplicates.look(after)
             return
         waited_ms = (core.now.boot_ns - since_ns) // MS
         lease_ms = max(core.timing.lease_ms, core.records[task.region].lease_ms)
-        if is_move(task) and waited_ms >= core.timing.lease_over_ms(lease_ms):
-            core.change(task, lifecycle.lost(task, core.now.utc_ms, message), "LOST", core.replica)
+        if is_move(task) and waited_ms >= core.timing.lease_wait_ms(lease_ms):
+            core.change(
+                task, lifecycle.lose_run(task, core.now.utc_ms, message), "LOST", core.replica
+            )
 
     # --- silence ---------------------------------------------------------------------------------
 
@@ -453,7 +457,10 @@ class Regions:
         core = self._core
         now_ns = core.now.boot_ns
         for region, member in list(core.fleet.members.items()):
-            if member.link and now_ns - member.digest_ns >= core.timing.digest_every_ms * MS:
+            if (
+                member.session
+                and now_ns - member.inventory_requested_ns >= core.timing.inventory_interval_ms * MS
+            ):
                 self.ask_digest(region)
         for region, due_ns in sorted(self._silent.items()):
             if due_ns <= now_ns:
@@ -463,14 +470,14 @@ class Regions:
 
     def _look_at(self, region: str) -> None:
         core = self._core
-        lost_ns = core.fleet.lost_since(region)
+        lost_ns = core.fleet.unreachable_since(region)
         assert lost_ns is not None, f"{region} is attached and counted as silent"
         if core.now.boot_ns < lost_ns + core.timing.unknown_after_ms * MS:
             return
         member = core.fleet.members.get(region)
-        assert member is None or not member.link, "a region with a link is not silent"
-        if member is not None and not member.unknown:
-            core.fleet.update(member, unknown=True)
+        assert member is None or not member.session, "a region with a link is not silent"
+        if member is not None and not member.is_unknown:
+            core.fleet.update(member, is_unknown=True)
         for id_ in sorted(core.at_region.get(region, ())):
             if core.tasks[id_].region == region:  # and not of a run beside the one it is told by
                 self._silent_task(core.tasks[id_])
@@ -478,30 +485,32 @@ class Regions:
     def _silent_task(self, task: Task) -> None:
         core = self._core
         if task.state in _LIVE:
-            after = lifecycle.moved(task, TaskState.UNKNOWN, core.now.utc_ms)
+            after = lifecycle.transition(task, TaskState.UNKNOWN, core.now.utc_ms)
             core.change(task, after, "UNREACHABLE", core.replica, f"{task.region} is silent")
             task = after
         core.recovery.duplicates.look(task)
         is_due = is_move(task) and core.now.boot_ns >= self.move_due(task)
         if is_due and core.recovery.guard.may_move():
             message = f"{task.region} was silent until its lease was over"
-            core.change(task, lifecycle.lost(task, core.now.utc_ms, message), "LOST", core.replica)
+            core.change(
+                task, lifecycle.lose_run(task, core.now.utc_ms, message), "LOST", core.replica
+            )
 
     def move_due(self, task: Task) -> int:
         """The boot_ns from which the run of a `move` task may be given to another."""
         core = self._core
         assert task.spec is not None, "a live task holds its spec"
-        lost_ns = core.fleet.lost_since(task.region)
+        lost_ns = core.fleet.unreachable_since(task.region)
         since = lost_ns if lost_ns is not None else core.now.boot_ns
         wanted = since + task.spec.tolerance.move_after * MS
-        return max(wanted, core.fleet.may_reassign_at(task.region))
+        return max(wanted, core.fleet.lease_expiry_ns(task.region))
 
     def _schedule(self) -> None:
         core = self._core
         dues = [
-            member.digest_ns + core.timing.digest_every_ms * MS
+            member.inventory_requested_ns + core.timing.inventory_interval_ms * MS
             for member in core.fleet.members.values()
-            if member.link
+            if member.session
         ]
         dues.extend(due_ns for due_ns in self._silent.values() if due_ns != _NEVER)
         self._due = min(dues, default=None)
@@ -509,7 +518,7 @@ class Regions:
     def _next_look(self, region: str) -> int:
         """When the silence of a region next becomes news, as boot_ns."""
         core = self._core
-        lost_ns = core.fleet.lost_since(region)
+        lost_ns = core.fleet.unreachable_since(region)
         assert lost_ns is not None, f"{region} is attached and counted as silent"
         unknown_ns = lost_ns + core.timing.unknown_after_ms * MS
         if core.now.boot_ns < unknown_ns:

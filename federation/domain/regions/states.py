@@ -8,13 +8,13 @@ may be admitted again. What runs there is the drains' business, or that of silen
 
 from typing import TYPE_CHECKING
 
-from federation.domain.events import LinkDown
-from federation.domain.payers import region_refusal
+from federation.domain.events import SessionClosed
+from federation.domain.payers import region_name_error
 from federation.domain.regions.drains import CancelDrain, CreateDrain, Drain, Drains
 from federation.domain.regions.fleet import MS
 from federation.domain.regions.registry import (
     RegionRecord,
-    missing,
+    region_not_found,
     restricting_admin,
     restriction_error,
 )
@@ -53,11 +53,11 @@ class ChangeRegion(Value, frozen=True, kw_only=True):
     for_ms: int = 0
 
 
-class HangUp(Value, frozen=True, gc=True, kw_only=True):
+class CloseSession(Value, frozen=True, gc=True, kw_only=True):
     """Outward: end the region's link, for it may not be here any more."""
 
     region: str
-    why: IntertieError
+    error: IntertieError
 
 
 class States:
@@ -119,9 +119,11 @@ class States:
         """Make a region known; again is no harm."""
         core = self._core
         record = core.records.get(event.region)
-        refused = gone(record) if record and record.state is RegionState.REMOVED else None
+        refused = (
+            membership_error(record) if record and record.state is RegionState.REMOVED else None
+        )
         refused = refused or self._elsewhere(record, event)
-        refused = refused or region_refusal(event.region, core.projects | core.open.keys())
+        refused = refused or region_name_error(event.region, core.projects | core.open.keys())
         if refused is not None:
             core.emit(Fail(event.correlation_id, refused))
             return
@@ -130,7 +132,7 @@ class States:
                 id=event.region,
                 jurisdiction=event.jurisdiction,
                 joined_ms=core.now.utc_ms,
-                admitted=core.recovery.generations.current.number,
+                admitted_generation=core.recovery.generations.current.number,
             )
             core.write_region(changed(record, state_actor=event.actor, state_reason="approved"))
         elif record.state is RegionState.LEFT:
@@ -144,7 +146,7 @@ class States:
         core = self._core
         record = core.records.get(event.region)
         if record is None:
-            core.emit(Fail(event.correlation_id, missing(event.region, core.records)))
+            core.emit(Fail(event.correlation_id, region_not_found(event.region, core.records)))
             return
         if refused := restriction_error(record, event.actor):
             core.emit(Fail(event.correlation_id, refused))
@@ -184,27 +186,27 @@ class States:
         if member is not None:
             core.fleet.update(member, state=to, state_reason=reason)
         if to in _GONE:
-            why = gone(after)
+            why = membership_error(after)
             assert why is not None, "a region that is gone"
             self._shut_out(record.id)
-            core.emit(HangUp(region=record.id, why=why))
+            core.emit(CloseSession(region=record.id, error=why))
             left = core.fleet.members.get(record.id)
-            assert left is None or not left.link, "a region that is gone is heard no more"
+            assert left is None or not left.session, "a region that is gone is heard no more"
         elif to is RegionState.ACTIVE:
-            core.queue.hurry(core.now.boot_ns)
+            core.queue.wake(core.now.boot_ns)
 
     def mark(self, region: str) -> None:
         """Tell the fleet what was decided about a region that just attached."""
         member, record = self._core.fleet.members[region], self._core.records[region]
-        assert member.link, "only a region that has a link is marked"
-        assert gone(record) is None, "a region that is gone has attached"
+        assert member.session, "only a region that has a link is marked"
+        assert membership_error(record) is None, "a region that is gone has attached"
         self._core.fleet.update(member, state=record.state, state_reason=record.state_reason)
 
     def _shut_out(self, region: str) -> None:
         """Hear nothing more by the link that stands, whatever is on its way."""
         member = self._core.fleet.members.get(region)
-        if member is not None and member.link:
-            self._core.regions.down(LinkDown(link=member.link, region=region))
+        if member is not None and member.session:
+            self._core.regions.down(SessionClosed(session=member.session, region=region))
 
     def _elsewhere(self, record: RegionRecord | None, event: AdmitRegion) -> IntertieError | None:
         if record is None or record.jurisdiction in ("", event.jurisdiction):
@@ -222,7 +224,7 @@ def _is_for_a_time(record: RegionRecord) -> bool:
     return record.state is RegionState.CORDONED and record.until_ms > 0
 
 
-def gone(record: RegionRecord | None) -> IntertieError | None:
+def membership_error(record: RegionRecord | None) -> IntertieError | None:
     """Why a region may not attach: it left, or was removed."""
     if record is None or record.state not in _GONE:
         return None

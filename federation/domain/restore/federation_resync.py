@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING
 from federation.domain.events import Send
 from federation.domain.regions.leases import TIMES
 from federation.domain.regions.registry import RegionRecord
-from federation.domain.regions.states import gone
+from federation.domain.regions.states import membership_error
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.assignment import stored
-from federation.domain.tasks.queue import NEVER, SentBack
+from federation.domain.tasks.queue import NEVER, DelayedTask
 from intertie.metering.grant import grant_sha256, parse_grant
 from intertie.model.federation_session import (
     RESTORES,
@@ -52,7 +52,7 @@ class Recalling:
 
     def with_lost_leases(self, record: RegionRecord) -> RegionRecord:
         """A stored record, with the lease that a planned stop may have granted since the copy."""
-        if not self._is_earlier(record.recalled):
+        if not self._is_earlier(record.resynced_generation):
             return record
         return changed(record, lease_ms=max(record.lease_ms, TIMES * self._core.timing.lease_ms))
 
@@ -60,7 +60,7 @@ class Recalling:
 
     def attached(self, hello: RegionHello) -> None:
         """A region came: it begins to tell, unless it has in this generation, or cannot."""
-        if not self._is_earlier(self._core.records[hello.region].recalled):
+        if not self._is_earlier(self._core.records[hello.region].resynced_generation):
             return
         self._pages[hello.region] = ""
         if RESTORES not in hello.features:
@@ -89,8 +89,10 @@ class Recalling:
         core = self._core
         del self._pages[region]
         number = core.recovery.generations.current.number
-        assert core.records[region].recalled < number, "a region tells once in a generation"
-        core.write_region(changed(core.records[region], recalled=number))
+        assert core.records[region].resynced_generation < number, (
+            "a region tells once in a generation"
+        )
+        core.write_region(changed(core.records[region], resynced_generation=number))
 
     def _is_earlier(self, generation: int) -> bool:
         return generation < self._core.recovery.generations.current.number
@@ -148,7 +150,7 @@ class Recalling:
             assigned_ms=grant.assigned_ms,
             grant_sha256=grant_sha256(told.grant),
         )
-        after = lifecycle.recalled(task, run, core.now.utc_ms)
+        after = lifecycle.adopt_run(task, run, core.now.utc_ms)
         core.change(task, after, "RECALLED", region, "assigned after the restored copy was made")
         for before in filter(None, map(task.run_at, task.regions)):
             core.regions.not_ours(before.region, str(task.name), before.token, before.state)
@@ -172,7 +174,9 @@ class Recalling:
             since_ms=self._core.recovery.generations.current.since_ms,
             next="each region tells what it was assigned, or an administrator removes it",
         )
-        self._core.queue.add_later(task.id, SentBack(scheduling_class, self._until_ns(task), wait))
+        self._core.queue.add_delayed(
+            task.id, DelayedTask(scheduling_class, self._until_ns(task), wait)
+        )
 
     def look_again(self, region: str) -> None:
         """Something is new of a region: tasks may wait for others now, or for none."""
@@ -184,7 +188,7 @@ class Recalling:
         # Also those that were let go: a region may come late, or be unknown to the copy.
         ids = [task.id for task in waiting if task.id in held or self.holds(task)]
         for id_ in sorted(ids, key=order_of_id):
-            core.seek(core.tasks[id_], core.queue.take_back(id_))
+            core.seek(core.tasks[id_], core.queue.pop(id_))
 
     def _who(self) -> list[str]:
         """Regions that may have been assigned something before the restore, and have not told."""
@@ -192,16 +196,16 @@ class Recalling:
             self._awaited = sorted(
                 record.id
                 for record in self._core.records.values()
-                if self._is_earlier(record.recalled)
+                if self._is_earlier(record.resynced_generation)
                 and record.state is not RegionState.REQUESTED
-                and gone(record) is None
-                and (self._is_earlier(record.admitted) or record.seen_ms)
+                and membership_error(record) is None
+                and (self._is_earlier(record.admitted_generation) or record.seen_ms)
             )
         return self._awaited
 
     def _until_ns(self, task: Task) -> int:
         assert task.spec is not None, "a live task holds its spec"
         is_stay = task.spec.tolerance.on_disconnect is OnDisconnect.STAY
-        if is_stay or any(map(self._core.fleet.link_of, self._who())):
+        if is_stay or any(map(self._core.fleet.session_of, self._who())):
             return NEVER  # a region that is telling gets leases meanwhile
-        return max(map(self._core.fleet.may_reassign_at, self._who()))
+        return max(map(self._core.fleet.lease_expiry_ns, self._who()))

@@ -14,8 +14,8 @@ import hmac
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from federation.domain.events import LinkDown
-from federation.domain.regions.states import HangUp
+from federation.domain.events import SessionClosed
+from federation.domain.regions.states import CloseSession
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import HighWater, RegionHello
 from intertie.model.task import FIRST_EPOCH
@@ -28,9 +28,9 @@ if TYPE_CHECKING:
 
 GENERATION = "generation"
 """Kind of the row, in shard 0."""
-ONLY = "only"
+GENERATION_KEY = "only"
 """Its key."""
-MARK_EVERY_MS = 10_000
+MARK_INTERVAL_MS = 10_000
 """A mark is made at most so often; a copy that is younger is not told apart."""
 
 
@@ -52,31 +52,33 @@ class FederationAlarm(Value, frozen=True, kw_only=True):
     region: str = ""
 
 
-class KeepMark(Value, frozen=True, kw_only=True):
+class PublishMark(Value, frozen=True, kw_only=True):
     """Outward: the store is as far as this now; to be kept outside of it."""
 
     mark: HighWater
 
 
 def next_generation(
-    before: Generation | None, now_ms: int, by: str, reason: str, kept: HighWater | None = None
+    before: Generation | None, now_ms: int, by: str, reason: str, published: HighWater | None = None
 ) -> Generation:
-    """What an operator begins after a restore: beyond the store's, and beyond what was `kept`."""
-    number = max((before or Generation()).number, kept.generation if kept else 0) + 1
-    assert kept is None or number > kept.generation, "epochs of before would be given again (I5)"
+    """What an operator begins after a restore: beyond the store's, and beyond what was `published`."""
+    number = max((before or Generation()).number, published.generation if published else 0) + 1
+    assert published is None or number > published.generation, (
+        "epochs of before would be given again (I5)"
+    )
     return Generation(number=number, mark_ms=now_ms, since_ms=now_ms, by=by, reason=reason)
 
 
-def given(key: bytes, generation: int, mark_ms: int) -> HighWater:
+def sign_mark(key: bytes, generation: int, mark_ms: int) -> HighWater:
     """A mark with its proof."""
     text = f"intertie high water {generation} {mark_ms}".encode()
     proof = hmac.new(key, text, "sha256").hexdigest()[:32]
     return HighWater(generation=generation, mark_ms=mark_ms, proof=proof)
 
 
-def is_given(mark: HighWater, key: bytes) -> bool:
+def is_authentic(mark: HighWater, key: bytes) -> bool:
     """Whether the federation that has this key gave a mark."""
-    return hmac.compare_digest(mark.proof, given(key, mark.generation, mark.mark_ms).proof)
+    return hmac.compare_digest(mark.proof, sign_mark(key, mark.generation, mark.mark_ms).proof)
 
 
 class Generations:
@@ -88,7 +90,7 @@ class Generations:
         self.current = Generation()
         self.first_epoch = FIRST_EPOCH
         """Of a task that is made now: it tells it from those of the copy, as no clock could."""
-        self.behind = ""
+        self.read_only_reason = ""
         """Why the store only reads; empty while it is what it was."""
 
     def load(self, value: object) -> None:
@@ -100,32 +102,32 @@ class Generations:
 
     def mark(self) -> HighWater:
         """The mark that leaves with a lease, in the commit of it."""
-        assert not self.behind, "a store that only reads gives no lease"
+        assert not self.read_only_reason, "a store that only reads gives no lease"
         self.advance()
         return self._given()
 
     def advance(self) -> None:
         """Something is made durable that must not be lost in silence: mark it, now and then."""
         core, now_ms = self._core, self._core.now.utc_ms
-        if now_ms - self.current.mark_ms >= MARK_EVERY_MS:
+        if now_ms - self.current.mark_ms >= MARK_INTERVAL_MS:
             self.current = changed(self.current, mark_ms=now_ms)
-            core.emit(Write(0, GENERATION, ONLY, self.current))
-            core.emit(KeepMark(mark=self._given()))
+            core.emit(Write(0, GENERATION, GENERATION_KEY, self.current))
+            core.emit(PublishMark(mark=self._given()))
 
     def refusal(self, hello: RegionHello) -> IntertieError | None:
         """Why a region may not attach: it was told more than this store knows."""
         if hello.high_water is not None:
-            self.shown(hello.high_water, hello.region, region=hello.region)
-        return self.error() if self.behind else None
+            self.check_mark(hello.high_water, hello.region, region=hello.region)
+        return self.error() if self.read_only_reason else None
 
-    def shown(self, mark: HighWater, by: str, *, region: str = "") -> None:
+    def check_mark(self, mark: HighWater, by: str, *, region: str = "") -> None:
         """Somebody kept a mark of this store: beyond the store's own, it is an older copy."""
         own = self.current
         # No mark of ours is older than its generation: an earlier restore took the same number.
         is_namesake = mark.generation == own.number and mark.mark_ms < own.since_ms
         if (mark.generation, mark.mark_ms) <= (own.number, own.mark_ms) and not is_namesake:
             return
-        if not is_given(mark, self._key):
+        if not is_authentic(mark, self._key):
             message = f"{by} shows a mark that this federation never gave"
             kind = "region_lies" if region else "mark_forged"
             self._core.emit(FederationAlarm(kind=kind, message=message, region=region))
@@ -138,29 +140,29 @@ class Generations:
     def read_only(self, event: object) -> Sequence[object]:
         """What an event comes to in a store that only reads."""
         correlation_id = getattr(event, "correlation_id", None)
-        if isinstance(event, LinkDown):
-            self._core.fleet.detach(event.link, event.region)
+        if isinstance(event, SessionClosed):
+            self._core.fleet.detach(event.session, event.region)
         return [] if correlation_id is None else [Fail(correlation_id, self.error())]
 
     def error(self) -> IntertieError:
         """STORE_BEHIND."""
-        assert self.behind, "a store that is what it was is not behind"
+        assert self.read_only_reason, "a store that is what it was is not behind"
         return error(
             Reason.STORE_BEHIND,
-            f"This store was restored from an older copy ({self.behind}); it only reads.",
+            f"This store was restored from an older copy ({self.read_only_reason}); it only reads.",
             remedy="Restore a newer copy, or begin the next generation: intertie federation "
             "restore (docs/operations.md).",
         )
 
     def _only_read(self, why: str) -> None:
         core = self._core
-        self.behind = why
+        self.read_only_reason = why
         if core.is_shared:  # or the mark is our successor's, and the store refuses this
             core.emit(CheckOwnership(0))
         core.emit(FederationAlarm(kind="store_behind", message=why))
         for region, member in list(core.fleet.members.items()):
-            if member.link:
-                core.emit(HangUp(region=region, why=self.error()))
+            if member.session:
+                core.emit(CloseSession(region=region, error=self.error()))
 
     def _given(self) -> HighWater:
-        return given(self._key, self.current.number, self.current.mark_ms)
+        return sign_mark(self._key, self.current.number, self.current.mark_ms)

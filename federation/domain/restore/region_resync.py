@@ -41,8 +41,8 @@ class Reminders:
             core.emit(Send(region=region, message=ResyncDone(inventory_id=digest.id)))
             return
         self._lacking[region] = (lacking, rounds)
-        asked_ns = core.now.boot_ns - max(0, core.timing.digest_every_ms - AGAIN_MS) * MS
-        core.fleet.update(core.fleet.members[region], digest_ns=asked_ns)
+        asked_ns = core.now.boot_ns - max(0, core.timing.inventory_interval_ms - AGAIN_MS) * MS
+        core.fleet.update(core.fleet.members[region], inventory_requested_ns=asked_ns)
 
     def is_due(self, region: str) -> bool:
         """Whether a region is being reminded."""

@@ -70,8 +70,8 @@ def _state(s: Subject) -> tuple[str, str, bool]:
 def _reachable(s: Subject) -> tuple[str, str, bool]:
     member, facts = s.member, s.facts
     need = f"a summary younger than {facts.timing.summary_max_age_ms / 1000:g} s"
-    if not member.link:
-        silent_s = max(0, facts.now.boot_ns - member.heard_ns) // (1000 * MS)
+    if not member.session:
+        silent_s = max(0, facts.now.boot_ns - member.last_seen_ns) // (1000 * MS)
         return "a connection", f"been unreachable for {format_millis(silent_s * 1000)}", False
     if member.summary is None:
         return need, "no summary yet", False

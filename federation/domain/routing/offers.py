@@ -22,7 +22,7 @@ from federation.domain.routing.verdicts import why_waiting
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.assignment import grant_of, stored
 from federation.domain.tasks.ledger import Shortfall
-from federation.domain.tasks.queue import Round, SentBack, Waiting
+from federation.domain.tasks.queue import ClassQueue, DelayedTask, OfferRound
 from intertie.errors import IntertieError, Reason, error
 from intertie.metering.grant import Grant, resources_of
 from intertie.model.decision import Decision, OfferPart
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 MAX_UNITS = 256
 """Most units that one round asks for."""
-CREDITS = 32
+MAX_OUTSTANDING_OFFERS = 32
 """Offers that a region may owe a replica at a time: a slow region is not asked ever more."""
 LOCAL_RETRIES = 2
 """How often a region may place a run again by itself, see contract.md (retries)."""
@@ -57,7 +57,7 @@ class Offers:
 
     def __init__(self, core: "FederationCore") -> None:
         self._core = core
-        self._rounds: dict[str, Waiting] = {}
+        self._rounds: dict[str, ClassQueue] = {}
         self._owed: Counter[str] = Counter()
         self._next = 0
 
@@ -104,20 +104,20 @@ class Offers:
             if offer.units:
                 self._send(region, OfferRelease(id=offer.id))
             return
-        current.offers[region] = within(offer, len(waiting.scheduling_class.shapes))
-        if current.is_complete or current.late:
+        current.offers[region] = clamp_offer(offer, len(waiting.scheduling_class.shapes))
+        if current.is_complete or current.is_overdue:
             self._close(waiting, current)
 
-    def _end(self, waiting: Waiting, current: Round) -> None:
+    def _end(self, waiting: ClassQueue, current: OfferRound) -> None:
         """The time for offers is over. If nobody has answered, the first one will do, for a while.
 
         To ask others instead would only be more work for regions that are slow under their load.
         """
-        if current.offers or current.late:
+        if current.offers or current.is_overdue:
             self._close(waiting, current)
             return
         timing = self._core.timing
-        current.late = True
+        current.is_overdue = True
         current.until_ns += max(0, timing.hold_ms - timing.offer_wait_ms) * MS
 
     def forget_region(self, region: str) -> None:
@@ -132,25 +132,25 @@ class Offers:
             if current.is_complete:
                 self._close(waiting, current)
 
-    def _begin(self, waiting: Waiting) -> None:
+    def _begin(self, waiting: ClassQueue) -> None:
         assert waiting.round is None, "one round of a class at a time"
         assert waiting.tasks, "a round for nobody"
         core, scheduling_class = self._core, waiting.scheduling_class
         preferred = core.router.has_preference(scheduling_class) and not self._has_spilled(waiting)
-        closed = [region for region, owed in self._owed.items() if owed >= CREDITS]
+        closed = [region for region, owed in self._owed.items() if owed >= MAX_OUTSTANDING_OFFERS]
         waited_ms = (core.now.boot_ns - next(iter(waiting.tasks.values()))) // MS
         drawn = core.router.draw(
             scheduling_class, core.now, preferred=preferred, closed=closed, waited_ms=waited_ms
         )
         if not drawn.regions:
             self._wait(waiting, WaitReason.NO_MATCHING_REGION, "")
-            waiting.why = partial(self._why_nothing, scheduling_class)
+            waiting.explain = partial(self._why_nothing, scheduling_class)
             return
-        current = Round(
+        current = OfferRound(
             id=self.next_id("o"),
             regions=drawn.regions,
             until_ns=core.now.boot_ns + core.timing.offer_wait_ms * MS,
-            drawn=drawn,
+            sample=drawn,
             preferred=preferred,
         )
         waiting.round = current
@@ -168,14 +168,14 @@ class Offers:
             self._owed[region] += 1
             self._send(region, request)
 
-    def _has_spilled(self, waiting: Waiting) -> bool:
+    def _has_spilled(self, waiting: ClassQueue) -> bool:
         """Whether the preferred regions have given nothing for as long as the class would wait."""
-        if not waiting.hungry_ns:
+        if not waiting.preferred_empty_since_ns:
             return False
-        waited_ns = self._core.now.boot_ns - waiting.hungry_ns
+        waited_ns = self._core.now.boot_ns - waiting.preferred_empty_since_ns
         return waited_ns >= waiting.scheduling_class.spill_after_ms * MS
 
-    def _close(self, waiting: Waiting, current: Round) -> None:
+    def _close(self, waiting: ClassQueue, current: OfferRound) -> None:
         assert waiting.round is current, "the round that ends is the present one"
         del self._rounds[current.id]
         for region in current.regions:
@@ -189,22 +189,26 @@ class Offers:
                 self._send(region, OfferRelease(id=offer.id))
             self._remember(waiting.scheduling_class, region, offer, taken)
         if given:
-            waiting.tries, waiting.due_ns, waiting.wait = 0, self._core.now.boot_ns, None
-            waiting.hungry_ns = waiting.hungry_ns if not current.preferred else 0
+            waiting.empty_rounds, waiting.due_ns, waiting.wait = 0, self._core.now.boot_ns, None
+            waiting.preferred_empty_since_ns = (
+                waiting.preferred_empty_since_ns if not current.preferred else 0
+            )
         else:
             self._got_nothing(waiting, current)
         self._core.queue.end_round(waiting)
 
-    def _got_nothing(self, waiting: Waiting, current: Round) -> None:
+    def _got_nothing(self, waiting: ClassQueue, current: OfferRound) -> None:
         refusals = "; ".join(f"{r}: {o.refusal}" for r, o in current.offers.items() if o.refusal)
-        if current.preferred and not waiting.hungry_ns:
-            waiting.hungry_ns = self._core.now.boot_ns
+        if current.preferred and not waiting.preferred_empty_since_ns:
+            waiting.preferred_empty_since_ns = self._core.now.boot_ns
         detail = refusals or "no region has room now"
-        if current.drawn.spared:
-            detail += f"; {current.drawn.spared} more keep runs too badly to be asked yet"
+        if current.sample.spared:
+            detail += f"; {current.sample.spared} more keep runs too badly to be asked yet"
         self._wait(waiting, WaitReason.NO_CAPACITY, detail)
         if current.preferred:  # the others are tried as soon as the class would wait no longer
-            spills_ns = waiting.hungry_ns + waiting.scheduling_class.spill_after_ms * MS
+            spills_ns = (
+                waiting.preferred_empty_since_ns + waiting.scheduling_class.spill_after_ms * MS
+            )
             waiting.due_ns = max(self._core.now.boot_ns, min(waiting.due_ns, spills_ns))
 
     def _remember(
@@ -218,13 +222,17 @@ class Offers:
 
     # --- the choice ------------------------------------------------------------------------------
 
-    def _ranked(self, waiting: Waiting, current: Round) -> list[OfferPart]:
+    def _ranked(self, waiting: ClassQueue, current: OfferRound) -> list[OfferPart]:
         """The lots of all offers that still stand, the best first."""
         core, scheduling_class = self._core, waiting.scheduling_class
         lots: list[OfferPart] = []
         for region, offer in current.offers.items():
             member = core.fleet.members.get(region)
-            if member is None or not member.link or member.hello.incarnation != offer.incarnation:
+            if (
+                member is None
+                or not member.session
+                or member.hello.incarnation != offer.incarnation
+            ):
                 continue
             if member.state is not RegionState.ACTIVE:
                 continue  # decided since it was asked
@@ -233,7 +241,7 @@ class Offers:
         if current.preferred and scheduling_class.prefer:
             # To wait at a preferred region is not better than to wait for it here.
             lots = [lot for lot in lots if lot.wait_ms <= scheduling_class.spill_after_ms]
-        lots = bearable(lots, len(current.regions) + current.drawn.spared)
+        lots = bearable(lots, len(current.regions) + current.sample.spared)
         return ranked(lots, scheduling_class.objective, scheduling_class.work.ms)
 
     def _within_hourly_budget(
@@ -247,7 +255,7 @@ class Offers:
         return price is not None and price.total_nanos <= scheduling_class.per_hour.total_nanos
 
     def _choose(
-        self, waiting: Waiting, current: Round, lots: Sequence[OfferPart]
+        self, waiting: ClassQueue, current: OfferRound, lots: Sequence[OfferPart]
     ) -> dict[str, int]:
         """Hand out tasks lot by lot; how many each region got. The decision is kept."""
         if not lots:
@@ -267,13 +275,13 @@ class Offers:
         kept = Decision(
             id=decision,
             at_ms=core.now.utc_ms,
-            seed=current.drawn.seed,
+            seed=current.sample.seed,
             count=waiting.scheduling_class.draws,
             objective=waiting.scheduling_class.objective,
             work_ms=waiting.scheduling_class.work.ms,
             inputs=core.router.inputs(),
-            candidates=current.drawn.candidates,
-            sampled=current.drawn.regions,
+            candidates=current.sample.candidates,
+            sampled=current.sample.regions,
             offer_parts=tuple(taken),
             units=units,
         )
@@ -281,7 +289,7 @@ class Offers:
         core.emit(Write(shard, DECISION, decision, kept, "", order_of_id(first)))
         return given
 
-    def _hand_out(self, waiting: Waiting, lot: OfferPart, offer: Offer, decision: str) -> int:
+    def _hand_out(self, waiting: ClassQueue, lot: OfferPart, offer: Offer, decision: str) -> int:
         member = self._core.fleet.members[lot.region]
         ids = [id_ for id_, _ in zip(waiting.tasks, range(lot.units), strict=False)]
         count = sum(self._assign(self._core.tasks[id_], member, offer, decision) for id_ in ids)
@@ -302,7 +310,7 @@ class Offers:
         if shortfall := core.ledger.shortfall(task, hourly_nanos, prices):
             self._hold_or_fail(task, shortfall)
             return False
-        after = lifecycle.assigned(
+        after = lifecycle.assign(
             task,
             region,
             member.hello.jurisdiction,
@@ -315,7 +323,7 @@ class Offers:
         core.ledger.open(
             after, grant, sha256, hourly_nanos, core.now, placements=1 + _local_retries(after)
         )
-        after = lifecycle.decided(lifecycle.granted(after, sha256), decision)
+        after = lifecycle.with_decision(lifecycle.with_grant(after, sha256), decision)
         core.change(task, after, "ASSIGNED", core.replica, _told(after, region))
         self._send_assignment(after, offer.id, grant)
         return True
@@ -323,7 +331,7 @@ class Offers:
     def _hold_or_fail(self, task: Task, shortfall: Shortfall) -> None:
         core = self._core
         if shortfall.final and task.state is TaskState.PENDING:
-            after = lifecycle.out_of_budget(task, shortfall.message, core.now.utc_ms)
+            after = lifecycle.fail_for_budget(task, shortfall.message, core.now.utc_ms)
             core.change(task, after, "BUDGET_EXHAUSTED", core.replica, shortfall.message)
             return
         wait = Wait(
@@ -333,7 +341,7 @@ class Offers:
             next="tries again when another run under this budget ends",
         )
         due_ns = core.now.boot_ns + _BUDGET_RETRY_MS * MS
-        core.queue.add_later(task.id, SentBack(core.queue.take_back(task.id), due_ns, wait))
+        core.queue.add_delayed(task.id, DelayedTask(core.queue.pop(task.id), due_ns, wait))
         core.ledger.wait(task)
 
     def send_again(self, task: Task, run: Run) -> None:
@@ -357,7 +365,9 @@ class Offers:
             return
         is_reminder = self._core.recovery.reminders.is_due(run.region)
         if is_reminder or task.state is not TaskState.CANCELLING:
-            self._emit_assignment(lifecycle.told_by(task, run), "", event.grant, last_heard(run))
+            self._emit_assignment(
+                lifecycle.with_primary_run(task, run), "", event.grant, last_heard(run)
+            )
 
     def _grant(self, task: Task, budget_ms: int) -> Grant:
         run = task.run
@@ -392,16 +402,16 @@ class Offers:
             )
         )
 
-    def _wait(self, waiting: Waiting, reason: WaitReason, detail: str) -> None:
+    def _wait(self, waiting: ClassQueue, reason: WaitReason, detail: str) -> None:
         core = self._core
-        backoff_ms = min(_BACKOFF_MS * 2**waiting.tries, _BACKOFF_MOST_MS)
+        backoff_ms = min(_BACKOFF_MS * 2**waiting.empty_rounds, _BACKOFF_MOST_MS)
         backoff_ms = int(backoff_ms * (0.5 + core.rng.random()))
-        waiting.tries = min(waiting.tries + 1, 10)
+        waiting.empty_rounds = min(waiting.empty_rounds + 1, 10)
         waiting.due_ns = core.now.boot_ns + backoff_ms * MS
         news_ms = min(backoff_ms // _NEWS_PARTS, _NEWS_MOST_MS)
-        waiting.soonest_ns = core.now.boot_ns + news_ms * MS
+        waiting.min_due_ns = core.now.boot_ns + news_ms * MS
         since = waiting.wait.since_ms if waiting.wait else core.now.utc_ms
-        waiting.why = None
+        waiting.explain = None
         waiting.wait = Wait(
             reason=reason,
             detail=detail,
@@ -426,7 +436,7 @@ def _local_retries(task: Task) -> int:
     return max(0, min(LOCAL_RETRIES, task.spec.tolerance.max_attempts - task.attempts))
 
 
-def within(offer: Offer, variants: int) -> Offer:
+def clamp_offer(offer: Offer, variants: int) -> Offer:
     """The offer inside what was asked: no region decides how much, or for which variant."""
     if not -1 <= offer.variant < variants:  # -1 is the spec itself
         return changed(

@@ -8,16 +8,16 @@ its summary alone: its own offer would be about the real world.
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from federation.domain.events import AskPlan, Send
+from federation.domain.events import PlanTask, Send
 from federation.domain.regions.fleet import MS
 from federation.domain.routing.loss import patience_ms
-from federation.domain.routing.offers import within
+from federation.domain.routing.offers import clamp_offer
 from federation.domain.routing.ranking import ranked
 from federation.domain.routing.remedies import NO_OFFER, remedy_for
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.verdicts import verdict
 from federation.domain.routing.what_if import WhatIf
-from federation.domain.tasks.admission import unknown_origin
+from federation.domain.tasks.admission import origin_error
 from intertie.errors import invalid
 from intertie.model.decision import OfferPart
 from intertie.model.federation_session import Offer, OfferRequest
@@ -55,7 +55,7 @@ class Plans:
         """When the next plan is answered with what has come, as boot_ns."""
         return min(asked.until_ns for asked in self._asked.values()) if self._asked else None
 
-    def ask(self, event: AskPlan) -> None:
+    def ask(self, event: PlanTask) -> None:
         """Give a verdict per region; ask those that could run it what they would offer now."""
         core, what_if = self._core, event.what_if
         unknown = what_if.unknown(core.fleet.members)
@@ -68,7 +68,7 @@ class Plans:
             fault = invalid("what_if", f"{', '.join(idle)} has no devices: this changes nothing")
             core.emit(Fail(event.correlation_id, fault))
             return
-        wrong = unknown_origin(event.spec, core.records)
+        wrong = origin_error(event.spec, core.records)
         if wrong is not None:
             core.emit(Fail(event.correlation_id, wrong))
             return
@@ -97,7 +97,7 @@ class Plans:
         asked = self._asked.get(offer.id)
         if asked is None or region not in asked.regions:
             return False
-        asked.offers[region] = within(offer, len(asked.scheduling_class.shapes))
+        asked.offers[region] = clamp_offer(offer, len(asked.scheduling_class.shapes))
         if asked.regions <= asked.offers.keys():
             del self._asked[offer.id]
             self._answer(asked)

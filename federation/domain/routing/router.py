@@ -109,7 +109,7 @@ class Router:
 
     def set_of(self, scheduling_class: SchedulingClass, now: Now) -> CandidateSet:
         """The candidate set of a class, true at this moment."""
-        touched, loaded = self._fleet.take_touched()
+        touched, loaded = self._fleet.take_changes()
         if touched:
             self._columns.update(self._fleet.members, touched)
         if loaded:
@@ -316,7 +316,7 @@ class Router:
         self.history.ended(run, kind=spec.kind, name=name, model=model, now_ms=now.utc_ms)
         if counts_against(run):  # so that the next run of this task is tried elsewhere first
             self.rejections.note(self.classes.of_task(task), run.region, now.boot_ns)
-        self._fleet.touch(run.region)
+        self._fleet.mark_changed(run.region)
 
     def _model(self, region: str, scheduling_class: SchedulingClass, variant: int) -> str:
         member = self._fleet.members.get(region)

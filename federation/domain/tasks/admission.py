@@ -14,7 +14,7 @@ from intertie.model.states import RegionState
 from intertie.model.tags import nearest
 
 
-def unknown_origin(spec: TaskSpec, records: Mapping[str, RegionRecord]) -> IntertieError | None:
+def origin_error(spec: TaskSpec, records: Mapping[str, RegionRecord]) -> IntertieError | None:
     """Why a spec is refused: its `latency.origin` is no region, or one that is gone for good."""
     if spec.latency is None or not spec.latency.origin or position(spec.latency.origin):
         return None
@@ -31,7 +31,7 @@ def unknown_origin(spec: TaskSpec, records: Mapping[str, RegionRecord]) -> Inter
     )
 
 
-def unknown_regions(spec: TaskSpec, records: Mapping[str, RegionRecord]) -> tuple[str, ...]:
+def unknown_region_warnings(spec: TaskSpec, records: Mapping[str, RegionRecord]) -> tuple[str, ...]:
     """Return a warning for each unknown region in a spec. It is no error: it may yet join."""
     placement = spec.placement
     fields = {

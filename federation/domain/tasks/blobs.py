@@ -9,7 +9,7 @@ Must not know where bytes are.
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from federation.domain.events import AdoptBlobs, ForgetBlob, KeepBlob
+from federation.domain.events import AdoptBlobs, PurgeBlob, RetainBlob
 from intertie.model.inputs import class_of, digest_of, items_of
 from intertie.model.names import SHARDS
 from intertie.model.spec import TaskSpec
@@ -65,67 +65,67 @@ def digests_of(spec: TaskSpec) -> set[str]:
     return digests
 
 
-class Needs:
+class BlobUsage:
     """Which blobs live tasks need, counted by region ("" = tasks that have none yet).
 
-    `classed`: of which live tasks a blob is data that has a class.
+    `classified`: of which live tasks a blob is data that has a class.
     """
 
     def __init__(self) -> None:
-        self._needs: dict[str, dict[str, int]] = {}
-        self.classed: dict[str, set[str]] = {}
+        self._counts: dict[str, dict[str, int]] = {}
+        self.classified: dict[str, set[str]] = {}
 
     def __contains__(self, sha256: str) -> bool:
         """Whether a live task needs it, wherever it is."""
-        return sha256 in self._needs
+        return sha256 in self._counts
 
-    def at(self, region: str, sha256: str) -> bool:
+    def is_needed_at(self, region: str, sha256: str) -> bool:
         """Whether a live task at a region needs it."""
-        return region in self._needs.get(sha256, ())
+        return region in self._counts.get(sha256, ())
 
     def counts(self) -> Mapping[str, Mapping[str, int]]:
         """How many tasks need each blob, by region."""
-        return self._needs
+        return self._counts
 
-    def change(self, before: Task | None, after: Task | None) -> None:
+    def on_task_change(self, before: Task | None, after: Task | None) -> None:
         """A task came (no `before`), moved, or ended (no `after`)."""
         task = after or before
         assert task is not None, "a change from nothing to nothing"
         assert task.spec is not None, "a live task holds its spec"
         if before is None or after is None:
-            self._class(task, is_there=after is not None)
+            self._track_classified(task, is_live=after is not None)
         elif before.regions == after.regions:
             return
         for sha256 in digests_of(task.spec):
-            for region in _places(after):
+            for region in _regions_of(after):
                 self._count(sha256, region, 1)
-            for region in _places(before):
+            for region in _regions_of(before):
                 self._count(sha256, region, -1)
 
-    def _class(self, task: Task, *, is_there: bool) -> None:
+    def _track_classified(self, task: Task, *, is_live: bool) -> None:
         assert task.spec is not None, "a live task holds its spec"
         spec = task.spec
         if not (spec.data or spec.model_weights):
             return
         for sha256 in {digest_of(item) for _, item in items_of(spec) if class_of(spec, item)}:
-            tasks = self.classed.setdefault(sha256, set())
-            (tasks.add if is_there else tasks.discard)(task.id)
+            tasks = self.classified.setdefault(sha256, set())
+            (tasks.add if is_live else tasks.discard)(task.id)
             if not tasks:
-                del self.classed[sha256]
+                del self.classified[sha256]
 
-    def _count(self, sha256: str, region: str, by: int) -> None:
-        regions = self._needs.setdefault(sha256, {})
-        left = regions.get(region, 0) + by
-        assert left >= 0, "more ends than needs"
-        if left:
-            regions[region] = left
+    def _count(self, sha256: str, region: str, delta: int) -> None:
+        regions = self._counts.setdefault(sha256, {})
+        count = regions.get(region, 0) + delta
+        assert count >= 0, "more ends than needs"
+        if count:
+            regions[region] = count
             return
         del regions[region]
         if not regions:
-            del self._needs[sha256]
+            del self._counts[sha256]
 
 
-def _places(task: Task | None) -> tuple[str, ...]:
+def _regions_of(task: Task | None) -> tuple[str, ...]:
     return () if task is None else task.regions or ("",)
 
 
@@ -134,25 +134,25 @@ class Blobs:
 
     def __init__(self, core: "FederationCore") -> None:
         self._core = core
-        self.needs = Needs()
+        self.needs = BlobUsage()
 
-    def handle(self, event: KeepBlob | ForgetBlob | AdoptBlobs) -> None:
+    def handle(self, event: RetainBlob | PurgeBlob | AdoptBlobs) -> None:
         """Apply an event."""
         match event:
-            case KeepBlob():
+            case RetainBlob():
                 self._keep(event)
-            case ForgetBlob():
+            case PurgeBlob():
                 self._forget(event)
             case AdoptBlobs():
                 self._adopt(event)
 
-    def _keep(self, event: KeepBlob) -> None:
+    def _keep(self, event: RetainBlob) -> None:
         """Write a row, or when it was last asked for."""
         owner = self._owner(event.sha256, event.project, event.size)
         self._write(owner)
         self._core.emit(Reply(event.correlation_id, owner))
 
-    def _forget(self, event: ForgetBlob) -> None:
+    def _forget(self, event: PurgeBlob) -> None:
         """Erase rows, unless a live task needs the blob."""
         is_free = event.sha256 not in self.needs
         if is_free:

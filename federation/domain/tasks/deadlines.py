@@ -73,7 +73,7 @@ class Deadlines:
                 heapq.heappush(self._due, (core.now.boot_ns + AGAIN_NS, task.id))
                 continue
             told = "its deadline passed while it waited"
-            after = lifecycle.moved(
+            after = lifecycle.transition(
                 task,
                 TaskState.FAILED,
                 core.now.utc_ms,

@@ -28,7 +28,7 @@ class Duplicates:
     def is_due(self, task: Task) -> bool:
         """Whether a task is to have a second run, in time, that nobody looks for yet."""
         is_late = self._core.deadlines.is_over(task)
-        return lifecycle.wants_another(task) and not is_late and task.id not in self._core.queue
+        return lifecycle.needs_duplicate(task) and not is_late and task.id not in self._core.queue
 
     def look(self, task: Task) -> None:
         """Look for a second region if it is time, and the guard lets runs start elsewhere."""

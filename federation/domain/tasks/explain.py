@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 
 from federation.domain.regions.fleet import MS
 from federation.domain.regions.sessions import is_move
-from federation.domain.regions.states import gone
+from federation.domain.regions.states import membership_error
 from federation.domain.routing.decisions import differences, since_then
 from federation.domain.routing.remedies import remedy_for
-from federation.domain.tasks.admission import unknown_regions
+from federation.domain.tasks.admission import unknown_region_warnings
 from intertie.model.decision import Decision
 from intertie.model.states import RunState, TaskState, WaitReason
 from intertie.model.task import Plan, Run, Task, Wait
@@ -67,7 +67,7 @@ def explain(core: "FederationCore", task: Task, now: Now) -> Plan:
         state=task.state,
         wait=wait,
         progress=_progress(task, now),
-        warnings=unknown_regions(task.spec, core.records),
+        warnings=unknown_region_warnings(task.spec, core.records),
     )
 
 
@@ -153,7 +153,7 @@ def _cancelling(core: "FederationCore", task: Task) -> Wait:
     assert run is not None, "a task that holds no run is cancelled at once"
     if _is_left_behind(core, task):
         return _left_behind(task)
-    if core.fleet.lost_since(task.region) is not None:
+    if core.fleet.unreachable_since(task.region) is not None:
         return Wait(
             reason=WaitReason.STALE,
             detail=f"{task.region} is unreachable; it hears of the cancellation when it is back",
@@ -175,7 +175,7 @@ def _cancelling(core: "FederationCore", task: Task) -> Wait:
 
 def _is_left_behind(core: "FederationCore", task: Task) -> bool:
     """Whether nobody will tell what became of a run: no lease ends it, and its region has left."""
-    return not is_move(task) and gone(core.records.get(task.region)) is not None
+    return not is_move(task) and membership_error(core.records.get(task.region)) is not None
 
 
 def _left_behind(task: Task) -> Wait:
@@ -190,7 +190,7 @@ def _left_behind(task: Task) -> Wait:
 def _unknown(core: "FederationCore", task: Task, now: Now) -> Wait:
     assert task.spec is not None, "a live task holds its spec"
     detail = f"{task.region} is unreachable; nothing was restarted"
-    if core.fleet.lost_since(task.region) is None:
+    if core.fleet.unreachable_since(task.region) is None:
         # Its store was restored, or it answers in a moment: whatever it forgot may still run.
         detail = f"{task.region} is in touch and does not report the run; nothing was restarted"
     if _is_left_behind(core, task):

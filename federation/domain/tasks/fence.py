@@ -45,7 +45,7 @@ def fence(core: "FederationCore", event: FenceRun) -> None:
     core.reserve(event, task)
     word = Attestation(by=event.actor, at_ms=core.now.utc_ms, reason=event.reason)
     message = f"{event.actor} vouches that it is dead: {event.reason}"
-    after = lifecycle.lost(task, core.now.utc_ms, message, word)
+    after = lifecycle.lose_run(task, core.now.utc_ms, message, word)
     assert any(run.attestation == word for run in after.runs), "the word is kept with the run"
     assert after.is_final or after.region != task.region, "a run that is lost holds no region"
     core.change(task, after, "FENCED", event.actor, event.reason)
@@ -64,7 +64,7 @@ def _refusal(core: "FederationCore", task: Task) -> IntertieError | None:
         )
     if core.regions.is_missed(task):
         return None  # its region can neither stop nor fence what it has forgotten
-    lost_ns = core.fleet.lost_since(task.region)
+    lost_ns = core.fleet.unreachable_since(task.region)
     if lost_ns is None:
         return error(
             Reason.WRONG_STATE,

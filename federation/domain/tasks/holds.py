@@ -11,11 +11,11 @@ from intertie.model.failure import Failure, Held
 from intertie.model.states import FailureClass
 from intertie.model.task import Task
 
-MAX_TOLD = 8
+MAX_LISTED_FAILURES = 8
 """Failures that an explanation names: the newest."""
 
 
-def why(task: Task, failure: FailureClass | None, now_ms: int) -> Held | None:
+def evaluate_hold(task: Task, failure: FailureClass | None, now_ms: int) -> Held | None:
     """Why a task whose run has just failed is not tried again; None if it may be.
 
     Args:
@@ -26,18 +26,27 @@ def why(task: Task, failure: FailureClass | None, now_ms: int) -> Held | None:
     assert task.spec is not None, "a live task holds its spec"
     assert task.run is not None, "a task is held for what its runs met"
     failures = failures_of(task)
-    blamed = repeated(failures)
-    most = task.spec.tolerance.max_attempts
-    if blamed:
-        places = sorted({place(f) for f in failures if f.signature == blamed})
-        reason = f"it fails alike wherever it runs, so it is the task: {blamed} on "
-        reason += ", ".join(places)
-    elif task.attempts >= most:
-        reason = f"its {most} attempts are used up" if most > 1 else "its only attempt is used up"
+    repeated_signature = repeated(failures)
+    max_attempts = task.spec.tolerance.max_attempts
+    if repeated_signature:
+        locations = sorted(
+            {format_location(f) for f in failures if f.signature == repeated_signature}
+        )
+        reason = f"it fails alike wherever it runs, so it is the task: {repeated_signature} on "
+        reason += ", ".join(locations)
+    elif task.attempts >= max_attempts:
+        reason = (
+            f"its {max_attempts} attempts are used up"
+            if max_attempts > 1
+            else "its only attempt is used up"
+        )
     else:
         return None
     return Held(
-        reason=reason, remedy=remedy(failure), since_ms=now_ms, failures=failures[-MAX_TOLD:]
+        reason=reason,
+        remedy=remedy(failure),
+        since_ms=now_ms,
+        failures=failures[-MAX_LISTED_FAILURES:],
     )
 
 
@@ -48,18 +57,20 @@ def failures_of(task: Task) -> tuple[Failure, ...]:
     return tuple(failure for run in counted for failure in run.failures)
 
 
-def told(held: Held) -> str:
+def format_hold(held: Held) -> str:
     """The explanation in one line."""
     last = held.failures[-1:]
-    words = "".join(f"; last: {_named(failure)}" for failure in last)
-    return f"{held.reason}{words}. To have it run: {held.remedy}, then retry it."
+    last_failure = "".join(f"; last: {_format_failure(failure)}" for failure in last)
+    return f"{held.reason}{last_failure}. To have it run: {held.remedy}, then retry it."
 
 
-def place(failure: Failure) -> str:
+def format_location(failure: Failure) -> str:
     """Where it failed, for people."""
     return f"{failure.region}/{failure.node}" if failure.node else failure.region
 
 
-def _named(failure: Failure) -> str:
+def _format_failure(failure: Failure) -> str:
     kind = failure.failure_class or failure.outcome
-    return f"{kind} at {place(failure)}" + (f" ({failure.message})" if failure.message else "")
+    return f"{kind} at {format_location(failure)}" + (
+        f" ({failure.message})" if failure.message else ""
+    )

@@ -169,7 +169,7 @@ class Ledger:
         """Return the open reservation of a run."""
         return self._open.get(region, {}).get((task, epoch))
 
-    def at(self, region: str) -> list[Reservation]:
+    def open_at(self, region: str) -> list[Reservation]:
         """Return the open reservations of a region."""
         return list(self._open.get(region, {}).values())
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 _UUID_MS_DIGITS = 12
 
 
-class ForgetTasks(Value, frozen=True, kw_only=True):
+class PurgeTasks(Value, frozen=True, kw_only=True):
     """Final tasks of a shard are due, and shared specs to which no final task refers.
 
     Answered with how many rows went.
@@ -29,7 +29,7 @@ class ForgetTasks(Value, frozen=True, kw_only=True):
     specs: tuple[str, ...] = ()
 
 
-class ForgetDecisions(Value, frozen=True, kw_only=True):
+class PurgeDecisions(Value, frozen=True, kw_only=True):
     """Decisions of a shard are due. Answered with how many rows went."""
 
     correlation_id: int
@@ -43,13 +43,13 @@ def created_ms_of(key: str) -> int:
 
 
 def forget(
-    core: "FederationCore", event: ForgetTasks | ForgetDecisions, done: str, spec: str
+    core: "FederationCore", event: PurgeTasks | PurgeDecisions, done: str, spec: str
 ) -> None:
     """Erase rows of the kinds `done` and `spec`; a spec stays while a live task shares it.
 
     Of decisions nothing is needed but by whoever asks to have one made again.
     """
-    if isinstance(event, ForgetDecisions):
+    if isinstance(event, PurgeDecisions):
         for key in event.decisions:
             core.emit(Erase(event.shard, DECISION, key))
         core.emit(Reply(event.correlation_id, len(event.decisions)))

@@ -22,19 +22,19 @@ NEVER = 2**62
 
 
 @dataclass(slots=True)
-class Round:
+class OfferRound:
     """Offers asked of some regions for one class of tasks. `until_ns` ends the wait.
 
-    `preferred`: only regions that the class prefers were asked. `late`: nobody answered in time, so
-    the first offer that comes ends it.
+    `preferred`: only regions that the class prefers were asked. `is_overdue`: nobody answered in
+    time, so the first offer that comes ends it.
     """
 
     id: str
     regions: tuple[str, ...]
     until_ns: int
-    drawn: Drawn
+    sample: Drawn
     preferred: bool = False
-    late: bool = False
+    is_overdue: bool = False
     offers: dict[str, Offer] = field(default_factory=dict)
 
     @property
@@ -44,28 +44,29 @@ class Round:
 
 
 @dataclass(slots=True)
-class Waiting:
+class ClassQueue:
     """The tasks of one class in the order of their arrival, and how their search goes.
 
     `tasks` has since when each waits (boot_ns): wall clocks may step.
-    `due_ns` is when the next round may start; `tries` counts rounds in a row that got nothing.
-    `soonest_ns` is before when no news lets it look again: regions tell some every moment.
-    `hungry_ns` is since when the regions that it prefers give it nothing, 0 = they do.
-    `why` finds out the reason and the detail of `wait`, for most searches are never asked about.
+    `due_ns` is when the next round may start; `empty_rounds` counts rounds in a row that got
+    nothing. `min_due_ns` is before when no news lets it look again: regions tell some every moment.
+    `preferred_empty_since_ns` is since when the regions that it prefers give it nothing, 0 = they
+    do. `explain` finds out the reason and the detail of `wait`, for most searches are never asked
+    about.
     """
 
     scheduling_class: SchedulingClass
     tasks: OrderedDict[str, int] = field(default_factory=OrderedDict)
-    round: Round | None = None
+    round: OfferRound | None = None
     due_ns: int = 0
-    soonest_ns: int = 0
-    tries: int = 0
-    hungry_ns: int = 0
+    min_due_ns: int = 0
+    empty_rounds: int = 0
+    preferred_empty_since_ns: int = 0
     wait: Wait | None = None
-    why: Callable[[], tuple[WaitReason, str]] | None = None
+    explain: Callable[[], tuple[WaitReason, str]] | None = None
 
 
-class SentBack(Value, frozen=True):
+class DelayedTask(Value, frozen=True):
     """A task that waits apart, until when, and what readers are told."""
 
     scheduling_class: SchedulingClass
@@ -73,98 +74,103 @@ class SentBack(Value, frozen=True):
     wait: Wait
 
 
-class Queue:
+class TaskQueue:
     """All classes."""
 
     def __init__(self) -> None:
-        self._classes: dict[SchedulingClass, Waiting] = {}
-        self._of: dict[str, Waiting] = {}
-        self._back: dict[str, SentBack] = {}
+        self._classes: dict[SchedulingClass, ClassQueue] = {}
+        self._class_of: dict[str, ClassQueue] = {}
+        self._delayed: dict[str, DelayedTask] = {}
         self._due: list[tuple[int, str]] = []
 
     def add(self, task: str, scheduling_class: SchedulingClass, now_ns: int) -> None:
         """A task waits from now on; a round of its class is due, if none has been in vain."""
         assert task not in self, f"{task} waits already"
-        waiting = self._classes.get(scheduling_class)
-        if waiting is None:
-            waiting = self._classes[scheduling_class] = Waiting(scheduling_class, due_ns=now_ns)
-        elif waiting.tries == 0:
-            waiting.due_ns = min(waiting.due_ns, now_ns)
-        waiting.tasks[task] = now_ns
-        self._of[task] = waiting
+        class_queue = self._classes.get(scheduling_class)
+        if class_queue is None:
+            class_queue = self._classes[scheduling_class] = ClassQueue(
+                scheduling_class, due_ns=now_ns
+            )
+        elif class_queue.empty_rounds == 0:
+            class_queue.due_ns = min(class_queue.due_ns, now_ns)
+        class_queue.tasks[task] = now_ns
+        self._class_of[task] = class_queue
 
-    def add_later(self, task: str, back: SentBack) -> None:
+    def add_delayed(self, task: str, delayed: DelayedTask) -> None:
         """A task was sent back: it joins its class at `back.due_ns`."""
         assert task not in self, f"{task} waits already"
-        self._back[task] = back
-        if back.due_ns != NEVER:
-            heapq.heappush(self._due, (back.due_ns, task))
+        self._delayed[task] = delayed
+        if delayed.due_ns != NEVER:
+            heapq.heappush(self._due, (delayed.due_ns, task))
 
-    def join_due(self, now_ns: int) -> None:
+    def release_due(self, now_ns: int) -> None:
         """Let those join whose time has come."""
         while self._due and self._due[0][0] <= now_ns:
             due_ns, task = heapq.heappop(self._due)
-            back = self._back.get(task)
-            if back is not None and back.due_ns == due_ns:
-                del self._back[task]
-                self.add(task, back.scheduling_class, now_ns)
+            delayed = self._delayed.get(task)
+            if delayed is not None and delayed.due_ns == due_ns:
+                del self._delayed[task]
+                self.add(task, delayed.scheduling_class, now_ns)
 
-    def take_back(self, task: str) -> SchedulingClass:
+    def pop(self, task: str) -> SchedulingClass:
         """A task that waits does so no more: what it asks for."""
         scheduling_class = (
-            self._back[task].scheduling_class
-            if task in self._back
-            else self._of[task].scheduling_class
+            self._delayed[task].scheduling_class
+            if task in self._delayed
+            else self._class_of[task].scheduling_class
         )
         self.remove(task)
         return scheduling_class
 
     def remove(self, task: str) -> None:
         """A task waits no more."""
-        self._back.pop(task, None)
-        waiting = self._of.pop(task, None)
-        if waiting is None:
+        self._delayed.pop(task, None)
+        class_queue = self._class_of.pop(task, None)
+        if class_queue is None:
             return
-        del waiting.tasks[task]
-        if not waiting.tasks and waiting.round is None:
-            del self._classes[waiting.scheduling_class]
+        del class_queue.tasks[task]
+        if not class_queue.tasks and class_queue.round is None:
+            del self._classes[class_queue.scheduling_class]
 
     def __contains__(self, task: str) -> bool:
-        return task in self._of or task in self._back
+        return task in self._class_of or task in self._delayed
 
     def wait_of(self, task: str) -> Wait | None:
         """Why a task waits, as far as it is known here."""
-        back = self._back.get(task)
-        if back is not None:
-            return back.wait
-        waiting = self._of.get(task)
-        if waiting is None:
+        delayed = self._delayed.get(task)
+        if delayed is not None:
+            return delayed.wait
+        class_queue = self._class_of.get(task)
+        if class_queue is None:
             return None
-        if waiting.wait is not None and waiting.why is not None:
-            reason, detail = waiting.why()
-            waiting.wait, waiting.why = changed(waiting.wait, reason=reason, detail=detail), None
-        return waiting.wait
+        if class_queue.wait is not None and class_queue.explain is not None:
+            reason, detail = class_queue.explain()
+            class_queue.wait, class_queue.explain = (
+                changed(class_queue.wait, reason=reason, detail=detail),
+                None,
+            )
+        return class_queue.wait
 
-    def classes(self) -> list[Waiting]:
+    def classes(self) -> list[ClassQueue]:
         """All classes that have tasks or a round."""
         return list(self._classes.values())
 
-    def end_round(self, waiting: Waiting) -> None:
+    def end_round(self, class_queue: ClassQueue) -> None:
         """A round is over."""
-        assert waiting.round is not None, "a round that ends has begun"
-        waiting.round = None
-        if not waiting.tasks:
-            self._classes.pop(waiting.scheduling_class, None)
+        assert class_queue.round is not None, "a round that ends has begun"
+        class_queue.round = None
+        if not class_queue.tasks:
+            self._classes.pop(class_queue.scheduling_class, None)
 
-    def hurry(self, now_ns: int) -> None:
+    def wake(self, now_ns: int) -> None:
         """Something became free or joined: classes may try at once that have not just tried."""
-        for waiting in self._classes.values():
-            waiting.due_ns = min(waiting.due_ns, max(now_ns, waiting.soonest_ns))
+        for class_queue in self._classes.values():
+            class_queue.due_ns = min(class_queue.due_ns, max(now_ns, class_queue.min_due_ns))
 
     @property
     def deadline(self) -> int | None:
         """When the next class is due, as boot_ns."""
-        dues = [w.round.until_ns if w.round else w.due_ns for w in self._classes.values()]
+        due_times = [w.round.until_ns if w.round else w.due_ns for w in self._classes.values()]
         if self._due:
-            dues.append(self._due[0][0])
-        return min(dues, default=None)
+            due_times.append(self._due[0][0])
+        return min(due_times, default=None)

@@ -36,7 +36,7 @@ def _classes(want: Want) -> set[str]:
     return {want.data_class, *(item.data_class for item in want.sources)} - {""}
 
 
-def resuming(tasks: Sequence[Task], source: Task, router: Router, now: Now) -> list[Task]:
+def resume_from(tasks: Sequence[Task], source: Task, router: Router, now: Now) -> list[Task]:
     """Give new tasks of one spec the source's checkpoint, and exclude regions it may not enter."""
     assert source.checkpoint is not None, "the server refuses a source without a checkpoint"
     checkpoint = changed(source.checkpoint, token=Token(FIRST_EPOCH, 0))

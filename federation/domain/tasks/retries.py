@@ -58,9 +58,9 @@ def retry(core: "FederationCore", event: RetryTask) -> None:
 
 def _retried(task: Task, event: RetryTask, now_ms: int) -> Task:
     if task.state in (TaskState.HELD, TaskState.FAILED):
-        after = lifecycle.retried(task, now_ms)
+        after = lifecycle.retry(task, now_ms)
     elif task.state is TaskState.PENDING and task.excluded:
-        after = lifecycle.readmitted(task, now_ms)
+        after = lifecycle.clear_exclusions(task, now_ms)
     else:
         raise _not_retryable(task)
     assert task.spec is not None, "the server resolves shared specs"

@@ -8,7 +8,7 @@ left, was removed or is banned cannot rejoin this way.
 from collections.abc import Sequence
 
 from federation.domain.regions.registry import RegionRecord
-from federation.domain.regions.states import gone
+from federation.domain.regions.states import membership_error
 from federation.server.enrollment.context import Office
 from intertie.api.federation.v1 import enrollment_service_pb2 as pb
 from intertie.api.federation.v1 import join_pb2
@@ -91,7 +91,7 @@ class Rejoining:
                 f"No region {region[:40]!r} with a metering log is registered.",
                 remedy="Join with a token (intertie token create --role region).",
             )
-        refused = gone(record)
+        refused = membership_error(record)
         if refused is not None:
             raise refused
         if self._office.bans.covers(self._subject(region), ""):

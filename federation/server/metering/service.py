@@ -3,7 +3,7 @@
 import json
 from collections.abc import AsyncIterator, Callable, Sequence
 
-from federation.domain.payers import project_refusal
+from federation.domain.payers import project_name_error
 from federation.server.metering.grants import Grants
 from federation.server.metering.logs import MeteringLogs, Origins, visible
 from federation.server.metering.price_lists import PriceLists
@@ -210,7 +210,7 @@ def _payer(named: str, who: Identity, origins: Origins) -> str:
                 f"{who} may not read the statement of {named[:80]}.",
                 remedy="Omit the payer.",
             )
-        confused = project_refusal(who.project, origins.regions)
+        confused = project_name_error(who.project, origins.regions)
         if confused is not None:
             raise confused
         return who.project

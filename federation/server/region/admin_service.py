@@ -13,7 +13,7 @@ from federation.domain.regions.drains import (
     DrainState,
     newest_first,
 )
-from federation.domain.regions.registry import RegionRecord, missing
+from federation.domain.regions.registry import RegionRecord, region_not_found
 from federation.domain.regions.states import ChangeRegion
 from federation.server.enrollment.approvals import Approvals
 from federation.server.enrollment.context import Office
@@ -135,7 +135,7 @@ class RegionAdminServicer(RegionServicer):
         drain = self._core.runtime.view.get(DRAIN, f"{region}/{id_}")
         if not isinstance(drain, Drain):
             is_known = self._core.runtime.view.get(REGION, region) is not None
-            raise not_found(request.name) if is_known else missing(region, self._known())
+            raise not_found(request.name) if is_known else region_not_found(region, self._known())
         return self._drain(drain)
 
     async def ListDrains(
@@ -143,7 +143,7 @@ class RegionAdminServicer(RegionServicer):
     ) -> pb.ListDrainsResponse:
         region = parse_region(request.parent, "parent")
         if self._core.runtime.view.get(REGION, region) is None:
-            raise missing(region, self._known())
+            raise region_not_found(region, self._known())
         size, skip = page_size(request.page_size, 100), 0
         if request.page_token:
             skip = int(self._pages.open("drains", (region,), request.page_token, "page_token"))
@@ -177,7 +177,7 @@ class RegionAdminServicer(RegionServicer):
             state=f"DRAIN_STATE_{drain.state.name}",
             guests=drain.guests,
             guests_left=len(core.at_region.get(drain.region, ())) if is_running else 0,
-            guests_waited_for=core.states.drains.waited_for(drain) if is_running else 0,
+            guests_waited_for=core.states.drains.count_blocking_runs(drain) if is_running else 0,
             leave=drain.leave,
             reason=drain.reason,
             creator=drain.creator,

@@ -69,7 +69,7 @@ def _reach(subject: str, member: Member | None, now: Now) -> Condition:
     reach = member.reachability if member is not None else Reachability.UNKNOWN
     have = reach.value
     if member is not None:
-        have += f", last seen {ago((now.boot_ns - member.heard_ns) // _MS)} ago"
+        have += f", last seen {ago((now.boot_ns - member.last_seen_ns) // _MS)} ago"
     return Condition(
         subject=subject,
         name="link",

@@ -1,7 +1,7 @@
 """RegionService: regions, round-trip times and the circuit breaker."""
 
 from federation.domain.core import REGION
-from federation.domain.regions.registry import RegionRecord, missing
+from federation.domain.regions.registry import RegionRecord, region_not_found
 from federation.server.region.guard_methods import GuardMethods
 from federation.server.region.latency import Distances
 from federation.server.task.lists import page_size
@@ -40,7 +40,7 @@ class RegionServicer(GuardMethods, pb_grpc.RegionServiceServicer):
             raise invalid("name", f"{request.name[:120]!r} is not regions/ID")
         record = self._pump.runtime.view.get(REGION, id_)
         if not isinstance(record, RegionRecord):
-            raise missing(id_, self._known())
+            raise region_not_found(id_, self._known())
         return self._shown(record)
 
     async def ListRegions(
@@ -112,8 +112,8 @@ class RegionServicer(GuardMethods, pb_grpc.RegionServiceServicer):
             assigned_runs=len(core.at_region.get(record.id, ())),
         )
         if member is not None:
-            seen_ms = now.utc_ms - (now.boot_ns - member.heard_ns) // _MS
-            if member.link:
+            seen_ms = now.utc_ms - (now.boot_ns - member.last_seen_ns) // _MS
+            if member.session:
                 message.beacon = member.hello.beacon
             if member.summary is not None:
                 message.summary.CopyFrom(summary_to_pb(member.summary))

@@ -7,7 +7,7 @@ to the core in order. Outgoing messages are sent in batches.
 import asyncio
 from collections.abc import AsyncIterator, Callable
 
-from federation.domain.events import Heard, LinkDown, LinkUp
+from federation.domain.events import MessageReceived, SessionClosed, SessionOpened
 from federation.server.region.bans import BanNews
 from federation.server.region.latency import Distances
 from federation.server.region.sessions import Link, Links
@@ -115,7 +115,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
         finally:
             self._links.forget(link)
             self._links.tell_beacons(BEACONS)
-            self._pump.post(LinkDown(link=link.number, region=hello.region))
+            self._pump.post(SessionClosed(session=link.number, region=hello.region))
             _log.info(
                 "region detached", region=hello.region, reason=str(link.outbox.fault or "ended")
             )
@@ -133,9 +133,12 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
     async def _admit(self, link: Link, welcome: FederationHello) -> None:
         """Register the session with the core, which sends the welcome or raises an error."""
 
-        def make(correlation_id: int) -> LinkUp:
-            return LinkUp(
-                correlation_id=correlation_id, link=link.number, hello=link.hello, welcome=welcome
+        def make(correlation_id: int) -> SessionOpened:
+            return SessionOpened(
+                correlation_id=correlation_id,
+                session=link.number,
+                hello=link.hello,
+                welcome=welcome,
             )
 
         await self._pump.call(make)
@@ -193,7 +196,9 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
             elif isinstance(message, (RttReport, BandwidthReport)):
                 self._distances.heard(region, message)
             else:
-                self._pump.post(Heard(link=link.number, region=region, message=message))
+                self._pump.post(
+                    MessageReceived(session=link.number, region=region, message=message)
+                )
 
     def _believed(self, run: ResyncRun, region: str) -> ResyncRun:
         """Strip an invalid grant from a run, so that one bad run does not fail the whole resync."""

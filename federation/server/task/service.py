@@ -2,10 +2,10 @@
 
 from collections.abc import AsyncIterator, Callable
 
-from federation.domain.events import AskPlan
+from federation.domain.events import PlanTask
 from federation.domain.routing.what_if import WhatIf
 from federation.domain.tasks import explain
-from federation.domain.tasks.admission import unknown_regions
+from federation.domain.tasks.admission import unknown_region_warnings
 from federation.server.policy.ingress import Ingress
 from federation.server.task.checkpoints import Checkpoints
 from federation.server.task.files import Files
@@ -122,12 +122,12 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         if what_if.policy is None:  # With a what-if policy, the plan reports unknown zones itself.
             self._submissions.check_areas(spec)
         plan = await self._pump.call(
-            lambda correlation_id: AskPlan(
+            lambda correlation_id: PlanTask(
                 correlation_id=correlation_id, spec=spec, project=project, what_if=what_if
             )
         )
         assert isinstance(plan, Plan), "expected a Plan"
-        plan = changed(plan, warnings=unknown_regions(spec, self._tasks.core.records))
+        plan = changed(plan, warnings=unknown_region_warnings(spec, self._tasks.core.records))
         try:
             await self._ingress.check(project, spec, what_if.policy)
         except IntertieError as problem:

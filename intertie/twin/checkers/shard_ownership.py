@@ -7,7 +7,7 @@ could take the shards from each other forever and make no progress.
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from federation.domain.election import AGAIN_MS
+from federation.domain.election import MIN_BACKOFF_MS
 from federation.domain.restore.generation import GENERATION
 from intertie.twin.checkers.base import Checker
 from intertie.twin.engine.history import Owned, PutBack
@@ -43,8 +43,8 @@ class Owners(Checker):
             case "taken":
                 if newest is not None and entry.epoch <= newest.epoch:
                     self.fail("I5", entry.at_ms, _told(newest, entry))
-                since_ms = entry.at_ms - self._refused.get(entry.process, -AGAIN_MS)
-                if since_ms < AGAIN_MS - DRIFT_MS:
+                since_ms = entry.at_ms - self._refused.get(entry.process, -MIN_BACKOFF_MS)
+                if since_ms < MIN_BACKOFF_MS - DRIFT_MS:
                     text = f"{_told(newest, entry)}, which was fenced {since_ms} ms earlier"
                     self.fail("I5", entry.at_ms, text)
                 self._newest[entry.shard] = entry

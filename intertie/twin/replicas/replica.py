@@ -10,16 +10,16 @@ from dataclasses import dataclass
 
 from federation.domain.election import (
     KEY,
-    Beaten,
+    Campaign,
+    Deposed,
     Election,
+    EtcdUnreachable,
     Event,
-    Look,
-    Overtaken,
+    KeyRead,
+    Lost,
+    ReadKey,
     Ready,
-    Seek,
-    Seen,
     Serve,
-    Silent,
     StandBy,
     Won,
 )
@@ -98,9 +98,9 @@ class ReplicaPart(FederationPart):
     def _next(self, event: Event) -> None:
         step = self.election.handle(event)
         match step:
-            case Look(after_ms=after_ms):
+            case ReadKey(after_ms=after_ms):
                 self.host.later(after_ms, lambda: run(self._look(), self._next))
-            case Seek():
+            case Campaign():
                 self._seek()
             case Serve():
                 self._serve()
@@ -111,8 +111,8 @@ class ReplicaPart(FederationPart):
         try:
             holder = await self._etcd.get(KEY)
         except InfrastructureError:
-            return Silent()
-        return Seen(body_of(holder.value).decode() if holder is not None else "")
+            return EtcdUnreachable()
+        return KeyRead(body_of(holder.value).decode() if holder is not None else "")
 
     def _seek(self) -> None:
         name, starts = self.host.name, self.host.starts
@@ -126,7 +126,7 @@ class ReplicaPart(FederationPart):
                     self._over()
                 else:
                     self._registration = None
-                    self._next(Beaten(holder))
+                    self._next(Lost(holder))
             elif registration.is_held and not self._serves:
                 self._next(Won())
 
@@ -153,7 +153,7 @@ class ReplicaPart(FederationPart):
         """Step down, because the store has fenced this replica or another one has the leader key."""
         if self._serves:
             self._serves = False
-            self._next(Overtaken(self._network.loop.now_ms - self._since_ms))
+            self._next(Deposed(self._network.loop.now_ms - self._since_ms))
 
     def _stand_by(self) -> None:
         self.host.retire()
@@ -206,7 +206,7 @@ class ReplicaPart(FederationPart):
             answered(_no_owner())
 
     def _owner(self) -> "ReplicaPart | None":
-        owner = self._peers.get(self.election.owner)
+        owner = self._peers.get(self.election.leader)
         if owner is None or not self._network.connects(self.host.name, owner.host.name):
             return None
         return owner

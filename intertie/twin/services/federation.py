@@ -11,17 +11,17 @@ from dataclasses import dataclass
 from federation.domain.core import DONE, GRANT, LIVE, PROJECT, REGION, SPEC, FederationCore
 from federation.domain.events import (
     GrantRead,
-    Heard,
-    LinkDown,
-    LinkUp,
+    MessageReceived,
     ReadGrant,
     Send,
     SendAssignment,
+    SessionClosed,
+    SessionOpened,
 )
 from federation.domain.regions.drains import DRAIN
 from federation.domain.regions.fleet import Timing
-from federation.domain.regions.states import HangUp
-from federation.domain.restore.generation import GENERATION, FederationAlarm, KeepMark
+from federation.domain.regions.states import CloseSession
+from federation.domain.restore.generation import GENERATION, FederationAlarm, PublishMark
 from federation.domain.routing.decisions import DECISION
 from federation.domain.routing.history_writer import HISTORY
 from federation.domain.tasks.blobs import BLOB
@@ -149,8 +149,8 @@ class FederationPart:
                 stream.close(1)
 
         self.host.ask(
-            lambda correlation_id: LinkUp(
-                correlation_id=correlation_id, link=link.number, hello=hello, welcome=welcome
+            lambda correlation_id: SessionOpened(
+                correlation_id=correlation_id, session=link.number, hello=hello, welcome=welcome
             ),
             answered,
         )
@@ -160,14 +160,14 @@ class FederationPart:
         for region, link in list(self._links.items()):
             if link.stream is stream:
                 del self._links[region]
-                self.host.push(LinkDown(link=link.number, region=region))
+                self.host.push(SessionClosed(session=link.number, region=region))
 
     def heard(self, stream: Stream, message: object) -> None:
         """Pass a region's message to the core."""
         for region, link in self._links.items():
             if link.stream is stream:
                 self.host.push(
-                    Heard(link=link.number, region=region, message=message)  # type: ignore[arg-type] # regions send only those
+                    MessageReceived(session=link.number, region=region, message=message)  # type: ignore[arg-type] # regions send only those
                 )
 
     # --- Effects ---
@@ -176,18 +176,18 @@ class FederationPart:
         """Execute an effect of the core."""
         match effect:
             case Send():
-                self._send(effect.region, effect.link, effect.message)
+                self._send(effect.region, effect.session, effect.message)
             case SendAssignment():
                 self._hand_over(effect)
             case ReadGrant():
                 self.host.later(1, self._read_grant, effect)
-            case HangUp(region=region):
+            case CloseSession(region=region):
                 link = self._links.get(region)
                 if link is not None:
                     link.stream.close(1)
             case CircuitBreakerChanged(frozen=frozen):
                 self._guarded(is_frozen=frozen)
-            case FederationAlarm() | KeepMark():
+            case FederationAlarm() | PublishMark():
                 pass
             case _:
                 raise AssertionError(f"unknown effect {type(effect).__name__}")
@@ -226,7 +226,7 @@ class FederationPart:
         )
         grant = parse_grant(effect.grant)
         handed = Handed(assignment, task.spec, grant.budget_ms, grant.sha256, effect.grant)
-        self._send(run.region, effect.link, handed)
+        self._send(run.region, effect.session, handed)
 
     def _read_grant(self, effect: ReadGrant) -> None:
         grant = self.host.disk.get(GRANT, effect.sha256)

@@ -26,7 +26,7 @@ from regional.domain.settings import Timing as RegionTiming
 
 KILL_MS, DELTA_MS, AGENT_LEASE_MS = 2_000, 1_000, 6_000
 FEDERATION_TIMING = FederationTiming(
-    lease_ms=20_000, unknown_after_ms=3_000, digest_every_ms=5_000, summary_max_age_ms=10_000
+    lease_ms=20_000, unknown_after_ms=3_000, inventory_interval_ms=5_000, summary_max_age_ms=10_000
 )
 REGION_TIMING = RegionTiming(
     agent_lease_ms=AGENT_LEASE_MS, kill_ms=KILL_MS, delta_ms=DELTA_MS, unknown_after_ms=3_000

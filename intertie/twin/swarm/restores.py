@@ -5,7 +5,12 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from federation.domain.core import REGION
-from federation.domain.restore.generation import GENERATION, ONLY, Generation, next_generation
+from federation.domain.restore.generation import (
+    GENERATION,
+    GENERATION_KEY,
+    Generation,
+    next_generation,
+)
 from intertie.model.spec import Residency, Resources, RunSpec, TaskSpec
 from intertie.twin.engine.history import PutBack
 from intertie.twin.services.federation import FEDERATION
@@ -36,10 +41,10 @@ def federation_restored(cluster: Cluster, _: Fault) -> Callable[[], None]:
         if cluster.shared is not None:
             cluster.shared.database.fail_over()
             cluster.loop.after(_DOWN_MS, cluster.shared.database.take_over)
-        before = copy.get(GENERATION, ONLY)
+        before = copy.get(GENERATION, GENERATION_KEY)
         assert isinstance(before, Generation | None), "unexpected row type"
         began = next_generation(before, hosts[0].clock.now().utc_ms, "op", "restored")
-        copy.rows[GENERATION] = {ONLY: began}
+        copy.rows[GENERATION] = {GENERATION_KEY: began}
         cluster.recorder.add(PutBack(cluster.loop.now_ms, FEDERATION, disk.put_back(copy)))
         for host in hosts:
             host.start()

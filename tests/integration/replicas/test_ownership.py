@@ -7,7 +7,7 @@ import pytest
 
 from federation.adapters.election import Ownership
 from federation.domain import election as module
-from federation.domain.election import KEY, Event, Look, Ready, Seek
+from federation.domain.election import KEY, Campaign, Event, ReadKey, Ready
 from intertie.etcd.model.memory import MemoryEtcd
 from tests.support.clock import FakeClock
 from tests.support.waiting import WAIT_TIMEOUT_S, consistently, eventually
@@ -18,7 +18,7 @@ TTL_S = 5
 async def has_won(candidate: Ownership) -> None:
     """Return when it is to serve."""
     event: Event = Ready()
-    while isinstance(step := candidate.election.handle(event), Look | Seek):
+    while isinstance(step := candidate.election.handle(event), ReadKey | Campaign):
         event = await candidate.carry_out(step)
 
 
@@ -51,8 +51,8 @@ async def test_of_several_candidates_one_wins_and_the_others_know_where_it_is(
     await asyncio.wait(wins.values(), return_when=asyncio.FIRST_COMPLETED, timeout=5)
     (winner,) = [name for name, win in wins.items() if win.done()]
     others = [name for name in made if name != winner]
-    await eventually(lambda: {made[name].election.owner for name in others} == {f"{winner}:7443"})
-    assert made[winner].election.owner == "", "an owner passes nothing on to itself"
+    await eventually(lambda: {made[name].election.leader for name in others} == {f"{winner}:7443"})
+    assert made[winner].election.leader == "", "an owner passes nothing on to itself"
     await consistently(lambda: sum(win.done() for win in wins.values()) == 1, 0.1)
     for win in wins.values():
         win.cancel()
@@ -61,10 +61,10 @@ async def test_of_several_candidates_one_wins_and_the_others_know_where_it_is(
 async def test_an_owner_that_lets_go_is_followed_at_once(made: dict[str, Ownership]) -> None:
     await has_won(made["r1"])
     second = asyncio.ensure_future(has_won(made["r2"]))
-    await eventually(lambda: made["r2"].election.owner == "r1:7443")
+    await eventually(lambda: made["r2"].election.leader == "r1:7443")
     await made["r1"].release()
     await asyncio.wait_for(second, WAIT_TIMEOUT_S)
-    await eventually(lambda: made["r2"].election.owner == "")
+    await eventually(lambda: made["r2"].election.leader == "")
 
 
 async def test_a_key_that_was_lost_is_taken_by_another_and_the_first_hears_of_it(
@@ -94,7 +94,7 @@ async def test_while_etcd_is_away_the_owner_that_was_last_seen_is_still_known(
 ) -> None:
     await has_won(made["r1"])
     second = asyncio.ensure_future(has_won(made["r2"]))
-    await eventually(lambda: made["r2"].election.owner == "r1:7443")
+    await eventually(lambda: made["r2"].election.leader == "r1:7443")
     etcd.away = True
-    await consistently(lambda: made["r2"].election.owner == "r1:7443", 0.1)
+    await consistently(lambda: made["r2"].election.leader == "r1:7443", 0.1)
     second.cancel()

@@ -98,7 +98,7 @@ MUTANTS = (
         (
             Cut(
                 f"{_REGIONS}:Regions.move_due",
-                "return max(wanted, core.fleet.may_reassign_at(task.region))",
+                "return max(wanted, core.fleet.lease_expiry_ns(task.region))",
                 "return wanted",
             ),
         ),
@@ -121,9 +121,9 @@ MUTANTS = (
         ("I2a",),
         (
             Cut(
-                "federation.domain.regions.fleet:Fleet.granted_before",
+                "federation.domain.regions.fleet:Fleet.assume_lease_at_start",
                 "self._granted(region, self.started_ns, max(lease_ms, self._timing.lease_ms))",
-                "self._lease_over[region] = self.started_ns",
+                "self._lease_expiry[region] = self.started_ns",
             ),
         ),
     ),
@@ -145,7 +145,7 @@ MUTANTS = (
         ("OWN", "I2a"),
         (
             Cut(
-                "federation.domain.tasks.lifecycle:wants_another",
+                "federation.domain.tasks.lifecycle:needs_duplicate",
                 "is_doubted and task.other is None",
                 "is_doubted",
             ),
@@ -205,7 +205,7 @@ MUTANTS = (
         ("I4",),
         (
             Cut(
-                "federation.domain.tasks.lifecycle:_best",
+                "federation.domain.tasks.lifecycle:_newest_checkpoint",
                 "if new is None or (old is not None and",
                 "if new is None or (old is None and old is not None and",
             ),
@@ -249,7 +249,7 @@ MUTANTS = (
         "seeks_nothing_for_what_came_back",
         "a task that was sent back is given to a region again",
         ("L1",),
-        (Cut(f"{_CORE}.seek", "self.queue.add_later(", "str.format('', "),),
+        (Cut(f"{_CORE}.seek", "self.queue.add_delayed(", "str.format('', "),),
     ),
     Mutant(
         "hears_on_after_a_result",

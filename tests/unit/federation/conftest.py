@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.support.federation import Room
+from tests.support.federation import CoreHarness
 
 
 @pytest.fixture
-def room() -> Room:
-    return Room()
+def harness() -> CoreHarness:
+    return CoreHarness()

@@ -35,7 +35,7 @@ from intertie.model.states import (
 from intertie.model.task import Task
 from intertie.model.token import Token
 from intertie.runtime.effects import Write
-from tests.support.federation import Room, make_spec, sends
+from tests.support.federation import CoreHarness, make_spec, messages
 
 REGIONS = ("eu", "us")
 LIVE = [RunState.QUEUED, RunState.STAGING, RunState.STARTING, RunState.RUNNING, RunState.STOPPING]
@@ -46,7 +46,7 @@ class AnyHistory(RuleBasedStateMachine):
 
     @initialize()
     def begin(self) -> None:
-        self.room = Room()
+        self.harness = CoreHarness()
         self.known: list[Task] = []
         self.seen = 0
         self.states: dict[str, Any] = {}
@@ -68,52 +68,52 @@ class AnyHistory(RuleBasedStateMachine):
         files = tuple(FileRef(path=b, sha256=b * 64) for b in sorted(blobs))
         run = RunSpec(command=("true",), files=files)
         spec = make_spec(on_disconnect=kind, max_attempts=attempts, array=array, run=run)
-        self.known.append(self.room.submit(spec))
+        self.known.append(self.harness.submit(spec))
 
     @rule(seconds=st.sampled_from([0.001, 0.5, 1.1, 5.0, 25.0]))
     def wait(self, seconds: float) -> None:
-        self.room.wait(seconds)
+        self.harness.advance(seconds)
 
     @rule(region=st.sampled_from(REGIONS))
     def attach(self, region: str) -> None:
-        self.room.attach(region)
+        self.harness.connect(region)
 
     @rule(region=st.sampled_from(REGIONS))
     def work(self, region: str) -> None:
         """A region that is well takes what waits, and starts it."""
-        if region not in self.room._links:
-            self.room.attach(region)
-        self.room.summarise(region)
-        for sent in self.room.place(region):
-            self.room.update(sent.task, RunState.RUNNING, region)
+        if region not in self.harness.sessions:
+            self.harness.connect(region)
+        self.harness.send_summary(region)
+        for sent in self.harness.place(region):
+            self.harness.update(sent.task, RunState.RUNNING, region)
 
-    @precondition(lambda self: self.room._links)
+    @precondition(lambda self: self.harness.sessions)
     @rule(data=st.data())
     def lose(self, data: st.DataObject) -> None:
-        self.room.lose(self._region(data))
+        self.harness.disconnect(self._region(data))
 
-    @precondition(lambda self: self.room._links)
+    @precondition(lambda self: self.harness.sessions)
     @rule(data=st.data())
     def renew(self, data: st.DataObject) -> None:
-        self.room.renew(self._region(data))
+        self.harness.renew(self._region(data))
 
-    @precondition(lambda self: self.room._links)
+    @precondition(lambda self: self.harness.sessions)
     @rule(data=st.data(), units=st.integers(0, 3))
     def offer(self, data: st.DataObject, units: int) -> None:
         region = self._region(data)
-        asked = [m for to, m in sends(self.room.said[-60:], OfferRequest) if to == region]
+        asked = [m for to, m in messages(self.harness.effects[-60:], OfferRequest) if to == region]
         if asked:
             request = data.draw(st.sampled_from(asked))
-            self.room.offer(request, region, units=units, units_now=units)
+            self.harness.offer(request, region, units=units, units_now=units)
 
-    @precondition(lambda self: self.runs and self.room._links)
+    @precondition(lambda self: self.runs and self.harness.sessions)
     @rule(data=st.data(), state=st.sampled_from(LIVE))
     def report(self, data: st.DataObject, state: RunState) -> None:
         region, task, token = data.draw(st.sampled_from(self.runs))
-        if region in self.room._links:
-            self.room.update(self._named(task), state, region, token=token)
+        if region in self.harness.sessions:
+            self.harness.update(self._named(task), state, region, token=token)
 
-    @precondition(lambda self: self.runs and self.room._links)
+    @precondition(lambda self: self.runs and self.harness.sessions)
     @rule(
         data=st.data(),
         outcome=st.sampled_from(Outcome),
@@ -121,10 +121,10 @@ class AnyHistory(RuleBasedStateMachine):
     )
     def end(self, data: st.DataObject, outcome: Outcome, failure: FailureClass | None) -> None:
         region, task, token = data.draw(st.sampled_from(self.runs))
-        if region in self.room._links:
-            self.room.end(self._named(task), outcome, failure, region=region, token=token)
+        if region in self.harness.sessions:
+            self.harness.end(self._named(task), outcome, failure, region=region, token=token)
 
-    @precondition(lambda self: self.runs and self.room._links)
+    @precondition(lambda self: self.runs and self.harness.sessions)
     @rule(
         data=st.data(),
         accepted=st.booleans(),
@@ -132,51 +132,51 @@ class AnyHistory(RuleBasedStateMachine):
     )
     def acknowledge(self, data: st.DataObject, accepted: bool, reason: str) -> None:
         region, task, token = data.draw(st.sampled_from(self.runs))
-        if region in self.room._links:
+        if region in self.harness.sessions:
             ack = AssignAck(
                 task=str(self._named(task).name),
                 epoch=token.epoch,
                 accepted=accepted,
                 reason="" if accepted else reason,
             )
-            self.room.hear(ack, region)
+            self.harness.receive(ack, region)
 
-    @precondition(lambda self: self.room._links)
+    @precondition(lambda self: self.harness.sessions)
     @rule(data=st.data(), state=st.sampled_from([*LIVE, RunState.ENDED]))
     def digest(self, data: st.DataObject, state: RunState) -> None:
         region = self._region(data)
-        asked = [m for to, m in sends(self.room.said, InventoryRequest) if to == region]
+        asked = [m for to, m in messages(self.harness.effects, InventoryRequest) if to == region]
         mine = [(task, token) for at, task, token in self.runs if at == region]
         chosen = data.draw(st.lists(st.sampled_from(mine), unique=True)) if mine else []
         entries = tuple(
             InventoryEntry(task=str(self._named(task).name), token=token, state=state, revision=1)
             for task, token in chosen
         )
-        self.room.hear(RunInventory(id=asked[-1].id, entries=entries, last=True), region)
+        self.harness.receive(RunInventory(id=asked[-1].id, entries=entries, last=True), region)
 
     @precondition(lambda self: self.known)
     @rule(data=st.data())
     def cancel(self, data: st.DataObject) -> None:
-        self.room.cancel(data.draw(st.sampled_from(self.known)))
+        self.harness.cancel(data.draw(st.sampled_from(self.known)))
 
     @precondition(lambda self: self.runs)
     @rule()
     def restart(self) -> None:
-        self.room.prices += "x"  # what is granted already must not change with it
-        self.room.restart()
+        self.harness.prices += "x"  # what is granted already must not change with it
+        self.harness.restart()
 
     # --- what must hold --------------------------------------------------------------------------
 
     @invariant()
     def the_indices_agree_with_the_store(self) -> None:
         if hasattr(self, "room"):
-            self.room.check()
+            self.harness.check_invariants()
 
     @invariant()
     def every_written_change_is_allowed(self) -> None:
         if not hasattr(self, "room"):
             return
-        fresh, self.seen = self.room.said[self.seen :], len(self.room.said)
+        fresh, self.seen = self.harness.effects[self.seen :], len(self.harness.effects)
         for effect in fresh:
             if isinstance(effect, SendAssignment):
                 run = effect.task.run
@@ -214,11 +214,11 @@ class AnyHistory(RuleBasedStateMachine):
         return spec.tolerance.on_disconnect is OnDisconnect.DUPLICATE
 
     def _region(self, data: st.DataObject) -> str:
-        region: str = data.draw(st.sampled_from(sorted(self.room._links)))
+        region: str = data.draw(st.sampled_from(sorted(self.harness.sessions)))
         return region
 
     def _named(self, id_: str) -> Task:
-        task: Task = self.room.task(Task(project="demo", id=id_, spec=None))
+        task: Task = self.harness.task(Task(project="demo", id=id_, spec=None))
         return task
 
 

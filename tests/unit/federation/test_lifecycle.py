@@ -11,23 +11,33 @@ from intertie.model.states import FailureClass, Outcome, RunState, TaskState, Wa
 from intertie.model.task import CheckpointRef, Task
 from intertie.model.token import Token
 from intertie.runtime.effects import Erase, Fail, Record, Reply, Reserve, Write
-from tests.support.federation import Room, make_class, make_spec, one, reply, sends, some
+from tests.support.federation import (
+    CoreHarness,
+    all_of,
+    make_node_class,
+    make_spec,
+    messages,
+    one,
+    reply,
+)
 
 
-def test_a_submission_is_written_logged_reserved_and_then_answered(room: Room) -> None:
-    room.create()  # the first of a project writes the project down as well
-    effects = room.create()
+def test_a_submission_is_written_logged_reserved_and_then_answered(harness: CoreHarness) -> None:
+    harness.create()  # the first of a project writes the project down as well
+    effects = harness.create()
     assert [type(effect) for effect in effects] == [Write, Record, Reserve, Reply]
     reserved = one(effects, Reserve)
     assert (reserved.space, reserved.name) == ("request", "demo/request-2")
     assert reserved.result == str(reply(effects, Task).name)
 
 
-def test_a_task_is_assigned_under_a_new_epoch_with_a_grant_that_cites_it(room: Room) -> None:
-    room.attach()
-    task = room.submit()
-    (sent,) = room.place()
-    after = room.task(task)
+def test_a_task_is_assigned_under_a_new_epoch_with_a_grant_that_cites_it(
+    harness: CoreHarness,
+) -> None:
+    harness.connect()
+    task = harness.submit()
+    (sent,) = harness.place()
+    after = harness.task(task)
     assert after.state is TaskState.ASSIGNED
     assert (after.region, after.epoch.n, after.attempts) == ("eu", 1, 1)
     grant = parse_grant(sent.grant)
@@ -35,110 +45,120 @@ def test_a_task_is_assigned_under_a_new_epoch_with_a_grant_that_cites_it(room: R
     assert grant.price_version == "p1"
     assert set(grant.resources) == {"cpu.held_core_ms", "mem.held_mib_ms"}
     assert after.run.grant_sha256 == grant_sha256(sent.grant)
-    assert room.rows["grant", after.run.grant_sha256] == sent.grant
+    assert harness.rows["grant", after.run.grant_sha256] == sent.grant
 
 
-def test_the_assignment_is_written_before_it_is_sent(room: Room) -> None:
-    room.attach()
-    room.submit()
-    room.place()
-    order = [type(effect) for effect in room.said]
+def test_the_assignment_is_written_before_it_is_sent(harness: CoreHarness) -> None:
+    harness.connect()
+    harness.submit()
+    harness.place()
+    order = [type(effect) for effect in harness.effects]
     sent = order.index(SendAssignment)
     assert order[:sent].count(Write) >= 3  # the region, the task twice, and its grant
 
 
-def test_a_task_that_succeeds_leaves_memory_in_the_commit_that_ends_it(room: Room) -> None:
-    task = room.running()
-    effects = room.end(task, exit_code=0)
-    assert room.state(task) is TaskState.SUCCEEDED
-    assert task.id in [erased.key for erased in some(effects, Erase)]
-    assert task.id not in room.core.tasks
-    assert sends(effects, RunClosed) == [
+def test_a_task_that_succeeds_leaves_memory_in_the_commit_that_ends_it(
+    harness: CoreHarness,
+) -> None:
+    task = harness.run_task()
+    effects = harness.end(task, exit_code=0)
+    assert harness.state(task) is TaskState.SUCCEEDED
+    assert task.id in [erased.key for erased in all_of(effects, Erase)]
+    assert task.id not in harness.core.tasks
+    assert messages(effects, RunClosed) == [
         ("eu", RunClosed(task=str(task.name), token=Token(task.epoch, 1)))
     ]
-    room.check()
+    harness.check_invariants()
 
 
-def test_the_end_told_again_is_closed_again_and_changes_nothing(room: Room) -> None:
-    task = room.running()
-    room.end(task)
-    effects = room.end(task)
-    assert not some(effects, Write)
-    assert len(sends(effects, RunClosed)) == 1
+def test_the_end_told_again_is_closed_again_and_changes_nothing(harness: CoreHarness) -> None:
+    task = harness.run_task()
+    harness.end(task)
+    effects = harness.end(task)
+    assert not all_of(effects, Write)
+    assert len(messages(effects, RunClosed)) == 1
 
 
-def test_an_update_told_twice_is_written_once(room: Room) -> None:
-    task = room.running()
-    assert not some(room.update(task, RunState.RUNNING), Write)
+def test_an_update_told_twice_is_written_once(harness: CoreHarness) -> None:
+    task = harness.run_task()
+    assert not all_of(harness.update(task, RunState.RUNNING), Write)
 
 
 @pytest.mark.parametrize(
     "failure", [FailureClass.USER, FailureClass.OOM_HOST, FailureClass.TIME_LIMIT]
 )
-def test_a_failure_that_would_repeat_is_not_retried(room: Room, failure: FailureClass) -> None:
-    task = room.running()
-    room.end(task, Outcome.FAILED, failure, exit_code=1)
-    assert room.state(task) is TaskState.FAILED
-    assert room.task(task).failure_class is failure
+def test_a_failure_that_would_repeat_is_not_retried(
+    harness: CoreHarness, failure: FailureClass
+) -> None:
+    task = harness.run_task()
+    harness.end(task, Outcome.FAILED, failure, exit_code=1)
+    assert harness.state(task) is TaskState.FAILED
+    assert harness.task(task).failure_class is failure
 
 
-def test_a_failure_of_the_place_is_retried_until_the_attempts_are_used(room: Room) -> None:
-    task = room.running(make_spec(max_attempts=2))
-    room.end(task, Outcome.FAILED, FailureClass.HARDWARE)
-    assert room.state(task) is TaskState.PENDING
-    room.place_again()
-    assert room.state(task) is TaskState.ASSIGNED
-    assert room.task(task).epoch.n == 2
-    room.update(task, RunState.RUNNING)
-    room.end(task, Outcome.FAILED, FailureClass.HARDWARE)
-    assert room.state(task) is TaskState.HELD
+def test_a_failure_of_the_place_is_retried_until_the_attempts_are_used(
+    harness: CoreHarness,
+) -> None:
+    task = harness.run_task(make_spec(max_attempts=2))
+    harness.end(task, Outcome.FAILED, FailureClass.HARDWARE)
+    assert harness.state(task) is TaskState.PENDING
+    harness.place_after_backoff()
+    assert harness.state(task) is TaskState.ASSIGNED
+    assert harness.task(task).epoch.n == 2
+    harness.update(task, RunState.RUNNING)
+    harness.end(task, Outcome.FAILED, FailureClass.HARDWARE)
+    assert harness.state(task) is TaskState.HELD
 
 
-def test_a_time_limit_ends_the_task_as_failed_for_time(room: Room) -> None:
-    task = room.running()
-    room.end(task, Outcome.TIMED_OUT)
-    assert room.state(task) is TaskState.FAILED
-    assert room.task(task).failure_class is FailureClass.TIME_LIMIT
+def test_a_time_limit_ends_the_task_as_failed_for_time(harness: CoreHarness) -> None:
+    task = harness.run_task()
+    harness.end(task, Outcome.TIMED_OUT)
+    assert harness.state(task) is TaskState.FAILED
+    assert harness.task(task).failure_class is FailureClass.TIME_LIMIT
 
 
 @pytest.mark.parametrize("outcome", [Outcome.EVICTED, Outcome.RECLAIMED, Outcome.PREEMPTED])
-def test_what_an_owner_took_back_counts_as_no_attempt(room: Room, outcome: Outcome) -> None:
-    task = room.running(make_spec(max_attempts=1))
-    room.end(task, outcome)
-    assert room.state(task) is TaskState.PENDING
-    assert room.task(task).attempts == 0
+def test_what_an_owner_took_back_counts_as_no_attempt(
+    harness: CoreHarness, outcome: Outcome
+) -> None:
+    task = harness.run_task(make_spec(max_attempts=1))
+    harness.end(task, outcome)
+    assert harness.state(task) is TaskState.PENDING
+    assert harness.task(task).attempts == 0
 
 
-def test_a_task_that_is_sent_back_waits_longer_each_time(room: Room) -> None:
-    task = room.running(make_spec(max_attempts=1))
-    room.end(task, Outcome.EVICTED)
-    wait = room.core.queue.wait_of(task.id)
+def test_a_task_that_is_sent_back_waits_longer_each_time(harness: CoreHarness) -> None:
+    task = harness.run_task(make_spec(max_attempts=1))
+    harness.end(task, Outcome.EVICTED)
+    wait = harness.core.queue.wait_of(task.id)
     assert wait.reason is WaitReason.BACKOFF
-    assert wait.next_ms > room.clock.now().utc_ms
-    assert room.task(task).backoff == 1
+    assert wait.next_ms > harness.clock.now().utc_ms
+    assert harness.task(task).backoff == 1
 
 
-def test_a_checkpoint_of_an_older_token_never_replaces_a_newer_one(room: Room) -> None:
-    task = room.running()
+def test_a_checkpoint_of_an_older_token_never_replaces_a_newer_one(harness: CoreHarness) -> None:
+    task = harness.run_task()
     newer = CheckpointRef(
         step=7, manifest="a" * 64, size=1, token=Token(task.epoch, 2), committed_ms=1
     )
     older = CheckpointRef(
         step=9, manifest="b" * 64, size=1, token=Token(task.epoch, 1), committed_ms=2
     )
-    room.update(task, RunState.RUNNING, token=Token(task.epoch, 2), checkpoint=newer)
-    room.update(task, RunState.RUNNING, token=Token(task.epoch, 2), checkpoint=older)
-    assert room.task(task).checkpoint == newer
+    harness.update(task, RunState.RUNNING, token=Token(task.epoch, 2), checkpoint=newer)
+    harness.update(task, RunState.RUNNING, token=Token(task.epoch, 2), checkpoint=older)
+    assert harness.task(task).checkpoint == newer
 
 
-def test_a_new_run_is_given_the_committed_checkpoint_of_the_one_before(room: Room) -> None:
-    task = room.running()
+def test_a_new_run_is_given_the_committed_checkpoint_of_the_one_before(
+    harness: CoreHarness,
+) -> None:
+    task = harness.run_task()
     saved = CheckpointRef(
         step=7, manifest="a" * 64, size=1, token=Token(task.epoch, 1), committed_ms=1
     )
-    room.update(task, RunState.RUNNING, checkpoint=saved)
-    room.end(task, Outcome.EVICTED, checkpoint=saved)
-    (sent,) = room.place_again()
+    harness.update(task, RunState.RUNNING, checkpoint=saved)
+    harness.end(task, Outcome.EVICTED, checkpoint=saved)
+    (sent,) = harness.place_after_backoff()
     assert sent.task.checkpoint == saved
 
 
@@ -151,77 +171,79 @@ def test_a_new_run_is_given_the_committed_checkpoint_of_the_one_before(room: Roo
     ],
 )
 def test_a_checkpoint_goes_to_another_region_only_if_the_law_lets_it_leave(
-    room: Room, residency: Residency, given: bool
+    harness: CoreHarness, residency: Residency, given: bool
 ) -> None:
     """No rule of the policy lets data of that class go anywhere, though the task itself may."""
-    task = room.running(make_spec(residency=residency))
+    task = harness.run_task(make_spec(residency=residency))
     saved = CheckpointRef(
         step=7, manifest="a" * 64, size=1, token=Token(task.epoch, 1), committed_ms=1
     )
-    room.end(task, Outcome.EVICTED, checkpoint=saved)
-    room.lose("eu")
-    room.attach("de", jurisdiction="DE/DE-BE")
-    (sent,) = room.place_again("de")
+    harness.end(task, Outcome.EVICTED, checkpoint=saved)
+    harness.disconnect("eu")
+    harness.connect("de", jurisdiction="DE/DE-BE")
+    (sent,) = harness.place_after_backoff("de")
     assert sent.task.region == "de"
     assert sent.task.checkpoint == (saved if given else None)
 
 
-def test_an_array_shares_one_spec_and_counts_its_members(room: Room) -> None:
-    effects = room.create(make_spec(array=5))
+def test_an_array_shares_one_spec_and_counts_its_members(harness: CoreHarness) -> None:
+    effects = harness.create(make_spec(array=5))
     tasks = [
-        w.value for w in some(effects, Write) if w.kind == "task" and isinstance(w.value, Task)
+        w.value for w in all_of(effects, Write) if w.kind == "task" and isinstance(w.value, Task)
     ]
     assert [task.index for task in tasks] == [0, 1, 2, 3, 4]
     assert {task.group for task in tasks} == {tasks[0].id}
     assert all(task.spec is None and task.spec_ref for task in tasks)
-    assert len([w for w in some(effects, Write) if w.kind == "spec"]) == 1
-    room.restart()
-    room.check()
-    room.attach()
-    assert len(room.place()) == 5
+    assert len([w for w in all_of(effects, Write) if w.kind == "spec"]) == 1
+    harness.restart()
+    harness.check_invariants()
+    harness.connect()
+    assert len(harness.place()) == 5
 
 
 def test_a_project_at_its_limit_of_open_tasks_is_refused_until_one_ends() -> None:
-    room = Room(max_open=1)
-    task = room.running()
-    refused = one(room.create(), Fail)
+    harness = CoreHarness(max_open=1)
+    task = harness.run_task()
+    refused = one(harness.create(), Fail)
     assert refused.error.reason is Reason.QUOTA_EXCEEDED
-    assert isinstance(room.submit(project="other").id, str)
-    room.end(task)
-    assert some(room.create(), Reply)
+    assert isinstance(harness.submit(project="other").id, str)
+    harness.end(task)
+    assert all_of(harness.create(), Reply)
 
 
-def test_fail_if_unmatched_refuses_what_no_region_could_ever_run(room: Room) -> None:
-    room.attach(classes=(make_class(max_cpu=500, free_cpu=500),))
-    refused = one(room.create(fail_if_unmatched=True), Fail)
+def test_fail_if_unmatched_refuses_what_no_region_could_ever_run(harness: CoreHarness) -> None:
+    harness.connect(classes=(make_node_class(max_cpu=500, free_cpu=500),))
+    refused = one(harness.create(fail_if_unmatched=True), Fail)
     assert refused.error.reason is Reason.NO_MATCHING_REGION
     assert "capability" in refused.error.message
 
 
-def test_only_the_newest_runs_of_a_task_are_remembered(room: Room) -> None:
-    task = room.running(make_spec(max_attempts=1))
+def test_only_the_newest_runs_of_a_task_are_remembered(harness: CoreHarness) -> None:
+    task = harness.run_task(make_spec(max_attempts=1))
     for _ in range(40):
-        room.end(task, Outcome.EVICTED)
-        room.place_again()
-        room.update(task, RunState.RUNNING)
-    runs = room.task(task).runs
+        harness.end(task, Outcome.EVICTED)
+        harness.place_after_backoff()
+        harness.update(task, RunState.RUNNING)
+    runs = harness.task(task).runs
     assert len(runs) == 32
-    assert runs[-1].n == room.task(task).epoch.n
+    assert runs[-1].n == harness.task(task).epoch.n
 
 
-def test_cancelling_a_superseded_run_names_a_newer_one(room: Room) -> None:
-    task = room.running()
+def test_cancelling_a_superseded_run_names_a_newer_one(harness: CoreHarness) -> None:
+    task = harness.run_task()
     old = Token(task.epoch, 1)
-    room.end(task, Outcome.EVICTED)
-    effects = room.update(task, RunState.RUNNING, token=old)
-    ((_, stop),) = sends(effects, CancelRun)
+    harness.end(task, Outcome.EVICTED)
+    effects = harness.update(task, RunState.RUNNING, token=old)
+    ((_, stop),) = messages(effects, CancelRun)
     assert stop.superseded
     assert stop.epoch == old.epoch
 
 
-def test_a_region_that_finds_it_may_not_run_a_task_is_never_asked_again(room: Room) -> None:
-    task = room.running()
-    room.end(task, Outcome.REJECTED, message="US is not in DE")
-    after = room.task(task)
+def test_a_region_that_finds_it_may_not_run_a_task_is_never_asked_again(
+    harness: CoreHarness,
+) -> None:
+    task = harness.run_task()
+    harness.end(task, Outcome.REJECTED, message="US is not in DE")
+    after = harness.task(task)
     assert (after.state, after.excluded, after.attempts) == (TaskState.PENDING, ("eu",), 0)
-    assert room.place_again() == []
+    assert harness.place_after_backoff() == []

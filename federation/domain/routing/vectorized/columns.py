@@ -146,7 +146,7 @@ class Columns:
         if len(classes) > self.width:
             self._grow(len(self.active), len(classes))
         self.active[row] = member.state is RegionState.ACTIVE
-        self.reachable[row] = bool(member.link) and summary is not None and summary.accepting
+        self.reachable[row] = bool(member.session) and summary is not None and summary.accepting
         self.health[row] = summary.health if summary is not None else 0.0
         self.inflight[row] = member.inflight
         self.lending.pop(row, None)

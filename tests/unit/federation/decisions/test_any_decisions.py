@@ -7,9 +7,9 @@ from hypothesis import strategies as st
 
 from federation.domain.events import SendAssignment
 from federation.domain.regions.drains import CancelDrain, CreateDrain, DrainState
-from federation.domain.regions.states import AdmitRegion, ChangeRegion, HangUp
+from federation.domain.regions.states import AdmitRegion, ChangeRegion, CloseSession
 from intertie.model.states import OnDisconnect, Outcome, RegionState, RunState, TaskState
-from tests.support.federation import Room, make_spec
+from tests.support.federation import CoreHarness, make_spec
 
 REGIONS = ("eu", "us")
 WORK = ("submit", "stay", "move", "attach", "run", "end", "evicted", "wait")
@@ -27,8 +27,8 @@ STEPS = st.lists(
 class History:
     """Runs steps on a core and checks what must hold after each."""
 
-    def __init__(self, room: Room) -> None:
-        self.wait_for_backlog, self.count, self.seen = room, 0, 0
+    def __init__(self, harness: CoreHarness) -> None:
+        self.wait_for_backlog, self.count, self.seen = harness, 0, 0
 
     def do(self, step: str, region: str) -> None:
         self.count += 1
@@ -56,17 +56,17 @@ class History:
                 self.place(region)
 
     def attach(self, region: str) -> None:
-        self.wait_for_backlog.hello(region)
+        self.wait_for_backlog.open_session(region)
         if self.linked(region):
-            self.wait_for_backlog.summarise(region)
+            self.wait_for_backlog.send_summary(region)
 
     def lose(self, region: str) -> None:
-        self.wait_for_backlog.lose(region)
+        self.wait_for_backlog.disconnect(region)
 
     def offer_late(self, region: str) -> None:
         """Regions are asked for offers, and a decision comes before the answer."""
         self.wait_for_backlog.submit(make_spec())
-        self.wait_for_backlog.wait(0.001)
+        self.wait_for_backlog.advance(0.001)
         self.look_at_assignments()
         self.cordon(region)
         self.place(region)
@@ -77,11 +77,11 @@ class History:
 
     def look_at_assignments(self) -> None:
         """What was assigned since the last look went to regions that may have new work."""
-        for effect in self.wait_for_backlog.said[self.seen :]:
+        for effect in self.wait_for_backlog.effects[self.seen :]:
             if isinstance(effect, SendAssignment):
                 state = self.wait_for_backlog.core.records[effect.task.region].state
                 assert state is RegionState.ACTIVE, f"new work for a region that is {state}"
-        self.seen = len(self.wait_for_backlog.said)
+        self.seen = len(self.wait_for_backlog.effects)
 
     def run(self, region: str) -> None:
         self.post(region, RunState.RUNNING)
@@ -111,7 +111,7 @@ class History:
             wait_ms=2_000,
             leave=leave,
         )
-        self.wait_for_backlog.give(event)
+        self.wait_for_backlog.handle(event)
 
     def leave(self, region: str) -> None:
         self.drain(region, leave=True)
@@ -122,29 +122,29 @@ class History:
                 event = CancelDrain(
                     correlation_id=1, region=region, id=drain.id, reason="why", actor="root"
                 )
-                self.wait_for_backlog.give(event)
+                self.wait_for_backlog.handle(event)
 
     def admit(self, region: str) -> None:
         event = AdmitRegion(
             correlation_id=1, region=region, jurisdiction="DE/DE-HE/fra1", actor="root"
         )
-        self.wait_for_backlog.give(event)
+        self.wait_for_backlog.handle(event)
 
     def wait(self, _: str) -> None:
-        self.wait_for_backlog.wait(3)
+        self.wait_for_backlog.advance(3)
 
     def restart(self, _: str) -> None:
         self.wait_for_backlog.restart()
 
     def linked(self, region: str) -> bool:
         member = self.wait_for_backlog.core.fleet.members.get(region)
-        return member is not None and bool(member.link)
+        return member is not None and bool(member.session)
 
     def change(self, region: str, to: RegionState) -> None:
-        effects = self.wait_for_backlog.give(
+        effects = self.wait_for_backlog.handle(
             ChangeRegion(correlation_id=1, region=region, to=to, reason="why", actor="root")
         )
-        if any(isinstance(effect, HangUp) for effect in effects):
+        if any(isinstance(effect, CloseSession) for effect in effects):
             assert not self.linked(region)
 
     def post(self, region: str, state: RunState, **changes: Any) -> None:
@@ -155,7 +155,7 @@ class History:
 
     def check(self, before: dict[str, RegionState]) -> None:
         core = self.wait_for_backlog.core
-        self.wait_for_backlog.check()
+        self.wait_for_backlog.check_invariants()
         for region, state in before.items():
             if state is RegionState.REMOVED:
                 assert core.records[region].state is RegionState.REMOVED, "removed is for good"
@@ -185,7 +185,7 @@ class History:
 def test_no_order_of_decisions_gives_work_to_a_closed_region_or_ends_a_drain_early(
     steps: list[tuple[str, str]],
 ) -> None:
-    history = History(Room())
+    history = History(CoreHarness())
     for region in REGIONS:
         history.do("attach", region)
     for step, region in steps:

@@ -4,23 +4,23 @@ from collections.abc import Iterator
 from itertools import pairwise
 
 from federation.domain.election import (
-    AGAIN_MOST_MS,
-    AGAIN_MS,
-    CALM_MS,
-    LOOK_MS,
-    Beaten,
+    BACKOFF_RESET_MS,
+    MAX_BACKOFF_MS,
+    MIN_BACKOFF_MS,
+    POLL_INTERVAL_MS,
+    Campaign,
+    Deposed,
     Election,
+    EtcdUnreachable,
     Event,
-    Look,
-    Over,
-    Overtaken,
+    KeyRead,
+    Lost,
+    ReadKey,
     Ready,
-    Seek,
-    Seen,
     Serve,
-    Silent,
     StandBy,
     Step,
+    StoreUnavailable,
     Won,
 )
 
@@ -31,33 +31,36 @@ def steps(election: Election, *events: Event) -> list[Step]:
 
 def test_a_free_key_is_sought_and_whoever_gets_it_serves() -> None:
     election = Election("r1:1")
-    assert steps(election, Ready(), Seen(""), Won()) == [Look(0), Seek(), Serve()]
-    assert election.owner == "", "an owner passes nothing on to itself"
+    assert steps(election, Ready(), KeyRead(""), Won()) == [ReadKey(0), Campaign(), Serve()]
+    assert election.leader == "", "an owner passes nothing on to itself"
 
 
 def test_whoever_is_beaten_knows_at_once_who_serves() -> None:
     election = Election("r1:1")
-    assert steps(election, Ready(), Seen(""), Beaten("r2:1"))[-1] == Look(LOOK_MS)
-    assert election.owner == "r2:1"
+    assert steps(election, Ready(), KeyRead(""), Lost("r2:1"))[-1] == ReadKey(POLL_INTERVAL_MS)
+    assert election.leader == "r2:1"
 
 
 def test_silence_of_etcd_changes_nothing() -> None:
     election = Election("r1:1")
-    assert steps(election, Ready(), Seen("r2:1"), Silent())[1:] == [Look(LOOK_MS)] * 2
-    assert election.owner == "r2:1", "calls are still passed on to whoever was seen last"
+    assert (
+        steps(election, Ready(), KeyRead("r2:1"), EtcdUnreachable())[1:]
+        == [ReadKey(POLL_INTERVAL_MS)] * 2
+    )
+    assert election.leader == "r2:1", "calls are still passed on to whoever was seen last"
 
 
 def test_what_an_earlier_life_left_under_the_key_is_taken_over() -> None:
     election = Election("r1:1")
-    assert steps(election, Ready(), Seen("r1:1"))[-1] == Seek()
-    assert election.handle(Beaten("r1:1")) == Look(LOOK_MS), "not at once again"
+    assert steps(election, Ready(), KeyRead("r1:1"))[-1] == Campaign()
+    assert election.handle(Lost("r1:1")) == ReadKey(POLL_INTERVAL_MS), "not at once again"
 
 
 def test_an_owner_that_lost_its_shards_leaves_them_to_others_for_a_while() -> None:
     election = Election("r1:1")
-    steps(election, Ready(), Seen(""), Won())
-    assert steps(election, Over(), Ready()) == [StandBy(), Look(AGAIN_MS)]
-    assert election.owner == ""
+    steps(election, Ready(), KeyRead(""), Won())
+    assert steps(election, StoreUnavailable(), Ready()) == [StandBy(), ReadKey(MIN_BACKOFF_MS)]
+    assert election.leader == ""
 
 
 def takeovers(end_ms: int) -> Iterator[int]:
@@ -69,13 +72,13 @@ def takeovers(end_ms: int) -> Iterator[int]:
     while (now_ms := min(due_ms.values())) < end_ms:
         who = min(due_ms, key=due_ms.__getitem__)
         match elections[who].handle(events[who]):
-            case Look(after_ms=after_ms):
-                events[who], due_ms[who] = Seen(""), now_ms + after_ms
-            case Seek():
+            case ReadKey(after_ms=after_ms):
+                events[who], due_ms[who] = KeyRead(""), now_ms + after_ms
+            case Campaign():
                 events[who] = Won()
             case Serve():
                 if owner:
-                    events[owner], due_ms[owner] = Overtaken(now_ms - since_ms), now_ms
+                    events[owner], due_ms[owner] = Deposed(now_ms - since_ms), now_ms
                 owner, since_ms, due_ms[who] = who, now_ms, end_ms
                 yield now_ms
             case StandBy():
@@ -85,21 +88,29 @@ def takeovers(end_ms: int) -> Iterator[int]:
 def test_replicas_that_overtake_each_other_in_turn_do_so_less_and_less() -> None:
     times_ms = list(takeovers(3_600_000))
     turns_ms = [later - earlier for earlier, later in pairwise(times_ms)]
-    assert max(turns_ms[:4]) < 5 * AGAIN_MS, "the first times are as soon as ever"
+    assert max(turns_ms[:4]) < 5 * MIN_BACKOFF_MS, "the first times are as soon as ever"
     settled_ms = turns_ms[12:]
-    assert min(settled_ms) >= AGAIN_MOST_MS / 2
-    assert max(settled_ms) <= AGAIN_MS + AGAIN_MOST_MS + LOOK_MS, "the other may have died"
+    assert min(settled_ms) >= MAX_BACKOFF_MS / 2
+    assert max(settled_ms) <= MIN_BACKOFF_MS + MAX_BACKOFF_MS + POLL_INTERVAL_MS, (
+        "the other may have died"
+    )
     assert len(set(settled_ms)) > len(settled_ms) / 4, "they would stay in step"
 
 
 def test_whoever_leaves_a_free_key_to_others_still_sees_who_takes_it() -> None:
     election = Election("r1:1")
-    steps(election, Ready(), Seen(""), Won(), Overtaken(AGAIN_MS))
-    assert steps(election, Ready(), Seen(""), Seen("r2:1"))[1:] == [Look(LOOK_MS)] * 2
-    assert election.owner == "r2:1"
+    steps(election, Ready(), KeyRead(""), Won(), Deposed(MIN_BACKOFF_MS))
+    assert (
+        steps(election, Ready(), KeyRead(""), KeyRead("r2:1"))[1:]
+        == [ReadKey(POLL_INTERVAL_MS)] * 2
+    )
+    assert election.leader == "r2:1"
 
 
 def test_an_owner_that_was_overtaken_after_a_calm_time_seeks_a_free_key_as_soon_as_ever() -> None:
     election = Election("r1:1")
-    steps(election, Ready(), Seen(""), Won())
-    assert steps(election, Overtaken(CALM_MS), Ready(), Seen(""))[1:] == [Look(AGAIN_MS), Seek()]
+    steps(election, Ready(), KeyRead(""), Won())
+    assert steps(election, Deposed(BACKOFF_RESET_MS), Ready(), KeyRead(""))[1:] == [
+        ReadKey(MIN_BACKOFF_MS),
+        Campaign(),
+    ]

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from federation.domain.events import SendAssignment
-from federation.domain.restore.generation import GENERATION, ONLY, next_generation
+from federation.domain.restore.generation import GENERATION, GENERATION_KEY, next_generation
 from federation.domain.restore.region_resync import ROUNDS
 from federation.domain.tasks.fence import FenceRun
 from federation.server.region.validation import is_granted
@@ -26,20 +26,20 @@ from intertie.model.spec import RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, Outcome, RegionState, RunState, TaskState
 from intertie.model.token import Token
 from intertie.values import changed
-from tests.support.federation import Room, sends, some
+from tests.support.federation import CoreHarness, all_of, messages
 
 
 def _spec(**tolerance: Any) -> TaskSpec:
     return TaskSpec(run=RunSpec(command=("true",)), tolerance=Tolerance(**tolerance))
 
 
-def _restore(room: Room, copy: dict[Any, Any]) -> None:
-    began = next_generation(None, room.clock.now().utc_ms, "olga", "disk died")
-    room.rows = {**copy, (GENERATION, ONLY): began}
-    room.features = (RESTORES,)
-    room.said.clear()
-    room._answered.clear()
-    room.restart()
+def _restore(harness: CoreHarness, copy: dict[Any, Any]) -> None:
+    began = next_generation(None, harness.clock.now().utc_ms, "olga", "disk died")
+    harness.rows = {**copy, (GENERATION, GENERATION_KEY): began}
+    harness.features = (RESTORES,)
+    harness.effects.clear()
+    harness._answered.clear()
+    harness.restart()
 
 
 def _run(sent: SendAssignment, outcome: Outcome | None = None, **more: Any) -> ResyncRun:
@@ -49,16 +49,16 @@ def _run(sent: SendAssignment, outcome: Outcome | None = None, **more: Any) -> R
     return ResyncRun(update=update, grant=sent.grant)
 
 
-def _assigned_since(room: Room, spec: TaskSpec | None = None) -> SendAssignment:
+def _assigned_since(harness: CoreHarness, spec: TaskSpec | None = None) -> SendAssignment:
     """A task waits in the copy, and went to `eu` afterwards; `us` has told that it has nothing."""
-    room.hello("us")
-    room.attach()
-    room.submit(spec)
-    copy = dict(room.rows)
-    sent: SendAssignment = room.place()[0]
-    _restore(room, copy)
-    room.attach("us")
-    room.hear(ResyncPage(), "us")
+    harness.open_session("us")
+    harness.connect()
+    harness.submit(spec)
+    copy = dict(harness.rows)
+    sent: SendAssignment = harness.place()[0]
+    _restore(harness, copy)
+    harness.connect("us")
+    harness.receive(ResyncPage(), "us")
     return sent
 
 
@@ -73,95 +73,99 @@ def _assigned_since(room: Room, spec: TaskSpec | None = None) -> SendAssignment:
     ],
 )
 def test_a_task_that_waits_in_the_copy_becomes_what_its_region_tells(
-    room: Room, outcome: Outcome | None, state: TaskState
+    harness: CoreHarness, outcome: Outcome | None, state: TaskState
 ) -> None:
-    sent = _assigned_since(room)
+    sent = _assigned_since(harness)
     run = _run(sent, outcome, cause="submitter")
-    room.attach()
-    room.hear(run.update)
-    room.hear(ResyncPage(runs=(run, run)))
-    assert room.state(sent.task) is state
-    assert not sends(room.said, CancelRun)
-    assert room.rows["grant", grant_sha256(sent.grant)] == sent.grant
+    harness.connect()
+    harness.receive(run.update)
+    harness.receive(ResyncPage(runs=(run, run)))
+    assert harness.state(sent.task) is state
+    assert not messages(harness.effects, CancelRun)
+    assert harness.rows["grant", grant_sha256(sent.grant)] == sent.grant
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
 def test_a_task_of_the_copy_waits_until_each_region_has_told_or_is_gone(
-    room: Room, is_removed: bool
+    harness: CoreHarness, is_removed: bool
 ) -> None:
-    task = _assigned_since(room).task
-    room.restart()
-    room.attach("us")
-    room.wait(3_600)
-    assert not room.place_again("us")
-    assert room.wait_of(task).detail.endswith("may have run since at eu")
-    new = room.submit()
-    assert [sent.task.id for sent in room.place("us")] == [new.id]
+    task = _assigned_since(harness).task
+    harness.restart()
+    harness.connect("us")
+    harness.advance(3_600)
+    assert not harness.place_after_backoff("us")
+    assert harness.wait_of(task).detail.endswith("may have run since at eu")
+    new = harness.submit()
+    assert [sent.task.id for sent in harness.place("us")] == [new.id]
     if is_removed:
-        room.core.write_region(changed(room.core.records["eu"], state=RegionState.REMOVED))
+        harness.core.write_region(changed(harness.core.records["eu"], state=RegionState.REMOVED))
     else:
-        room.hello("eu")
-        room.hear(ResyncPage())
-    assert [str(sent.task.epoch) for sent in room.place("us")] == ["2-1"]
+        harness.open_session("eu")
+        harness.receive(ResyncPage())
+    assert [str(sent.task.epoch) for sent in harness.place("us")] == ["2-1"]
 
 
-def test_a_task_that_may_move_waits_as_long_as_a_lease_of_a_planned_stop(room: Room) -> None:
-    _assigned_since(room, _spec(on_disconnect=OnDisconnect.MOVE))
-    room.wait(2 * room.timing.lease_ms / 1000 - 1)
-    room.summarise("us")
-    room.wait(1)
-    assert not room.place("us")
-    assert room.place_again("us")
+def test_a_task_that_may_move_waits_as_long_as_a_lease_of_a_planned_stop(
+    harness: CoreHarness,
+) -> None:
+    _assigned_since(harness, _spec(on_disconnect=OnDisconnect.MOVE))
+    harness.advance(2 * harness.timing.lease_ms / 1000 - 1)
+    harness.send_summary("us")
+    harness.advance(1)
+    assert not harness.place("us")
+    assert harness.place_after_backoff("us")
 
 
 def test_a_task_of_the_copy_waits_though_the_clock_was_set_back_before_the_restore(
-    room: Room,
+    harness: CoreHarness,
 ) -> None:
-    _assigned_since(room)
-    room.rows[GENERATION, ONLY] = next_generation(None, 1, "olga", "disk died")
-    room.restart()
-    room.attach("us")
-    assert not room.place_again("us")
+    _assigned_since(harness)
+    harness.rows[GENERATION, GENERATION_KEY] = next_generation(None, 1, "olga", "disk died")
+    harness.restart()
+    harness.connect("us")
+    assert not harness.place_after_backoff("us")
 
 
-def test_a_deadline_does_not_fail_a_task_that_has_ended_in_time(room: Room) -> None:
-    sent = _assigned_since(room, _spec(deadline=7_200_000))
-    room.wait(7_300)
-    room.attach()
-    room.hear(ResyncPage(runs=(_run(sent, Outcome.SUCCEEDED),)))
-    assert room.state(sent.task) is TaskState.SUCCEEDED
+def test_a_deadline_does_not_fail_a_task_that_has_ended_in_time(harness: CoreHarness) -> None:
+    sent = _assigned_since(harness, _spec(deadline=7_200_000))
+    harness.advance(7_300)
+    harness.connect()
+    harness.receive(ResyncPage(runs=(_run(sent, Outcome.SUCCEEDED),)))
+    assert harness.state(sent.task) is TaskState.SUCCEEDED
 
 
-def test_an_assignment_that_was_refused_since_is_not_repeated_beside_the_next(room: Room) -> None:
-    room.hello("us")
-    room.attach()
-    task = room.submit()
-    room.place()
-    copy = dict(room.rows)
-    room.reject(task, "NOT_LENT")
-    room.lose()
-    (sent,) = room.place_again("us")
-    _restore(room, copy)
-    room.attach()
-    assert not some(room.digest(room.hear(ResyncPage())), SendAssignment)
-    room.attach("us")
-    room.hear(ResyncPage(runs=(_run(sent),)), "us")
-    assert (room.state(task), room.task(task).regions) == (TaskState.RUNNING, ("us",))
+def test_an_assignment_that_was_refused_since_is_not_repeated_beside_the_next(
+    harness: CoreHarness,
+) -> None:
+    harness.open_session("us")
+    harness.connect()
+    task = harness.submit()
+    harness.place()
+    copy = dict(harness.rows)
+    harness.reject(task, "NOT_LENT")
+    harness.disconnect()
+    (sent,) = harness.place_after_backoff("us")
+    _restore(harness, copy)
+    harness.connect()
+    assert not all_of(harness.send_inventory(harness.receive(ResyncPage())), SendAssignment)
+    harness.connect("us")
+    harness.receive(ResyncPage(runs=(_run(sent),)), "us")
+    assert (harness.state(task), harness.task(task).regions) == (TaskState.RUNNING, ("us",))
 
 
-def test_pages_are_asked_for_until_they_come_and_once_in_a_generation(room: Room) -> None:
-    _assigned_since(room)
-    assert not sends(room.attach(), InventoryRequest)
-    room.hear(ResyncPage(next="2"))
-    assert not room.hear(ResyncPage(next="2"))
-    assert sends(room.wait(61), ResyncRequest) == [("eu", ResyncRequest(page="2"))]
-    assert sends(room.hear(ResyncPage(page="2")), InventoryRequest)
-    room.restart()
-    assert not sends(room.attach(), ResyncRequest)
+def test_pages_are_asked_for_until_they_come_and_once_in_a_generation(harness: CoreHarness) -> None:
+    _assigned_since(harness)
+    assert not messages(harness.connect(), InventoryRequest)
+    harness.receive(ResyncPage(next="2"))
+    assert not harness.receive(ResyncPage(next="2"))
+    assert messages(harness.advance(61), ResyncRequest) == [("eu", ResyncRequest(page="2"))]
+    assert messages(harness.receive(ResyncPage(page="2")), InventoryRequest)
+    harness.restart()
+    assert not messages(harness.connect(), ResyncRequest)
 
 
-def test_only_our_own_grant_for_this_run_at_this_region_is_believed(room: Room) -> None:
-    sent = _assigned_since(room)
+def test_only_our_own_grant_for_this_run_at_this_region_is_believed(harness: CoreHarness) -> None:
+    sent = _assigned_since(harness)
     ours, other = (StatementSigner.from_seed(bytes([n]) * 32) for n in (1, 2))
     (signed,) = sign_grants([sent.grant], ours)
     run = changed(_run(sent, Outcome.SUCCEEDED), proof=signed.proof, envelope=signed.envelope)
@@ -170,63 +174,65 @@ def test_only_our_own_grant_for_this_run_at_this_region_is_believed(room: Room) 
     assert not is_granted(run, "eu", other.key)
     assert not is_granted(run, "us", ours.key)
     assert not is_granted(changed(run, update=later), "eu", ours.key)
-    room.attach()
-    room.hear(ResyncPage(runs=(ResyncRun(update=run.update),)))
-    assert room.state(sent.task) is TaskState.PENDING
+    harness.connect()
+    harness.receive(ResyncPage(runs=(ResyncRun(update=run.update),)))
+    assert harness.state(sent.task) is TaskState.PENDING
 
 
-def test_a_run_that_a_restored_region_never_takes_back_can_be_vouched_for(room: Room) -> None:
-    task = room.running()
+def test_a_run_that_a_restored_region_never_takes_back_can_be_vouched_for(
+    harness: CoreHarness,
+) -> None:
+    task = harness.run_task()
     for _ in range(ROUNDS + 1):
-        assert not sends(room.said, ResyncDone)
-        _, asked = sends(room.said, InventoryRequest)[-1]
-        room.hear(RunInventory(id=asked.id, entries=(), last=True, restored=True))
-        room.wait(1)
-    assert sends(room.said, ResyncDone)
-    room.digest(room.wait(61))
+        assert not messages(harness.effects, ResyncDone)
+        _, asked = messages(harness.effects, InventoryRequest)[-1]
+        harness.receive(RunInventory(id=asked.id, entries=(), last=True, restored=True))
+        harness.advance(1)
+    assert messages(harness.effects, ResyncDone)
+    harness.send_inventory(harness.advance(61))
     words = {"reason": "off", "actor": "olga", "request_id": "f", "request_digest": "d"}
-    room.give(FenceRun(correlation_id=1, id=task.id, project=task.project, **words))
-    assert room.state(task) is TaskState.PENDING
+    harness.handle(FenceRun(correlation_id=1, id=task.id, project=task.project, **words))
+    assert harness.state(task) is TaskState.PENDING
 
 
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_region_that_the_copy_does_not_know_is_waited_for_once_it_has_attached(
-    room: Room, restarts: bool
+    harness: CoreHarness, restarts: bool
 ) -> None:
-    room.hello("us")
-    task = room.submit()
-    copy = dict(room.rows)
-    room.attach()
-    (sent,) = room.place()
-    _restore(room, copy)
-    room.hello("us")
-    room.hear(ResyncPage(), "us")
-    room.wait(1)
-    room.hello("eu")
+    harness.open_session("us")
+    task = harness.submit()
+    copy = dict(harness.rows)
+    harness.connect()
+    (sent,) = harness.place()
+    _restore(harness, copy)
+    harness.open_session("us")
+    harness.receive(ResyncPage(), "us")
+    harness.advance(1)
+    harness.open_session("eu")
     if restarts:
-        room.restart()
-    room.attach("us")
-    assert not room.place_again("us")
-    room.hello("eu")
-    room.hear(ResyncPage(runs=(_run(sent),)))
-    assert room.state(task) is TaskState.RUNNING
-    room.check()
+        harness.restart()
+    harness.connect("us")
+    assert not harness.place_after_backoff("us")
+    harness.open_session("eu")
+    harness.receive(ResyncPage(runs=(_run(sent),)))
+    assert harness.state(task) is TaskState.RUNNING
+    harness.check_invariants()
 
 
-def test_a_region_that_comes_and_goes_leaves_no_timers_behind(room: Room) -> None:
-    _assigned_since(room)
-    room.hello("eu")
-    room.lose()
-    assert room.core.queue.deadline is None
+def test_a_region_that_comes_and_goes_leaves_no_timers_behind(harness: CoreHarness) -> None:
+    _assigned_since(harness)
+    harness.open_session("eu")
+    harness.disconnect()
+    assert harness.core.queue.deadline is None
 
 
-def test_a_generation_that_is_begun_a_second_time_only_reads(room: Room) -> None:
+def test_a_generation_that_is_begun_a_second_time_only_reads(harness: CoreHarness) -> None:
     """One copy is restored twice, and no etcd tells of the first time."""
-    _restore(room, {})
-    mark = room.core.recovery.generations.mark()
-    room.core.recovery.generations.shown(mark, "eu")
-    assert not room.core.recovery.generations.behind
-    room.wait(60)
-    _restore(room, {})
-    room.core.recovery.generations.shown(mark, "eu")
-    assert room.core.recovery.generations.behind
+    _restore(harness, {})
+    mark = harness.core.recovery.generations.mark()
+    harness.core.recovery.generations.check_mark(mark, "eu")
+    assert not harness.core.recovery.generations.read_only_reason
+    harness.advance(60)
+    _restore(harness, {})
+    harness.core.recovery.generations.check_mark(mark, "eu")
+    assert harness.core.recovery.generations.read_only_reason

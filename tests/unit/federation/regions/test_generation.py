@@ -4,14 +4,14 @@ from typing import Any
 
 import pytest
 
-from federation.domain.events import EtcdSeen, LinkUp
-from federation.domain.regions.states import HangUp
+from federation.domain.events import EtcdObserved, SessionOpened
+from federation.domain.regions.states import CloseSession
 from federation.domain.restore.generation import (
     GENERATION,
-    ONLY,
+    GENERATION_KEY,
     FederationAlarm,
     Generation,
-    KeepMark,
+    PublishMark,
     next_generation,
 )
 from intertie.errors import Reason
@@ -19,20 +19,20 @@ from intertie.model.federation_session import FederationHello, HighWater, LeaseG
 from intertie.model.states import Outcome, TaskState
 from intertie.runtime.effects import CheckOwnership, Fail, Reply, Write
 from intertie.values import changed
-from tests.support.federation import Room, one, sends, some
+from tests.support.federation import CoreHarness, all_of, messages, one
 
 
-def _mark(room: Room, region: str = "eu") -> HighWater:
+def _mark(harness: CoreHarness, region: str = "eu") -> HighWater:
     """What a region is told with its next lease."""
-    ((_, grant),) = sends(room.renew(region), LeaseGrant)
+    ((_, grant),) = messages(harness.renew(region), LeaseGrant)
     assert grant.high_water is not None
     return grant.high_water  # type: ignore[no-any-return]  # of a message
 
 
-def _attach(room: Room, mark: HighWater | None, region: str = "eu") -> list[object]:
+def _attach(harness: CoreHarness, mark: HighWater | None, region: str = "eu") -> list[object]:
     """A region attaches and shows a mark."""
-    room.hello(region)  # numbers the link
-    link = room._links[region] = room._links[region] + 100
+    harness.open_session(region)  # numbers the link
+    link = harness.sessions[region] = harness.sessions[region] + 100
     hello = RegionHello(
         region=region,
         incarnation=f"{region}-1",
@@ -43,109 +43,115 @@ def _attach(room: Room, mark: HighWater | None, region: str = "eu") -> list[obje
         high_water=mark,
     )
     welcome = FederationHello(replica="r1", software="0.1.0", protocol=1, generation=1)
-    return list(room.give(LinkUp(correlation_id=link, link=link, hello=hello, welcome=welcome)))
+    return list(
+        harness.handle(
+            SessionOpened(correlation_id=link, session=link, hello=hello, welcome=welcome)
+        )
+    )
 
 
 @pytest.fixture
-def restored(room: Room) -> tuple[Any, HighWater]:
+def restored(harness: CoreHarness) -> tuple[Any, HighWater]:
     """A federation whose store was set back to before a mark that a region was given."""
-    room.running()
-    old = dict(room.rows)
-    room.wait(60)
-    mark = _mark(room)
-    room.rows = old
-    room.restart()
-    return room, mark
+    harness.run_task()
+    old = dict(harness.rows)
+    harness.advance(60)
+    mark = _mark(harness)
+    harness.rows = old
+    harness.restart()
+    return harness, mark
 
 
-def test_a_mark_is_durable_in_the_commit_of_the_lease_that_tells_it(room: Room) -> None:
-    room.attach()
-    effects = room.renew()
-    kinds = [e.kind for e in some(effects, Write)]
+def test_a_mark_is_durable_in_the_commit_of_the_lease_that_tells_it(harness: CoreHarness) -> None:
+    harness.connect()
+    effects = harness.renew()
+    kinds = [e.kind for e in all_of(effects, Write)]
     assert GENERATION in kinds
-    mark = _mark(room)
-    assert room.rows[GENERATION, ONLY].mark_ms == mark.mark_ms
-    assert GENERATION not in [e.kind for e in some(room.renew(), Write)], "not each time"
+    mark = _mark(harness)
+    assert harness.rows[GENERATION, GENERATION_KEY].mark_ms == mark.mark_ms
+    assert GENERATION not in [e.kind for e in all_of(harness.renew(), Write)], "not each time"
 
 
-def test_a_store_that_is_what_it_was_takes_its_regions_back(room: Room) -> None:
-    room.attach()
-    mark = _mark(room)
-    room.restart()
-    assert some(_attach(room, mark), Reply)
-    assert not room.core.recovery.generations.behind
+def test_a_store_that_is_what_it_was_takes_its_regions_back(harness: CoreHarness) -> None:
+    harness.connect()
+    mark = _mark(harness)
+    harness.restart()
+    assert all_of(_attach(harness, mark), Reply)
+    assert not harness.core.recovery.generations.read_only_reason
 
 
 def test_a_store_behind_a_mark_refuses_the_region_and_alarms(
     restored: tuple[Any, HighWater],
 ) -> None:
-    room, mark = restored
-    effects = _attach(room, mark)
+    harness, mark = restored
+    effects = _attach(harness, mark)
     assert one(effects, Fail).error.reason is Reason.STORE_BEHIND
-    (alarm,) = some(effects, FederationAlarm)
+    (alarm,) = all_of(effects, FederationAlarm)
     assert alarm.kind == "store_behind"
 
 
 def test_a_store_that_is_behind_only_reads(restored: tuple[Any, HighWater]) -> None:
-    room, mark = restored
-    room.attach("us")
-    effects = _attach(room, mark)
-    assert {e.region for e in some(effects, HangUp)} >= {"us"}
-    assert one(room.create(), Fail).error.reason is Reason.STORE_BEHIND
-    assert not some(room.wait(86_400), Write)
-    assert one(room.hello("us"), Fail).error.reason is Reason.STORE_BEHIND
-    assert room.core.deadline is None
+    harness, mark = restored
+    harness.attach("us")
+    effects = _attach(harness, mark)
+    assert {e.region for e in all_of(effects, CloseSession)} >= {"us"}
+    assert one(harness.create(), Fail).error.reason is Reason.STORE_BEHIND
+    assert not all_of(harness.wait(86_400), Write)
+    assert one(harness.hello("us"), Fail).error.reason is Reason.STORE_BEHIND
+    assert harness.core.deadline is None
 
 
 def test_the_next_generation_takes_regions_back_and_gives_epochs_beyond_all_before(
     restored: tuple[Any, HighWater],
 ) -> None:
-    room, mark = restored
-    room.rows[GENERATION, ONLY] = next_generation(
-        room.rows.get((GENERATION, ONLY)), 1, "olga", "disk died"
+    harness, mark = restored
+    harness.rows[GENERATION, GENERATION_KEY] = next_generation(
+        harness.rows.get((GENERATION, GENERATION_KEY)), 1, "olga", "disk died"
     )
-    room.restart()
-    effects = _attach(room, mark)
-    assert some(effects, Reply)
-    ((_, welcome),) = sends(effects, FederationHello)
+    harness.restart()
+    effects = _attach(harness, mark)
+    assert all_of(effects, Reply)
+    ((_, welcome),) = messages(effects, FederationHello)
     assert (welcome.generation, welcome.shard_epoch) == (2, 1)
-    (task,) = room.core.tasks.values()
-    room.summarise("eu")
-    room.end(task, Outcome.EVICTED)
-    room.place_again()
-    after = room.task(task)
+    (task,) = harness.core.tasks.values()
+    harness.summarise("eu")
+    harness.end(task, Outcome.EVICTED)
+    harness.place_after_backoff()
+    after = harness.task(task)
     assert after.state is TaskState.ASSIGNED
     assert str(after.epoch) == "2-2"
 
 
-def test_a_mark_that_was_never_given_halts_nothing(room: Room) -> None:
-    room.attach()
-    mark = _mark(room)
-    effects = _attach(room, changed(mark, mark_ms=mark.mark_ms + 10**9))
-    assert some(effects, Reply)
-    assert [alarm.kind for alarm in some(effects, FederationAlarm)] == ["region_lies"]
-    assert not room.core.recovery.generations.behind
+def test_a_mark_that_was_never_given_halts_nothing(harness: CoreHarness) -> None:
+    harness.connect()
+    mark = _mark(harness)
+    effects = _attach(harness, changed(mark, mark_ms=mark.mark_ms + 10**9))
+    assert all_of(effects, Reply)
+    assert [alarm.kind for alarm in all_of(effects, FederationAlarm)] == ["region_lies"]
+    assert not harness.core.recovery.generations.read_only_reason
 
 
 def test_a_mark_that_etcd_kept_is_as_good_as_that_of_a_region(
     restored: tuple[Any, HighWater],
 ) -> None:
-    room, mark = restored
-    assert one(room.give(EtcdSeen(mark=mark)), FederationAlarm).kind == "store_behind"
-    assert one(room.create(), Fail).error.reason is Reason.STORE_BEHIND
+    harness, mark = restored
+    assert one(harness.give(EtcdObserved(mark=mark)), FederationAlarm).kind == "store_behind"
+    assert one(harness.create(), Fail).error.reason is Reason.STORE_BEHIND
 
 
-def test_what_a_client_asks_for_makes_a_mark_though_no_region_is_attached(room: Room) -> None:
-    kept = one(room.create(), KeepMark).mark
-    assert room.rows[GENERATION, ONLY].mark_ms == kept.mark_ms
-    assert not some(room.create(), KeepMark), "not each time"
-    assert not room.give(EtcdSeen(mark=kept)), "it is our own"
+def test_what_a_client_asks_for_makes_a_mark_though_no_region_is_attached(
+    harness: CoreHarness,
+) -> None:
+    kept = one(harness.create(), PublishMark).mark
+    assert harness.rows[GENERATION, GENERATION_KEY].mark_ms == kept.mark_ms
+    assert not all_of(harness.create(), PublishMark), "not each time"
+    assert not harness.handle(EtcdObserved(mark=kept)), "it is our own"
 
 
-def test_a_forged_mark_in_etcd_halts_nothing(room: Room) -> None:
+def test_a_forged_mark_in_etcd_halts_nothing(harness: CoreHarness) -> None:
     forged = HighWater(generation=9, mark_ms=0, proof="x")
-    assert one(room.give(EtcdSeen(mark=forged)), FederationAlarm).kind == "mark_forged"
-    assert some(room.create(), Reply)
+    assert one(harness.handle(EtcdObserved(mark=forged)), FederationAlarm).kind == "mark_forged"
+    assert all_of(harness.create(), Reply)
 
 
 def test_generations_are_counted_from_one() -> None:
@@ -163,6 +169,8 @@ def test_a_new_generation_is_beyond_one_that_the_copy_never_knew() -> None:
 def test_only_the_owner_of_a_shared_store_says_that_it_is_behind(
     restored: tuple[Any, HighWater],
 ) -> None:
-    room, mark = restored
-    room.core.is_shared = True
-    assert some(_attach(room, mark), CheckOwnership), "who was followed is fenced before its alarm"
+    harness, mark = restored
+    harness.core.is_shared = True
+    assert all_of(_attach(harness, mark), CheckOwnership), (
+        "who was followed is fenced before its alarm"
+    )

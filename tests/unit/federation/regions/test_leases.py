@@ -11,29 +11,29 @@ from intertie.model.states import OnDisconnect, RunState, TaskState
 from intertie.model.token import Token
 from intertie.runtime.effects import CheckOwnership, Write
 from intertie.values import changed
-from tests.support.federation import Room, make_spec, some
+from tests.support.federation import CoreHarness, all_of, make_spec
 
 MOVE = OnDisconnect.MOVE
 LONG_MS, SHORT_MS = 20_000, 6_000
 
 
 @pytest.fixture
-def moving(room: Room) -> Any:
+def moving(harness: CoreHarness) -> Any:
     """A task that moves when its region is silent, under a lease of 20 s."""
-    task = room.running(make_spec(on_disconnect=MOVE, move_after=1_000))
-    room.renew()
+    task = harness.run_task(make_spec(on_disconnect=MOVE, move_after=1_000))
+    harness.renew()
     return task
 
 
-def restart_with(room: Room, lease_ms: int) -> None:
-    room.lose()
-    room.timing = changed(room.timing, lease_ms=lease_ms)
-    room.restart()
+def restart_with(harness: CoreHarness, lease_ms: int) -> None:
+    harness.disconnect()
+    harness.timing = changed(harness.timing, lease_ms=lease_ms)
+    harness.restart()
 
 
-def test_a_longer_lease_is_durable_before_it_is_granted(room: Room) -> None:
-    room.attach()
-    effects = room.renew()
+def test_a_longer_lease_is_durable_before_it_is_granted(harness: CoreHarness) -> None:
+    harness.connect()
+    effects = harness.renew()
     writes = [i for i, e in enumerate(effects) if isinstance(e, Write) and e.kind == REGION]
     grants = [
         i
@@ -42,104 +42,110 @@ def test_a_longer_lease_is_durable_before_it_is_granted(room: Room) -> None:
     ]
     assert (len(writes), len(grants)) == (1, 1)
     assert writes < grants
-    assert room.rows[REGION, "eu"].lease_ms == LONG_MS
+    assert harness.rows[REGION, "eu"].lease_ms == LONG_MS
 
 
-def test_a_renewal_by_the_same_lease_writes_nothing(room: Room) -> None:
-    room.attach()
-    room.renew()
-    assert not some(room.renew(seq=2), Write)
+def test_a_renewal_by_the_same_lease_writes_nothing(harness: CoreHarness) -> None:
+    harness.connect()
+    harness.renew()
+    assert not all_of(harness.renew(seq=2), Write)
 
 
-def test_a_lease_is_granted_only_while_the_shards_are_ours(room: Room) -> None:
-    room.attach()
-    room.core.is_shared = True
-    room.renew()
-    kinds = [type(effect) for effect in room.renew(seq=2)]
+def test_a_lease_is_granted_only_while_the_shards_are_ours(harness: CoreHarness) -> None:
+    harness.connect()
+    harness.core.is_shared = True
+    harness.renew()
+    kinds = [type(effect) for effect in harness.renew(seq=2)]
     assert kinds.index(CheckOwnership) < kinds.index(Send), (
         "it leaves with a commit that a successor fences"
     )
 
 
-def test_a_restart_with_a_shorter_lease_waits_for_the_longer_one(room: Room, moving: Any) -> None:
-    restart_with(room, SHORT_MS)
-    room.wait(LONG_MS / 1000 + 1)
-    assert room.state(moving) is TaskState.UNKNOWN
-    room.wait(0.2)
-    assert room.state(moving) is TaskState.PENDING
+def test_a_restart_with_a_shorter_lease_waits_for_the_longer_one(
+    harness: CoreHarness, moving: Any
+) -> None:
+    restart_with(harness, SHORT_MS)
+    harness.advance(LONG_MS / 1000 + 1)
+    assert harness.state(moving) is TaskState.UNKNOWN
+    harness.advance(0.2)
+    assert harness.state(moving) is TaskState.PENDING
 
 
 def test_a_short_renewal_does_not_end_a_longer_lease_of_an_earlier_life(
-    room: Room, moving: Any
+    harness: CoreHarness, moving: Any
 ) -> None:
-    restart_with(room, SHORT_MS)
-    room.attach()
-    room.renew()
-    room.lose()
-    room.wait(LONG_MS / 1000 + 1)
-    assert room.state(moving) is TaskState.UNKNOWN
-    room.wait(0.2)
-    assert room.state(moving) is TaskState.PENDING
+    restart_with(harness, SHORT_MS)
+    harness.connect()
+    harness.renew()
+    harness.disconnect()
+    harness.advance(LONG_MS / 1000 + 1)
+    assert harness.state(moving) is TaskState.UNKNOWN
+    harness.advance(0.2)
+    assert harness.state(moving) is TaskState.PENDING
 
 
-def test_a_second_restart_still_waits_for_the_longer_lease(room: Room, moving: Any) -> None:
-    restart_with(room, SHORT_MS)
-    room.attach()
-    room.renew()
-    restart_with(room, SHORT_MS)
-    room.wait(LONG_MS / 1000 + 1)
-    assert room.state(moving) is TaskState.UNKNOWN
+def test_a_second_restart_still_waits_for_the_longer_lease(
+    harness: CoreHarness, moving: Any
+) -> None:
+    restart_with(harness, SHORT_MS)
+    harness.connect()
+    harness.renew()
+    restart_with(harness, SHORT_MS)
+    harness.advance(LONG_MS / 1000 + 1)
+    assert harness.state(moving) is TaskState.UNKNOWN
 
 
-def test_the_longest_lease_shrinks_when_every_longer_one_is_over(room: Room, moving: Any) -> None:
-    restart_with(room, SHORT_MS)
-    room.attach()
-    room.wait(LONG_MS / 1000 + 1.1)
-    room.renew()
-    assert room.rows[REGION, "eu"].lease_ms == SHORT_MS
-    restart_with(room, SHORT_MS)
-    room.wait(SHORT_MS / 1000 + 1)
-    assert room.state(moving) is TaskState.UNKNOWN
-    room.wait(0.2)
-    assert room.state(moving) is TaskState.PENDING
+def test_the_longest_lease_shrinks_when_every_longer_one_is_over(
+    harness: CoreHarness, moving: Any
+) -> None:
+    restart_with(harness, SHORT_MS)
+    harness.connect()
+    harness.advance(LONG_MS / 1000 + 1.1)
+    harness.renew()
+    assert harness.rows[REGION, "eu"].lease_ms == SHORT_MS
+    restart_with(harness, SHORT_MS)
+    harness.advance(SHORT_MS / 1000 + 1)
+    assert harness.state(moving) is TaskState.UNKNOWN
+    harness.advance(0.2)
+    assert harness.state(moving) is TaskState.PENDING
 
 
 def test_a_run_that_its_region_forgot_is_kept_until_the_longer_lease_is_over(
-    room: Room, moving: Any
+    harness: CoreHarness, moving: Any
 ) -> None:
-    restart_with(room, SHORT_MS)
-    room.digest(room.attach())
-    assert room.state(moving) is TaskState.UNKNOWN
-    room.wait(LONG_MS / 1000)
-    room.digest(room.attach())
-    assert room.state(moving) is TaskState.UNKNOWN
-    room.wait(2)
-    room.digest(room.attach())
-    assert room.state(moving) is TaskState.PENDING
+    restart_with(harness, SHORT_MS)
+    harness.send_inventory(harness.connect())
+    assert harness.state(moving) is TaskState.UNKNOWN
+    harness.advance(LONG_MS / 1000)
+    harness.send_inventory(harness.connect())
+    assert harness.state(moving) is TaskState.UNKNOWN
+    harness.advance(2)
+    harness.send_inventory(harness.connect())
+    assert harness.state(moving) is TaskState.PENDING
 
 
 def test_a_step_of_the_wall_clock_gives_up_no_run_that_its_region_forgot(
-    room: Room, moving: Any
+    harness: CoreHarness, moving: Any
 ) -> None:
-    room.lose()
-    room.digest(room.attach())
-    assert room.state(moving) is TaskState.UNKNOWN
-    room.clock.step_utc(3_600)
-    room.digest(room.attach())
-    assert room.state(moving) is TaskState.UNKNOWN
+    harness.disconnect()
+    harness.send_inventory(harness.connect())
+    assert harness.state(moving) is TaskState.UNKNOWN
+    harness.clock.step_utc(3_600)
+    harness.send_inventory(harness.connect())
+    assert harness.state(moving) is TaskState.UNKNOWN
 
 
 def test_a_run_that_is_known_again_is_waited_for_anew_when_it_is_forgotten_once_more(
-    room: Room, moving: Any
+    harness: CoreHarness, moving: Any
 ) -> None:
-    room.lose()
-    room.digest(room.attach())
+    harness.disconnect()
+    harness.send_inventory(harness.connect())
     known = InventoryEntry(
         task=str(moving.name), token=Token(moving.epoch, 1), state=RunState.RUNNING, revision=1
     )
-    room.digest(room.attach(), [known])
-    assert room.state(moving) is TaskState.RUNNING
-    room.wait(LONG_MS / 1000 + 2)
-    room.digest(room.attach())
-    room.digest(room.attach())
-    assert room.state(moving) is TaskState.UNKNOWN
+    harness.send_inventory(harness.connect(), [known])
+    assert harness.state(moving) is TaskState.RUNNING
+    harness.advance(LONG_MS / 1000 + 2)
+    harness.send_inventory(harness.connect())
+    harness.send_inventory(harness.connect())
+    assert harness.state(moving) is TaskState.UNKNOWN

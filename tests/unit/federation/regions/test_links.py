@@ -13,7 +13,7 @@ from intertie.model.federation_session import (
     LeaseGrant,
     RegionHello,
 )
-from tests.support.federation import Room, some
+from tests.support.federation import CoreHarness, all_of
 
 WELCOME = FederationHello(replica="r1", software="0.1.0", protocol=1, generation=1)
 GRANT = LeaseGrant(seq=1, lease_ms=1_000)
@@ -78,25 +78,25 @@ def test_another_life_of_a_region_is_refused_while_one_is_attached(links: Links)
 
 
 def numbers(effects: list[object]) -> Iterator[int]:
-    return (e.link for e in effects if isinstance(e, Send | SendAssignment))
+    return (e.session for e in effects if isinstance(e, Send | SendAssignment))
 
 
-def test_each_message_names_the_link_that_stood_when_it_was_decided(room: Room) -> None:
-    first = room.attach()
-    old = room._links["eu"]
+def test_each_message_names_the_link_that_stood_when_it_was_decided(harness: CoreHarness) -> None:
+    first = harness.connect()
+    old = harness.sessions["eu"]
     assert set(numbers(first)) == {old}
-    room.submit()
-    assert set(numbers(room.place())) == {old}
-    again = room.attach()
-    new = room._links["eu"]
+    harness.submit()
+    assert set(numbers(harness.place())) == {old}
+    again = harness.connect()
+    new = harness.sessions["eu"]
     assert new != old
     assert set(numbers(again)) == {new}
-    welcome, asked, *_ = some(again, Send)
+    welcome, asked, *_ = all_of(again, Send)
     assert isinstance(welcome.message, FederationHello)
     assert isinstance(asked.message, InventoryRequest)
 
 
-def test_a_message_to_a_region_that_is_away_names_no_link(room: Room) -> None:
-    task = room.running()
-    room.lose()
-    assert list(numbers(room.cancel(task))) == [0]
+def test_a_message_to_a_region_that_is_away_names_no_link(harness: CoreHarness) -> None:
+    task = harness.run_task()
+    harness.disconnect()
+    assert list(numbers(harness.cancel(task))) == [0]

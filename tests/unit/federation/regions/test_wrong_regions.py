@@ -23,7 +23,7 @@ from intertie.model.task import CheckpointRef, Snapshot
 from intertie.model.token import Epoch, Token
 from intertie.values import changed
 from intertie.wire.tasks import task_to_pb
-from tests.support.federation import Room, make_spec, sends, some
+from tests.support.federation import CoreHarness, all_of, make_spec, messages
 
 PLACE = "DE/DE-HE/fra1"
 HELLO = RegionHello(
@@ -48,32 +48,32 @@ def offer(id_: str, region: str, variant: int = 0) -> Offer:
     )
 
 
-def test_a_region_that_was_not_asked_gets_nothing(room: Room) -> None:
-    room.attach("eu")
-    room.attach("cn", jurisdiction="CN/CN-JS/park")
-    room.submit(make_spec(residency=Residency(within=("DE",))))
-    room.wait(0.001)
-    ((asked, request),) = sends(room.said, OfferRequest)
-    out = room.hear(offer(request.id, "cn"), "cn")
+def test_a_region_that_was_not_asked_gets_nothing(harness: CoreHarness) -> None:
+    harness.connect("eu")
+    harness.connect("cn", jurisdiction="CN/CN-JS/park")
+    harness.submit(make_spec(residency=Residency(within=("DE",))))
+    harness.advance(0.001)
+    ((asked, request),) = messages(harness.effects, OfferRequest)
+    out = harness.receive(offer(request.id, "cn"), "cn")
     assert asked == "eu"
-    assert not some(out, SendAssignment)
-    assert [to for to, _ in sends(out, OfferRelease)] == ["cn"]
+    assert not all_of(out, SendAssignment)
+    assert [to for to, _ in messages(out, OfferRelease)] == ["cn"]
 
 
-def test_an_offer_for_a_variant_that_does_not_exist_is_no_offer(room: Room) -> None:
-    room.attach("eu")
-    task = room.submit()
-    room.wait(0.001)
-    ((_, request),) = sends(room.said, OfferRequest)
-    out = room.hear(offer(request.id, "eu", variant=7))
-    assert not some(out, SendAssignment)
-    assert room.state(task) is TaskState.PENDING
+def test_an_offer_for_a_variant_that_does_not_exist_is_no_offer(harness: CoreHarness) -> None:
+    harness.connect("eu")
+    task = harness.submit()
+    harness.advance(0.001)
+    ((_, request),) = messages(harness.effects, OfferRequest)
+    out = harness.receive(offer(request.id, "eu", variant=7))
+    assert not all_of(out, SendAssignment)
+    assert harness.state(task) is TaskState.PENDING
 
 
-def test_a_refused_repetition_of_an_assignment_frees_no_live_run(room: Room) -> None:
-    task = room.running(make_spec())
-    room.reject(task, "GRANT_INVALID")
-    assert room.state(task) is TaskState.RUNNING
+def test_a_refused_repetition_of_an_assignment_frees_no_live_run(harness: CoreHarness) -> None:
+    task = harness.run_task(make_spec())
+    harness.reject(task, "GRANT_INVALID")
+    assert harness.state(task) is TaskState.RUNNING
 
 
 def test_a_summary_with_less_than_nothing_breaks_the_protocol() -> None:
@@ -119,14 +119,16 @@ def test_an_offer_of_less_than_nothing_breaks_the_protocol(field: str) -> None:
         check_message(changed(offer("o1", "eu"), **less), HELLO)
 
 
-def test_a_summary_that_comes_late_or_from_a_dead_life_changes_nothing(room: Room) -> None:
-    room.attach("eu")
-    room.hear(summary(revision=50, queued=5))
-    room.hear(summary(revision=49, queued=4))
-    room.hear(summary(revision=90, queued=9, incarnation="eu-0"))
-    assert room.core.fleet.members["eu"].summary.queued == 5
-    room.hear(summary(revision=51, queued=6))
-    assert room.core.fleet.members["eu"].summary.queued == 6
+def test_a_summary_that_comes_late_or_from_a_dead_life_changes_nothing(
+    harness: CoreHarness,
+) -> None:
+    harness.connect("eu")
+    harness.receive(summary(revision=50, queued=5))
+    harness.receive(summary(revision=49, queued=4))
+    harness.receive(summary(revision=90, queued=9, incarnation="eu-0"))
+    assert harness.core.fleet.members["eu"].summary.queued == 5
+    harness.receive(summary(revision=51, queued=6))
+    assert harness.core.fleet.members["eu"].summary.queued == 6
 
 
 @pytest.mark.parametrize("field", ["region", "jurisdiction"])
@@ -187,42 +189,44 @@ def test_a_malformed_checkpoint_does_not_reach_another_region(changes: dict[str,
         check_message(changed(UPDATE, checkpoint=changed(CHECKPOINT, **changes)), HELLO)
 
 
-def test_a_region_cannot_overflow_the_counters_of_a_task(room: Room) -> None:
-    task = room.running()
+def test_a_region_cannot_overflow_the_counters_of_a_task(harness: CoreHarness) -> None:
+    task = harness.run_task()
     for _ in range(2):
         checkpoint = changed(CHECKPOINT, step=2**53 - 1)
-        room.end(task, Outcome.EVICTED, placements=2**31 - 1, checkpoint=checkpoint)
-        room.place_again()
-    assert task_to_pb(room.task(task)).attempts < 1_000
-    assert room.task(task).checkpoint is None
+        harness.end(task, Outcome.EVICTED, placements=2**31 - 1, checkpoint=checkpoint)
+        harness.place_after_backoff()
+    assert task_to_pb(harness.task(task)).attempts < 1_000
+    assert harness.task(task).checkpoint is None
 
 
-def test_a_word_that_comes_after_a_newer_one_changes_nothing(room: Room) -> None:
-    task = room.running()
+def test_a_word_that_comes_after_a_newer_one_changes_nothing(harness: CoreHarness) -> None:
+    task = harness.run_task()
 
     def tell(state: RunState, revision: int) -> None:
-        token = Token(room.task(task).epoch, 1)
-        room.hear(RunUpdate(task=str(task.name), token=token, revision=revision, state=state))
+        token = Token(harness.task(task).epoch, 1)
+        harness.receive(RunUpdate(task=str(task.name), token=token, revision=revision, state=state))
 
     tell(RunState.RUNNING, 70)
     tell(RunState.QUEUED, 30)
-    assert room.state(task) is TaskState.RUNNING
-    room.lose()
-    room.attach()
+    assert harness.state(task) is TaskState.RUNNING
+    harness.disconnect()
+    harness.connect()
     tell(RunState.QUEUED, 30)
-    assert room.state(task) is TaskState.ASSIGNED, "what it says on a new link is its present word"
+    assert harness.state(task) is TaskState.ASSIGNED, (
+        "what it says on a new link is its present word"
+    )
 
 
 def test_nodes_that_a_given_up_run_shunned_are_shunned_when_its_region_says_so_late(
-    room: Room,
+    harness: CoreHarness,
 ) -> None:
     moves = make_spec(on_disconnect=OnDisconnect.MOVE, move_after=1_000)
-    task = room.running(moves)
-    token = Token(room.task(task).epoch, 1)
-    room.lose()
-    room.wait(2_000)
-    assert room.state(task) is TaskState.PENDING
-    room.attach()
+    task = harness.run_task(moves)
+    token = Token(harness.task(task).epoch, 1)
+    harness.disconnect()
+    harness.advance(2_000)
+    assert harness.state(task) is TaskState.PENDING
+    harness.connect()
     end = RunUpdate(
         task=str(task.name),
         token=token,
@@ -231,6 +235,6 @@ def test_nodes_that_a_given_up_run_shunned_are_shunned_when_its_region_says_so_l
         outcome=Outcome.LOST,
         excluded=("n1",),
     )
-    out = room.hear(end)
+    out = harness.receive(end)
     assert any(isinstance(getattr(e, "message", None), RunClosed) for e in out)
-    assert room.task(task).runs[0].excluded == ("n1",)
+    assert harness.task(task).runs[0].excluded == ("n1",)

@@ -193,7 +193,7 @@ def build(drawn: Any, where: Any, known: Any, list_: PriceList) -> tuple[Any, Ro
             summary=summary,
             summary_ns=NOW.boot_ns - age_ms * MS,
             inflight=inflight,
-            link=number + 1 if linked else 0,
+            session=number + 1 if linked else 0,
             state=RegionState.ACTIVE if active else RegionState.CORDONED,
         )
         told.append(
@@ -276,7 +276,7 @@ def test_a_set_that_follows_changes_is_the_set_made_anew(
             again = Router(fleet, router._timing, random.Random(1))
             again.latencies = router.latencies
             for region in fleet.members:
-                fleet.touch(region)
+                fleet.mark_changed(region)
             rebuilt = again.set_of(demand, NOW)
             by_region = dict(zip(again.regions, rebuilt.weight.tolist(), strict=True))
             now_ = dict(zip(router.regions, followed.weight.tolist(), strict=True))

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from federation.domain.events import AskPlan, PolicyChanged
+from federation.domain.events import PlanTask, PolicyChanged
 from federation.domain.regions.states import ChangeRegion
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.what_if import WhatIf
@@ -25,7 +25,7 @@ from intertie.model.spec import (
 from intertie.model.states import RegionState, WaitReason
 from intertie.model.task import Plan
 from intertie.residency import Policy, Zone
-from tests.support.federation import Room, make_spec, reply, sends
+from tests.support.federation import CoreHarness, make_spec, messages, reply
 
 DOWN = WhatIf(regions_down=frozenset({"eu"}))
 
@@ -64,30 +64,32 @@ DOWN = WhatIf(regions_down=frozenset({"eu"}))
     ],
 )
 def test_a_remedy_is_what_a_colleague_would_say(
-    room: Room, asked: dict[str, Any], what_if: WhatIf, remedy: str
+    harness: CoreHarness, asked: dict[str, Any], what_if: WhatIf, remedy: str
 ) -> None:
-    room.attach("eu")
-    effects = room.give(AskPlan(correlation_id=9, spec=make_spec(**asked), what_if=what_if))
+    harness.connect("eu")
+    effects = harness.handle(PlanTask(correlation_id=9, spec=make_spec(**asked), what_if=what_if))
     assert reply(effects, Plan).remedy == remedy
 
 
-def test_what_an_owner_lends_no_more_of_is_not_called_full(room: Room) -> None:
-    room.attach("eu", lending=LendingTerms(left_cpu=0, left_memory=1 << 40, notice_ms=60_000))
-    effects = room.give(AskPlan(correlation_id=9, spec=make_spec()))
-    for region, request in sends(effects, OfferRequest):
-        effects = room.offer(request, region, units=0, units_now=0)
+def test_what_an_owner_lends_no_more_of_is_not_called_full(harness: CoreHarness) -> None:
+    harness.connect("eu", lending=LendingTerms(left_cpu=0, left_memory=1 << 40, notice_ms=60_000))
+    effects = harness.handle(PlanTask(correlation_id=9, spec=make_spec()))
+    for region, request in messages(effects, OfferRequest):
+        effects = harness.offer(request, region, units=0, units_now=0)
     assert reply(effects, Plan).remedy == (
         "The owner of eu lends too little now: it starts when more is lent, or if it asks for less."
     )
 
 
-def test_where_guests_have_all_that_is_lent_it_starts_when_one_ends(room: Room) -> None:
-    room.attach("eu")
-    room.submit(make_spec())
-    assert room.place("eu")
-    room.summarise(lending=LendingTerms(left_cpu=0, left_memory=1 << 40, notice_ms=60_000))
-    waiting = room.submit(make_spec())
-    remedy = explain.explain(room.core, room.core.tasks[waiting.id], room.clock.now()).remedy
+def test_where_guests_have_all_that_is_lent_it_starts_when_one_ends(harness: CoreHarness) -> None:
+    harness.connect("eu")
+    harness.submit(make_spec())
+    assert harness.place("eu")
+    harness.send_summary(lending=LendingTerms(left_cpu=0, left_memory=1 << 40, notice_ms=60_000))
+    waiting = harness.submit(make_spec())
+    remedy = explain.explain(
+        harness.core, harness.core.tasks[waiting.id], harness.clock.now()
+    ).remedy
     assert remedy.endswith("it starts when a guest there ends, or more is lent.")
 
 
@@ -100,67 +102,69 @@ def test_where_guests_have_all_that_is_lent_it_starts_when_one_ends(room: Room) 
     ],
 )
 def test_a_region_that_is_only_full_can_run_it_later(
-    room: Room, refusal: str, variant: int, feasible: bool, remedy: str
+    harness: CoreHarness, refusal: str, variant: int, feasible: bool, remedy: str
 ) -> None:
-    room.attach("eu")
-    ((region, request),) = sends(
-        room.give(AskPlan(correlation_id=9, spec=make_spec())), OfferRequest
+    harness.connect("eu")
+    ((region, request),) = messages(
+        harness.handle(PlanTask(correlation_id=9, spec=make_spec())), OfferRequest
     )
-    effects = room.offer(request, region, units=0, units_now=0, variant=variant, refusal=refusal)
+    effects = harness.offer(request, region, units=0, units_now=0, variant=variant, refusal=refusal)
     plan = reply(effects, Plan)
     assert (plan.chosen, plan.verdicts[0].feasible) == ("", feasible)
     assert plan.remedy.startswith(remedy)
 
 
 @pytest.mark.parametrize("units", [0, 1])
-def test_a_region_that_offers_a_variant_that_there_is_not_refuses(room: Room, units: int) -> None:
-    room.attach("eu")
-    ((region, request),) = sends(
-        room.give(AskPlan(correlation_id=9, spec=make_spec())), OfferRequest
+def test_a_region_that_offers_a_variant_that_there_is_not_refuses(
+    harness: CoreHarness, units: int
+) -> None:
+    harness.connect("eu")
+    ((region, request),) = messages(
+        harness.handle(PlanTask(correlation_id=9, spec=make_spec())), OfferRequest
     )
-    effects = room.offer(request, region, units=units, units_now=units, variant=99)
+    effects = harness.offer(request, region, units=units, units_now=units, variant=99)
     plan = reply(effects, Plan)
     assert plan.remedy == "eu is nearest. It refuses: no variant of the task."
 
 
-def test_who_cordoned_a_region_may_end_it_and_the_reason_is_told(room: Room) -> None:
-    room.attach("eu")
-    room.give(
+def test_who_cordoned_a_region_may_end_it_and_the_reason_is_told(harness: CoreHarness) -> None:
+    harness.connect("eu")
+    harness.handle(
         ChangeRegion(
             correlation_id=1, region="eu", to=RegionState.CORDONED, reason="fan", actor="her"
         )
     )
-    plan = reply(room.give(AskPlan(correlation_id=9, spec=make_spec())), Plan)
+    plan = reply(harness.handle(PlanTask(correlation_id=9, spec=make_spec())), Plan)
     assert plan.verdicts[0].checks[0].have == "one that is cordoned (fan)"
     assert plan.remedy == (
         "eu is nearest. Its operator or an administrator decides when it takes tasks again."
     )
 
 
-def test_a_budget_in_another_currency_is_not_to_be_raised(room: Room) -> None:
-    room.core.router.prices = Prices(
+def test_a_budget_in_another_currency_is_not_to_be_raised(harness: CoreHarness) -> None:
+    harness.core.router.prices = Prices(
         PriceList("p1", "EUR", 2, {"cpu.held_core_ms": Money("EUR", 3)})
     )
-    room.attach("eu")
+    harness.connect("eu")
     dear = make_spec(budget=Budget(total=Money("CNY", 500)), estimate=Estimate(duration=1_000))
-    remedy = reply(room.give(AskPlan(correlation_id=9, spec=dear)), Plan).remedy
+    remedy = reply(harness.handle(PlanTask(correlation_id=9, spec=dear)), Plan).remedy
     assert "EUR" in remedy
     assert remedy.endswith("give the budget in that currency.")
 
 
 def test_a_zone_that_a_new_policy_empties_leaves_its_tasks_waiting_until_it_has_a_place_again(
-    room: Room,
+    harness: CoreHarness,
 ) -> None:
     def zone(*paths: str) -> PolicyChanged:
         return PolicyChanged(policy=Policy(zones=(Zone("west", paths),)))
 
-    room.give(zone("FR"))
-    room.attach("eu")
-    task = room.submit(make_spec(residency=Residency(within=("west",))))
-    room.wait(1)
-    assert room.wait_of(task).reason is WaitReason.RESIDENCY
-    room.give(zone("DE"))
-    room.wait(61)
-    room.summarise("eu")
-    (sent,) = room.place("eu")
+    harness.handle(zone("FR"))
+    harness.connect("eu")
+    task = harness.submit(make_spec(residency=Residency(within=("west",))))
+    harness.advance(1)
+    assert harness.wait_of(task).reason is WaitReason.RESIDENCY
+    harness.handle(zone("DE"))
+    harness.advance(61)
+    harness.send_summary("eu")
+    (sent,) = harness.place("eu")
     assert sent.task.id == task.id

@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 
-from federation.domain.events import AskPlan, SendAssignment
+from federation.domain.events import PlanTask, SendAssignment
 from federation.domain.routing.decisions import DECISION, differences
 from federation.domain.routing.history import History, Record, beta_quantile
 from federation.domain.routing.latency import Estimated, KnownLatencies, Measured
-from federation.domain.routing.offers import CREDITS
+from federation.domain.routing.offers import MAX_OUTSTANDING_OFFERS
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.what_if import WhatIf
 from federation.domain.tasks import explain
@@ -38,13 +38,13 @@ from intertie.model.task import Plan, Run
 from intertie.model.token import Epoch, Token
 from intertie.runtime.effects import Fail, Reply, Write
 from intertie.values import changed
-from tests.support.federation import Room, make_class, make_spec, one, sends, some
+from tests.support.federation import CoreHarness, all_of, make_node_class, make_spec, messages, one
 
 EDGE_FIRST = Placement(prefer=("edge",), spill_after=20_000)
 
 
-def asked_of(room: Room, seconds: float) -> list[tuple[str, OfferRequest]]:
-    found: list[tuple[str, OfferRequest]] = sends(room.wait(seconds), OfferRequest)
+def asked_of(harness: CoreHarness, seconds: float) -> list[tuple[str, OfferRequest]]:
+    found: list[tuple[str, OfferRequest]] = messages(harness.advance(seconds), OfferRequest)
     return found
 
 
@@ -52,10 +52,10 @@ def prices(version: str, euros: int) -> PriceList:
     return PriceList(version, "EUR", 2, {"cpu.held_core_ms": Money("EUR", euros)})
 
 
-def plan(room: Room, spec: TaskSpec, **more: Any) -> Plan:
-    effects = room.give(AskPlan(correlation_id=99, spec=spec, **more))
-    for region, request in sends(effects, OfferRequest):
-        effects = room.offer(request, region)
+def plan(harness: CoreHarness, spec: TaskSpec, **more: Any) -> Plan:
+    effects = harness.handle(PlanTask(correlation_id=99, spec=spec, **more))
+    for region, request in messages(effects, OfferRequest):
+        effects = harness.offer(request, region)
     found = one(effects, Reply).value
     assert isinstance(found, Plan)
     return found
@@ -65,239 +65,249 @@ def taken_back(**amount: int) -> WhatIf:
     return WhatIf(reclaims=(WhatIfReclaim(region="eu", **amount),))
 
 
-def test_news_of_regions_do_not_let_a_class_ask_again_each_time(room: Room) -> None:
+def test_news_of_regions_do_not_let_a_class_ask_again_each_time(harness: CoreHarness) -> None:
     """A large federation has news every moment; what waits costs by its backoff, not by news."""
-    room.attach()
-    task = room.submit(make_spec())
+    harness.connect()
+    task = harness.submit(make_spec())
     for _ in range(8):
-        for _, request in asked_of(room, 0.6):
-            room.offer(request, units=0, units_now=0)
+        for _, request in asked_of(harness, 0.6):
+            harness.offer(request, units=0, units_now=0)
     asked = 0
     for _ in range(100):  # in a second
-        room.summarise()
-        for _, request in asked_of(room, 0.01):
+        harness.send_summary()
+        for _, request in asked_of(harness, 0.01):
             asked += 1
-            room.offer(request, units=0, units_now=0)
+            harness.offer(request, units=0, units_now=0)
     assert asked <= 4
-    room.clock.advance(1.0)
-    room.summarise()
-    assert len(room.place()) == 1, "what became free is taken within a second"
-    assert room.state(task) is TaskState.ASSIGNED
+    harness.clock.advance(1.0)
+    harness.send_summary()
+    assert len(harness.place()) == 1, "what became free is taken within a second"
+    assert harness.state(task) is TaskState.ASSIGNED
 
 
-def test_an_edge_that_has_room_is_taken_before_a_larger_centre(room: Room) -> None:
-    room.attach("edge")
-    room.attach("core", classes=())
-    room.attach("core")
-    task = room.submit(make_spec(placement=EDGE_FIRST))
-    asked = asked_of(room, 0.001)
+def test_an_edge_that_has_room_is_taken_before_a_larger_centre(harness: CoreHarness) -> None:
+    harness.connect("edge")
+    harness.connect("core", classes=())
+    harness.connect("core")
+    task = harness.submit(make_spec(placement=EDGE_FIRST))
+    asked = asked_of(harness, 0.001)
     assert [region for region, _ in asked] == ["edge"]
-    room.offer(asked[0][1], "edge")
-    assert room.task(task).region == "edge"
+    harness.offer(asked[0][1], "edge")
+    assert harness.task(task).region == "edge"
 
 
 def test_a_task_spills_to_the_centre_when_the_edge_gives_nothing_for_long_enough(
-    room: Room,
+    harness: CoreHarness,
 ) -> None:
-    room.attach("edge")
-    room.attach("core")
-    task = room.submit(make_spec(placement=EDGE_FIRST))
-    began = room.clock.now().boot_ns
+    harness.connect("edge")
+    harness.connect("core")
+    task = harness.submit(make_spec(placement=EDGE_FIRST))
+    began = harness.clock.now().boot_ns
     while True:
-        room.summarise("edge")
-        room.summarise("core")
-        asked = asked_of(room, 0.2)
-        waited_s = (room.clock.now().boot_ns - began) / 1e9
+        harness.send_summary("edge")
+        harness.send_summary("core")
+        asked = asked_of(harness, 0.2)
+        waited_s = (harness.clock.now().boot_ns - began) / 1e9
         if any(region == "core" for region, _ in asked):
             break
         assert waited_s < 25, "it never spills"
         for region, request in asked:
-            room.offer(request, region, units=1, units_now=0, expected_wait_ms=60_000)
+            harness.offer(request, region, units=1, units_now=0, expected_wait_ms=60_000)
     assert waited_s >= 20
     for region, request in asked:
         units = 1 if region == "core" else 0
-        room.offer(request, region, units=units, units_now=units)
-    assert room.task(task).region == "core"
+        harness.offer(request, region, units=units, units_now=units)
+    assert harness.task(task).region == "core"
 
 
-def test_price_breaks_a_tie_and_never_outweighs_time(room: Room) -> None:
-    room.attach("dear")
-    room.attach("cheap")
-    room.core.router.prices = Prices(prices("p1", 1), {"dear": prices("p2", 5)})
-    task = room.submit()
-    for region, request in asked_of(room, 0.001):
-        room.offer(request, region)
-    assert room.task(task).region == "cheap"
-    other = room.submit()
-    for region, request in asked_of(room, 0.001):
+def test_price_breaks_a_tie_and_never_outweighs_time(harness: CoreHarness) -> None:
+    harness.connect("dear")
+    harness.connect("cheap")
+    harness.core.router.prices = Prices(prices("p1", 1), {"dear": prices("p2", 5)})
+    task = harness.submit()
+    for region, request in asked_of(harness, 0.001):
+        harness.offer(request, region)
+    assert harness.task(task).region == "cheap"
+    other = harness.submit()
+    for region, request in asked_of(harness, 0.001):
         wait_ms = 600_000 if region == "cheap" else 0
         now = 0 if region == "cheap" else 1
-        room.offer(request, region, units_now=now, expected_wait_ms=wait_ms)
-    assert room.task(other).region == "dear"
+        harness.offer(request, region, units_now=now, expected_wait_ms=wait_ms)
+    assert harness.task(other).region == "dear"
 
 
 def test_a_task_waits_here_rather_than_in_a_long_queue_and_takes_what_comes_free_first(
-    room: Room,
+    harness: CoreHarness,
 ) -> None:
-    room.attach("eu")
-    room.attach("us")
-    task = room.submit()
-    for region, request in asked_of(room, 0.001):
-        room.offer(request, region, units_now=0, expected_wait_ms=3_600_000)
-    assert room.task(task).state is TaskState.PENDING
-    for region, request in asked_of(room, 0.5):
-        room.offer(request, region, units_now=int(region == "us"), expected_wait_ms=3_600_000)
-    assert room.task(task).region == "us"
+    harness.connect("eu")
+    harness.connect("us")
+    task = harness.submit()
+    for region, request in asked_of(harness, 0.001):
+        harness.offer(request, region, units_now=0, expected_wait_ms=3_600_000)
+    assert harness.task(task).state is TaskState.PENDING
+    for region, request in asked_of(harness, 0.5):
+        harness.offer(request, region, units_now=int(region == "us"), expected_wait_ms=3_600_000)
+    assert harness.task(task).region == "us"
 
 
-def test_a_task_that_only_one_region_can_take_waits_there_however_long(room: Room) -> None:
-    room.attach("eu")
-    task = room.submit()
-    for region, request in asked_of(room, 0.001):
-        room.offer(request, region, units_now=0, expected_wait_ms=3_600_000)
-    assert room.task(task).region == "eu"
+def test_a_task_that_only_one_region_can_take_waits_there_however_long(
+    harness: CoreHarness,
+) -> None:
+    harness.connect("eu")
+    task = harness.submit()
+    for region, request in asked_of(harness, 0.001):
+        harness.offer(request, region, units_now=0, expected_wait_ms=3_600_000)
+    assert harness.task(task).region == "eu"
 
 
-def test_a_task_that_wants_it_cheap_goes_where_it_is_cheap(room: Room) -> None:
-    room.attach("dear", classes=())
-    room.attach("dear")
-    room.attach("west", jurisdiction="CN/CN-GZ/guian")
-    room.core.router.prices = Prices(prices("p1", 5), {"west": prices("p2", 1)})
+def test_a_task_that_wants_it_cheap_goes_where_it_is_cheap(harness: CoreHarness) -> None:
+    harness.connect("dear", classes=())
+    harness.connect("dear")
+    harness.connect("west", jurisdiction="CN/CN-GZ/guian")
+    harness.core.router.prices = Prices(prices("p1", 5), {"west": prices("p2", 1)})
     for _ in range(5):
-        task = room.submit(make_spec(objective=Objective.COST))
-        ((region, request),) = asked_of(room, 0.001)
-        room.offer(request, region)
-        assert room.task(task).region == "west"
-    sent = some(room.said, SendAssignment)
+        task = harness.submit(make_spec(objective=Objective.COST))
+        ((region, request),) = asked_of(harness, 0.001)
+        harness.offer(request, region)
+        assert harness.task(task).region == "west"
+    sent = all_of(harness.effects, SendAssignment)
     assert b'"price_version":"p2"' in sent[-1].grant.replace(b" ", b"")
 
 
-def test_a_budget_is_a_filter_with_the_quote_in_it(room: Room) -> None:
-    room.attach()
-    room.core.router.prices = Prices(prices("p1", 3))
+def test_a_budget_is_a_filter_with_the_quote_in_it(harness: CoreHarness) -> None:
+    harness.connect()
+    harness.core.router.prices = Prices(prices("p1", 3))
     asked = make_spec(
         budget=Budget(total=Money("EUR", 5)), estimate=Estimate(duration=2 * 3_600_000)
     )
-    (verdict,) = plan(room, asked).verdicts
+    (verdict,) = plan(harness, asked).verdicts
     assert verdict.reason is WaitReason.BUDGET
     assert verdict.per_hour == Money("EUR", 3)
     other = make_spec(budget=Budget(total=Money("CNY", 500)), estimate=Estimate(duration=1_000))
-    assert not plan(room, other).verdicts[0].feasible
+    assert not plan(harness, other).verdicts[0].feasible
 
 
-def test_a_budget_where_nothing_has_a_price_fails_and_says_so(room: Room) -> None:
-    room.attach()
-    (verdict,) = plan(room, make_spec(budget=Budget(total=Money("EUR", 5)))).verdicts
+def test_a_budget_where_nothing_has_a_price_fails_and_says_so(harness: CoreHarness) -> None:
+    harness.connect()
+    (verdict,) = plan(harness, make_spec(budget=Budget(total=Money("EUR", 5)))).verdicts
     assert verdict.reason is WaitReason.BUDGET
     assert [c.have for c in verdict.checks if c.name == "budget"] == ["no price list"]
 
 
-def test_an_unmeasured_pair_fails_a_bound_and_a_near_one_holds(room: Room) -> None:
-    room.attach()
-    room.attach("us", jurisdiction="US")
+def test_an_unmeasured_pair_fails_a_bound_and_a_near_one_holds(harness: CoreHarness) -> None:
+    harness.connect()
+    harness.connect("us", jurisdiction="US")
     wanted = make_spec(latency=Latency(origin="us", max_rtt=50))
-    verdict, other = plan(room, wanted).verdicts
+    verdict, other = plan(harness, wanted).verdicts
     assert verdict.reason is other.reason is WaitReason.LATENCY, "nobody is near by being there"
-    room.core.router.latencies = KnownLatencies({("us", "eu"): Measured(20.0)}, {}, 1)
-    verdict, _ = plan(room, wanted).verdicts
+    harness.core.router.latencies = KnownLatencies({("us", "eu"): Measured(20.0)}, {}, 1)
+    verdict, _ = plan(harness, wanted).verdicts
     assert verdict.feasible
     assert verdict.rtt_p95_ms == 20.0
 
 
-def test_a_region_that_lends_to_others_is_not_asked(room: Room) -> None:
-    room.attach(lending=LendingTerms(projects=("theirs",), left_cpu=8_000, left_memory=1 << 36))
-    room.submit(make_spec())
-    assert not asked_of(room, 1)
-    room.summarise(lending=LendingTerms(projects=("demo",), left_cpu=8_000, left_memory=1 << 36))
-    assert asked_of(room, 1)
+def test_a_region_that_lends_to_others_is_not_asked(harness: CoreHarness) -> None:
+    harness.connect(lending=LendingTerms(projects=("theirs",), left_cpu=8_000, left_memory=1 << 36))
+    harness.submit(make_spec())
+    assert not asked_of(harness, 1)
+    harness.send_summary(
+        lending=LendingTerms(projects=("demo",), left_cpu=8_000, left_memory=1 << 36)
+    )
+    assert asked_of(harness, 1)
 
 
-def test_who_bounds_runs_is_asked_only_for_tasks_that_bound_themselves(room: Room) -> None:
+def test_who_bounds_runs_is_asked_only_for_tasks_that_bound_themselves(
+    harness: CoreHarness,
+) -> None:
     """The same rule as the region's: it refuses the others for good."""
     lent = LendingTerms(longest_run_ms=3_600_000, left_cpu=8_000, left_memory=1 << 36)
-    room.attach(lending=lent)
+    harness.connect(lending=lent)
     for timeout, fits in ((0, False), (7_200_000, False), (3_600_000, True)):
-        (verdict,) = plan(room, make_spec(run=RunSpec(command=("true",), timeout=timeout))).verdicts
+        (verdict,) = plan(
+            harness, make_spec(run=RunSpec(command=("true",), timeout=timeout))
+        ).verdicts
         assert verdict.feasible is fits, timeout
 
 
 @pytest.mark.parametrize("estimate", [None, Estimate(duration=600_000)])
 def test_work_is_expected_to_take_no_longer_than_it_may_run(
-    room: Room, estimate: Estimate | None
+    harness: CoreHarness, estimate: Estimate | None
 ) -> None:
-    room.core.router.prices = Prices(prices("p1", 1))
-    room.attach()
+    harness.core.router.prices = Prices(prices("p1", 1))
+    harness.connect()
     minute = Budget(total=Money("EUR", 0, 20_000_000))
     for timeout, fits in ((0, False), (60_000, True)):
         run = RunSpec(command=("true",), timeout=timeout)
-        (verdict,) = plan(room, make_spec(run=run, budget=minute, estimate=estimate)).verdicts
+        (verdict,) = plan(harness, make_spec(run=run, budget=minute, estimate=estimate)).verdicts
         assert verdict.feasible is (fits or estimate is None), verdict.checks
     assert verdict.success_ms is not None
     assert verdict.success_ms < 61_000
 
 
-def test_models_that_are_not_lent_leave_the_other_variants(room: Room) -> None:
+def test_models_that_are_not_lent_leave_the_other_variants(harness: CoreHarness) -> None:
     lent = LendingTerms(models=("910B",), left_cpu=8_000, left_memory=1 << 36, left_devices=8)
     kind = {"vendor": "huawei", "model": "910B", "max_devices": 8, "device_memory": 64 << 30}
-    room.attach(lending=lent, classes=(make_class(**kind, free_blocks={8: 1}),))
+    harness.connect(lending=lent, classes=(make_node_class(**kind, free_blocks={8: 1}),))
     a100 = Resources(accelerators=Accelerators(count=1, model=("A100",)))
     b910 = Resources(accelerators=Accelerators(count=1, model=("910B",)))
     both = tuple(Variant(when=When(), command=("x",), resources=r) for r in (a100, b910))
-    (verdict,) = plan(room, make_spec(run=RunSpec(variants=both))).verdicts
+    (verdict,) = plan(harness, make_spec(run=RunSpec(variants=both))).verdicts
     assert verdict.feasible
-    (verdict,) = plan(room, make_spec(run=RunSpec(variants=both[:1]))).verdicts
+    (verdict,) = plan(harness, make_spec(run=RunSpec(variants=both[:1]))).verdicts
     assert "lending" in {check.name for check in verdict.checks if not check.passed}
 
 
-def test_a_refusal_is_remembered_for_a_while_and_forgotten(room: Room) -> None:
-    room.attach()
-    room.submit()
-    ((region, request),) = asked_of(room, 0.001)
-    room.offer(request, region, units=0, units_now=0, refusal="full")
-    task = next(iter(room.core.tasks.values()))
-    demand = room.core.router.classes.of(task.spec, (), task.project)
-    memory = room.core.router.rejections
-    assert memory.factors(demand, room.clock.now().boot_ns)[region] < 0.2
-    assert not memory.factors(demand, room.clock.now().boot_ns + 100 * 10**9)
+def test_a_refusal_is_remembered_for_a_while_and_forgotten(harness: CoreHarness) -> None:
+    harness.connect()
+    harness.submit()
+    ((region, request),) = asked_of(harness, 0.001)
+    harness.offer(request, region, units=0, units_now=0, refusal="full")
+    task = next(iter(harness.core.tasks.values()))
+    demand = harness.core.router.classes.of(task.spec, (), task.project)
+    memory = harness.core.router.rejections
+    assert memory.factors(demand, harness.clock.now().boot_ns)[region] < 0.2
+    assert not memory.factors(demand, harness.clock.now().boot_ns + 100 * 10**9)
 
 
-def test_a_region_that_owes_too_many_offers_is_asked_no_more(room: Room) -> None:
-    room.attach()
-    for number in range(CREDITS + 5):
-        room.submit(make_spec(resources=Resources(cpu=100 + number)))
-    assert len(asked_of(room, 0.001)) == CREDITS
+def test_a_region_that_owes_too_many_offers_is_asked_no_more(harness: CoreHarness) -> None:
+    harness.connect()
+    for number in range(MAX_OUTSTANDING_OFFERS + 5):
+        harness.submit(make_spec(resources=Resources(cpu=100 + number)))
+    assert len(asked_of(harness, 0.001)) == MAX_OUTSTANDING_OFFERS
 
 
-def test_a_decision_is_kept_and_comes_out_the_same_again(room: Room) -> None:
+def test_a_decision_is_kept_and_comes_out_the_same_again(harness: CoreHarness) -> None:
     for region in ("eu", "us", "cn"):
-        room.attach(region)
-    task = room.submit()
-    for region, request in asked_of(room, 0.001):
-        room.offer(request, region)
-    run = room.task(task).run
-    (row,) = [w for w in some(room.said, Write) if w.kind == DECISION]
+        harness.connect(region)
+    task = harness.submit()
+    for region, request in asked_of(harness, 0.001):
+        harness.offer(request, region)
+    run = harness.task(task).run
+    (row,) = [w for w in all_of(harness.effects, Write) if w.kind == DECISION]
     assert (row.key, row.shard) == (run.decision, 1)
     decision = row.value
     assert isinstance(decision, Decision)
     assert len(decision.sampled) == 2
     assert len(decision.candidates) == 3
     assert differences(decision) == ()
-    told = explain.explain_decision(room.core, room.task(task), decision)
+    told = explain.explain_decision(harness.core, harness.task(task), decision)
     assert (told.chosen, told.differences) == (run.region, ())
-    room.summarise(run.region)
-    told = explain.explain_decision(room.core, room.task(task), decision)
+    harness.send_summary(run.region)
+    told = explain.explain_decision(harness.core, harness.task(task), decision)
     assert any(run.region in text for text in told.changed_inputs)
 
 
 @pytest.mark.parametrize("change", ["seed", "weights", "lots"])
-def test_a_decision_that_was_tampered_with_comes_out_different(room: Room, change: str) -> None:
+def test_a_decision_that_was_tampered_with_comes_out_different(
+    harness: CoreHarness, change: str
+) -> None:
     for region in ("eu", "us", "cn"):
-        room.attach(region)
-    room.submit()
-    for region, request in asked_of(room, 0.001):
+        harness.connect(region)
+    harness.submit()
+    for region, request in asked_of(harness, 0.001):
         wait_ms = 0 if region == "us" else 6_000
-        room.offer(request, region, units_now=0, expected_wait_ms=wait_ms + 1_000)
-    (row,) = [w for w in some(room.said, Write) if w.kind == DECISION]
+        harness.offer(request, region, units_now=0, expected_wait_ms=wait_ms + 1_000)
+    (row,) = [w for w in all_of(harness.effects, Write) if w.kind == DECISION]
     decision = row.value
     assert isinstance(decision, Decision)
     match change:
@@ -314,7 +324,9 @@ def test_a_decision_that_was_tampered_with_comes_out_different(room: Room, chang
     assert any(differences(one) for one in tampered)
 
 
-def test_regions_that_fail_are_trusted_less_and_users_mistakes_do_not_count(room: Room) -> None:
+def test_regions_that_fail_are_trusted_less_and_users_mistakes_do_not_count(
+    harness: CoreHarness,
+) -> None:
     def seen(history: History, outcome: Outcome, failure: FailureClass | None) -> float:
         run = Run(
             n=1,
@@ -352,86 +364,92 @@ def test_half_of_what_was_seen_is_forgotten_in_seven_days() -> None:
     ("failure", "is_remembered"), [(FailureClass.HARDWARE, True), (FailureClass.USER, False)]
 )
 def test_a_region_where_a_run_has_just_failed_is_asked_less(
-    room: Room, failure: FailureClass, is_remembered: bool
+    harness: CoreHarness, failure: FailureClass, is_remembered: bool
 ) -> None:
-    task = room.running(make_spec(name="resnet"))
-    router = room.core.router
-    room.end(task, Outcome.FAILED, failure)
-    ended = room.task(task)
+    task = harness.run_task(make_spec(name="resnet"))
+    router = harness.core.router
+    harness.end(task, Outcome.FAILED, failure)
+    ended = harness.task(task)
     demand = router.classes.of_task(ended)
-    factors = router.rejections.factors(demand, room.clock.now().boot_ns)
+    factors = router.rejections.factors(demand, harness.clock.now().boot_ns)
     assert (factors.get("eu", 1.0) < 0.2) is is_remembered
 
 
-def test_what_runs_taught_outlives_a_restart(room: Room) -> None:
-    task = room.running(make_spec(name="resnet"))
-    now_ms = room.clock.now().utc_ms
-    room.end(task, started_ms=now_ms - 60_000, ended_ms=now_ms)
-    assert room.state(task) is TaskState.SUCCEEDED
-    room.wait(11)
-    room.restart()
-    demand = room.core.router.classes.of(make_spec(name="resnet"), (), task.project)
+def test_what_runs_taught_outlives_a_restart(harness: CoreHarness) -> None:
+    task = harness.run_task(make_spec(name="resnet"))
+    now_ms = harness.clock.now().utc_ms
+    harness.end(task, started_ms=now_ms - 60_000, ended_ms=now_ms)
+    assert harness.state(task) is TaskState.SUCCEEDED
+    harness.advance(11)
+    harness.restart()
+    demand = harness.core.router.classes.of(make_spec(name="resnet"), (), task.project)
     assert demand.work.source == "history"
     assert 54_000 < demand.work.ms < 66_000
-    others = room.core.router.classes.of(make_spec(name="resnet"), (), "other")
+    others = harness.core.router.classes.of(make_spec(name="resnet"), (), "other")
     assert others.work.source == "assumed", "nobody learns of another project's work by its name"
 
 
-def test_a_plan_supposes_that_devices_are_taken_back(room: Room) -> None:
-    gpus = make_class(model="A100", max_devices=8, free_blocks={4: 1}, device_memory=80 << 30)
-    room.attach(classes=(gpus,))
+def test_a_plan_supposes_that_devices_are_taken_back(harness: CoreHarness) -> None:
+    gpus = make_node_class(model="A100", max_devices=8, free_blocks={4: 1}, device_memory=80 << 30)
+    harness.connect(classes=(gpus,))
     wanted = make_spec(resources=Resources(accelerators=Accelerators(count=4)))
-    assert plan(room, wanted).chosen == "eu"
-    supposed = plan(room, wanted, what_if=taken_back(devices=3))
+    assert plan(harness, wanted).chosen == "eu"
+    supposed = plan(harness, wanted, what_if=taken_back(devices=3))
     assert not supposed.chosen
     assert "has 1: ask for `count: 1`, or wait" in supposed.remedy
-    down = plan(room, wanted, what_if=WhatIf(regions_down=frozenset({"eu"})))
+    down = plan(harness, wanted, what_if=WhatIf(regions_down=frozenset({"eu"})))
     assert not down.verdicts[0].feasible
-    unknown = room.give(
-        AskPlan(correlation_id=1, spec=wanted, what_if=WhatIf(regions_down=frozenset({"mars"})))
+    unknown = harness.handle(
+        PlanTask(correlation_id=1, spec=wanted, what_if=WhatIf(regions_down=frozenset({"mars"})))
     )
     assert "mars" in str(one(unknown, Fail).error)
 
 
 @pytest.mark.parametrize("lending", [None, LendingTerms(left_cpu=6_000, left_memory=64 << 30)])
 def test_a_plan_supposes_that_a_region_has_fewer_cores_to_lend(
-    room: Room, lending: LendingTerms | None
+    harness: CoreHarness, lending: LendingTerms | None
 ) -> None:
-    plain = make_class(max_cpu=8_000, free_cpu=6_000)
-    gpus = make_class(model="A100", max_devices=8, free_blocks={8: 1}, max_cpu=8_000, free_cpu=0)
-    room.attach(classes=(gpus, plain), lending=lending)
+    plain = make_node_class(max_cpu=8_000, free_cpu=6_000)
+    gpus = make_node_class(
+        model="A100", max_devices=8, free_blocks={8: 1}, max_cpu=8_000, free_cpu=0
+    )
+    harness.connect(classes=(gpus, plain), lending=lending)
     wanted = make_spec(resources=Resources(cpu=4_000))
     for cores, chosen in ((2, "eu"), (3, ""), (600, "")):
-        supposed = plan(room, wanted, what_if=taken_back(cpu=1_000 * cores))
+        supposed = plan(harness, wanted, what_if=taken_back(cpu=1_000 * cores))
         assert (supposed.chosen, supposed.verdicts[0].feasible) == (chosen, True)
-    assert plan(room, wanted).chosen == "eu", "nothing real has changed"
+    assert plan(harness, wanted).chosen == "eu", "nothing real has changed"
 
 
-def test_to_suppose_that_devices_are_taken_back_where_there_are_none_is_refused(room: Room) -> None:
-    room.attach()
-    effects = room.give(AskPlan(correlation_id=1, spec=make_spec(), what_if=taken_back(devices=1)))
+def test_to_suppose_that_devices_are_taken_back_where_there_are_none_is_refused(
+    harness: CoreHarness,
+) -> None:
+    harness.connect()
+    effects = harness.handle(
+        PlanTask(correlation_id=1, spec=make_spec(), what_if=taken_back(devices=1))
+    )
     assert "eu has no devices: this changes nothing" in str(one(effects, Fail).error)
 
 
-def test_an_estimate_that_is_near_enough_says_what_would_admit_it(room: Room) -> None:
-    room.attach()
-    room.attach("us", jurisdiction="US")
-    room.core.router.latencies = KnownLatencies({("us", "eu"): Estimated(0.9)}, {}, 1)
+def test_an_estimate_that_is_near_enough_says_what_would_admit_it(harness: CoreHarness) -> None:
+    harness.connect()
+    harness.connect("us", jurisdiction="US")
+    harness.core.router.latencies = KnownLatencies({("us", "eu"): Estimated(0.9)}, {}, 1)
     for allowed, has in (
         (False, "0.9 ms (estimated; only `latency.allow_estimated` admits it)"),
         (True, "0.9 ms (estimated)"),
     ):
         near = make_spec(latency=Latency(origin="us", max_rtt=50, allow_estimated=allowed))
-        verdict = plan(room, near).verdicts[0]
+        verdict = plan(harness, near).verdicts[0]
         check = next(check for check in verdict.checks if check.name == "latency")
         assert (check.have, check.passed) == (has, allowed)
 
 
-def test_what_is_assumed_is_named_in_a_plan(room: Room) -> None:
-    room.attach()
-    (verdict,) = plan(room, make_spec()).verdicts
+def test_what_is_assumed_is_named_in_a_plan(harness: CoreHarness) -> None:
+    harness.connect()
+    (verdict,) = plan(harness, make_spec()).verdicts
     assert "duration 10 min" in verdict.assumed
     assert any(factor.name == "success" and factor.assumed for factor in verdict.weights)
     told = make_spec(estimate=Estimate(duration=60_000), residency=Residency(within=("DE",)))
-    (verdict,) = plan(room, told).verdicts
+    (verdict,) = plan(harness, told).verdicts
     assert not any("duration" in text for text in verdict.assumed)

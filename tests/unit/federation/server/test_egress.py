@@ -14,7 +14,7 @@ from intertie.pki.spiffe import parse
 from intertie.residency import NONE, Policy, TransferRule
 from intertie.transport.call import set_passed_by
 from tests.support.clock import FakeClock
-from tests.support.federation import Room, make_spec
+from tests.support.federation import CoreHarness, make_spec
 
 TD = "intertie.example"
 ANN = Identity.of(
@@ -55,24 +55,26 @@ def refused(check: Egress, task: Any, passing: str | None) -> str:
     [(None, ""), ("DE/DE-BY", ""), ("US", "within DE"), ("", "undeclared relay")],
 )
 def test_a_replica_that_passes_the_call_on_relays_too(
-    room: Room, passing: str | None, rule: str
+    harness: CoreHarness, passing: str | None, rule: str
 ) -> None:
-    assert refused(egress(), room.submit(make_spec(residency=WITHIN)), passing) == rule
-    assert refused(egress(), room.submit(make_spec()), passing) == "", "nothing is asked for"
+    assert refused(egress(), harness.submit(make_spec(residency=WITHIN)), passing) == rule
+    assert refused(egress(), harness.submit(make_spec()), passing) == "", "nothing is asked for"
 
 
 @pytest.mark.parametrize(("link", "rule"), [("DE", ""), ("CN", "within DE")])
 def test_a_replica_that_passes_the_region_s_link_on_relays_too(
-    room: Room, link: str, rule: str
+    harness: CoreHarness, link: str, rule: str
 ) -> None:
-    assert refused(egress(link), room.submit(make_spec(residency=WITHIN)), None) == rule
+    assert refused(egress(link), harness.submit(make_spec(residency=WITHIN)), None) == rule
 
 
-def test_a_blob_of_classed_data_goes_by_no_replica_that_may_not_have_it(room: Room) -> None:
+def test_a_blob_of_classed_data_goes_by_no_replica_that_may_not_have_it(
+    harness: CoreHarness,
+) -> None:
     rule = TransferRule(name="x", data_classes=("personal",), source=("DE",), to=("DE",))
     law = Policy(data_classes=(("personal", "of people"),), rules=(rule,))
     item = DataItem(name="d", uri=f"sha256:{A}", size=5, at=("eu",))
-    task = room.submit(make_spec(data=(item,), residency=Residency(data_class="personal")))
+    task = harness.submit(make_spec(data=(item,), residency=Residency(data_class="personal")))
     assert digest_of(item) == A
 
     def may_send(passing: str | None) -> bool:
