@@ -131,6 +131,7 @@ def test_tests_wait_for_conditions_and_never_sleep() -> None:
     offences = [
         f"{name}:{call.lineno}"
         for name, _ in python_files("tests")
+        if not name.startswith("tests/support/")  # implements waiting and simulates delays
         for call in ast.walk(parsed(name))
         if isinstance(call, ast.Call)
         and ast.unparse(call.func) in {"time.sleep", "asyncio.sleep", "sleep"}

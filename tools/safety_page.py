@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 
 from intertie.twin.checkers.all import all_checkers
 from tests.simulation.mutants.all import MUTANTS
-from tests.simulation.mutants.recorded import RECORDED, SEARCHED
+from tests.simulation.mutants.recorded import DETECTIONS, SEEDS
 from tools.environment import ROOT
 
 PAGE = ROOT / "docs" / "safety.md"
@@ -30,7 +30,7 @@ def checkers() -> Iterator[str]:
     for checker in all_checkers("federation", 1):
         path = type(checker).__module__.replace(".", "/") + ".py"
         mutants = sorted(
-            name for name, known in RECORDED.items() if known.invariant in checker.invariants
+            name for name, known in DETECTIONS.items() if known.invariant in checker.invariants
         )
         told = ", ".join(f"`{name}`" for name in mutants) or "none is recorded yet"
         yield f"| {', '.join(checker.invariants)} | `{path}` | {told} |"
@@ -42,9 +42,13 @@ def mutants() -> Iterator[str]:
     yield "|---|---|---|---|---|"
     for mutant in MUTANTS:
         where = ", ".join(sorted({f"`{cut.where.rpartition(':')[0]}`" for cut in mutant.cuts}))
-        known = RECORDED.get(mutant.name)
-        noticed = f"{known.invariant}, {known.play}" if known is not None else "by search only"
-        seed = SEARCHED.get(mutant.name, "none yet")
+        known = DETECTIONS.get(mutant.name)
+        noticed = (
+            f"{known.invariant}, {known.scenario or 'seed'}"
+            if known is not None
+            else "by search only"
+        )
+        seed = SEEDS.get(mutant.name, "none yet")
         yield f"| `{mutant.name}` | {mutant.guard} | {where} | {noticed} | {seed} |"
 
 

@@ -75,11 +75,11 @@ class Leases(Checker):
 
     def _owned(self, entry: Owned) -> None:
         """Record when a replica last owned the shards. Only replicated federations report this."""
-        if entry.shard == 0 and entry.what != "refused to":
+        if entry.shard == 0 and entry.what != "fenced":
             self._held[entry.process.partition("/")[0]] = entry.at_ms
 
     def _lived(self, entry: Lived) -> None:
         late_ms = entry.until_ms - self._until.get(entry.region, 0)
-        if entry.what in ("begin", "end") and entry.until_ms and late_ms > 0:
+        if entry.what in ("start", "end") and entry.until_ms and late_ms > 0:
             text = f"{entry.task} may run on {entry.node} {late_ms} ms longer than the lease"
             self.fail("I2b", entry.at_ms, f"{text} of {entry.region}")

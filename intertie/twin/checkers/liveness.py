@@ -82,7 +82,7 @@ class Settled(Checker):
 
     def _lived(self, entry: Lived) -> None:
         who = (entry.node, entry.task, entry.token)
-        if entry.what == "begin":
+        if entry.what == "start":
             self._living[who] = entry.region
         elif entry.what == "end":
             self._living.pop(who, None)

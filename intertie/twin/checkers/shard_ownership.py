@@ -38,9 +38,9 @@ class Owners(Checker):
     def _owned(self, entry: Owned) -> None:
         newest = self._newest.get(entry.shard)
         match entry.what:
-            case "refused to" if newest is not None and newest.process != entry.process:
+            case "fenced" if newest is not None and newest.process != entry.process:
                 self._refused[entry.process] = entry.at_ms
-            case "taken":
+            case "acquired":
                 if newest is not None and entry.epoch <= newest.epoch:
                     self.fail("I5", entry.at_ms, _told(newest, entry))
                 since_ms = entry.at_ms - self._refused.get(entry.process, -MIN_BACKOFF_MS)
@@ -58,4 +58,4 @@ def _told(newest: Owned | None, entry: Owned) -> str:
 
 
 def _of(entry: Owned | None) -> str:
-    return f"{entry.process} at epoch {entry.epoch}" if entry is not None else "nobody's"
+    return f"{entry.process} at epoch {entry.epoch}" if entry is not None else "no replica"

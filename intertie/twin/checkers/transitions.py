@@ -25,7 +25,7 @@ TABLES: Mapping[str, Mapping[Any, frozenset[Any]]] = {
     "task": TASK_TRANSITIONS,
     "run": RUN_TRANSITIONS,
     "region": REGION_TRANSITIONS,
-    "run on its node": TRANSITIONS,
+    "node run": TRANSITIONS,
 }
 Row = tuple[str, str, str]
 """Table name, old state, new state."""
@@ -60,7 +60,7 @@ class Taken(Checker):
             if isinstance(value, RegionRecord):
                 self._moved("region", RegionState.REQUESTED, key, value.state)
             elif isinstance(value, NodeRun):
-                self._moved("run on its node", value.phase, f"{entry.store}/{key}", value.phase)
+                self._moved("node run", value.phase, f"{entry.store}/{key}", value.phase)
 
     def _task(self, event: TaskEvent) -> None:
         if event.before is not None:

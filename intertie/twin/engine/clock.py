@@ -43,7 +43,7 @@ class HostClock:
         self.slept_ns = 0
 
     def slept(self, ns: int) -> None:
-        """Do nothing, because the boot clock includes suspended time. A mutant changes this."""
+        """Do nothing: the boot clock includes suspended time."""
 
     @property
     def boot_ns(self) -> int:

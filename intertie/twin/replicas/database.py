@@ -202,7 +202,7 @@ class Session:
 
         def answered(answer: object) -> None:
             if isinstance(answer, FencedError):
-                owned("refused to", commits[0].shard, commits[0].epoch)
+                owned("fenced", commits[0].shard, commits[0].epoch)
             stored(answer if isinstance(answer, Exception) else None)
 
         def apply() -> None:
@@ -228,7 +228,7 @@ class Session:
 
         def apply() -> ShardHead:
             head = disk.acquire(shard)
-            owned("taken", shard, head.epoch)
+            owned("acquired", shard, head.epoch)
             return head
 
         self._database.run(

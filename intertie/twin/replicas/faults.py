@@ -80,20 +80,20 @@ def _stop(shared: Shared, replica: str, _: float) -> Undo:
 
 SHARED_KINDS: Mapping[str, Begin] = {
     "stop": _stop,
-    "etcd_cut": _cut(ETCD),
-    "etcd_away": _etcd_away,
-    "etcd_answers_lost": _etcd_answers_lost,
-    "etcd_restored": _etcd_restored,
-    "store_cut": _cut(STORE),
-    "store_fails_over": _store_fails_over,
-    "store_full": _store_full,
+    "etcd_partition": _cut(ETCD),
+    "etcd_quorum_loss": _etcd_away,
+    "etcd_response_loss": _etcd_answers_lost,
+    "etcd_restore": _etcd_restored,
+    "store_partition": _cut(STORE),
+    "store_failover": _store_fails_over,
+    "store_connection_limit": _store_full,
     "store_slow": _store("commit_ms", 2.0),
     "store_failing": _store("fail", 0.0),
     "store_unknown_commit": _store("unknown", 0.0),
 }
 
 SHARES = {
-    "etcd_answers_lost": (0.1, 0.9),
+    "etcd_response_loss": (0.1, 0.9),
     "store_slow": (20.0, 4_000.0),
     "store_failing": (0.01, 0.3),
     "store_unknown_commit": (0.01, 0.15),

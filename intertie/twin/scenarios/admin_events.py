@@ -7,7 +7,7 @@ from federation.domain.regions.states import AdmitRegion, ChangeRegion
 from intertie.model.states import RegionState
 from regional.domain.events import QuarantineNode
 
-ACTOR, WHY = "op", "asked"
+ACTOR, WHY = "op", "requested"
 _STATES: Mapping[str, RegionState] = {
     "cordon": RegionState.CORDONED,
     "open": RegionState.ACTIVE,
@@ -44,5 +44,5 @@ def suspicion(node: str) -> Callable[[int], object]:
         reason=WHY,
         actor=ACTOR,
         request_id=f"suspect{correlation_id}",
-        request_digest="suspect",
+        request_digest="quarantine",
     )

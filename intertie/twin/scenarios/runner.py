@@ -126,9 +126,9 @@ class Stage:
 
     def _do_submit(self, positional: list[str], named: Words) -> None:
         (name,) = positional
-        saves_ms = _ms(named.get("saves", "0s"))
+        saves_ms = _ms(named.get("checkpoint", "0s"))
         self._behaviours[name] = Behaviour(
-            lasts_ms=_ms(named.get("lasts", "60s")),
+            lasts_ms=_ms(named.get("duration", "60s")),
             step_ms=saves_ms,
             exit_code=int(named.get("exit", "0")),
             term_ms=_ms(named.get("term", "0s")),
@@ -149,7 +149,7 @@ class Stage:
             tolerance=Tolerance(
                 interruptible=named.get("interruptible") == "yes",
                 on_disconnect=OnDisconnect(named.get("mode", "stay")),
-                move_after=_ms(named.get("after", "8s")),
+                move_after=_ms(named.get("move_after", "8s")),
                 max_attempts=int(named.get("attempts", "3")),
                 deadline=_ms(named.get("deadline", "0s")),
             ),
@@ -168,24 +168,24 @@ class Stage:
         self._of_task(FenceRun, positional[0])
 
     def _of_task(self, kind: type[CancelTask | RetryTask | FenceRun], name: str) -> None:
-        id_, request = self._id(name), f"asked{self._asks}"
+        id_, request = self._id(name), f"request{self._asks}"
         self._decided(
             lambda correlation_id: kind(
                 correlation_id=correlation_id,
                 id=id_,
                 project=PROJECT,
-                reason="asked",
+                reason="requested",
                 actor="p",
                 request_id=request,
                 request_digest=request,
             )
         )
 
-    def _do_decide(self, positional: list[str], _: Words) -> None:
+    def _do_region(self, positional: list[str], _: Words) -> None:
         word, region = positional
         self._decided(decision(word, region, dict(PLACES)[region]))
 
-    def _do_suspect(self, positional: list[str], _: Words) -> None:
+    def _do_quarantine(self, positional: list[str], _: Words) -> None:
         (node,) = positional
         self._decided(suspicion(node), self._cluster.machines[node].region)
 
@@ -217,12 +217,12 @@ class Stage:
             at_ms=0,
             target=target,
             other=other[0] if other else "",
-            share=float(named.get("share", "0")),
+            share=float(named.get("magnitude", "0")),
         )
         self._undo[tuple(positional)] = ALL_KINDS[kind](self._cluster, fault)
         self._pass(1)
 
-    def _do_mend(self, positional: list[str], _: Words) -> None:
+    def _do_heal(self, positional: list[str], _: Words) -> None:
         self._undo.pop(tuple(positional))()
         self._pass(1)
 
@@ -252,7 +252,7 @@ class Stage:
                 core_s = sum(int(r["quantity"]) for r in held if r["run"].startswith(run)) / 1_000
                 self._moved.append(f"{region}: run {run} {end['outcome']}, {core_s:.0f} core s")
 
-    def _do_heal(self, _: list[str], __: Words) -> None:
+    def _do_settle(self, _: list[str], __: Words) -> None:
         for undo in list(self._undo.values()):
             undo()
         self._undo.clear()
@@ -303,9 +303,9 @@ class Stage:
                     if isinstance(run, RegionRun) and run.native and not run.has_started:
                         self._names[self._waiting.pop(0)] = run.task.rpartition("/")[2]
                         return
-            case Owned(shard=0, what="taken"):
+            case Owned(shard=0, what="acquired"):
                 self._moved.append(f"{entry.process.partition('/')[0]} acquires the shards")
-            case Lived(what="begin" | "end" | "freeze" | "thaw"):
+            case Lived(what="start" | "end" | "suspend" | "resume"):
                 name = self._name_of(entry.task)
                 self._moved.append(f"{entry.node}: {name} {entry.what}s with token {entry.token}")
 

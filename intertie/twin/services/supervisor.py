@@ -239,7 +239,7 @@ class Supervisor:
             self._end(proc, by="deadline")
             return
         proc.started_ns = now_ns
-        self._record("begin", proc)
+        self._record("start", proc)
         self._seen(proc)
         self._at(now_ns + proc.behaviour.lasts_ms * MS, self._finish, proc)
         if proc.order.timeout_ms:
@@ -400,7 +400,7 @@ class Supervisor:
         self._is_frozen = True
         for proc in self._procs.values():
             if proc.lives:
-                self._record("freeze", proc)
+                self._record("suspend", proc)
 
     def thaw(self) -> None:
         """The host goes on: what is overdue is killed before anything else happens."""
@@ -410,7 +410,7 @@ class Supervisor:
         for proc in list(self._procs.values()):
             if not proc.lives:
                 continue
-            self._record("thaw", proc)
+            self._record("resume", proc)
             overdue_ns = now_ns - (proc.deadline_ns if proc.deadline_ns is not None else now_ns)
             if overdue_ns > self.kill_ms * MS // 2 and not self.is_stuck:
                 self._end(proc, by="deadline", signal=9)

@@ -71,7 +71,7 @@ class Clients:
                 self._operator(ask.region, name, lambda t: _evict(t, task, name))
             case "reclaim":
                 self._operator(ask.region, name, lambda t: _reclaim(t, name, ask))
-            case "suspect":
+            case "quarantine":
                 self._operator(ask.region, name, lambda t: _suspect(t, name, ask))
             case "remove":
                 self._remove(name, ask)
@@ -135,7 +135,7 @@ class Clients:
                 correlation_id=correlation_id,
                 id=id_,
                 project=PROJECT,
-                reason="asked",
+                reason="requested",
                 actor="p",
                 request_id=name,
                 request_digest=name,
@@ -192,7 +192,7 @@ class Clients:
     def _cordon(self, ask: Ask) -> None:
         def change(to: RegionState) -> Make:
             return lambda t: ChangeRegion(
-                correlation_id=t, region=ask.region, to=to, reason="asked", actor="op"
+                correlation_id=t, region=ask.region, to=to, reason="requested", actor="op"
             )
 
         self._try(FEDERATION, change(RegionState.CORDONED), _done, None)
@@ -243,7 +243,7 @@ def _evict(correlation_id: int, task: str, name: str) -> EvictRun:
     return EvictRun(
         correlation_id=correlation_id,
         task=task,
-        reason="asked",
+        reason="requested",
         request_id=name,
         request_digest=name,
     )
@@ -277,7 +277,7 @@ def _suspect(correlation_id: int, name: str, ask: Ask) -> QuarantineNode:
     return QuarantineNode(
         correlation_id=correlation_id,
         node=ask.node,
-        reason="asked",
+        reason="requested",
         actor="op",
         request_id=name,
         request_digest=name,
@@ -291,7 +291,7 @@ def _reclaim(correlation_id: int, name: str, ask: Ask) -> CreateReclaim:
         quantity=Quantity(cpu=(1_000, 2_000, 4_000)[ask.n % 3], memory=256 * MIB),
         deadline_ms=ask.ms,
         for_ms=2 * ask.ms,
-        reason="asked",
+        reason="requested",
         request_id=name,
         request_digest=name,
     )
@@ -302,7 +302,7 @@ def _drain(correlation_id: int, name: str, ask: Ask) -> CreateDrain:
         correlation_id=correlation_id,
         region=ask.region,
         id=name,
-        reason="asked",
+        reason="requested",
         actor="op",
         wait_ms=ask.ms,
     )

@@ -29,7 +29,7 @@ def parted(rng: random.Random, plan: Plan) -> Plan:
     return _with(
         plan,
         (
-            Fault(kind="cut", at_ms=at_ms, for_ms=for_ms, target=one, other=two)
+            Fault(kind="partition", at_ms=at_ms, for_ms=for_ms, target=one, other=two)
             for one, two in links
             if (one in near) is not (two in near)
         ),
@@ -43,7 +43,9 @@ def rolling(rng: random.Random, plan: Plan) -> Plan:
     cuts = []
     for node in region.nodes:
         for_ms = rng.randint(6_000, 12_000)
-        cuts.append(Fault(kind="cut", at_ms=at_ms, for_ms=for_ms, target=node.id, other=region.id))
+        cuts.append(
+            Fault(kind="partition", at_ms=at_ms, for_ms=for_ms, target=node.id, other=region.id)
+        )
         at_ms += rng.randint(3_000, 8_000)
     return _with(plan, cuts)
 
@@ -64,7 +66,7 @@ def written_off(rng: random.Random, plan: Plan) -> Plan:
     bound = Ask(kind="submit", at_ms=at_ms - 500, spec=spec)
     asks = (Ask(kind="remove", at_ms=at_ms + rng.randint(4_000, 7_000), node=n) for n in nodes)
     outages = (
-        Fault(kind="power", at_ms=at_ms, for_ms=rng.randint(8_000, 15_000), target=node)
+        Fault(kind="power_loss", at_ms=at_ms, for_ms=rng.randint(8_000, 15_000), target=node)
         for node in nodes
     )
     return _with(replace(plan, asks=(*plan.asks, bound, *asks)), outages)
@@ -78,12 +80,14 @@ def blacked_out(rng: random.Random, plan: Plan) -> Plan:
     """
     region = rng.choice(plan.regions)
     at_ms, for_ms = rng.randint(4_000, plan.safety_ms // 3), rng.randint(10_000, 15_000)
-    faults = [Fault(kind="power", at_ms=at_ms, for_ms=for_ms, target=n.id) for n in region.nodes]
+    faults = [
+        Fault(kind="power_loss", at_ms=at_ms, for_ms=for_ms, target=n.id) for n in region.nodes
+    ]
     if rng.random() < 0.7:
         cut_ms = for_ms + rng.choice((0, 4_000, 15_000))
         faults.append(Fault(kind="crash", at_ms=at_ms, for_ms=for_ms, target=region.id))
         faults += [
-            Fault(kind="cut", at_ms=at_ms, for_ms=cut_ms, target=region.id, other=replica)
+            Fault(kind="partition", at_ms=at_ms, for_ms=cut_ms, target=region.id, other=replica)
             for replica in plan.federations
         ]
     ask = Ask(kind="fence", at_ms=at_ms + rng.randint(7_000, for_ms), region=region.id)
@@ -102,7 +106,7 @@ def hung(rng: random.Random, plan: Plan) -> Plan:
         plan,
         (
             Fault(kind="unkillable", at_ms=at_ms, for_ms=plan.safety_ms, target=node),
-            Fault(kind="cut", at_ms=at_ms, for_ms=cut_ms, target=node, other=region.id),
+            Fault(kind="partition", at_ms=at_ms, for_ms=cut_ms, target=node, other=region.id),
         ),
     )
 
@@ -117,7 +121,10 @@ def followed(rng: random.Random, plan: Plan) -> Plan:
         (
             Fault(kind="crash", at_ms=at_ms, for_ms=rng.randint(50, 2_000), target=FEDERATION),
             Fault(
-                kind="old_owner", at_ms=woken_ms, for_ms=rng.randint(1_000, 10_000), target=region
+                kind="stale_leader",
+                at_ms=woken_ms,
+                for_ms=rng.randint(1_000, 10_000),
+                target=region,
             ),
         ),
     )
@@ -137,7 +144,7 @@ def strained(rng: random.Random, plan: Plan) -> Plan:
     )
     cuts = (
         Fault(
-            kind="etcd_cut",
+            kind="etcd_partition",
             at_ms=rng.randint(at_ms, plan.safety_ms * 2 // 3),
             for_ms=rng.randint(4_000, 10_000),
             target=replica,

@@ -47,23 +47,23 @@ def _cut_one_way(cluster: Cluster, fault: Fault) -> Undo:
 def _flap(cluster: Cluster, fault: Fault) -> Undo:
     """Alternate between partitioned and healed every `magnitude` seconds."""
     loop, each_ms = cluster.loop, fault.share * 1_000
-    state: dict[str, Undo | None] = {"cut": None}
+    state: dict[str, Undo | None] = {"partition": None}
     running = [True]
 
     def turn() -> None:
-        undo = state["cut"]
+        undo = state["partition"]
         if undo is not None:
-            state["cut"] = None
+            state["partition"] = None
             undo()
         elif running[0]:
-            state["cut"] = _cut(cluster, fault)
+            state["partition"] = _cut(cluster, fault)
         if running[0]:
             loop.after(each_ms, turn)
 
     def stop() -> None:
         running[0] = False
-        undo = state["cut"]
-        state["cut"] = None
+        undo = state["partition"]
+        state["partition"] = None
         if undo is not None:
             undo()
 
@@ -231,8 +231,8 @@ def _shared(kind: str) -> Begin:
 
 
 KINDS: Mapping[str, Begin] = {
-    "cut": _cut,
-    "cut_one_way": _cut_one_way,
+    "partition": _cut,
+    "partition_one_way": _cut_one_way,
     "flap": _flap,
     "delay": _weather("delay_ms"),
     "loss": _weather("loss"),
@@ -242,10 +242,10 @@ KINDS: Mapping[str, Begin] = {
     "crash": _crash,
     "pause": _pause,
     "suspend": _suspend,
-    "power": _power,
-    "supervisor_dies": _supervisor_dies,
+    "power_loss": _power,
+    "supervisor_crash": _supervisor_dies,
     "unkillable": _stuck,
-    "staging_fails": _staging,
+    "staging_failure": _staging,
     "slow_disk": _disk("commit_ms", 2.0),
     "failing_disk": _disk("fail", 0.0),
     "unknown_commit": _disk("unknown", 0.0),
@@ -256,11 +256,11 @@ KINDS: Mapping[str, Begin] = {
 ALL_KINDS = {
     **KINDS,
     **{kind: _shared(kind) for kind in SHARED_KINDS},
-    "sick": _sick,
-    "owner_frozen": _owner_frozen,
-    "old_owner": _old_owner,
-    "federation_restored": federation_restored,
-    "region_restored": region_restored,
+    "faulty_node": _sick,
+    "leader_pause": _owner_frozen,
+    "stale_leader": _old_owner,
+    "federation_restore": federation_restored,
+    "region_restore": region_restored,
 }
 """`KINDS`, plus the faults that only replicated plans and plan variations use."""
 

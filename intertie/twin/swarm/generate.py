@@ -34,8 +34,10 @@ PLACES = (
     ("oslo", "NO/NO-03/fjord"),
 )
 MIB = 1 << 20
-_LINKS = frozenset({"cut", "cut_one_way", "flap", "delay", "loss", "drop", "duplicate", "reorder"})
-_NODES_ONLY = frozenset({"power", "supervisor_dies", "unkillable", "staging_fails"})
+_LINKS = frozenset(
+    {"partition", "partition_one_way", "flap", "delay", "loss", "drop", "duplicate", "reorder"}
+)
+_NODES_ONLY = frozenset({"power_loss", "supervisor_crash", "unkillable", "staging_failure"})
 _SHARES = {
     "flap": (0.3, 4.0),
     "delay": (20.0, 3_000.0),
@@ -43,7 +45,7 @@ _SHARES = {
     "drop": (0.02, 0.3),
     "duplicate": (0.05, 0.5),
     "reorder": (0.05, 0.5),
-    "staging_fails": (0.2, 1.0),
+    "staging_failure": (0.2, 1.0),
     "slow_disk": (20.0, 4_000.0),
     "failing_disk": (0.1, 1.0),
     "unknown_commit": (0.1, 0.7),
@@ -197,8 +199,8 @@ def _for_good(rng: random.Random, regions: tuple[RegionPlan, ...], safety_ms: in
     """Return a fault that is never healed."""
     region = rng.choice(regions)
     at_ms = rng.randint(safety_ms // 3, safety_ms - 2_000)
-    kind = rng.choice(("cut", "crash", "power"))
-    if kind == "cut":
+    kind = rng.choice(("partition", "crash", "power_loss"))
+    if kind == "partition":
         return Fault(
             kind=kind, at_ms=at_ms, target=region.id, other="federation", is_permanent=True
         )

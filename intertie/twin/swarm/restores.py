@@ -65,10 +65,10 @@ def of_the_federation(rng: random.Random, plan: Plan) -> Plan:
     if fence is not None and rng.random() < 0.5:
         at_ms, for_ms = fence.at_ms - 1_000, rng.randint(2_000, 5_000)
         late, late_ms = [each.id for each in plan.regions if each.id != fence.region], 25_000
-    restore = Fault(kind="federation_restored", at_ms=at_ms, for_ms=for_ms, target=FEDERATION)
+    restore = Fault(kind="federation_restore", at_ms=at_ms, for_ms=for_ms, target=FEDERATION)
     silence = Fault(kind=rng.choice(("crash", "pause")), at_ms=at_ms + for_ms - 500, for_ms=late_ms)
     silences = (replace(silence, target=region) for region in late)
-    faults = (f if f.kind == "power" else replace(f, is_permanent=False) for f in plan.faults)
+    faults = (f if f.kind == "power_loss" else replace(f, is_permanent=False) for f in plan.faults)
     return replace(plan, faults=(*faults, restore, *silences))
 
 
@@ -100,13 +100,13 @@ def of_a_region(rng: random.Random, plan: Plan) -> Plan:
 
     Permanently failed nodes are removed by the operator.
     """
-    if any(fault.kind == "federation_restored" for fault in plan.faults):
+    if any(fault.kind == "federation_restore" for fault in plan.faults):
         return plan  # Only one side may be restored at a time (ADR 10).
     region = rng.choice(plan.regions)
     nodes = [node.id for node in region.nodes]
     at_ms, for_ms = rng.randint(1_000, plan.safety_ms // 3), rng.randint(1_000, plan.safety_ms // 2)
-    faults = [Fault(kind="region_restored", at_ms=at_ms, for_ms=for_ms, target=region.id)]
-    cut = Fault(kind="cut", at_ms=at_ms + for_ms, target=region.id)
+    faults = [Fault(kind="region_restore", at_ms=at_ms, for_ms=for_ms, target=region.id)]
+    cut = Fault(kind="partition", at_ms=at_ms + for_ms, target=region.id)
     asks: list[Ask] = []
     if rng.random() < 0.5:
         cut_ms = rng.randint(1_000, min(for_ms, 15_000))

@@ -94,7 +94,9 @@ def _heal(cluster: Cluster, injector: Injector) -> None:
     injector.heal()
     for name, machine in cluster.machines.items():
         if machine.supervisor.needs_boot and not machine.is_off:
-            KINDS["power"](cluster, Fault(kind="power", at_ms=cluster.loop.now_ms, target=name))()
+            KINDS["power_loss"](
+                cluster, Fault(kind="power_loss", at_ms=cluster.loop.now_ms, target=name)
+            )()
     for host in cluster.hosts.values():
         for stream, index in cluster.network.streams_of(host):
             stream.close(index)

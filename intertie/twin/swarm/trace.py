@@ -54,7 +54,7 @@ def _text(entry: Entry) -> str:
             return f"{entry.host}: circuit breaker {'opened' if entry.is_frozen else 'closed'}"
         case Broke():
             return f"** {entry.host} internal error: {entry.fault.splitlines()[0]}"
-        case Owned(what="taken" | "refused to", shard=0):
+        case Owned(what="acquired" | "fenced", shard=0):
             return f"shards {entry.what}: {entry.process}, epoch {entry.epoch}"
         case Joined() | Owned() | PutBack():
             return ""

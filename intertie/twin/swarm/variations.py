@@ -59,13 +59,13 @@ def _services(rng: random.Random, plan: Plan) -> Plan:
 
 def _sick(rng: random.Random, plan: Plan) -> Plan:
     nodes = [node.id for region in plan.regions for node in region.nodes]
-    return _faulty(rng, plan, "sick", rng.sample(nodes, rng.randint(1, 2)), 40_000)
+    return _faulty(rng, plan, "faulty_node", rng.sample(nodes, rng.randint(1, 2)), 40_000)
 
 
 def _suspected(rng: random.Random, plan: Plan) -> Plan:
     region = rng.choice(plan.regions)
     ask = Ask(
-        kind="suspect",
+        kind="quarantine",
         at_ms=rng.randint(1_000, plan.safety_ms // 2),
         region=region.id,
         node=rng.choice(region.nodes).id,
@@ -91,7 +91,7 @@ def _taken_back(rng: random.Random, plan: Plan) -> Plan:
 def _frozen_owner(rng: random.Random, plan: Plan) -> Plan:
     if plan.replicas == 1:
         return plan
-    return _faulty(rng, plan, "owner_frozen", [plan.federations[0]], 25_000)
+    return _faulty(rng, plan, "leader_pause", [plan.federations[0]], 25_000)
 
 
 def _faulty(rng: random.Random, plan: Plan, kind: str, targets: list[str], longest_ms: int) -> Plan:
@@ -110,7 +110,7 @@ def _faulty(rng: random.Random, plan: Plan, kind: str, targets: list[str], longe
 _PARTS: dict[str, tuple[float, *tuple[Add, ...]]] = {
     "crowd": (0.15, _crowd),
     "services": (0.25, _services),
-    "sick": (0.2, _sick),
+    "faulty_node": (0.2, _sick),
     "suspected": (0.15, _suspected),
     "frozen owner": (0.5, _frozen_owner),
     "taken back": (0.15, _taken_back, _services),

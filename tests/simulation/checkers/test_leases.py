@@ -20,7 +20,7 @@ def _granted(at_ms: int, seq: int) -> Entry:
 def _began(at_ms: int, until_ms: int) -> Entry:
     return Lived(
         at_ms=at_ms,
-        what="begin",
+        what="start",
         region="oslo",
         node="n1",
         task="t",
@@ -44,7 +44,7 @@ def test_run_deadline_must_be_within_the_region_lease() -> None:
 
 
 def test_replica_must_own_the_shards_after_the_renewal_request() -> None:
-    taken = Owned(0, "taken", 0, 1, "fed-1/1")
+    taken = Owned(0, "acquired", 0, 1, "fed-1/1")
     held = Owned(1_001, "written", 0, 1, "fed-1/1")
     assert _found(taken, _asked(1_000, 1), held, _granted(1_002, 1)) == []
     assert _found(taken, _asked(1_000, 1), _granted(1_002, 1)) == ["I13"]

@@ -13,13 +13,13 @@ def _found(*history: Owned) -> list[str]:
 
 
 def test_fenced_replica_must_back_off_before_reacquiring() -> None:
-    first, next_ = Owned(0, "taken", 0, 1, "fed-1/1"), Owned(500, "taken", 0, 2, "fed-2/1")
-    refused = Owned(600, "refused to", 0, 1, "fed-1/1")
-    assert _found(first, next_, refused, Owned(2_000, "taken", 0, 3, "fed-1/1")) == []
-    assert _found(first, next_, refused, Owned(700, "taken", 0, 3, "fed-1/1")) == ["I5"]
+    first, next_ = Owned(0, "acquired", 0, 1, "fed-1/1"), Owned(500, "acquired", 0, 2, "fed-2/1")
+    refused = Owned(600, "fenced", 0, 1, "fed-1/1")
+    assert _found(first, next_, refused, Owned(2_000, "acquired", 0, 3, "fed-1/1")) == []
+    assert _found(first, next_, refused, Owned(700, "acquired", 0, 3, "fed-1/1")) == ["I5"]
 
 
 def test_replica_fenced_by_its_own_reload_needs_no_backoff() -> None:
-    first, again = Owned(0, "taken", 0, 1, "fed-1/1"), Owned(500, "taken", 0, 2, "fed-1/1")
-    refused = Owned(501, "refused to", 0, 1, "fed-1/1")
-    assert _found(first, again, refused, Owned(510, "taken", 1, 2, "fed-1/1")) == []
+    first, again = Owned(0, "acquired", 0, 1, "fed-1/1"), Owned(500, "acquired", 0, 2, "fed-1/1")
+    refused = Owned(501, "fenced", 0, 1, "fed-1/1")
+    assert _found(first, again, refused, Owned(510, "acquired", 1, 2, "fed-1/1")) == []

@@ -61,6 +61,6 @@ def test_node_and_token_are_parsed_from_the_work_directory() -> None:
     assert (begin.region, begin.node, str(begin.token)) == ("eu", "n1", "1-2.3")
     ordered = in_order([(2_500_000_000, end), (1_500_000_000, begin)])
     assert [(entry.at_ms, getattr(entry, "what", "")) for entry in ordered] == [
-        (0, "begin"),
+        (0, "start"),
         (1_000, "end"),
     ]

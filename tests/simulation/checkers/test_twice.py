@@ -27,12 +27,12 @@ def _found(*lives: tuple[int, str]) -> list[str]:
 
 
 def test_run_past_its_deadline_is_a_violation() -> None:
-    assert _found((0, "begin"), (9_000, "end")) == ["I2b"]
+    assert _found((0, "start"), (9_000, "end")) == ["I2b"]
 
 
 def test_kill_within_the_kill_timeout_is_allowed() -> None:
-    assert _found((0, "begin"), (6_900, "end")) == []
+    assert _found((0, "start"), (6_900, "end")) == []
 
 
 def test_process_that_ends_during_a_suspend_is_not_late() -> None:
-    assert _found((0, "begin"), (1_000, "freeze"), (9_000, "end")) == []
+    assert _found((0, "start"), (1_000, "suspend"), (9_000, "end")) == []

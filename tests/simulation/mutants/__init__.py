@@ -1,1 +1,1 @@
-"""Guards that can be taken away, one at a time, to see that a checker notices."""
+"""Mutation tests: remove one safety check at a time and verify that a checker detects it."""

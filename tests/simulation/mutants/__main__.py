@@ -1,11 +1,15 @@
-"""`python -m tests.simulation.mutants`: search for a seed that detects each mutant."""
+"""Search for the first seed that detects each mutant."""
 
 import argparse
+import json
 import sys
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 
 from tests.simulation.mutants.all import MUTANTS
-from tests.simulation.mutants.hunting import hunt
+from tests.simulation.mutants.recorded import SEEDS, SEEDS_FILE
 from tests.simulation.mutants.rewriting import by_name
+from tests.simulation.mutants.search import search
 
 
 def main() -> int:
@@ -13,9 +17,21 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.mutants", description=__doc__)
     parser.add_argument("names", nargs="*", help="mutant names (default: all)")
     parser.add_argument("--seeds", type=int, default=500, help="number of seeds to try")
+    parser.add_argument("--jobs", type=int, default=1, help="number of processes")
+    parser.add_argument("--write", action="store_true", help=f"update {SEEDS_FILE.name}")
     options = parser.parse_args()
-    mutants = [by_name(MUTANTS, name) for name in options.names] or MUTANTS
-    return 0 if hunt(mutants, range(options.seeds), print) else 1
+    mutants = [by_name(MUTANTS, name) for name in options.names] or list(MUTANTS)
+    groups = [mutants[index :: options.jobs] for index in range(options.jobs)]
+    search_group = partial(search, seeds=range(options.seeds), write=partial(print, flush=True))
+    detected: dict[str, int] = {}
+    with ProcessPoolExecutor(options.jobs) as pool:
+        for result in pool.map(search_group, groups):
+            detected |= result
+    if options.write:
+        not_searched = {mutant.name for mutant in MUTANTS if mutant not in mutants}
+        seeds = {name: seed for name, seed in SEEDS.items() if name in not_searched} | detected
+        SEEDS_FILE.write_text(json.dumps(seeds, indent=2, sort_keys=True) + "\n", encoding="utf-8")
+    return 0 if len(detected) == len(mutants) else 1
 
 
 if __name__ == "__main__":

@@ -1,23 +1,23 @@
-"""Guards of the agent's core, and the assumption about clocks that it rests on."""
+"""Mutants of the agent core, the supervisor and the clock assumptions."""
 
 from tests.simulation.mutants.rewriting import Cut, Mutant
 
 MUTANTS = (
     Mutant(
-        "counts_no_suspend",
-        "leases count on a clock that goes on while the host is suspended (C2)",
+        "clock_ignores_suspend",
+        "Leases use a clock that advances while the host is suspended (assumption C2)",
         ("I2a", "I2b"),
         (
             Cut(
                 "intertie.twin.engine.clock:HostClock.slept",
-                '"""The host was suspended for so long: the boot clock has counted it."""',
+                '"""Do nothing: the boot clock includes suspended time."""',
                 "self.slept_ns += ns",
             ),
         ),
     ),
     Mutant(
-        "keeps_nothing_back_of_a_lease",
-        "the holder stops before the lease is over: by T_kill and the margin",
+        "skip_lease_safety_margin",
+        "A node stops its runs before the lease expires, by T_kill plus a margin",
         ("OWN", "I2a"),
         (
             Cut(
@@ -28,8 +28,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "starts_without_a_lease",
-        "a `move` run starts only under a lease",
+        "start_without_lease",
+        "A `move` run starts only with a valid lease",
         ("OWN", "I2a"),
         (
             Cut(
@@ -40,8 +40,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "sends_samples_before_they_are_kept",
-        "a sample is durable before it is sent",
+        "send_sample_before_commit",
+        "A usage sample is committed before it is sent",
         ("I13",),
         (
             Cut(
@@ -52,8 +52,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "tells_no_end_again",
-        "an end is told again until it is acknowledged",
+        "skip_result_resend",
+        "The end of a run is resent until it is acknowledged",
         ("L2", "L3"),
         (
             Cut(
@@ -64,8 +64,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "ignores_an_order_to_stop",
-        "what the region stops is stopped",
+        "ignore_stop_command",
+        "The agent executes stop commands",
         ("L2", "L3"),
         (
             Cut(
@@ -76,8 +76,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "answers_every_order_in_vain",
-        "that a run cannot be killed is told once: the region answers it by ordering the kill",
+        "repeat_unkillable_report",
+        "An unkillable run is reported once, because each report triggers another stop command",
         ("L4",),
         (
             Cut(

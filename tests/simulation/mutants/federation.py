@@ -1,4 +1,4 @@
-"""Guards of the federation's core, and of the drive that all services share."""
+"""Mutants of the federation core and of the runtime that all services share."""
 
 from tests.simulation.mutants.rewriting import Cut, Mutant
 
@@ -7,8 +7,8 @@ _CORE = "federation.domain.core:FederationCore"
 
 MUTANTS = (
     Mutant(
-        "acks_without_a_commit",
-        "nothing is acknowledged before it is durable: no batch is committed",
+        "ack_without_commit",
+        "Changes are committed before they are acknowledged",
         ("I1", "I13", "I14"),
         (
             Cut(
@@ -19,8 +19,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "keeps_a_core_after_a_failed_commit",
-        "after a failed or unknown commit the core is made again from the store",
+        "reuse_core_after_failed_commit",
+        "The core is reloaded from the store after a failed or unknown commit",
         ("OWN", "I1", "I13", "I14", "L1"),
         (
             Cut(
@@ -32,8 +32,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "looks_up_no_request_id",
-        "a request_id is looked up before its event is handled",
+        "skip_request_id_lookup",
+        "A request ID is looked up before its event is handled",
         ("OWN", "I1"),
         (
             Cut(
@@ -44,8 +44,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "forgets_names_that_are_being_written",
-        "a batch that is decided ahead knows the request_ids of the one that is being written",
+        "ignore_in_flight_request_ids",
+        "A pipelined batch sees the request IDs of the batch that is being committed",
         ("OWN", "I1"),
         (
             Cut(
@@ -56,8 +56,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "reserves_no_request_id",
-        "a created task is committed with its request_id: a retry creates a second one",
+        "skip_request_id_claim",
+        "A new task is committed with its request ID, so a retry creates no second task",
         ("I1",),
         (
             Cut(
@@ -68,8 +68,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "forgets_to_record_a_change",
-        "each change of a task is an event in the commit that makes it",
+        "skip_task_audit_event",
+        "Each task change has an audit event in the same commit",
         ("I14",),
         (
             Cut(
@@ -80,8 +80,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "loses_what_is_final",
-        "a final task leaves the live rows only with the row of its end",
+        "drop_finished_task",
+        "The commit that deletes a finished task's active row also writes its final row",
         ("I1",),
         (
             Cut(
@@ -92,8 +92,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "does_not_wait_for_the_lease",
-        "a run is given elsewhere only when every lease of its region is over",
+        "reassign_before_lease_expiry",
+        "A run is reassigned only after all leases of its region have expired",
         ("I2a",),
         (
             Cut(
@@ -104,8 +104,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "waits_half_a_lease",
-        "the grantor waits for the whole lease, its drift and the margin",
+        "wait_half_a_lease",
+        "The federation waits for the full lease, plus clock drift and a margin",
         ("I2a",),
         (
             Cut(
@@ -116,8 +116,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "forgets_leases_at_a_restart",
-        "a grantor that began again counts the longest lease as granted at its start",
+        "ignore_leases_after_restart",
+        "A restarted federation assumes that it granted the longest lease at startup",
         ("I2a",),
         (
             Cut(
@@ -128,8 +128,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "moves_what_should_stay",
-        "silence alone never moves a `stay` run",
+        "reassign_stay_run",
+        "A `stay` run is never reassigned only because its region is unreachable",
         ("I2a",),
         (
             Cut(
@@ -140,8 +140,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "starts_a_third_run",
-        "a `duplicate` task has two runs at most",
+        "start_third_duplicate",
+        "A `duplicate` task has at most two runs",
         ("OWN", "I2a"),
         (
             Cut(
@@ -152,8 +152,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "grants_before_it_is_durable",
-        "how long a lease may last is durable before it is granted",
+        "grant_lease_before_commit",
+        "The lease duration is committed before the lease is granted",
         ("I13",),
         (
             Cut(
@@ -164,8 +164,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "leaves_what_was_replaced",
-        "a run that was replaced is stopped, however late its region comes back",
+        "keep_superseded_run",
+        "A superseded run is stopped, however late its region reconnects",
         ("L3", "I2a"),
         (
             Cut(
@@ -176,8 +176,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "closes_before_the_end_is_known",
-        "a region keeps an end until the federation has it on disk",
+        "close_run_before_commit",
+        "A region keeps a result until the federation has committed it",
         ("L2", "L3", "I13"),
         (
             Cut(
@@ -188,8 +188,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "repairs_no_lost_assignment",
-        "a digest that lacks an assigned run has it sent again",
+        "skip_assignment_resend",
+        "An assignment that is missing from a run inventory is sent again",
         ("L2",),
         (
             Cut(
@@ -200,8 +200,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "takes_an_older_checkpoint",
-        "a checkpoint replaces only an older one, whatever order words come in",
+        "accept_older_checkpoint",
+        "A checkpoint only replaces an older one, in any message order",
         ("I4",),
         (
             Cut(
@@ -217,8 +217,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "chooses_an_excluded_region",
-        "an excluded region is never chosen again",
+        "choose_excluded_region",
+        "An excluded region is never chosen again",
         ("OWN", "I10"),
         (
             Cut(
@@ -234,8 +234,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "repeats_an_epoch",
-        "each assignment of a task has an epoch of its own",
+        "reuse_task_epoch",
+        "Each assignment of a task has a new epoch",
         ("I5", "OWN"),
         (
             Cut(
@@ -246,20 +246,20 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "seeks_nothing_for_what_came_back",
-        "a task that was sent back is given to a region again",
+        "skip_requeue",
+        "A task that a region returns is queued for assignment again",
         ("L1",),
         (Cut(f"{_CORE}.seek", "self.queue.add_delayed(", "str.format('', "),),
     ),
     Mutant(
-        "hears_on_after_a_result",
-        "a task that has a result takes no further word: the first one is the last (I3)",
+        "update_finished_task",
+        "A task with a final result accepts no further updates",
         ("I3", "I14"),
         (Cut(f"{_CORE}.change", "del self.tasks[after.id]", "pass"),),
     ),
     Mutant(
-        "tries_the_same_over_and_over",
-        "a region that has nothing for a task is out for it; who comes back waits ever longer",
+        "retry_without_backoff",
+        "A region that cannot run a task is excluded, and returned tasks back off exponentially",
         ("L4",),
         (
             Cut(
@@ -275,20 +275,20 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "gives_out_what_may_have_run",
-        "a task of a restored copy is given out only when the regions have told what they had",
+        "assign_before_resync",
+        "After a restore, a task is assigned only after the regions have resynced",
         ("I2a",),
         (Cut(f"{_CORE}.seek", "self.recovery.recall.holds(task)", "False"),),
     ),
     Mutant(
-        "begins_what_may_have_a_successor",
-        "after a restore no run of before begins until all regions have told what they had",
+        "start_old_generation_run",
+        "After a restore, no older run starts until all regions have resynced",
         ("I2a",),
         (Cut(f"{_REGIONS}:Regions.send_lease", "recovery.recall.min_generation", "0"),),
     ),
     Mutant(
-        "freezes_for_good",
-        "the guard against mass expiry lets go when half of the silent are back",
+        "never_close_circuit_breaker",
+        "The circuit breaker closes when half of the unreachable members have returned",
         ("L5", "L2"),
         (Cut("intertie.failure.guard:Guard._end", "self.frozen = None", "pass"),),
     ),

@@ -1,4 +1,4 @@
-"""Guards of the region's core."""
+"""Mutants of the region core."""
 
 from tests.simulation.mutants.rewriting import Cut, Mutant
 
@@ -6,20 +6,21 @@ _DOWN = "regional.domain.nodes.controller:Downward"
 
 MUTANTS = (
     Mutant(
-        "renews_over_what_was_given_up",
-        "a node gets no lease until what was given up when its last one ended is dead",
+        "renew_lease_with_abandoned_run",
+        "A node gets no new lease until the runs abandoned at its last expiry are dead",
         ("I2a", "I2b"),
         (Cut("regional.domain.nodes.controller:Downward._renew", "if not left:", "if True:"),),
     ),
     Mutant(
-        "begins_what_was_vouched_dead",
-        "a guest's run begins only under a lease, which follows the word of what was replaced",
+        "start_force_fenced_run",
+        "A guest run starts only with a lease, which arrives after any cancellation of "
+        "superseded runs",
         ("I2a",),
         (Cut("regional.domain.session:Upward.may_begin", "self.lease_left_ms() > 0", "True"),),
     ),
     Mutant(
-        "listens_to_an_old_owner",
-        "a region takes no word of a federation owner that another one followed",
+        "accept_stale_leader",
+        "A region rejects messages from a superseded federation leader",
         ("L2",),
         (
             Cut(
@@ -30,8 +31,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "awaits_no_node_after_a_restore",
-        "a restored region begins no run of before until its nodes have said what they hold",
+        "start_before_nodes_report",
+        "A restored region starts no older run until its nodes have reported their runs",
         ("I2a", "I6"),
         (
             Cut(
@@ -42,8 +43,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "believes_an_older_placement",
-        "what a node says of an earlier placement does not end the present one",
+        "accept_stale_placement_update",
+        "An update about an earlier placement does not end the current one",
         ("I2a", "I3", "I8", "OWN", "L3"),
         (
             Cut(
@@ -54,8 +55,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "moves_before_the_lease_is_over",
-        "a `move` run is placed elsewhere only when its node's whole lease is over",
+        "reschedule_before_node_lease_expiry",
+        "A `move` run is rescheduled only after its node's lease has fully expired",
         ("I2a", "I6"),
         (
             Cut(
@@ -66,8 +67,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "gives_up_what_should_stay",
-        "a silent node loses no `stay` run without proof of death",
+        "abandon_stay_run",
+        "A `stay` run on an unreachable node is not abandoned without proof that it is dead",
         ("I2a", "I6", "OWN"),
         (
             Cut(
@@ -78,8 +79,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "releases_what_may_live",
-        "a placement that was given up holds its node until its death is known",
+        "release_unconfirmed_resources",
+        "An abandoned placement keeps its resources until its process is confirmed dead",
         ("I6",),
         (
             Cut(
@@ -90,8 +91,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "passes_on_more_than_it_has",
-        "a node's lease is no longer than what is left of the federation's",
+        "node_lease_exceeds_region_lease",
+        "A node's lease is no longer than the rest of the region's lease",
         ("I2a", "I2b"),
         (
             Cut(
@@ -102,8 +103,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "places_on_a_shunned_node",
-        "a node that failed a run is never chosen for it again",
+        "place_on_excluded_node",
+        "A node on which a run failed is never chosen for it again",
         ("OWN", "I10"),
         (
             Cut(
@@ -119,8 +120,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "gives_work_to_what_is_set_aside",
-        "a node that was set aside, or declared dead, gets no work",
+        "place_on_quarantined_node",
+        "A quarantined or removed node gets no work",
         ("I12", "OWN"),
         (
             Cut(
@@ -136,8 +137,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "places_a_part_of_a_gang",
-        "a gang gets all of its nodes in one commit, or none",
+        "place_partial_gang",
+        "All ranks of a gang are placed in one commit",
         ("I6", "OWN"),
         (
             Cut(
@@ -149,8 +150,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "meters_a_sample_twice",
-        "a repeated sample changes nothing",
+        "meter_duplicate_sample",
+        "A repeated usage sample has no effect",
         ("OWN", "I8"),
         (
             Cut(
@@ -161,8 +162,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "acks_usage_that_it_did_not_take",
-        "a sample is acknowledged only when it is taken",
+        "ack_unrecorded_sample",
+        "A usage sample is acknowledged only after it is recorded",
         ("I13", "L2"),
         (
             Cut(
@@ -173,8 +174,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "counts_nothing_as_taken",
-        "what runs on a node is not given a second time",
+        "ignore_allocated_cpu",
+        "Allocated resources are not allocated again",
         ("I6", "OWN"),
         (
             Cut(
@@ -185,8 +186,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "records_no_transition",
-        "each change of a run's state is a fact in the commit that makes it",
+        "skip_run_audit_event",
+        "Each run state change has an audit event in the same commit",
         ("I14",),
         (
             Cut(
@@ -197,8 +198,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "writes_no_end_record",
-        "every run that ends has its record in the commit of its end",
+        "skip_run_end_record",
+        "The commit that ends a run also writes its end record",
         ("I8",),
         (
             Cut(
@@ -209,8 +210,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "waits_where_nothing_can_take_it",
-        "a run that no node can take goes back to the federation",
+        "keep_unschedulable_run",
+        "A run that no node can accept is returned to the federation",
         ("L2",),
         (
             Cut(
@@ -221,8 +222,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "asks_no_guest_to_go",
-        "what an owner takes back is free by its deadline: guests are asked to go",
+        "skip_reclaim_eviction",
+        "A reclaim stops guest runs in time for its deadline",
         ("I9",),
         (
             Cut(
@@ -233,8 +234,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "asks_nobody_where_it_may_run",
-        "residency: the router, the region and the node each check where a task may be",
+        "skip_residency_checks",
+        "The router, the region and the node each check a task's residency constraints",
         ("I7",),
         (
             Cut(
@@ -260,8 +261,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "closes_no_run",
-        "a run is forgotten when the federation has its end on disk",
+        "never_close_run",
+        "A region closes a run after the federation has committed its result",
         ("L3",),
         (
             Cut(
@@ -272,8 +273,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "asks_nobody_for_their_class",
-        "the owner's own work goes first, then the higher class",
+        "ignore_priority",
+        "Native tasks are scheduled first, then guest tasks by priority",
         ("I11",),
         (
             Cut(

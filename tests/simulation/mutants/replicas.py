@@ -1,4 +1,4 @@
-"""Guards of what several replicas share: who takes the shards, when, and who may write."""
+"""Mutants of shard ownership and write fencing between federation replicas."""
 
 from tests.simulation.mutants.rewriting import Cut, Mutant
 
@@ -13,14 +13,14 @@ _READ_FIRST = f"{_READ}\n    {_TAKE}\n    {_HEADS}"
 
 MUTANTS = (
     Mutant(
-        "reads_before_it_takes",
-        "a new owner reads a shard only after it has bumped its epoch",
+        "load_before_acquire",
+        "A new leader reads a shard only after it has incremented the epoch",
         ("I13", "I1", "I14", "OWN"),
         (Cut(f"{_HOLDING}.loading", f"{_TAKE}\n    {_HEADS}\n    {_READ}", _READ_FIRST),),
     ),
     Mutant(
-        "takes_back_what_was_taken",
-        "an owner that was fenced leaves its shards to whoever took them",
+        "reacquire_after_fencing",
+        "A fenced leader leaves the shards to its successor",
         ("I5",),
         (
             Cut(f"{_HOLDING}.is_over", "return self._gives_way", "return False"),
@@ -28,8 +28,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "compares_no_shard_epoch",
-        "a commit is refused unless the shard is at its epoch and number",
+        "skip_shard_epoch_check",
+        "A commit is rejected unless the shard's epoch and sequence number match",
         ("I5",),
         (
             Cut(
@@ -40,8 +40,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "compares_without_a_lock",
-        "the epoch is compared under the lock for which the next owner's bump waits",
+        "check_epoch_without_lock",
+        "The epoch is checked under the same lock that acquiring a shard takes",
         ("I5",),
         (
             Cut(
@@ -52,8 +52,8 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "grants_a_lease_without_its_shard",
-        "a lease leaves only with a commit that holds the shard's row",
+        "grant_lease_without_shard",
+        "A lease is granted only after a commit that checks the shard's epoch",
         ("I2a", "I13"),
         (Cut("federation.domain.regions.sessions:Regions._renew", "core.emit(Hold(0))", "pass"),),
     ),

@@ -1,8 +1,7 @@
-"""Takes a guard out of one function, in memory and for a while.
+"""Applies a mutant temporarily by rewriting the source of functions in memory.
 
-Production code has no switch for it: the source of a function is read, one piece of text is
-replaced, and the result stands in its place until the mutant is over. A piece that is not there
-exactly once is an error: the code has changed, and the mutant must follow.
+Production code needs no test switches for this. Each snippet must occur exactly once in its
+function. Otherwise the code has changed, and the mutant must be updated.
 """
 
 import inspect
@@ -16,7 +15,7 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """One change: in `module:Class.function` (or `module:function`) `old` becomes `new`."""
+    """Replaces `old` with `new` in the function `where` (`module:Class.method` or `module:name`)."""
 
     where: str
     old: str
@@ -25,7 +24,7 @@ class Cut:
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """A guard and what its absence means. `trips`: invariants of which one must be violated."""
+    """A removed safety check. At least one of `invariants` must be violated without it."""
 
     name: str
     guard: str
@@ -35,7 +34,7 @@ class Mutant:
 
 @contextmanager
 def mutated(mutant: Mutant) -> Iterator[None]:
-    """The guard is gone inside of this."""
+    """Apply the mutant for the duration of the context."""
     with ExitStack() as stack:
         for cut in mutant.cuts:
             stack.enter_context(_cut(cut))
@@ -62,8 +61,8 @@ def _owner(where: str) -> tuple[Any, str]:
     return owner, name
 
 
-def function_of(where: str) -> Any:  # noqa: ANN401 - what `inspect` calls a function
-    """The function that a cut changes, as it is now."""
+def function_of(where: str) -> Any:  # noqa: ANN401 - any function object
+    """Return the function that `where` names."""
     return _bare(inspect.getattr_static(*_owner(where)))
 
 
@@ -75,13 +74,13 @@ def _rewritten(before: Any, cut: Cut) -> Any:  # noqa: ANN401 - a function or a 
     function = _bare(before)
     source = textwrap.dedent(inspect.getsource(function))
     found = source.count(cut.old)
-    assert found == 1, f"{cut.where} has {cut.old!r} {found} times"
+    assert found == 1, f"{cut.where} contains {cut.old!r} {found} times"
     scope: dict[str, Any] = {}
     code = compile(source.replace(cut.old, cut.new), f"<{cut.where}, cut>", "exec")
-    exec(code, function.__globals__, scope)  # noqa: S102 - our own source, with a guard cut out
+    exec(code, function.__globals__, scope)  # noqa: S102 - the project's own source
     return scope[function.__name__]
 
 
 def by_name(mutants: Sequence[Mutant], name: str) -> Mutant:
-    """The mutant of a name."""
+    """Return the mutant with this name."""
     return next(mutant for mutant in mutants if mutant.name == name)

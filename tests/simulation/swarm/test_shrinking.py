@@ -15,7 +15,7 @@ from tests.simulation.mutants.rewriting import by_name, mutated
 def test_shrink_removes_unneeded_faults_and_requests() -> None:
     plan = draw(6)
     assert plan.faults
-    with mutated(by_name(MUTANTS, "records_no_transition")):
+    with mutated(by_name(MUTANTS, "skip_run_audit_event")):
         small = shrink(plan, "I14")
         assert simulate(small).violations, "it still fails"
     assert not small.faults, "no fault is needed to leave a record out"
@@ -24,7 +24,7 @@ def test_shrink_removes_unneeded_faults_and_requests() -> None:
 
 def test_failure_report_names_the_seed_invariant_and_replay_command() -> None:
     said: list[str] = []
-    with mutated(by_name(MUTANTS, "records_no_transition")):
+    with mutated(by_name(MUTANTS, "skip_run_audit_event")):
         report(simulate(draw(6)), said.append, shrunk=False)
     assert said[0].startswith("seed 6 fails at commit ")
     assert "I14" in said[0]

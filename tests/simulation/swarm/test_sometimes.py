@@ -28,29 +28,29 @@ def test_long_running_task_runs_until_it_is_cancelled() -> None:
 
 
 def test_every_run_on_a_faulty_node_fails() -> None:
-    sick = Fault(kind="sick", at_ms=500, for_ms=20_000, target="suzhou-1")
+    sick = Fault(kind="faulty_node", at_ms=500, for_ms=20_000, target="suzhou-1")
     history: list[Entry] = []
     result = simulate(
         Plan(seed=1, regions=(PARK,), asks=(SUBMIT,), faults=(sick,)), watch=history.append
     )
-    begins = [e for e in history if isinstance(e, Lived) and e.what == "begin"]
+    begins = [e for e in history if isinstance(e, Lived) and e.what == "start"]
     assert not result.violations
     assert len(begins) > 1, "a failure of the disk is tried again"
 
 
 def test_standby_takes_over_from_a_paused_leader() -> None:
-    frozen = Fault(kind="owner_frozen", at_ms=5_000, for_ms=20_000, target="federation")
+    frozen = Fault(kind="leader_pause", at_ms=5_000, for_ms=20_000, target="federation")
     history: list[Entry] = []
     plan = Plan(seed=1, regions=(PARK,), asks=(SUBMIT,), faults=(frozen,), replicas=2)
     result = simulate(plan, watch=history.append)
-    owners = [e.process for e in history if isinstance(e, Owned) and e.what == "taken"]
+    owners = [e.process for e in history if isinstance(e, Owned) and e.what == "acquired"]
     assert not result.violations
     assert len(set(owners)) == 2
 
 
 def test_stale_leader_cannot_stop_runs() -> None:
     again = Fault(kind="crash", at_ms=500, for_ms=100, target="federation")
-    woken = Fault(kind="old_owner", at_ms=10_000, for_ms=20_000, target="suzhou")
+    woken = Fault(kind="stale_leader", at_ms=10_000, for_ms=20_000, target="suzhou")
     end = Ask(kind="end", at_ms=61_000, n=0)
     plan = Plan(seed=1, regions=(PARK,), asks=(SUBMIT, end), faults=(again, woken))
     history: list[Entry] = []
@@ -61,7 +61,7 @@ def test_stale_leader_cannot_stop_runs() -> None:
 
 
 def test_stale_leader_fault_is_skipped_without_a_newer_leader() -> None:
-    woken = Fault(kind="old_owner", at_ms=10_000, for_ms=20_000, target="suzhou")
+    woken = Fault(kind="stale_leader", at_ms=10_000, for_ms=20_000, target="suzhou")
     result = simulate(Plan(seed=1, regions=(PARK,), asks=(SUBMIT,), faults=(woken,)))
     assert not result.violations
     assert result.ended == 1
@@ -69,7 +69,7 @@ def test_stale_leader_fault_is_skipped_without_a_newer_leader() -> None:
 
 def test_healing_reboots_a_node_whose_unkillable_process_outlived_its_supervisor() -> None:
     stuck = Fault(kind="unkillable", at_ms=2_000, for_ms=13_000, target="suzhou-1")
-    died = Fault(kind="supervisor_dies", at_ms=3_000, target="suzhou-1")
+    died = Fault(kind="supervisor_crash", at_ms=3_000, target="suzhou-1")
     moves = changed(SPEC, tolerance=Tolerance(on_disconnect=OnDisconnect.MOVE))
     whole = changed(SPEC, resources=changed(SPEC.resources, cpu=2_000))
     first = Ask(kind="submit", at_ms=1_000, spec=moves)

@@ -115,7 +115,7 @@ def lived(life: Life, region_of: Mapping[str, str], cpu: int, memory: int) -> tu
             memory=memory,
         )
 
-    return entry(life.began_s, "begin"), entry(life.seen_s, "end")
+    return entry(life.began_s, "start"), entry(life.seen_s, "end")
 
 
 def in_order(entries: Sequence[tuple[int, Entry]]) -> list[Entry]:

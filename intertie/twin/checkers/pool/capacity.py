@@ -95,7 +95,7 @@ class Capacity(Checker):
     def _lived(self, entry: Lived) -> None:
         living = self._living.setdefault(entry.node, {})
         who = f"{entry.task}@{entry.token}"
-        if entry.what == "begin":
+        if entry.what == "start":
             living[who] = (entry.cpu, entry.memory, entry.devices)
             self._check(entry.at_ms, entry.node, living.values(), "running on")
         elif entry.what == "end":

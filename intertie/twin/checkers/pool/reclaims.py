@@ -57,7 +57,7 @@ class Reclaims(Checker):
         if entry.task.startswith(f"projects/{entry.region}/"):
             return  # Native task.
         guests = self._guests.setdefault(entry.region, {})
-        if entry.what == "begin":
+        if entry.what == "start":
             guests[entry.task, entry.token] = entry.cpu
         elif entry.what == "end":
             guests.pop((entry.task, entry.token), None)

@@ -51,7 +51,7 @@ class Places(Checker):
                     self._refs[str(value.name)] = value.spec_ref
 
     def _lived(self, entry: Lived) -> None:
-        if entry.what == "begin":
+        if entry.what == "start":
             self._reached(entry.at_ms, entry.task, entry.node)
 
     def _ordered(self, entry: Sent) -> None:

@@ -60,15 +60,15 @@ class Twice(Checker):
         self._judge_thawed(entry.at_ms)
         running = self._running.setdefault(entry.task, {})
         match entry.what:
-            case "begin" | "thaw":
-                if entry.what == "begin":
+            case "start" | "resume":
+                if entry.what == "start":
                     self._alone(entry, running, who)
                 running[who] = entry
                 self._frozen.discard((entry.task, who))
-                if entry.what == "thaw":
+                if entry.what == "resume":
                     self._thawed[entry.task, who] = entry.at_ms
                     self._judged.append((entry, who))
-            case "freeze":
+            case "suspend":
                 running.pop(who, None)
                 self._frozen.add((entry.task, who))
             case "unkillable":

@@ -86,7 +86,7 @@ class Tokens(Checker):
         self._checkpoints[store, key] = ref
 
     def _lived(self, entry: Lived) -> None:
-        if entry.what != "begin":
+        if entry.what != "start":
             return
         before = self._started.get((entry.node, entry.task))
         if before is not None and entry.token <= before:
