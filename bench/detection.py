@@ -13,8 +13,8 @@ from collections.abc import Awaitable, Callable
 
 from bench.harness import Figure, Report, report
 from bench.processes import federation, pids
-from intertie.cli.dev import configs
-from intertie.cli.dev.cluster import Cluster
+from intertie.devcluster import configs
+from intertie.devcluster.cluster import Cluster
 from intertie.model.states import Reachability
 from intertie.sdk.client import Client
 from intertie.sdk.pool import PoolClient

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from intertie.cli.dev.cluster import Cluster, supervisor_pids
+from intertie.devcluster.cluster import Cluster, supervisor_pids
 
 TICKS = os.sysconf("SC_CLK_TCK")
 

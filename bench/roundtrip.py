@@ -13,8 +13,8 @@ import uvloop
 
 from bench.harness import Figure, Report, report
 from bench.processes import federation, pids, usage
-from intertie.cli.dev.cluster import Cluster
-from intertie.cli.dev.layout import REGION, TRUST_DOMAIN
+from intertie.devcluster.cluster import Cluster
+from intertie.devcluster.layout import REGION, TRUST_DOMAIN
 from intertie.model.spec import Resources, RunSpec, TaskSpec
 from intertie.sdk.client import Client
 

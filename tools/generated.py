@@ -16,23 +16,22 @@ from tools.environment import ROOT
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """`python -m module arguments...` prints what `path` (below the repository) must hold."""
+    """`python -m module` prints what `path` (below the repository) must hold."""
 
     path: str
     module: str
-    arguments: tuple[str, ...] = ()
 
 
 GENERATED = (
-    Document("docs/cli.md", "intertie.cli.docs", ("cli",)),
-    Document("docs/errors.md", "intertie.cli.docs", ("errors",)),
-    Document("docs/tasks.md", "intertie.cli.docs", ("tasks",)),
-    Document("docs/metrics.md", "intertie.telemetry"),
-    Document("docs/states.md", "tools.states_page"),
-    Document("docs/tags.md", "tools.tags_page"),
-    Document("docs/configuration.md", "tools.configuration_page"),
-    Document("docs/authorization.md", "tools.authorization_page"),
-    Document("docs/safety.md", "tools.safety_page"),
+    Document("docs/cli.md", "tools.docs.cli"),
+    Document("docs/errors.md", "tools.docs.errors"),
+    Document("docs/tasks.md", "tools.docs.tasks"),
+    Document("docs/metrics.md", "tools.docs.metrics"),
+    Document("docs/states.md", "tools.docs.states"),
+    Document("docs/tags.md", "tools.docs.tags"),
+    Document("docs/configuration.md", "tools.docs.configuration"),
+    Document("docs/authorization.md", "tools.docs.authorization"),
+    Document("docs/safety.md", "tools.docs.safety"),
 )
 
 
@@ -67,7 +66,7 @@ def refresh(document: Document, *, check: bool) -> bool:
 
 def produce(document: Document) -> str:
     """Run the module and return what it prints."""
-    command = [sys.executable, "-m", document.module, *document.arguments]
+    command = [sys.executable, "-m", document.module]
     done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True)
     if done.returncode != 0:
         sys.exit(f"{' '.join(command[1:])} failed, so {document.path} is unknown:\n{done.stderr}")

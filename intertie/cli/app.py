@@ -37,10 +37,10 @@ COMMANDS: Mapping[str, Entry] = {
     ),
     "bill": Entry("intertie.cli.money.bill", "app", "Say what is owed.", _MONEY),
     "demo": Entry(
-        "intertie.cli.demo.command", "demo", "Run real tasks here and verify the bill.", _SETUP
+        "intertie.cli.setup.demo", "demo", "Run real tasks here and verify the bill.", _SETUP
     ),
     "dev": Entry(
-        "intertie.cli.dev.commands", "app", "Run a whole federation on this machine.", _SETUP
+        "intertie.cli.setup.dev", "app", "Run a whole federation on this machine.", _SETUP
     ),
     "context": Entry(
         "intertie.cli.setup.context", "app", "Choose federation and identity.", _SETUP

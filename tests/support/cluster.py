@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from intertie.cli.dev import configs
-from intertie.cli.dev.cluster import Cluster, supervisor_pids
+from intertie.devcluster import configs
+from intertie.devcluster.cluster import Cluster, supervisor_pids
 from intertie.errors import IntertieError, Reason
 from intertie.model.spec import OutputSpec, Resources, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, Reachability, RunState, TaskState

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
 
-from intertie.cli.dev.delays import tell_delays
+from intertie.devcluster.delays import tell_delays
 from intertie.devcluster.ports import free_ports
 from tests.support.chaos.veth import Ether
 from tests.support.disks.small import SmallDisk

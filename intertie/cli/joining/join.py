@@ -9,14 +9,15 @@ import typer
 
 from intertie.cli.calling import run
 from intertie.cli.joining.checks import Wish, check_join
-from intertie.cli.joining.node import default_node, join_node
 from intertie.cli.joining.people import join_person
-from intertie.cli.joining.region import RegionPlan, join_region
 from intertie.cli.options import reject_options
+from intertie.cli.printing import lines, notice
 from intertie.enrollment.join_string import Purpose, parse_join_string
 from intertie.errors import invalid
 from intertie.model.jurisdiction import Jurisdiction
 from intertie.sdk.membership.joiner import Joiner
+from intertie.sdk.membership.node_setup import default_node, join_node
+from intertie.sdk.membership.region_setup import RegionPlan, join_region
 
 STDIN = "-"
 INTERRUPTED = "The request stands. Run the same command again to go on."
@@ -96,7 +97,7 @@ def join(
             if check:
                 await check_join(joiner, endpoint, wish)
             elif directory is not None and shown.purpose is Purpose.NODE:
-                await join_node(joiner, directory, node)
+                await join_node(joiner, directory, node, lines)
             elif directory is not None and shown.purpose is Purpose.REGION:
                 plan = RegionPlan(
                     directory=directory,
@@ -106,7 +107,7 @@ def join(
                     join_listen=join_listen,
                     wait=not no_wait,
                 )
-                await join_region(joiner, plan)
+                await join_region(joiner, plan, lines, notice)
             else:
                 await join_person(joiner, directory, context)
 

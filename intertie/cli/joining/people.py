@@ -2,13 +2,13 @@
 
 from pathlib import Path
 
-from intertie.cli.joining.joined import identity_key, write_context, write_leaf
 from intertie.cli.printing import lines
 from intertie.cli.shown import instant
 from intertie.errors import Reason, error
 from intertie.pki.issue import create_csr
 from intertie.pki.spiffe import parse
 from intertie.sdk.contexts import config_path, load_contexts
+from intertie.sdk.membership.identity_files import identity_key, write_context, write_leaf
 from intertie.sdk.membership.joiner import Joiner
 
 

@@ -8,8 +8,6 @@ import typer
 from cryptography import x509
 
 from intertie.cli.calling import run
-from intertie.cli.joining.joined import ca_key, write_ca
-from intertie.cli.joining.region import issue_identities
 from intertie.cli.printing import lines
 from intertie.clock import SystemClock
 from intertie.enrollment.proof import prove
@@ -19,7 +17,9 @@ from intertie.pki.authority import root_pin
 from intertie.pki.ca_files import ROOT_CERT
 from intertie.pki.files import read_private, read_public, unusable
 from intertie.pki.issue import create_csr
+from intertie.sdk.membership.identity_files import ca_key, write_ca
 from intertie.sdk.membership.joiner import Joiner
+from intertie.sdk.membership.region_setup import issue_identities
 from intertie.sdk.membership.values import LogKeyProof
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from intertie.cli.calling import INTERRUPTED
-from intertie.cli.dev.cluster import Cluster
+from intertie.devcluster.cluster import Cluster
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually_sync
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples"

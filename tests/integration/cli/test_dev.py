@@ -13,9 +13,9 @@ import pytest
 from typer.testing import CliRunner
 
 from intertie.cli.app import app
-from intertie.cli.dev import configs
-from intertie.cli.dev.cluster import Cluster, supervisor_pids
-from intertie.cli.dev.layout import describe
+from intertie.devcluster import configs
+from intertie.devcluster.cluster import Cluster, supervisor_pids
+from intertie.devcluster.layout import describe
 from intertie.errors import Exit
 from intertie.etcd.channels import read_tls
 from intertie.etcd.client import EtcdClient

@@ -11,7 +11,7 @@ import pytest
 from typer.testing import CliRunner
 
 from intertie.cli.app import app
-from intertie.cli.dev.cluster import Cluster, Store
+from intertie.devcluster.cluster import Cluster, Store
 from intertie.devcluster.postgres import postgres_programs
 from intertie.errors import Exit, IntertieError
 from tests.support.etcd_server import etcd_binary

@@ -21,10 +21,10 @@ from edge_agent.app import Application as Agent
 from edge_agent.config import Config as AgentConfig
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
-from intertie.cli.dev.cluster import supervisor_pids
-from intertie.cli.dev.layout import PROJECT, REGION, TRUST_DOMAIN
 from intertie.clock import SystemClock
 from intertie.config import load
+from intertie.devcluster.cluster import supervisor_pids
+from intertie.devcluster.layout import PROJECT, REGION, TRUST_DOMAIN
 from intertie.errors import IntertieError, Reason
 from intertie.model.states import Reachability, TaskState
 from intertie.pki.authority import create_root, new_key

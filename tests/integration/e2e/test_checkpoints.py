@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from intertie.cli.dev.plan import Plan
+from intertie.devcluster.plan import Plan
 from intertie.errors import IntertieError
 from intertie.model.money import Money
 from intertie.model.retry import RetryLimits

@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 
 import pytest
 
-from intertie.cli.dev.readiness import wait_connected
+from intertie.devcluster.readiness import wait_connected
 from intertie.errors import IntertieError
 from tests.support.cluster import RealCluster, make_cluster
 from tests.support.waiting import eventually_sync

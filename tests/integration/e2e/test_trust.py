@@ -13,9 +13,9 @@ import pytest
 
 from federation.adapters.etcd import connect_etcd
 from federation.config import Config
-from intertie.cli.dev.layout import PROJECT, TRUST_DOMAIN
 from intertie.clock import SystemClock
 from intertie.config import load as load_config
+from intertie.devcluster.layout import PROJECT, TRUST_DOMAIN
 from intertie.errors import IntertieError
 from intertie.etcd.channels import Limits, Tls, read_tls
 from intertie.etcd.client import EtcdClient

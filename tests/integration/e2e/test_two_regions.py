@@ -16,8 +16,8 @@ import pytest
 from typer.testing import CliRunner
 
 from intertie.cli.app import app
-from intertie.cli.dev.cluster import Cluster
-from intertie.cli.dev.plan import read_plan
+from intertie.devcluster.cluster import Cluster
+from intertie.devcluster.plan import read_plan
 from intertie.errors import IntertieError, Reason
 from intertie.model.money import Money
 from intertie.model.spec import (

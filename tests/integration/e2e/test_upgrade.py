@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from intertie.cli.dev.cluster import Store
-from intertie.cli.dev.identities import replica_id
 from intertie.clock import SystemClock
+from intertie.devcluster.cluster import Store
+from intertie.devcluster.identities import replica_id
 from intertie.devcluster.postgres import postgres_programs
 from intertie.model.states import TaskState
 from intertie.model.task import Task

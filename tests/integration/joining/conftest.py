@@ -15,8 +15,8 @@ import structlog
 
 from federation.app import Application
 from federation.config import Config
-from intertie.cli.dev.cluster import supervisor_pids
 from intertie.config import load
+from intertie.devcluster.cluster import supervisor_pids
 from intertie.pki.authority import create_intermediate
 from intertie.pki.ca_files import write_authority
 from tests.support.etcd_server import etcd_binary, running_etcd

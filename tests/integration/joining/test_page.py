@@ -20,8 +20,8 @@ from pathlib import Path
 
 import pytest
 
-from intertie.cli.dev.cluster import supervisor_pids
-from intertie.cli.dev.layout import FIRST_PORT, LAST_PORT
+from intertie.devcluster.cluster import supervisor_pids
+from intertie.devcluster.layout import FIRST_PORT, LAST_PORT
 
 PAGE = Path(__file__).parents[3] / "docs" / "joining.md"
 PORTS = ("7443", "7444", "7171", "7172")

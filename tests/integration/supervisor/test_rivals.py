@@ -10,7 +10,7 @@ import pytest
 
 from edge_agent.drivers.supervisor_process import SupervisorProcess
 from edge_agent.supervisor import launch
-from intertie.cli.dev.cluster import supervisor_pids
+from intertie.devcluster.cluster import supervisor_pids
 from intertie.errors import IntertieError, Reason
 from tests.support.supervisor_harness import SupervisorBox
 

@@ -11,9 +11,10 @@ import pytest
 from typer.testing import CliRunner
 
 from intertie.cli.app import COMMANDS, app
-from intertie.cli.dev import configs
-from intertie.cli.docs import commands, errors, tasks
+from intertie.devcluster import configs
 from intertie.errors import CATALOGUE, Exit, Reason
+from intertie.sdk.membership.node_setup import closed_to_others
+from tools.docs import cli, errors, tasks
 
 QUICK = """
 import sys
@@ -119,7 +120,7 @@ def test_the_page_of_errors_tells_every_reason_and_exit_code() -> None:
 
 
 def test_the_pages_of_commands_and_tasks_are_whole() -> None:
-    text = commands.page()
+    text = cli.page()
     for name in COMMANDS:
         assert f"## intertie {name}" in text
     page = tasks.page()
@@ -132,7 +133,7 @@ def test_a_program_below_a_private_directory_is_closed_to_others(tmp_path: Path)
     program.parent.mkdir(parents=True)
     program.touch(mode=0o755)
     program.parents[1].chmod(0o700)
-    assert configs.closed_to_others(program) == program.parents[1]
+    assert closed_to_others(program) == program.parents[1]
 
 
 def test_dev_says_what_tasks_of_ones_own_user_can_do(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,11 +6,11 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
+from examples.demo.scene import CORE, EDGE, EUROPE, WEST
+from examples.demo.telling import Telling
+from examples.demo.verdicts import fails, show_plan
 from intertie.cli.app import app
-from intertie.cli.demo.scene import CORE, EDGE, EUROPE, WEST
-from intertie.cli.demo.telling import Telling
-from intertie.cli.demo.verdicts import fails, show_plan
-from intertie.cli.dev.plan import read_plan
+from intertie.devcluster.plan import read_plan
 from intertie.errors import Exit, IntertieError
 from intertie.model.money import Money
 from intertie.model.states import WaitReason

@@ -10,15 +10,15 @@ import pytest
 
 from federation.adapters.prices import read_prices
 from federation.config import Config as FederationConfig
-from intertie.cli.dev import configs
-from intertie.cli.dev.cluster import Cluster
-from intertie.cli.dev.contexts import write_contexts
-from intertie.cli.dev.delays import write_delays
-from intertie.cli.dev.identities import issue_all, people, renewed_by_themselves
-from intertie.cli.dev.layout import Layout, describe, describe_plan, with_free_telemetry
-from intertie.cli.dev.plan import read_plan
 from intertie.clock import SystemClock
 from intertie.config import load
+from intertie.devcluster import configs
+from intertie.devcluster.cluster import Cluster
+from intertie.devcluster.contexts import write_contexts
+from intertie.devcluster.delays import write_delays
+from intertie.devcluster.identities import issue_all, people, renewed_by_themselves
+from intertie.devcluster.layout import Layout, describe, describe_plan, with_free_telemetry
+from intertie.devcluster.plan import read_plan
 from intertie.errors import IntertieError, Reason
 from intertie.model.money import Money
 from intertie.sdk.contexts import load_contexts

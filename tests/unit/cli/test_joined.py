@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from intertie.cli.joining.joined import write_context
 from intertie.sdk.contexts import load_contexts
+from intertie.sdk.membership.identity_files import write_context
 from intertie.sdk.membership.values import FederationAccess
 
 ACCESS = FederationAccess(trust_domain="intertie.example", endpoints=("127.0.0.1:1",))

@@ -4,13 +4,13 @@ from typing import Any, get_args, get_type_hints
 
 import pytest
 
-from intertie.cli.docs.tasks import EXAMPLE
 from intertie.errors import IntertieError
 from intertie.model.money import Money
 from intertie.model.spec import TaskSpec
 from intertie.sdk.fieldtexts import FIELDS
 from intertie.sdk.specfile import parse_spec
 from intertie.values import fields, is_value
+from tools.docs.tasks import EXAMPLE
 
 FILE = b"""
 run:

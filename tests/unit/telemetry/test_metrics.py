@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
-from intertie.telemetry.__main__ import page
 from intertie.telemetry.metrics import (
     RPC_HANDLED,
     RPC_IN_FLIGHT,
@@ -16,6 +15,7 @@ from intertie.telemetry.metrics import (
     all_metrics,
 )
 from intertie.telemetry.registry import Metrics
+from tools.docs.metrics import page
 
 DOCS = Path(__file__).resolve().parents[3] / "docs" / "metrics.md"
 

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from intertie.cli.dev.cluster import Store
-from intertie.cli.dev.plan import Plan
+from intertie.devcluster.cluster import Store
+from intertie.devcluster.plan import Plan
 from tests.support.chaos.veth import Ether
 from tests.support.disks.small import SmallDisk
 from tests.support.e2e_chaos_harness import (

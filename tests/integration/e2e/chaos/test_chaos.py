@@ -20,10 +20,10 @@ import pytest
 
 from federation.server.rows import DECODERS as FEDERATION_ROWS
 from federation.server.task.lists import decode_event
-from intertie.cli.dev.cluster import Store
-from intertie.cli.dev.layout import TRUST_DOMAIN
-from intertie.cli.dev.plan import read_plan
 from intertie.clock import SystemClock
+from intertie.devcluster.cluster import Store
+from intertie.devcluster.layout import TRUST_DOMAIN
+from intertie.devcluster.plan import read_plan
 from intertie.devcluster.postgres import postgres_programs
 from intertie.errors import IntertieError, Reason
 from intertie.model.pool import NodeCapability

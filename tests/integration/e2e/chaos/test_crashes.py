@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from intertie.cli.dev.layout import TRUST_DOMAIN
+from intertie.devcluster.layout import TRUST_DOMAIN
 from intertie.model.task import Task
 from intertie.sdk.client import Client
 from intertie.sdk.connection import Patience

@@ -1,1 +1,0 @@
-"""`intertie dev`: a whole federation on this machine, with real etcd and real mTLS."""

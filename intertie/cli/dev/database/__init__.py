@@ -1,1 +1,0 @@
-"""The store of a development federation that is not SQLite."""

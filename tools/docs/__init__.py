@@ -1,0 +1,1 @@
+"""Generators for the reference pages in docs/. `tools.generated` runs them."""
