@@ -188,7 +188,7 @@ class Outward:
                 pids=settings.pids,
                 disk_bytes=order.disk or None,
             ),
-            timeout_ms=order.timeout_ms or None,
+            timeout_ms=order.execution.timeout or None,
             deadline_boot_ns=effect.deadline_ns,
             grace_ms=settings.grace_ms,
             control_dir=directories.control,

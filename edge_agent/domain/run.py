@@ -145,7 +145,7 @@ def after_boot(run: NodeRun, boot_id: str) -> NodeRun:
 
 def new_run(order: StartRun, slot: int, supervisor: str) -> NodeRun:
     """A run as it begins here. Without files and checkpoint there is nothing to stage."""
-    bare = not order.files and order.checkpoint is None
+    bare = not order.execution.files and order.checkpoint is None
     return NodeRun(
         key=RunKey(order.task, order.token),
         n=order.run,

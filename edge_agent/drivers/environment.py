@@ -20,9 +20,14 @@ PORTS = 20_000
 
 def task_argv(order: StartRun) -> tuple[str, ...]:
     """The program and its arguments. A shell script stops at its first failing command."""
-    if not order.shell:
-        return order.command
-    return (shutil.which("bash", path=SYSTEM_PATH) or "/bin/sh", "-e", "-c", *order.command)
+    if not order.execution.shell:
+        return order.execution.command
+    return (
+        shutil.which("bash", path=SYSTEM_PATH) or "/bin/sh",
+        "-e",
+        "-c",
+        *order.execution.command,
+    )
 
 
 def task_environment(
@@ -46,8 +51,12 @@ def task_environment(
     """
     master, _, meeting = (order.master or f"127.0.0.1:{port}").rpartition(":")
     # torchrun reads the PET_ names and other launchers the plain ones: each follows the other.
-    master = order.env.get("MASTER_ADDR", order.env.get("PET_MASTER_ADDR", master.strip("[]")))
-    meeting = order.env.get("MASTER_PORT", order.env.get("PET_MASTER_PORT", meeting))
+    master = order.execution.env.get(
+        "MASTER_ADDR", order.execution.env.get("PET_MASTER_ADDR", master.strip("[]"))
+    )
+    meeting = order.execution.env.get(
+        "MASTER_PORT", order.execution.env.get("PET_MASTER_PORT", meeting)
+    )
     workers = max(1, len(order.devices))
     return {
         "PATH": ":".join(path),
@@ -66,14 +75,16 @@ def task_environment(
         "PET_NPROC_PER_NODE": str(workers),
         "PET_MASTER_ADDR": master,
         "PET_MASTER_PORT": meeting,
-        **order.env,
-        **_data(order.env, directories.work),
+        **order.execution.env,
+        **_data(order.execution.env, directories.work),
         "INTERTIE_WORK_DIR": directories.work,
         "INTERTIE_OUTPUT_DIR": directories.out,
         "INTERTIE_CHECKPOINT_DIR": directories.checkpoint,
         "INTERTIE_SCRATCH": directories.scratch,
         **{
-            name: "" if order.env.get(name) == "" else value  # a task may only hide its devices
+            name: ""
+            if order.execution.env.get(name) == ""
+            else value  # a task may only hide its devices
             for name, value in visible_devices(order.devices, devices).items()
         },
     }

@@ -54,7 +54,7 @@ class Stager:
         directories = self._trees.make(order.key, order.slot)
         uid = self._directories.uid(order.slot)
         start = order.command
-        await self._fill(Path(directories.work), start.files, uid)
+        await self._fill(Path(directories.work), start.execution.files, uid)
         if start.checkpoint is None:
             return Staged(key=order.key, resumed_step=0)
         restored = await self._restore(start, start.checkpoint, Path(directories.checkpoint), uid)

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 
 from intertie.model.pool import NodeCapability
-from intertie.model.spec import FileRef
+from intertie.model.spec import RunSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.task import CheckpointRef, StoredFile
 from intertie.model.token import Token
@@ -182,16 +182,17 @@ class StartRun(Value, frozen=True, kw_only=True):
     index: int
     rank: int
     nodes: int
-    command: tuple[str, ...]
-    shell: bool
-    env: Mapping[str, str]
-    files: tuple[FileRef, ...]
+    execution: RunSpec
+    """The task's `run` section, resolved by the region and passed unchanged to the task driver.
+
+    The chosen variant is applied. `env` includes the region's variables, `files` includes the
+    inputs, and `timeout` is the time limit of this run (0 for none).
+    """
     outputs: tuple[str, ...]
     cpu: int
     memory: int
     disk: int
     devices: tuple[int, ...]
-    timeout_ms: int
     is_move: bool
     lease_ms: int
     checkpoint_interval_ms: int

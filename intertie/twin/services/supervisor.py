@@ -242,8 +242,8 @@ class Supervisor:
         self._record("start", proc)
         self._seen(proc)
         self._at(now_ns + proc.behaviour.lasts_ms * MS, self._finish, proc)
-        if proc.order.timeout_ms:
-            self._at(now_ns + proc.order.timeout_ms * MS, self._out_of_time, proc)
+        if proc.order.execution.timeout:
+            self._at(now_ns + proc.order.execution.timeout * MS, self._out_of_time, proc)
         if proc.deadline_ns is not None:
             self._watch(proc)
 

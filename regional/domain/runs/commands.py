@@ -6,9 +6,10 @@ from collections.abc import Callable
 
 from intertie.model.agent_session import StartRun, StopRun
 from intertie.model.inputs import items_of, path_of, staged_files, variable_of
-from intertie.model.spec import CheckpointSpec
+from intertie.model.spec import CheckpointSpec, RunSpec
 from intertie.model.states import Outcome
 from intertie.model.validate.defaults import CHECKPOINT_INTERVAL_MS, CHECKPOINT_SETTLE_MS
+from intertie.values import changed
 from regional.domain.runs.run import RegionRun
 
 MAX_NOTICE_MS = 600_000
@@ -23,9 +24,7 @@ def start_command(run: RegionRun, lease_ms: int, paths: ZonePaths) -> StartRun:
     assert run.node, "only a placed run is started"
     assert run.token.sub > 0, "a placement has a token of its own"
     assert run.is_move or not lease_ms, "only `move` runs live on a lease"
-    spec, files = run.spec, staged_files(run.spec)
-    variant = spec.run.variants[run.variant] if 0 <= run.variant < len(spec.run.variants) else None
-    command = variant.command if variant is not None and variant.command else spec.run.command
+    spec = run.spec
     checkpoint = spec.checkpoint or CheckpointSpec()
     interval_ms = checkpoint.interval or CHECKPOINT_INTERVAL_MS
     return StartRun(
@@ -35,16 +34,12 @@ def start_command(run: RegionRun, lease_ms: int, paths: ZonePaths) -> StartRun:
         index=run.index,
         rank=run.rank,
         nodes=run.resources.nodes,
-        command=command,
-        shell=spec.run.shell,
-        env=environment(run),
-        files=files,
+        execution=execution_spec(run),
         outputs=tuple(output.path for output in spec.outputs),
         cpu=run.resources.cpu,
         memory=run.resources.memory,
         disk=run.resources.disk,
         devices=run.devices,
-        timeout_ms=_time_limit(run),
         is_move=run.is_move,
         lease_ms=lease_ms,
         checkpoint_interval_ms=interval_ms,
@@ -54,6 +49,20 @@ def start_command(run: RegionRun, lease_ms: int, paths: ZonePaths) -> StartRun:
         not_within=paths(spec.residency.not_within),
         master=run.master,
         started_ms=run.started_ms,
+    )
+
+
+def execution_spec(run: RegionRun) -> RunSpec:
+    """Resolve the task's `run` section for this placement. Other fields pass through unchanged."""
+    section = run.spec.run
+    variant = section.variants[run.variant] if 0 <= run.variant < len(section.variants) else None
+    return changed(
+        section,
+        command=variant.command if variant is not None and variant.command else section.command,
+        variants=(),
+        env=environment(run),
+        files=staged_files(run.spec),
+        timeout=_time_limit(run),
     )
 
 

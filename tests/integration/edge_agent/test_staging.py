@@ -103,7 +103,9 @@ async def test_a_checkpoint_is_restored_before_the_task_starts(site: Site, agent
         token=order.token,
         committed_ms=1,
     )
-    order = site.order(*order.command, shell=True, checkpoint=ref, checkpoint_interval_ms=1_000)
+    order = site.order(
+        *order.execution.command, shell=True, checkpoint=ref, checkpoint_interval_ms=1_000
+    )
     site.region.send("n1", order)
     end = await site.region.ended(order)
     assert end.exit_code == 0
@@ -150,6 +152,8 @@ async def test_a_checkpoint_that_is_nowhere_to_be_had_lets_the_task_begin_anew(
 ) -> None:
     order = site.order('ls "$INTERTIE_CHECKPOINT_DIR"', shell=True)
     ref = CheckpointRef(step=7, manifest="ab" * 32, size=15, token=order.token, committed_ms=1)
-    order = site.order(*order.command, shell=True, checkpoint=ref, checkpoint_interval_ms=1_000)
+    order = site.order(
+        *order.execution.command, shell=True, checkpoint=ref, checkpoint_interval_ms=1_000
+    )
     site.region.send("n1", order)
     assert await site.output(order) == b""

@@ -45,6 +45,7 @@ from intertie.model.agent_session import (
     StopRun,
     UsageSample,
 )
+from intertie.model.spec import RunSpec
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Epoch, Token
@@ -407,23 +408,25 @@ def start_order(
         "index": 0,
         "rank": 0,
         "nodes": 1,
-        "command": tuple(command),
-        "shell": False,
-        "env": {
-            **(env or {}),
-            "INTERTIE_TASK": task,
-            "INTERTIE_RUN": str(n),
-            "INTERTIE_ARRAY_INDEX": "0",
-            "INTERTIE_NODES": "1",
-            "INTERTIE_NODE_RANK": "0",
-        },
-        "files": (),
+        "execution": RunSpec(
+            command=tuple(command),
+            shell=changes.pop("shell", False),
+            env={
+                **(env or {}),
+                "INTERTIE_TASK": task,
+                "INTERTIE_RUN": str(n),
+                "INTERTIE_ARRAY_INDEX": "0",
+                "INTERTIE_NODES": "1",
+                "INTERTIE_NODE_RANK": "0",
+            },
+            files=changes.pop("files", ()),
+            timeout=changes.pop("timeout_ms", 0),
+        ),
         "outputs": (),
         "cpu": 500,
         "memory": 256 << 20,
         "disk": 64 << 20,
         "devices": (),
-        "timeout_ms": 0,
         "is_move": False,
         "lease_ms": 0,
         "checkpoint_interval_ms": 0,

@@ -237,30 +237,19 @@ class AgentLease(_message.Message):
     def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ...) -> None: ...
 
 class StartRun(_message.Message):
-    __slots__ = ("task", "run", "token", "index", "rank", "nodes", "command", "shell", "env", "files", "outputs", "cpu_millis", "memory_bytes", "disk_bytes", "devices", "timeout_ms", "is_move", "lease_ms", "checkpoint_interval_ms", "checkpoint", "within", "not_within", "master", "started_ms", "checkpoint_settle_ms")
-    class EnvEntry(_message.Message):
-        __slots__ = ("key", "value")
-        KEY_FIELD_NUMBER: _ClassVar[int]
-        VALUE_FIELD_NUMBER: _ClassVar[int]
-        key: str
-        value: str
-        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    __slots__ = ("task", "run", "token", "index", "rank", "nodes", "execution", "outputs", "cpu_millis", "memory_bytes", "disk_bytes", "devices", "is_move", "lease_ms", "checkpoint_interval_ms", "checkpoint", "within", "not_within", "master", "started_ms", "checkpoint_settle_ms")
     TASK_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     RANK_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
-    COMMAND_FIELD_NUMBER: _ClassVar[int]
-    SHELL_FIELD_NUMBER: _ClassVar[int]
-    ENV_FIELD_NUMBER: _ClassVar[int]
-    FILES_FIELD_NUMBER: _ClassVar[int]
+    EXECUTION_FIELD_NUMBER: _ClassVar[int]
     OUTPUTS_FIELD_NUMBER: _ClassVar[int]
     CPU_MILLIS_FIELD_NUMBER: _ClassVar[int]
     MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
     DISK_BYTES_FIELD_NUMBER: _ClassVar[int]
     DEVICES_FIELD_NUMBER: _ClassVar[int]
-    TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     IS_MOVE_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_INTERVAL_MS_FIELD_NUMBER: _ClassVar[int]
@@ -276,16 +265,12 @@ class StartRun(_message.Message):
     index: int
     rank: int
     nodes: int
-    command: _containers.RepeatedScalarFieldContainer[str]
-    shell: bool
-    env: _containers.ScalarMap[str, str]
-    files: _containers.RepeatedCompositeFieldContainer[_task_spec_pb2.FileRef]
+    execution: _task_spec_pb2.RunSpec
     outputs: _containers.RepeatedScalarFieldContainer[str]
     cpu_millis: int
     memory_bytes: int
     disk_bytes: int
     devices: _containers.RepeatedScalarFieldContainer[int]
-    timeout_ms: int
     is_move: bool
     lease_ms: int
     checkpoint_interval_ms: int
@@ -295,7 +280,7 @@ class StartRun(_message.Message):
     master: str
     started_ms: int
     checkpoint_settle_ms: int
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., index: _Optional[int] = ..., rank: _Optional[int] = ..., nodes: _Optional[int] = ..., command: _Optional[_Iterable[str]] = ..., shell: bool = ..., env: _Optional[_Mapping[str, str]] = ..., files: _Optional[_Iterable[_Union[_task_spec_pb2.FileRef, _Mapping]]] = ..., outputs: _Optional[_Iterable[str]] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., devices: _Optional[_Iterable[int]] = ..., timeout_ms: _Optional[int] = ..., is_move: bool = ..., lease_ms: _Optional[int] = ..., checkpoint_interval_ms: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., master: _Optional[str] = ..., started_ms: _Optional[int] = ..., checkpoint_settle_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., index: _Optional[int] = ..., rank: _Optional[int] = ..., nodes: _Optional[int] = ..., execution: _Optional[_Union[_task_spec_pb2.RunSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[str]] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., devices: _Optional[_Iterable[int]] = ..., is_move: bool = ..., lease_ms: _Optional[int] = ..., checkpoint_interval_ms: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., master: _Optional[str] = ..., started_ms: _Optional[int] = ..., checkpoint_settle_ms: _Optional[int] = ...) -> None: ...
 
 class StopRun(_message.Message):
     __slots__ = ("task", "token", "outcome", "reason", "notice_ms")

@@ -26,9 +26,9 @@ def test_the_node_gets_data_as_files_and_the_program_its_place(linked: Region, a
     run = RunSpec(command=("true",), files=(FileRef(path="a.py", sha256="ab" * 32, size=3),))
     _, out = linked.assign(with_data(TaskSpec(run=run)))
     (order,) = ask.sent(out, StartRun)
-    assert [(f.path, f.size) for f in order.files] == [("a.py", 3), ("data/corpus", 9)]
-    assert [file.mode for file in order.files] == [0o644, 0o444]
-    assert order.env["INTERTIE_DATA_CORPUS"] == "data/corpus"
+    assert [(f.path, f.size) for f in order.execution.files] == [("a.py", 3), ("data/corpus", 9)]
+    assert [file.mode for file in order.execution.files] == [0o644, 0o444]
+    assert order.execution.env["INTERTIE_DATA_CORPUS"] == "data/corpus"
 
 
 def test_the_region_judges_where_classed_data_come_from_by_itself(
@@ -57,7 +57,7 @@ def test_a_run_gets_no_more_time_than_is_left_of_the_deadline(
     for timeout in (0, 5_000, 90_000):
         asked = changed(spec, run=RunSpec(command=("true",), timeout=timeout))
         _, out = linked.assign(asked, deadline_ms=60_000)
-        limits += [order.timeout_ms for order in ask.sent(out, StartRun)]
+        limits += [order.execution.timeout for order in ask.sent(out, StartRun)]
     assert limits == [60_000, 5_000, 60_000]
 
 

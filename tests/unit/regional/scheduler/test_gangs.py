@@ -60,8 +60,11 @@ def test_ranks_start_together_under_one_token_and_know_where_to_meet(pool: Any, 
     assert first.nodes == second.nodes == 2
     assert first.token == second.token
     assert first.master == second.master != ""
-    assert (first.env["INTERTIE_NODE_RANK"], second.env["INTERTIE_NODE_RANK"]) == ("0", "1")
-    assert second.env["INTERTIE_NODES"] == "2"
+    assert (
+        first.execution.env["INTERTIE_NODE_RANK"],
+        second.execution.env["INTERTIE_NODE_RANK"],
+    ) == ("0", "1")
+    assert second.execution.env["INTERTIE_NODES"] == "2"
 
 
 def test_the_run_runs_when_all_ranks_run_and_succeeds_when_all_succeed(pool: Any, ask: Ask) -> None:

@@ -161,7 +161,7 @@ def test_a_variant_runs_only_where_its_software_is(region: Region, ask: Ask) -> 
     assert region.run(task).state is RunState.QUEUED
     out = region.attach("new", capability=changed(SMALL, software={"cuda": "12.4"}))
     (start,) = ask.sent(out, StartRun, "new")
-    assert start.command == ("y",)
+    assert start.execution.command == ("y",)
 
 
 def test_a_move_run_is_placed_only_under_a_lease(region: Region, ask: Ask) -> None:
