@@ -60,7 +60,6 @@ from federation.server.task.reader import Tasks
 from intertie.audit.wiring import Auditing
 from intertie.billing.prices import SignedPrices
 from intertie.blobs.store import BlobStore
-from intertie.clock import SystemClock, SystemIds
 from intertie.enrollment.listener import JoinListener
 from intertie.enrollment.registry import Registry
 from intertie.enrollment.renewal import Renewal, self_renewal
@@ -74,6 +73,7 @@ from intertie.pki.bans import ETCD, Bans
 from intertie.pki.load import IdentityDirectory
 from intertie.ports import Clock, IdSource, Now, Store
 from intertie.residency import NONE, Policy
+from intertie.runtime.application import BaseApplication
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.runtime.runtime import LoadedRow, LogEntry, Runtime, commit_unconfirmed_error
 from intertie.store.codec import encode_body
@@ -81,8 +81,7 @@ from intertie.store.open import open_store
 from intertie.store.sweeper import Sweeper
 from intertie.telemetry.http import TelemetryServer
 from intertie.telemetry.logs import logger
-from intertie.telemetry.metrics import ALARMS, ATTACHED_REGIONS, BUILD, LIVE_TASKS
-from intertie.telemetry.registry import Metrics
+from intertie.telemetry.metrics import ATTACHED_REGIONS, BUILD, LIVE_TASKS
 from intertie.transport.conditions.etcd import session
 from intertie.transport.conditions.service import Source
 from intertie.transport.server import Server
@@ -97,15 +96,10 @@ UNSEEN = frozenset({DONE, GRANT, BLOB, DECISION, HISTORY, RESERVATION, SETTLEMEN
 _log = logger(__name__)
 
 
-class Application:
+class Application(BaseApplication):
     """A replica that owns all shards: the only replica, or the leader (see `federation.replica`).
 
-    Args:
-        config: The validated configuration.
-        clock: Defaults to the system clock.
-        ids: Generates IDs and secrets. Defaults to the system generator.
-        bans: The ban list, kept current by an etcd watch.
-        replica_conditions: Extra status conditions when there are several replicas.
+    `replica_conditions` adds status conditions when there are several replicas.
     """
 
     def __init__(
@@ -117,14 +111,9 @@ class Application:
         bans: Bans | None = None,
         beside: Sequence[Source] = (),
     ) -> None:
+        super().__init__(config.listen, clock, ids, bans)
         self.config = config
-        self.bans = bans or Bans()
         self._beside = beside
-        self.port = 0
-        self.metrics_port = 0
-        self.metrics = Metrics(process=True)
-        self._clock = clock or SystemClock()
-        self._ids = ids or SystemIds()
         self._store: Store | None = None
         self._pump: CommitLoop | None = None
         self._server: Server | None = None
@@ -139,37 +128,15 @@ class Application:
         self._sweepers: tuple[Sweeper | Auditing, ...] = ()
         self._ban_news: BanNews | None = None
         self._evidence = EtcdEvidence(config.replica)
-        self._links = Links(lambda kind: self.metrics.counter(ALARMS, kind).inc())
+        self._links = Links(self._alarm)
         self._prices = Prices()
         self._distances = Distances(self._clock, UNMEASURED, config.timing.rtt_max_age)
         self._specs = SpecForms()
 
     @property
-    def address(self) -> str:
-        """The gRPC address as host:port."""
-        return f"{self.config.listen.rpartition(':')[0]}:{self.port}"
-
-    @property
     def join_address(self) -> str:
         """The address of the enrollment listener as host:port, or empty if it is disabled."""
         return self._door.address if self._door is not None else ""
-
-    async def start(self) -> None:
-        """Start all components. If one fails, stop those that have started."""
-        try:
-            await self._start()
-        except BaseException:
-            await self.stop()
-            raise
-
-    @property
-    def ports(self) -> dict[str, object]:
-        """The addresses and ports in use."""
-        return {
-            "address": self.address,
-            "metrics_port": self.metrics_port,
-            "join_address": self.join_address,
-        }
 
     async def ended(self) -> None:
         """Wait until the commit loop stops or leadership is lost, and raise the cause."""
@@ -243,13 +210,13 @@ class Application:
             self._clock,
             keys.witness,
             origins.keys,
-            forked=lambda: self.metrics.counter(ALARMS, "log_fork").inc(),
-            changed=lambda: self.metrics.counter(ALARMS, "log_changed").inc(),
+            forked=lambda: self._alarm("log_fork"),
+            changed=lambda: self._alarm("log_changed"),
             ahead=config.mirror.ahead,
         )
         await mirror.start()
         tasks = Tasks(pump, self._clock)
-        blobs = BlobStore(config.blob_root, limits=config.blob.as_limits())
+        blobs = BlobStore(config.blobs_url, limits=config.blob.as_limits())
         egress = self._egress()
         rights = Rights(pump, tasks, blobs, self._clock, config.blob.keep, egress.may_send)
         await rights.adopt()
@@ -316,7 +283,7 @@ class Application:
         if opened.authority is not None:
             signer = Signer(opened.authority, self._clock)
             self._renewal = self_renewal(
-                IdentityDirectory(self.config.identity, self.config.trust_domain),
+                IdentityDirectory(self.config.identity_path, self.config.trust_domain),
                 opened.authority,
                 self._clock,
                 random.Random(self._ids.token_hex(16)),
@@ -386,7 +353,7 @@ class Application:
             self.bans,
             incarnation,
             earlier=remember_incarnation(self.config.state_dir, incarnation),
-            taken=lambda: self.metrics.counter(ALARMS, "replica_session_taken").inc(),
+            taken=lambda: self._alarm("replica_session_taken"),
         )
 
     def _make_pump(self, store: Store, keys: Keys) -> CommitLoop:

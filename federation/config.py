@@ -11,7 +11,14 @@ from pydantic_settings import SettingsConfigDict
 
 from federation.domain.regions.fleet import MAX_GRANT_MS, Timing
 from intertie.blobs.store import BlobLimits
-from intertie.config import AuditSection, Bytes, EtcdSection, Millis, Section, Settings, of_text
+from intertie.config import (
+    Bytes,
+    EtcdSection,
+    Millis,
+    Section,
+    ServiceSettings,
+    of_text,
+)
 from intertie.model.jurisdiction import path_fault
 from intertie.model.names import REGION
 from intertie.store.request_ids import KEEP_MS
@@ -204,41 +211,6 @@ class MirrorSection(Section):
     )
 
 
-class EnrollmentSection(Section):
-    """Enrollment of regions and users. Without a CA, identities must be created manually."""
-
-    ca_dir: Path | None = Field(
-        default=None,
-        description=(
-            "Directory of the CA that issues certificates to regions and users: ca-key.pem, ca.pem, "
-            "chain.pem, root.pem. Prefer an intermediate CA (intertie ca init --intermediate)."
-        ),
-    )
-    listen: str = Field(
-        default="",
-        description="host:port of the listener for clients that have no certificate yet.",
-    )
-    join_endpoints: tuple[str, ...] = Field(
-        default=(),
-        description="Advertised host:port addresses of that listener. Default: `enrollment.listen`.",
-    )
-    endpoints: tuple[str, ...] = Field(
-        default=(),
-        description=(
-            "host:port addresses of the replicas, which clients use after they have joined. Default: "
-            "the top-level `listen`."
-        ),
-    )
-
-    @model_validator(mode="after")
-    def _listen_needs_a_ca(self) -> "EnrollmentSection":
-        if self.listen and self.ca_dir is None:
-            raise ValueError(
-                "ca_dir is needed with listen: no certificates can be issued without a CA"
-            )
-        return self
-
-
 class ReplicasSection(Section):
     """High availability. Replicas share one store, and standbys forward calls to the leader."""
 
@@ -264,17 +236,11 @@ class ReplicasSection(Section):
     )
 
 
-class Config(Settings):
+class Config(ServiceSettings):
     """Top-level settings of a federation replica."""
 
-    model_config = SettingsConfigDict(
-        extra="forbid",
-        frozen=True,
-        env_prefix="INTERTIE_FEDERATION_",
-        env_nested_delimiter="__",
-    )
+    model_config = SettingsConfigDict(env_prefix="INTERTIE_FEDERATION_")
 
-    state_dir: Path = Field(description="Directory for this replica's persistent state.")
     replica: str = Field(
         default="r1",
         pattern=r"^[a-z][a-z0-9-]{0,30}$",
@@ -286,19 +252,6 @@ class Config(Settings):
     listen: str = Field(
         default="127.0.0.1:7443",
         description="host:port for gRPC; port 0 lets the system choose.",
-    )
-    metrics_port: int = Field(
-        default=0,
-        ge=0,
-        le=65535,
-        description="Loopback port of /metrics and /healthz; 0 lets the system choose.",
-    )
-    identity_dir: Path | None = Field(
-        default=None,
-        description=(
-            "Directory with key.pem, cert.pem, trust.pem and region-trust.pem. Default: "
-            "<state_dir>/identity."
-        ),
     )
     keys_dir: Path | None = Field(
         default=None,
@@ -322,15 +275,6 @@ class Config(Settings):
             "admin/NAME. Users who are not listed cannot read results of tasks with a residency."
         ),
     )
-    store: str = Field(
-        default="",
-        description="URL of the store: postgresql://USER:PASSWORD@HOST/DATABASE, or SQLite below "
-        "the state directory if empty.",
-    )
-    blobs: str = Field(
-        default="",
-        description="Directory or fsspec URL of the blob root; <state_dir>/blobs if empty.",
-    )
     prices_file: Path | None = Field(
         default=None, description="Price list in JSON. Without one, usage is free."
     )
@@ -345,17 +289,12 @@ class Config(Settings):
         default=None,
         description="JSON file of declared round-trip times between regions. They count as estimates.",
     )
-    log_level: str = Field(
-        default="INFO", pattern=r"^(DEBUG|INFO|WARNING|ERROR)$", description="Lowest level logged."
-    )
     timing: TimingSection = TimingSection()
     limits: LimitsSection = LimitsSection()
     blob: BlobSection = BlobSection()
     retention: RetentionSection = RetentionSection()
-    audit: AuditSection = AuditSection()
     mirror: MirrorSection = MirrorSection()
     etcd: EtcdSection = EtcdSection()
-    enrollment: EnrollmentSection = EnrollmentSection()
     replicas: ReplicasSection = ReplicasSection()
 
     @model_validator(mode="after")
@@ -411,11 +350,6 @@ class Config(Settings):
         return self
 
     @property
-    def store_url(self) -> str:
-        """Where tasks are."""
-        return self.store or f"sqlite:///{(self.state_dir / 'store.sqlite').absolute()}"
-
-    @property
     def keys(self) -> Path:
         """The directory of the federation's signing keys."""
         return self.keys_dir or self.state_dir / "keys"
@@ -424,13 +358,3 @@ class Config(Settings):
     def is_shared(self) -> bool:
         """Whether other replicas share the store."""
         return bool(self.replicas.address)
-
-    @property
-    def blob_root(self) -> str:
-        """Where blobs are."""
-        return self.blobs or str((self.state_dir / "blobs").absolute())
-
-    @property
-    def identity(self) -> Path:
-        """Where our certificate is."""
-        return self.identity_dir or self.state_dir / "identity"

@@ -13,9 +13,7 @@ The election state machine in the domain decides each step. This module executes
 
 import asyncio
 import random
-from collections.abc import Coroutine, Sequence
-from contextlib import suppress
-from typing import Any
+from collections.abc import Sequence
 
 from federation.adapters.election import Ownership
 from federation.adapters.enrollment import read_authority
@@ -43,13 +41,14 @@ from intertie.audit.trail import Trail
 from intertie.clock import SystemClock, SystemIds
 from intertie.enrollment.renewal import Renewal, self_renewal
 from intertie.enrollment.session import Session, remember_incarnation
-from intertie.errors import InfrastructureError, IntertieError, Reason
+from intertie.errors import InfrastructureError, Reason
 from intertie.etcd.client import EtcdClient
 from intertie.pki.authority import Authority
 from intertie.pki.bans import Bans
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.spiffe import federation_dns_name
 from intertie.ports import Clock, FencedError, IdSource, Store, StoreUnavailableError
+from intertie.runtime.background import cancel_and_wait, wait_first
 from intertie.store.lock import StateDirLock
 from intertie.store.open import open_store
 from intertie.telemetry.http import TelemetryServer
@@ -94,11 +93,6 @@ class Replica:
         """The addresses and ports in use."""
         return self._ports
 
-    @property
-    def is_owner(self) -> bool:
-        """Whether this replica serves the shards itself."""
-        return self.application is not None
-
     async def start(self) -> None:
         """Start as a standby. If a component fails, stop those that have started."""
         try:
@@ -118,10 +112,8 @@ class Replica:
 
     async def stop(self) -> None:
         """Give up leadership and stop. Idempotent."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-            self._task = None
+        await cancel_and_wait(self._task)
+        self._task = None
         await self._end_application()
         if self._ownership is not None:
             await self._ownership.release()
@@ -218,7 +210,7 @@ class Replica:
         )
         self.application = application
         # Watch the leader key during startup too: a superseded startup would fence the new leader.
-        await _first_of(self._serve(application), ownership.lost())
+        await wait_first(self._serve(application), ownership.lost())
 
     async def _serve(self, application: Application) -> None:
         await application.start()
@@ -273,7 +265,7 @@ class _Standby:
         self._config = config
         self.metrics = Metrics(process=True)
         self.metrics.gauge(BUILD, software(), "federation").set(1)
-        identity = IdentityDirectory(config.identity, config.trust_domain)
+        identity = IdentityDirectory(config.identity_path, config.trust_domain)
         self._channels = Channels(identity, clock, self.metrics)
         self._trail = Trail(AuditLog(store), clock, passes_on=True)
         self._server = open_server(config, bans, clock, ids, self.metrics, self._trail)
@@ -310,17 +302,3 @@ class _Standby:
         await self._trail.stop()
         await self._telemetry.stop()
         await self._channels.close()
-
-
-async def _first_of(*waits: Coroutine[Any, Any, None]) -> None:
-    """Return with the first that returns, raise what it raises."""
-    tasks = [asyncio.ensure_future(wait) for wait in waits]
-    try:
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        for task in done:
-            task.result()
-    finally:
-        for task in tasks:
-            task.cancel()
-        with suppress(asyncio.CancelledError, IntertieError, FencedError):
-            await asyncio.gather(*tasks, return_exceptions=True)

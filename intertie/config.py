@@ -114,6 +114,82 @@ class Settings(BaseSettings):
     model_config = SettingsConfigDict(extra="forbid", frozen=True, env_nested_delimiter=NESTED)
 
 
+class EnrollmentSection(Section):
+    """Enrollment of new members. Without a CA, identities must be created manually."""
+
+    ca_dir: Path | None = Field(
+        default=None,
+        description="Directory of the CA that issues certificates, including this server's own: "
+        "ca-key.pem, ca.pem, chain.pem, root.pem. For the federation, prefer an intermediate CA "
+        "(intertie ca init --intermediate).",
+    )
+    listen: str = Field(
+        default="", description="host:port of the listener for clients without a certificate."
+    )
+    join_endpoints: tuple[str, ...] = Field(
+        default=(),
+        description="Advertised addresses of that listener. Default: `enrollment.listen`.",
+    )
+    endpoints: tuple[str, ...] = Field(
+        default=(),
+        description="Addresses that members use after joining. Default: the top-level `listen`.",
+    )
+
+    @model_validator(mode="after")
+    def _check_ca(self) -> Self:
+        if self.listen and self.ca_dir is None:
+            raise ValueError("ca_dir is needed with listen: only a CA can issue certificates")
+        return self
+
+
+class ServiceSettings(Settings):
+    """The settings that a federation replica and a regional scheduler have in common."""
+
+    state_dir: Path = Field(description="Directory for the persistent state.")
+    identity_dir: Path | None = Field(
+        default=None,
+        description=(
+            "Directory with key.pem, cert.pem, trust.pem and region-trust.pem. Default: "
+            "<state_dir>/identity."
+        ),
+    )
+    store: str = Field(
+        default="",
+        description="URL of the store: postgresql://USER:PASSWORD@HOST/DATABASE, or SQLite below "
+        "the state directory if empty.",
+    )
+    blobs: str = Field(
+        default="",
+        description="Directory or fsspec URL of the blob root; <state_dir>/blobs if empty.",
+    )
+    metrics_port: int = Field(
+        default=0,
+        ge=0,
+        le=65535,
+        description="Port of /metrics and /healthz; 0 lets the system choose.",
+    )
+    log_level: str = Field(
+        default="INFO", pattern=r"^(DEBUG|INFO|WARNING|ERROR)$", description="Minimum log level."
+    )
+    audit: AuditSection = AuditSection()
+    enrollment: EnrollmentSection = EnrollmentSection()
+
+    @property
+    def identity_path(self) -> Path:
+        """The directory of the certificate and its key."""
+        return self.identity_dir or self.state_dir / "identity"
+
+    @property
+    def store_url(self) -> str:
+        """The URL of the store."""
+        return self.store or f"sqlite:///{(self.state_dir / 'store.sqlite').absolute()}"
+
+    @property
+    def blobs_url(self) -> str:
+        """The directory or URL of the blob root."""
+        return self.blobs or str((self.state_dir / "blobs").absolute())
+
+
 S = TypeVar("S", bound=Settings)
 
 

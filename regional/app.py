@@ -12,7 +12,6 @@ from intertie.audit.trail import Trail
 from intertie.audit.wiring import Auditing
 from intertie.blobs.service import BlobServicer, SharedBlobs
 from intertie.blobs.store import BlobStore
-from intertie.clock import SystemClock, SystemIds
 from intertie.enrollment.bans import BanList
 from intertie.enrollment.ledger import StoreLedger
 from intertie.enrollment.registry import Registry
@@ -26,6 +25,7 @@ from intertie.pki.check import PeerCheck
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.spiffe import federation_dns_name
 from intertie.ports import Clock, IdSource, Now, Store
+from intertie.runtime.application import BaseApplication
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.runtime.runtime import LoadedRow, LogEntry, Runtime
 from intertie.store.codec import encode_body
@@ -34,8 +34,7 @@ from intertie.store.sweeper import Sweeper
 from intertie.telemetry.circuit_breaker import report_circuit_breaker
 from intertie.telemetry.http import TelemetryServer
 from intertie.telemetry.logs import logger
-from intertie.telemetry.metrics import ALARMS, BUILD, LOG_SIZE, REGION_NODES, REGION_RUNS
-from intertie.telemetry.registry import Metrics
+from intertie.telemetry.metrics import BUILD, LOG_SIZE, REGION_NODES, REGION_RUNS
 from intertie.transport.channels import Channels
 from intertie.transport.server import Server
 from intertie.transport.versions import software
@@ -81,15 +80,8 @@ SILENT_HEARTBEATS = 3
 _log = logger(__name__)
 
 
-class Application:
-    """A regional scheduler.
-
-    Args:
-        config: The validated configuration.
-        clock: Defaults to the system clock.
-        ids: Generates IDs and secrets. Defaults to the system generator.
-        bans: The ban list.
-    """
+class Application(BaseApplication):
+    """A regional scheduler."""
 
     def __init__(
         self,
@@ -99,14 +91,9 @@ class Application:
         ids: IdSource | None = None,
         bans: Bans | None = None,
     ) -> None:
+        super().__init__(config.listen, clock, ids, bans)
         self.config = config
-        self.bans = bans or Bans()
-        self.port = 0
         self.join_port = 0
-        self.metrics_port = 0
-        self.metrics = Metrics(process=True)
-        self._clock = clock or SystemClock()
-        self._ids = ids or SystemIds()
         self._rng = random.Random(self._ids.token_hex(16))
         self.incarnation = self._ids.uuid7()
         self._store: Store | None = None
@@ -130,32 +117,10 @@ class Application:
         )
 
     @property
-    def address(self) -> str:
-        """The gRPC address as host:port."""
-        return f"{self.config.listen.rpartition(':')[0]}:{self.port}"
-
-    @property
     def join_address(self) -> str:
         """The address of the enrollment listener as host:port, or empty if it is disabled."""
         host = self.config.enrollment.listen.rpartition(":")[0]
         return f"{host}:{self.join_port}" if self.join_port else ""
-
-    async def start(self) -> None:
-        """Start all components. If one fails, stop those that have started."""
-        try:
-            await self._start()
-        except BaseException:
-            await self.stop()
-            raise
-
-    @property
-    def ports(self) -> dict[str, object]:
-        """The addresses and ports in use."""
-        return {
-            "address": self.address,
-            "metrics_port": self.metrics_port,
-            "join_address": self.join_address,
-        }
 
     async def ended(self) -> None:
         """Wait until the commit loop stops, and raise the cause."""
@@ -463,9 +428,6 @@ class Application:
         if self._sequencer is not None:
             self._sequencer.hold()
         self._dial()
-
-    def _alarm(self, kind: str) -> None:
-        self.metrics.counter(ALARMS, kind).inc()
 
     def _upward(self) -> Upward:
         return Upward(self._federation, self.publisher)

@@ -6,13 +6,17 @@ are rejected at load time.
 """
 
 from ipaddress import IPv4Address
-from pathlib import Path
 from typing import Annotated, Self
 
 from pydantic import AfterValidator, Field, model_validator
 from pydantic_settings import SettingsConfigDict
 
-from intertie.config import NESTED, AuditSection, Millis, Section, Settings, of_text
+from intertie.config import (
+    Millis,
+    Section,
+    ServiceSettings,
+    of_text,
+)
 from intertie.errors import IntertieError
 from intertie.metering.dsse import StatementKey
 from intertie.metering.log.note import ED25519_COSIGNATURE, Key
@@ -289,45 +293,10 @@ class Beacon(Section):
         return self
 
 
-class Enrollment(Section):
-    """Enrollment of nodes. Without a CA, identities must be created manually."""
-
-    ca_dir: Path | None = Field(
-        default=None,
-        description=(
-            "Directory of the region's CA: ca-key.pem, ca.pem, chain.pem, root.pem. The scheduler "
-            "uses it to issue node certificates and to renew its own."
-        ),
-    )
-    listen: str = Field(
-        default="", description="host:port of the listener for nodes that have no certificate yet."
-    )
-    join_endpoints: tuple[str, ...] = Field(
-        default=(),
-        description="Advertised host:port addresses of that listener. Default: `enrollment.listen`.",
-    )
-    endpoints: tuple[str, ...] = Field(
-        default=(),
-        description="host:port addresses that agents connect to. Default: the top-level `listen`.",
-    )
-
-    @model_validator(mode="after")
-    def _listen_needs_a_ca(self) -> Self:
-        if self.listen and self.ca_dir is None:
-            message = "ca_dir is needed with listen: else no node could be certified"
-            raise ValueError(message)
-        return self
-
-
-class Config(Settings):
+class Config(ServiceSettings):
     """Top-level settings of a regional scheduler."""
 
-    model_config = SettingsConfigDict(
-        extra="forbid",
-        frozen=True,
-        env_nested_delimiter=NESTED,
-        env_prefix="INTERTIE_REGIONAL_",
-    )
+    model_config = SettingsConfigDict(env_prefix="INTERTIE_REGIONAL_")
 
     region: Annotated[str, AfterValidator(_region_id)] = Field(description="ID of the region.")
     jurisdiction: Annotated[str, AfterValidator(_jurisdiction)] = Field(
@@ -341,20 +310,6 @@ class Config(Settings):
         ),
     )
     trust_domain: str = Field(description="Trust domain of the federation.")
-    state_dir: Path = Field(description="Directory of the store, blobs, keys and identity.")
-    identity_dir: Path | None = Field(
-        default=None,
-        description="Directory of the certificate and key. Default: <state_dir>/identity.",
-    )
-    store: str = Field(
-        default="",
-        description="URL of the store: postgresql://USER:PASSWORD@HOST/DATABASE, or SQLite below "
-        "the state directory if empty.",
-    )
-    blobs: str = Field(
-        default="",
-        description="Directory or fsspec URL of the blob root; <state_dir>/blobs if empty.",
-    )
     peer_blobs: dict[str, str] = Field(
         default_factory=dict,
         description=(
@@ -365,15 +320,6 @@ class Config(Settings):
     listen: str = Field(default="127.0.0.1:7171", description="host:port for agents and operators.")
     metrics_host: str = Field(
         default="127.0.0.1", description="Private address of /metrics and /healthz."
-    )
-    metrics_port: int = Field(
-        default=0,
-        ge=0,
-        le=65_535,
-        description="Port of /metrics and /healthz; 0 lets the system choose.",
-    )
-    log_level: str = Field(
-        default="INFO", pattern="^(DEBUG|INFO|WARNING|ERROR)$", description="Lowest."
     )
     max_queue: int = Field(
         default=10_000, ge=1, le=1_000_000, description="Maximum number of queued runs."
@@ -392,35 +338,8 @@ class Config(Settings):
     timing: Timings = Timings()
     log: Log = Log()
     retention: RetentionSection = RetentionSection()
-    audit: AuditSection = AuditSection()
     blob: Blob = Blob()
     beacon: Beacon = Beacon()
-    enrollment: Enrollment = Enrollment()
-
-    @property
-    def identity_path(self) -> Path:
-        """The directory of the region's identity."""
-        return self.identity_dir or self.state_dir / "identity"
-
-    @property
-    def blobs_url(self) -> str:
-        """The blob root."""
-        return self.blobs or str((self.state_dir / "blobs").absolute())
-
-    @property
-    def store_url(self) -> str:
-        """Where runs and the metering log are."""
-        return self.store or f"sqlite:///{(self.state_dir / 'store.sqlite').absolute()}"
-
-    @property
-    def log_key_path(self) -> Path:
-        """Path of the key that signs log checkpoints."""
-        return self.state_dir / "keys" / "log.key"
-
-    @property
-    def page_key_path(self) -> Path:
-        """Path of the key that authenticates page tokens."""
-        return self.state_dir / "keys" / "token.key"
 
     def as_site(self, incarnation: str, software: str) -> Site:
         """Describe this region and process for the domain."""

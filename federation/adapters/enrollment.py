@@ -54,7 +54,7 @@ def read_authority(config: Config) -> Authority | None:
     if directory is None:
         return None
     authority = load_authority(directory, config.trust_domain)
-    own = load(config.identity, config.trust_domain)
+    own = load(config.identity_path, config.trust_domain)
     if authority.root not in x509.load_pem_x509_certificates(own.trust_pem):
         raise error(
             Reason.CONFIG_INVALID,
@@ -62,7 +62,7 @@ def read_authority(config: Config) -> Authority | None:
                 f"enrollment.ca_dir: the root CA in {directory} is not the root of this replica's "
                 "certificate."
             ),
-            remedy=f"Use the CA that issued {config.identity}, or an intermediate of its root.",
+            remedy=f"Use the CA that issued {config.identity_path}, or an intermediate of its root.",
             metadata={"pin": root_pin(authority.root)},
         )
     return authority

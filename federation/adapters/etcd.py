@@ -16,6 +16,7 @@ from intertie.pki.authority import is_address, is_issued_by
 from intertie.pki.bans import Bans
 from intertie.pki.load import load
 from intertie.ports import Clock
+from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 
 RELOAD_S = 10.0
@@ -44,7 +45,7 @@ def connect_etcd(config: Config) -> EtcdClient:
 
 
 def _check_separate_ca(config: Config, tls: Tls) -> None:
-    own = load(config.identity, config.trust_domain)
+    own = load(config.identity_path, config.trust_domain)
     issuers = x509.load_pem_x509_certificates(own.cert_pem + own.trust_pem + own.region_trust_pem)
     for field, pem in (("etcd.ca", tls.root), ("etcd.cert", tls.certificate)):
         try:
@@ -70,8 +71,7 @@ class _ReloadingClient(EtcdClient):
         self._reloader = asyncio.create_task(self._reload(etcd, tls), name="etcd certificate")
 
     async def close(self) -> None:
-        self._reloader.cancel()
-        await asyncio.wait([self._reloader])
+        await cancel_and_wait(self._reloader)
         await super().close()
 
     async def _reload(self, etcd: EtcdSection, current: Tls) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from federation.domain.core import GRANT
 from federation.domain.events import GrantRead, ReadGrant
 from intertie.ports import Store, StoreUnavailableError
+from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 
 _log = logger(__name__)
@@ -34,10 +35,8 @@ class GrantReads:
 
     async def stop(self) -> None:
         """Stop the background task. Idempotent."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-            self._task = None
+        await cancel_and_wait(self._task)
+        self._task = None
 
     def ask(self, asked: ReadGrant) -> None:
         """Queue a read."""

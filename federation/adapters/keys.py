@@ -13,13 +13,14 @@ import hmac
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from intertie.errors import IntertieError, Reason
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.log.note import ED25519_COSIGNATURE, Signer
-from intertie.pki.files import make_private_directory, read_private, unusable, write_private
+from intertie.pki.files import (
+    load_or_create_secret,
+    make_private_directory,
+    write_private,
+)
 from intertie.ports import IdSource
-
-SECRET_BYTES = 32
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +46,7 @@ def witness_name(trust_domain: str) -> str:
 def load_keys(directory: Path, trust_domain: str, ids: IdSource) -> Keys:
     """Load the keys, creating any that are missing. Raises CONFIG_INVALID for a bad file."""
     make_private_directory(directory)
-    secrets = {name: _secret(directory / f"{name}.key", ids) for name in _NAMES}
+    secrets = {name: load_or_create_secret(directory / f"{name}.key", ids) for name in _NAMES}
     keys = Keys(
         Signer.from_seed(witness_name(trust_domain), secrets["witness"], ED25519_COSIGNATURE),
         StatementSigner.from_seed(secrets["grant"]),
@@ -58,20 +59,3 @@ def load_keys(directory: Path, trust_domain: str, ids: IdSource) -> Keys:
 
 
 _NAMES = ("witness", "grant", "token", "principal")
-
-
-def _secret(path: Path, ids: IdSource) -> bytes:
-    if not path.exists():
-        try:
-            write_private(path, ids.token_hex(SECRET_BYTES).encode() + b"\n", replace=False)
-        except IntertieError as fault:
-            # Two replicas may start at once; the file of the first is the one that counts.
-            if fault.reason is not Reason.ALREADY_EXISTS:
-                raise
-    try:
-        secret = bytes.fromhex(read_private(path).decode())
-    except ValueError:
-        secret = b""
-    if len(secret) != SECRET_BYTES:
-        raise unusable(path, "holds no key of 32 bytes in hex", "Restore it from a backup.")
-    return secret

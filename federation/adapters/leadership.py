@@ -10,6 +10,7 @@ from contextlib import suppress
 from federation.domain.regions.leases import PlannedStop
 from intertie.errors import IntertieError
 from intertie.ports import FencedError, ShardCommit, StoreUnavailableError
+from intertie.runtime.background import wait_first
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.telemetry.logs import logger
 
@@ -30,17 +31,10 @@ async def ended(pump: CommitLoop, patience_s: float | None) -> None:
         store_timeout_s: Time without a response from the store after which the leader steps down.
             None for a single replica.
     """
-    waits = [asyncio.ensure_future(pump.wait_stopped())]
-    if patience_s is not None:
-        waits.append(asyncio.ensure_future(_until_lost(pump, patience_s)))
-    try:
-        done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-        for wait in done:
-            wait.result()
-    finally:
-        for wait in waits:
-            wait.cancel()
-        await asyncio.gather(*waits, return_exceptions=True)
+    if patience_s is None:
+        await pump.wait_stopped()
+    else:
+        await wait_first(pump.wait_stopped(), _until_lost(pump, patience_s))
 
 
 async def extend_leases(pump: CommitLoop) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from intertie.errors import InfrastructureError
 from intertie.etcd.errors import LeaseGoneError
 from intertie.etcd.port import Membership, Remove, Write
+from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 
 PREFIX = "regions/"
@@ -40,9 +41,8 @@ class RegionMembership:
 
     async def stop(self) -> None:
         """Stop reconciling. Idempotent."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+        await cancel_and_wait(self._task)
+        self._task = None
 
     async def _run(self) -> None:
         while True:

@@ -172,7 +172,7 @@ def open_server(
     """Create the gRPC server of a leader or a standby, without services and not started."""
     limits = config.limits
     return Server(
-        IdentityDirectory(config.identity, config.trust_domain),
+        IdentityDirectory(config.identity_path, config.trust_domain),
         PeerCheck(config.trust_domain, bans),
         clock=clock,
         ids=ids,

@@ -5,8 +5,10 @@ import stat
 from pathlib import Path
 
 from intertie.errors import IntertieError, Reason, error
+from intertie.ports import IdSource
 
 PRIVATE = 0o600
+SECRET_BYTES = 32
 MAX_FILE_BYTES = 1024 * 1024
 
 
@@ -48,6 +50,30 @@ def read_private(path: Path) -> bytes:
         problem = f"has mode {stat.S_IMODE(mode):04o}, so others can read it"
         raise unusable(path, problem, f"Run chmod 600 {path}.")
     return data
+
+
+def load_or_create_secret(
+    path: Path, ids: IdSource, remedy: str = "Restore it from a backup."
+) -> bytes:
+    """Return the 32-byte secret in a hex file, creating the file if it is missing.
+
+    Raises:
+        IntertieError: CONFIG_INVALID, with `remedy`, if the file is malformed.
+    """
+    if not path.exists():
+        try:
+            write_private(path, ids.token_hex(SECRET_BYTES).encode() + b"\n", replace=False)
+        except IntertieError as exc:
+            # Two replicas may start at once. Both use the file that was written first.
+            if exc.reason is not Reason.ALREADY_EXISTS:
+                raise
+    try:
+        secret = bytes.fromhex(read_private(path).decode())
+    except ValueError:
+        secret = b""
+    if len(secret) != SECRET_BYTES:
+        raise unusable(path, "holds no key of 32 bytes in hex", remedy)
+    return secret
 
 
 def read_public(path: Path) -> bytes:

@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 
 from intertie.bare import bare
 from intertie.errors import CallerError, IntertieError, Reason, error, invalid
+from intertie.model.names import REQUEST_ID
 from intertie.model.spec import TaskSpec
 from intertie.model.validate.limits import MAX_SPEC_BYTES
 
@@ -83,3 +84,13 @@ def request_digest(request: Message) -> str:
     """
     kind = request.DESCRIPTOR.full_name.encode()
     return hashlib.sha256(kind + b"\0" + request.SerializeToString(deterministic=True)).hexdigest()
+
+
+def check_request_id(request_id: str) -> None:
+    """Raise INVALID_FIELD unless a request ID is a lowercase UUID."""
+    if REQUEST_ID.fullmatch(request_id) is None:
+        raise invalid(
+            "request_id",
+            f"{request_id[:60]!r} is not a UUID in lower case",
+            remedy="Generate a new UUID for each request, and reuse it for retries.",
+        )

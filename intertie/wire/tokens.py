@@ -10,8 +10,11 @@ import binascii
 import hashlib
 import hmac
 from collections.abc import Sequence
+from typing import TypeVar
 
 from intertie.errors import FieldViolation, IntertieError, Reason, error
+
+T = TypeVar("T")
 
 MAC_BYTES = 16
 MAX_TOKEN = 8_192
@@ -44,6 +47,22 @@ class Tokens:
         if not hmac.compare_digest(mac, self._mac(purpose, bound, payload)):
             raise invalid_token(field, "was altered, or made for other arguments")
         return payload
+
+    def open_page(self, purpose: str, bound: Sequence[str], token: str) -> str:
+        """Return the position in a page token, or empty for the first page."""
+        return self.open(purpose, bound, token, "page_token").decode() if token else ""
+
+    def seal_page(self, purpose: str, bound: Sequence[str], position: str) -> str:
+        """Return the token of the next page, or empty if `position` is empty."""
+        return self.seal(purpose, bound, position.encode()) if position else ""
+
+    def paginate(
+        self, purpose: str, bound: Sequence[str], token: str, items: Sequence[T], size: int
+    ) -> tuple[Sequence[T], str]:
+        """Return one page of an in-memory list, by offset, and the token of the next page."""
+        start = int(self.open_page(purpose, bound, token) or 0)
+        end = start + size
+        return items[start:end], self.seal_page(purpose, bound, str(end) if items[end:] else "")
 
     def _mac(self, purpose: str, bound: Sequence[str], payload: bytes) -> bytes:
         parts = [purpose.encode(), *(text.encode() for text in bound), payload]

@@ -19,6 +19,7 @@ from intertie.blobs.store import BlobStore, Upload
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.states import RunState
 from intertie.ports import Clock, StoreUnavailableError
+from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 from intertie.transport.client import clock_metadata
 from intertie.transport.rpc_errors import error_from_rpc
@@ -127,10 +128,7 @@ class BlobSource:
 
     async def close(self) -> None:
         """Cancel all fetches. They resume when the blobs are requested again."""
-        tasks = list(self._fetching.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._fetching.values())
 
     async def _fetch(self, sha256: str) -> None:
         problem = error(

@@ -35,11 +35,13 @@ from intertie.model.federation_session import (
 )
 from intertie.model.pool import Summary
 from intertie.ports import Clock, Store, StoreUnavailableError
+from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
 from intertie.transport.outbox import Outbox
 from intertie.transport.rpc_errors import error_of_call, told_why
+from intertie.transport.session_stream import MAX_BACKLOG, EventSink
 from intertie.transport.versions import agree
 from intertie.wire.federation_session import federation_message_from_pb, region_message_to_pb
 from regional.adapters.assignments import Assignments
@@ -56,22 +58,9 @@ FIRST_BACKOFF_S, MOST_BACKOFF_S = 0.2, 1.0
 FIRST_RENEWAL_S = 1.0
 RENEWALS = 6
 """Number of renewals per lease period (docs/safety.md)."""
-MAX_BACKLOG = 20_000
 
 _log = logger(__name__)
 _numbers = itertools.count(1)
-
-
-class Core(Protocol):
-    """What takes events: the pump."""
-
-    def post(self, event: object) -> None:
-        """Queue an event."""
-        ...
-
-    async def wait_for_backlog(self, most: int) -> None:
-        """Return when at most so many events wait."""
-        ...
 
 
 class Reader(Protocol):
@@ -86,7 +75,7 @@ class Reader(Protocol):
 class Peers:
     """The parts of the region that the client depends on."""
 
-    core: Core
+    core: EventSink
     store: Store
     reader: Reader
     assignments: Assignments
@@ -141,9 +130,7 @@ class FederationLink:
     async def stop(self) -> None:
         """Disconnect and stop. Idempotent."""
         task, self._task = self._task, None
-        if task is not None:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
+        await cancel_and_wait(task)
 
     def send(self, number: int, message: FromRegion) -> None:
         """Queue a message on the session with this number. Drop it if that session has ended."""

@@ -8,10 +8,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from intertie.metering.log.note import Signer
-from intertie.pki.files import make_private_directory, read_private, unusable, write_private
+from intertie.pki.files import (
+    load_or_create_secret,
+    make_private_directory,
+    unusable,
+    write_private,
+)
 from intertie.ports import IdSource
 
-SECRET_BYTES = 32
 _RESTORE = "Restore it from a backup. A new key would start a second log with the same name."
 
 
@@ -34,18 +38,6 @@ def load_keys(directory: Path, origin: str, ids: IdSource, *, has_log: bool) -> 
     make_private_directory(directory)
     if has_log and not (directory / "log.key").exists():
         raise unusable(directory / "log.key", f"is missing, but {origin} has records", _RESTORE)
-    log = Signer.from_seed(origin, _secret(directory / "log.key", ids))
+    log = Signer.from_seed(origin, load_or_create_secret(directory / "log.key", ids, _RESTORE))
     write_private(directory / "log.vkey", log.key.vkey.encode() + b"\n")
-    return Keys(log, _secret(directory / "token.key", ids))
-
-
-def _secret(path: Path, ids: IdSource) -> bytes:
-    if not path.exists():
-        write_private(path, ids.token_hex(SECRET_BYTES).encode() + b"\n", replace=False)
-    try:
-        secret = bytes.fromhex(read_private(path).decode())
-    except ValueError:
-        secret = b""
-    if len(secret) != SECRET_BYTES:
-        raise unusable(path, "holds no key of 32 bytes in hex", _RESTORE)
-    return secret
+    return Keys(log, load_or_create_secret(directory / "token.key", ids, _RESTORE))

@@ -17,6 +17,7 @@ from intertie.metering.log.note import Note
 from intertie.metering.log.witness import SIZE_TYPE, build_request
 from intertie.metering.sequence import LogState
 from intertie.ports import Clock, FencedError, StoreUnavailableError
+from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 from regional.metering.recovery import recover
 from regional.metering.signing import DurableSigner
@@ -89,10 +90,8 @@ class Publisher:
 
     async def stop(self) -> None:
         """Stop the background task. Idempotent."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-            self._task = None
+        await cancel_and_wait(self._task)
+        self._task = None
 
     def appended(self, state: LogState) -> None:
         """Schedule publication of a newly committed state."""

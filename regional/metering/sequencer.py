@@ -13,6 +13,7 @@ from contextlib import suppress
 
 from intertie.metering.sequence import Batch, LogState, next_heartbeat, sequence
 from intertie.ports import Clock, ConflictError, FencedError, IdSource, StoreUnavailableError
+from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 from regional.metering.store import LogStore, Pending
 
@@ -79,10 +80,8 @@ class Sequencer:
 
     async def stop(self) -> None:
         """Stop the background task. Idempotent."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-            self._task = None
+        await cancel_and_wait(self._task)
+        self._task = None
         self._state = None
 
     def wake(self) -> None:

@@ -21,11 +21,13 @@ from intertie.metering.log.merkle import CompactRange, consistency_proof
 from intertie.metering.log.tiles import (
     WIDTH,
     Tile,
+    TileReader,
     bundle,
     load_edge,
     load_range,
     parse_bundle,
     stored_nodes,
+    with_tiles,
 )
 from intertie.metering.rids import stands_once
 from intertie.metering.sequence import Batch, LogState
@@ -33,7 +35,7 @@ from intertie.ports import Change, Claim, Delete, FencedError, Put, ShardCommit,
 from regional.domain.core import PENDING, SHARD
 
 LOG_SHARD = 1
-LEAVES, TILE, HEAD, SPAN, COSIGNED, APART = "leaves", "tile", "head", "span", "cosigned", "apart"
+LEAVES, TILE, HEAD, SPAN, COSIGNED, APART = "leaves", "tile", "head", "span", "cosigned", "rejected"
 RID = "rid"
 
 T = TypeVar("T")
@@ -48,28 +50,6 @@ class Pending:
 
     key: str
     body: bytes
-
-
-class _MissingTileError(Exception):
-    """A proof needs a tile that was not read yet."""
-
-    def __init__(self, tile: Tile) -> None:
-        super().__init__(tile.path())
-        self.tile = tile
-
-
-class _Tiles:
-    """Tiles read so far; asks for more by raising, because proofs are made without waiting."""
-
-    def __init__(self) -> None:
-        self.known: dict[tuple[int, int], bytes] = {}
-
-    def hashes(self, tile: Tile) -> bytes:
-        """See `TileReader.hashes`."""
-        data = self.known.get((tile.level, tile.index))
-        if data is None:
-            raise _MissingTileError(tile)
-        return data
 
 
 class LogStore:
@@ -124,16 +104,8 @@ class LogStore:
         hashes = await self._with_tiles(lambda tiles: load_range(tiles, size))
         return CompactRange(size, hashes)
 
-    async def _with_tiles(self, make: Callable[[_Tiles], T]) -> T:
-        """Make something of tiles, reading those that it turns out to need."""
-        tiles = _Tiles()
-        while True:
-            try:
-                return make(tiles)
-            except _MissingTileError as missing:
-                tile = missing.tile
-                data = await self._store.get(LOG_SHARD, TILE, _row(tile))
-                tiles.known[tile.level, tile.index] = data or b""
+    async def _with_tiles(self, compute: Callable[[TileReader], T]) -> T:
+        return await with_tiles(compute, lambda tile: self._store.get(LOG_SHARD, TILE, _row(tile)))
 
     async def leaves(self, start: int, end: int) -> AsyncIterator[list[bytes]]:
         """Yield leaves [start, end) in order, in pages of at most 256.

@@ -5,8 +5,7 @@ because the operator's token counts as approval.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
-from typing import NoReturn
+from dataclasses import dataclass, replace
 
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -18,8 +17,8 @@ from intertie.api.regional.v1 import enrollment_service_pb2_grpc as pb_grpc
 from intertie.api.regional.v1.enrollment_service_pb2_grpc import (
     add_EnrollmentServiceServicer_to_server,
 )
-from intertie.enrollment.bans import Ban, BanList
 from intertie.enrollment.issuance import Issuance
+from intertie.enrollment.issuing import BaseEnrollment, issue_leaf, token_ttl_ms
 from intertie.enrollment.join_string import (
     JoinString,
     Purpose,
@@ -29,22 +28,19 @@ from intertie.enrollment.join_string import (
 )
 from intertie.enrollment.peers import peer_address
 from intertie.enrollment.public_keys import key_digest
-from intertie.enrollment.registry import Bearer, Registry
+from intertie.enrollment.registry import Bearer
 from intertie.enrollment.requests import JoinRequest
-from intertie.enrollment.throttle import JoinThrottle
 from intertie.enrollment.tokens import Token, refused
-from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.errors import Reason, error, invalid
 from intertie.pki.authority import Authority, region_trust_pem, root_pin
-from intertie.pki.issue import issue, public_key_of_csr
+from intertie.pki.issue import public_key_of_csr
 from intertie.pki.profile import HOUR_MS
 from intertie.pki.spiffe import Role, SpiffeId, parse
-from intertie.ports import Clock, IdSource
 from intertie.telemetry.logs import logger
 from intertie.transport.call import Context, caller
 from intertie.transport.server import Server
 from intertie.transport.versions import agree
-from intertie.wire.join import ban_to_pb, credentials_to_pb, serial_of, token_to_pb
-from intertie.wire.scalars import FieldError, ms_of_duration
+from intertie.wire.join import ban_to_pb, credentials_to_pb, token_to_pb
 from intertie.wire.tokens import Tokens
 from regional.config import Config
 from regional.server.validation import check_reason, page_size
@@ -77,16 +73,11 @@ class Site:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Desk:
-    """The registry, the ban list and the CA. A region without a CA has no `signing`."""
+class Desk(BaseEnrollment):
+    """Enrollment state of a region. A region without a CA has no `signing`."""
 
-    registry: Registry
-    bans: BanList
     site: Site
-    clock: Clock
-    ids: IdSource
     signing: Authority | None = None
-    guesses: JoinThrottle = field(default_factory=JoinThrottle)
 
     @property
     def authority(self) -> Authority:
@@ -133,18 +124,7 @@ class Desk:
 
     def leaf(self, subject: str, key: ec.EllipticCurvePublicKey, token_id: str = "") -> Issuance:
         """Issue a leaf certificate to a node or an operator."""
-        now = self.clock.now()
-        issued = issue(self.authority, parse(subject, self.site.trust_domain), key, now)
-        return Issuance(
-            subject=subject,
-            key_sha256=key_digest(key),
-            serial=issued.serial,
-            issued_ms=now.utc_ms,
-            expires_ms=issued.not_after_ms,
-            cert_pem=issued.cert_pem.decode(),
-            chain_pem=issued.chain_pem.decode(),
-            token_id=token_id,
-        )
+        return issue_leaf(self.authority, subject, key, self.clock.now(), token_id)
 
 
 class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
@@ -172,7 +152,7 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
                 subject=str(desk.node(request.node)) if request.node else "",
                 creator=who,
                 created_ms=now_ms,
-                expires_ms=now_ms + _ttl_ms(request),
+                expires_ms=now_ms + token_ttl_ms(request.ttl, HOUR_MS),
                 max_uses=request.max_uses or 1,
                 networks=tuple(request.networks),
                 pre_approved=True,
@@ -186,15 +166,9 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
     async def ListNodeTokens(
         self, request: pb.ListNodeTokensRequest, context: Context
     ) -> pb.ListNodeTokensResponse:
-        size, skip = page_size(request.page_size), 0
-        if request.page_token:
-            skip = int(self._tokens.open("nodetokens", (), request.page_token, "page_token"))
-        found = list(await self._desk.registry.tokens())[skip:]
-        more = str(skip + size).encode() if len(found) > size else b""
-        return pb.ListNodeTokensResponse(
-            tokens=[token_to_pb(token) for token in found[:size]],
-            next_page_token=self._tokens.seal("nodetokens", (), more) if more else "",
-        )
+        size, tokens = page_size(request.page_size), list(await self._desk.registry.tokens())
+        page, next_token = self._tokens.paginate("nodetokens", (), request.page_token, tokens, size)
+        return pb.ListNodeTokensResponse(tokens=map(token_to_pb, page), next_page_token=next_token)
 
     async def RevokeNodeToken(
         self, request: pb.RevokeNodeTokenRequest, context: Context
@@ -210,12 +184,10 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
 
     async def Enroll(self, request: pb.EnrollRequest, context: Context) -> pb.Enrollment:
         address, desk = peer_address(context), self._desk
-        desk.guesses.check(address, desk.clock.now())
+        desk.throttle.check(address, desk.clock.now())
         shown = parse_join_string(request.token)
-        try:
+        with desk.counting_bad_tokens(shown.token_id, address):
             return await self._enroll(request, shown, address)
-        except IntertieError as problem:
-            self._tell(problem, shown, address)
 
     async def _enroll(
         self, request: pb.EnrollRequest, shown: JoinString, address: str
@@ -257,19 +229,9 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
             message.credentials.CopyFrom(self._desk.credentials(issuance))
         return message
 
-    def _tell(self, problem: IntertieError, shown: JoinString, address: str) -> NoReturn:
-        if problem.reason is Reason.JOIN_TOKEN_INVALID:
-            _log.warning("enrollment refused", token=shown.token_id, address=address)
-            if problem.metadata.get("why") == "unknown":
-                self._desk.guesses.wrong(address, self._desk.clock.now())
-        raise problem
-
     async def Renew(self, request: pb.RenewRequest, context: Context) -> join_pb2.Credentials:
-        who, desk = caller(), self._desk
-        key = public_key_of_csr(request.csr_pem)
-        issuance = await desk.registry.renew(who, key_digest(key), lambda: desk.leaf(str(who), key))
-        _log.info("certificate renewed", subject=str(who), serial=issuance.serial)
-        return desk.credentials(issuance)
+        desk = self._desk
+        return desk.credentials(await desk.renew(caller(), request.csr_pem, desk.leaf))
 
     # --- bans ------------------------------------------------------------------------------------
 
@@ -279,40 +241,16 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
         desk = self._desk
         check_reason(request.reason)
         if bool(request.subject) == bool(request.serial):
-            raise invalid("subject", "and serial: give one of the two.")
-        ban = await desk.bans.add(
-            Ban(
-                subject=desk.own(request.subject) if request.subject else "",
-                serial=serial_of(request.serial) if request.serial else "",
-                reason=request.reason,
-                banner=str(caller()),
-                at_ms=desk.clock.now().utc_ms,
-            )
-        )
-        _log.warning(
-            "banned", subject=ban.subject, serial=ban.serial, by=ban.banner, reason=ban.reason
-        )
-        return ban_to_pb(ban)
+            raise invalid("subject", "or serial must be set, but not both.")
+        subject = desk.own(request.subject) if request.subject else ""
+        return ban_to_pb(await desk.ban(caller(), subject, request.serial, request.reason))
 
     async def ListBans(self, request: pb.ListBansRequest, context: Context) -> pb.ListBansResponse:
-        size, begin = page_size(request.page_size), 0
-        if request.page_token:
-            begin = int(self._tokens.open("bans", (), request.page_token, "page_token"))
-        found = list(await self._desk.bans.all())[begin:]
-        more = str(begin + size).encode() if len(found) > size else b""
-        return pb.ListBansResponse(
-            bans=[ban_to_pb(ban) for ban in found[:size]],
-            next_page_token=self._tokens.seal("bans", (), more) if more else "",
-        )
-
-
-def _ttl_ms(request: pb.CreateNodeTokenRequest) -> int:
-    try:
-        return ms_of_duration(request.ttl) or HOUR_MS
-    except FieldError as fault:
-        raise invalid("ttl", fault.text) from None
+        size, bans = page_size(request.page_size), list(await self._desk.bans.all())
+        page, next_token = self._tokens.paginate("bans", (), request.page_token, bans, size)
+        return pb.ListBansResponse(bans=map(ban_to_pb, page), next_page_token=next_token)
 
 
 def add_enrollment(server: Server, desk: Desk, tokens: Tokens) -> None:
-    """Add it."""
+    """Add EnrollmentService to a server before it starts."""
     add_EnrollmentServiceServicer_to_server(EnrollmentServicer(desk, tokens), server)

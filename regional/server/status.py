@@ -6,7 +6,7 @@ from typing import NamedTuple, Protocol
 from intertie.api.federation.v1.status_service_pb2_grpc import add_StatusServiceServicer_to_server
 from intertie.model.condition import Condition
 from intertie.model.states import Reachability
-from intertie.ports import Clock, Now
+from intertie.ports import NS_PER_MS, Clock, Now
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.runtime.runtime import commit_unconfirmed_error
 from intertie.telemetry.registry import Metrics
@@ -18,8 +18,6 @@ from regional.domain.core import RegionCore
 from regional.domain.nodes.monitor import missing_nodes
 from regional.domain.nodes.pool import Node
 from regional.domain.restore.reconciler import RestoreMarker
-
-_MS = 1_000_000
 
 _NAMED = 10
 """Maximum number of nodes listed in one line."""
@@ -160,7 +158,7 @@ def _log(id_: str, publisher: Publisher | None) -> Iterable[Condition]:
 
 
 def _node(node: Node, now: Now) -> Condition:
-    reach, heard_ms = node.reachability, (now.boot_ns - node.last_seen_ns) // _MS
+    reach, heard_ms = node.reachability, (now.boot_ns - node.last_seen_ns) // NS_PER_MS
     aside = ", quarantined" if node.quarantined else ""
     owes = f", {len(node.owes)} unfenced" if node.owes else ""
     return Condition(

@@ -19,13 +19,12 @@ from federation.adapters.mirror.rows import HEAD, SHARD, LogHead, drop_entry, pu
 from intertie.errors import IntertieError, Reason, error
 from intertie.metering.cursor import Cursor
 from intertie.metering.faults import MeteringError
-from intertie.metering.log.checkpoint import Checkpoint
 from intertie.metering.log.merkle import CompactRange, leaf_hash
-from intertie.metering.log.note import Key, Note, Signer
+from intertie.metering.log.note import Key, Signer
 from intertie.metering.log.receipt import Receipt, check_receipt
 from intertie.metering.log.tiles import TreeEdge, tiles_after_append
 from intertie.metering.log.trust import Trust, open_checkpoint
-from intertie.metering.log.witness import Decision, decide, parse_request
+from intertie.metering.log.witness import Decision, decide, request_origin
 from intertie.metering.verify import arrive
 from intertie.ports import (
     Change,
@@ -131,7 +130,7 @@ class Mirror:
 
     async def add_checkpoint(self, body: bytes) -> Decision:
         """Handle an add-checkpoint request (C2SP tlog-witness)."""
-        origin = origin_in(body)
+        origin = request_origin(body)
         if not origin:
             return self._decide("", LogHead(), body)
         log = self._log(origin)
@@ -336,14 +335,6 @@ class Mirror:
             log.edge = await self._reads.edge_at(log.origin, head.mirrored)
             log.head = head
         return log.head
-
-
-def origin_in(body: bytes) -> str:
-    """Return the origin in an add-checkpoint request, or an empty string if it is malformed."""
-    try:
-        return Checkpoint.parse(Note.parse(parse_request(body).signed).text).origin
-    except (MeteringError, UnicodeDecodeError):
-        return ""
 
 
 def _publish(head: LogHead) -> LogHead:

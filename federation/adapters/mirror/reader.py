@@ -7,12 +7,12 @@ from federation.adapters.mirror.rows import ENTRY, SHARD, TILE, order, tile_key
 from intertie.metering.faults import Fault, MeteringError
 from intertie.metering.log.merkle import CompactRange, inclusion_proof
 from intertie.metering.log.tiles import (
-    Tile,
     TileReader,
     TreeEdge,
     load_edge,
     load_range,
     stored_nodes,
+    with_tiles,
 )
 from intertie.ports import Store
 
@@ -59,34 +59,6 @@ class Reads:
         )
 
     async def _with_tiles(self, origin: str, compute: Callable[[TileReader], T]) -> T:
-        """Run a computation over stored tiles, reading those that it turns out to need."""
-        known: dict[tuple[int, int], bytes] = {}
-        while True:
-            try:
-                return compute(_Known(known))
-            except _NotReadError as missing:
-                tile = missing.tile
-                body = await self._store.get(SHARD, TILE, tile_key(origin, tile))
-                known[tile.level, tile.index] = body or b""
-
-
-class _NotReadError(Exception):
-    """A tile is needed that was not read yet."""
-
-    def __init__(self, tile: Tile) -> None:
-        super().__init__(tile.path())
-        self.tile = tile
-
-
-class _Known:
-    """The tiles that were read so far."""
-
-    def __init__(self, known: dict[tuple[int, int], bytes]) -> None:
-        self._known = known
-
-    def hashes(self, tile: Tile) -> bytes:
-        """See `TileReader.hashes`."""
-        data = self._known.get((tile.level, tile.index))
-        if data is None:
-            raise _NotReadError(tile)
-        return data
+        return await with_tiles(
+            compute, lambda tile: self._store.get(SHARD, TILE, tile_key(origin, tile))
+        )

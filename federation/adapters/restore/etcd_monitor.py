@@ -17,6 +17,7 @@ from intertie.etcd.claims import swap
 from intertie.etcd.client import EtcdClient
 from intertie.etcd.port import Entry, Membership
 from intertie.model.federation_session import HighWater
+from intertie.runtime.background import cancel_and_wait
 from intertie.store.codec import decoder, encode
 from intertie.telemetry.logs import logger
 
@@ -61,10 +62,8 @@ class EtcdEvidence:
     async def stop(self) -> None:
         """Stop polling. Idempotent."""
         self._asked.set()
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-            self._task = None
+        await cancel_and_wait(self._task)
+        self._task = None
 
     def keep(self, mark: HighWater) -> None:
         """Record a committed mark, which the next poll writes to etcd."""

@@ -1,17 +1,14 @@
 """Dependencies shared by the enrollment handlers."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from federation.domain.regions.registry import RegionRecord
 from federation.server.enrollment.issuer import Signer
 from intertie.api.federation.v1 import join_pb2 as pb
-from intertie.enrollment.bans import BanList
-from intertie.enrollment.registry import Registry
-from intertie.enrollment.throttle import JoinThrottle
+from intertie.enrollment.issuing import BaseEnrollment
 from intertie.errors import Reason, error
 from intertie.model.states import RegionState
-from intertie.ports import Clock, IdSource
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,21 +37,16 @@ class Access:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Office:
+class Office(BaseEnrollment):
     """State shared by the enrollment handlers.
 
     `record_of` returns a region's committed record, or None. A replica without a CA has no
     `signing`; it still serves WhoAmI and bans.
     """
 
-    registry: Registry
-    bans: BanList
     access: Access
-    clock: Clock
-    ids: IdSource
     record_of: Callable[[str], RegionRecord | None]
     signing: Signer | None = None
-    guesses: JoinThrottle = field(default_factory=JoinThrottle)
 
     @property
     def signer(self) -> Signer:

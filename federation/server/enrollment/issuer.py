@@ -4,11 +4,11 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from intertie.enrollment.issuance import Issuance
-from intertie.enrollment.public_keys import key_digest, key_from_text
+from intertie.enrollment.issuing import issue_leaf
+from intertie.enrollment.public_keys import key_from_text
 from intertie.enrollment.requests import JoinRequest
 from intertie.errors import invalid
 from intertie.pki.authority import Authority, region_issuer, root_pin, sign_regional
-from intertie.pki.issue import issue
 from intertie.pki.spiffe import parse
 from intertie.ports import Clock
 
@@ -51,18 +51,6 @@ class Signer:
 
     def leaf(self, subject: str, key: ec.EllipticCurvePublicKey, token_id: str = "") -> Issuance:
         """Issue a leaf certificate to a user or a program."""
-        now = self._clock.now()
-        spiffe_id = parse(subject, self.trust_domain)
-        if spiffe_id.region is not None:
+        if parse(subject, self.trust_domain).region is not None:
             raise invalid("subject", f"{subject} is issued by its region.")
-        issued = issue(self._authority, spiffe_id, key, now)
-        return Issuance(
-            subject=subject,
-            key_sha256=key_digest(key),
-            serial=issued.serial,
-            issued_ms=now.utc_ms,
-            expires_ms=issued.not_after_ms,
-            cert_pem=issued.cert_pem.decode(),
-            chain_pem=issued.chain_pem.decode(),
-            token_id=token_id,
-        )
+        return issue_leaf(self._authority, subject, key, self._clock.now(), token_id)

@@ -5,7 +5,6 @@ else. Regions must wait for approval. Users and billing systems get a certificat
 """
 
 import hmac
-from typing import NoReturn
 
 from federation.server.enrollment.approvals import Approvals
 from federation.server.enrollment.context import Office
@@ -19,7 +18,7 @@ from intertie.enrollment.public_keys import key_digest, key_to_text
 from intertie.enrollment.registry import Bearer, Redeemed
 from intertie.enrollment.requests import JoinRequest, JoinState
 from intertie.enrollment.tokens import Token, refused
-from intertie.errors import IntertieError, Reason, invalid
+from intertie.errors import invalid
 from intertie.model.jurisdiction import Jurisdiction
 from intertie.model.validate.iso3166 import code_fault
 from intertie.pki.issue import public_key_of_csr
@@ -44,25 +43,16 @@ class Joining:
     async def request(self, request: pb.RequestJoinRequest, address: str) -> join_pb2.Join:
         """Redeem a token, or only validate it. `address` is the caller's IP address."""
         office = self._office
-        office.guesses.check(address, office.clock.now())
+        office.throttle.check(address, office.clock.now())
         if not request.token and request.HasField("log_key_proof"):
             return await self._rejoining.request(request, address)
         shown = parse_join_string(request.token)
-        try:
+        with office.counting_bad_tokens(shown.token_id, address):
             token = await self._known(shown)
             self._check(request, token)
             if request.validate_only:
                 return await self._checked(request, shown, token, address)
             return await self._redeem(request, shown, token, address)
-        except IntertieError as problem:
-            self._tell(problem, shown, address)
-
-    def _tell(self, problem: IntertieError, shown: JoinString, address: str) -> NoReturn:
-        if problem.reason is Reason.JOIN_TOKEN_INVALID:
-            _log.warning("join refused", token=shown.token_id, address=address, why=str(problem))
-            if problem.metadata.get("why") == "unknown":
-                self._office.guesses.wrong(address, self._office.clock.now())
-        raise problem
 
     async def _known(self, shown: JoinString) -> Token:
         """Verify the secret and return the stored token."""
@@ -123,12 +113,12 @@ class Joining:
     async def get(self, request: pb.GetJoinRequest, address: str) -> join_pb2.Join:
         """Return a join request to the holder of its token, with the certificate if approved."""
         office = self._office
-        office.guesses.check(address, office.clock.now())
+        office.throttle.check(address, office.clock.now())
         shown = parse_join_string(request.token)
         asked = await office.registry.request(shown.token_id)
         wanted = hash_secret(shown.secret)
         if asked is None or not hmac.compare_digest(asked.secret_sha256, wanted):
-            office.guesses.wrong(address, office.clock.now())
+            office.throttle.wrong(address, office.clock.now())
             raise refused("unknown", "There is no join request for this token.")
         if request.name != f"joins/{asked.id}":
             raise invalid("name", f"must be joins/{asked.id} for this token.")

@@ -51,7 +51,7 @@ class Rejoining:
                 now_ms=office.clock.now().utc_ms,
             )
         except IntertieError as problem:
-            office.guesses.wrong(address, office.clock.now())
+            office.throttle.wrong(address, office.clock.now())
             _log.warning("rejoin refused", region=record.id, address=address, why=str(problem))
             raise
         await self._check_hosts(record.id, request.hosts)

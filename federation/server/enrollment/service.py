@@ -8,19 +8,17 @@ from federation.server.task.lists import page_size
 from intertie.api.federation.v1 import enrollment_service_pb2 as pb
 from intertie.api.federation.v1 import enrollment_service_pb2_grpc as pb_grpc
 from intertie.api.federation.v1 import join_pb2
-from intertie.enrollment.bans import Ban
 from intertie.enrollment.issuance import Issuance
+from intertie.enrollment.issuing import token_ttl_ms
 from intertie.enrollment.join_string import Purpose, hash_secret, new_join_string
 from intertie.enrollment.peers import peer_address
-from intertie.enrollment.public_keys import key_digest
 from intertie.enrollment.tokens import LONGEST_MS, Token
 from intertie.errors import invalid
-from intertie.pki.issue import public_key_of_csr
 from intertie.pki.spiffe import parse, region_trust_domain
 from intertie.telemetry.logs import logger
 from intertie.transport.call import Context, caller
-from intertie.wire.join import ban_to_pb, credentials_to_pb, purpose_from_pb, serial_of, token_to_pb
-from intertie.wire.scalars import FieldError, fill_timestamp, ms_of_duration
+from intertie.wire.join import ban_to_pb, credentials_to_pb, purpose_from_pb, token_to_pb
+from intertie.wire.scalars import fill_timestamp
 from intertie.wire.tokens import Tokens
 
 MAX_REASON = 500
@@ -58,7 +56,7 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
                 subject=subject,
                 creator=who,
                 created_ms=now_ms,
-                expires_ms=now_ms + _ttl_ms(request, purpose),
+                expires_ms=now_ms + token_ttl_ms(request.ttl, LONGEST_MS[purpose]),
                 pre_approved=request.pre_approved,
             )
         )
@@ -78,47 +76,30 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
     async def RenewCertificate(
         self, request: pb.RenewCertificateRequest, context: Context
     ) -> join_pb2.Credentials:
-        who, signer = caller(), self._office.signer
-        key = public_key_of_csr(request.csr_pem)
-        issuance = await self._office.registry.renew(
-            who, key_digest(key), lambda: signer.leaf(str(who), key)
-        )
-        _log.info("certificate renewed", subject=str(who), serial=issuance.serial)
+        signer = self._office.signer
+        issuance = await self._office.renew(caller(), request.csr_pem, signer.leaf)
         return credentials_to_pb(issuance, signer.trust_pem)
 
     async def RevokeIdentity(self, request: pb.RevokeIdentityRequest, context: Context) -> pb.Ban:
         if bool(request.subject) == bool(request.serial):
-            raise invalid("subject", "and serial: give one of the two.")
+            raise invalid("subject", "or serial must be set, but not both.")
         if request.subject:
             parse(request.subject, self._office.access.trust_domain)
-        serial = serial_of(request.serial) if request.serial else ""
-        ban = await self._office.bans.add(
-            Ban(
-                subject=request.subject,
-                serial=serial,
-                reason=check_reason(request.reason),
-                banner=str(caller()),
-                at_ms=self._office.clock.now().utc_ms,
-            )
-        )
-        _log.warning(
-            "banned", subject=ban.subject, serial=ban.serial, by=ban.banner, reason=ban.reason
-        )
+        reason = check_reason(request.reason)
+        ban = await self._office.ban(caller(), request.subject, request.serial, reason)
         return ban_to_pb(ban)
 
     async def ListIdentities(
         self, request: pb.ListIdentitiesRequest, context: Context
     ) -> pb.ListIdentitiesResponse:
         size = page_size(request.page_size, 100)
-        after = ""
-        if request.page_token:
-            after = self._tokens.open("identities", (), request.page_token, "page_token").decode()
+        after = self._tokens.open_page("identities", (), request.page_token)
         known = [found for found in await self._office.registry.identities() if found.serial]
         left = sorted((f for f in known if f.subject > after), key=lambda found: found.subject)
         more = left[size - 1].subject if len(left) > size else ""
         return pb.ListIdentitiesResponse(
             identities=self._shown(left[:size]),
-            next_page_token=self._tokens.seal("identities", (), more.encode()) if more else "",
+            next_page_token=self._tokens.seal_page("identities", (), more),
         )
 
     async def WhoAmI(self, request: pb.WhoAmIRequest, context: Context) -> pb.WhoAmIResponse:
@@ -180,10 +161,3 @@ def _subject(purpose: Purpose, request: pb.CreateJoinTokenRequest, trust_domain:
         Purpose.BILLING: f"billing/{request.member}",
     }[purpose]
     return str(parse(f"spiffe://{trust_domain}/{path}", trust_domain))
-
-
-def _ttl_ms(request: pb.CreateJoinTokenRequest, purpose: Purpose) -> int:
-    try:
-        return ms_of_duration(request.ttl) or LONGEST_MS[purpose]
-    except FieldError as fault:
-        raise invalid("ttl", fault.text) from None

@@ -13,13 +13,11 @@ from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.api.metering.v1 import metering_service_pb2_grpc as pb_grpc
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.metering.dsse import StatementSigner
-from intertie.metering.faults import MeteringError
-from intertie.metering.log.checkpoint import Checkpoint
 from intertie.metering.log.merkle import leaf_hash
-from intertie.metering.log.note import Key, Note
+from intertie.metering.log.note import Key
 from intertie.metering.log.tiles import MAX_ENTRY
 from intertie.metering.log.trust import Trust, print_trust
-from intertie.metering.log.witness import parse_request
+from intertie.metering.log.witness import request_origin
 from intertie.model.names import PROJECT
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import Role
@@ -163,7 +161,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
     async def AddLogCheckpoint(
         self, request: pb.AddLogCheckpointRequest, context: Context
     ) -> pb.AddLogCheckpointResponse:
-        origin = _origin_of(request.body)
+        origin = request_origin(request.body)
         if origin:
             self._origins.check_own(origin, caller())
         decision = await self._logs.add_checkpoint(request.body)
@@ -217,13 +215,6 @@ def _payer(named: str, who: Identity, origins: Origins) -> str:
     if not PROJECT.fullmatch(named):
         raise invalid("payer", f"unknown payer {named[:80]!r}" if named else "must be given")
     return named
-
-
-def _origin_of(body: bytes) -> str:
-    try:
-        return Checkpoint.parse(Note.parse(parse_request(body).signed).text).origin
-    except (MeteringError, UnicodeDecodeError):
-        return ""  # the witness answers 400
 
 
 def _too_large(what: str) -> IntertieError:

@@ -71,14 +71,10 @@ class PolicyServicer(pb_grpc.PolicyServiceServicer):
         self, request: pb.ListPolicyVersionsRequest, context: Context
     ) -> pb.ListPolicyVersionsResponse:
         size = _size("page_size", request.page_size)
-        before = 0
-        if request.page_token:
-            opened = self._tokens.open("policies", (), request.page_token, "page_token")
-            before = int(opened.decode())
+        before = int(self._tokens.open_page("policies", (), request.page_token) or 0)
         found = await self._book.versions(size + 1, before)
-        token = ""
-        if len(found) > size:
-            token = self._tokens.seal("policies", (), str(found[size - 1].revision).encode())
+        more = str(found[size - 1].revision) if len(found) > size else ""
+        token = self._tokens.seal_page("policies", (), more)
         shown = [_shown(version, None) for version in found[:size]]
         return pb.ListPolicyVersionsResponse(policies=shown, next_page_token=token)
 

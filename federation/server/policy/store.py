@@ -27,6 +27,7 @@ from intertie.model.federation_session import PolicyUpdate
 from intertie.ports import Clock, FencedError, Put, ShardCommit, Store, StoreUnavailableError
 from intertie.residency import NONE, Policy
 from intertie.residency.reading import decode_policy
+from intertie.runtime.background import cancel_and_wait
 from intertie.store.codec import decoder, encode
 from intertie.telemetry.logs import logger
 
@@ -107,10 +108,8 @@ class PolicyBook:
 
     async def close(self) -> None:
         """Stop watching etcd. Idempotent."""
-        if self._watching is not None:
-            self._watching.cancel()
-            await asyncio.gather(self._watching, return_exceptions=True)
-            self._watching = None
+        await cancel_and_wait(self._watching)
+        self._watching = None
 
     async def set(
         self, policy: Policy, *, etag: str, setter: str, reason: str, request_id: str

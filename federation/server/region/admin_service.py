@@ -58,26 +58,19 @@ class RegionAdminServicer(RegionServicer):
         super().__init__(pump, tasks, tokens, clock, distances)
         self._office = office
         self._approvals = approvals
-        self._pages = tokens
-        self._core = pump
-        self._cores = tasks
 
     async def ListJoinRequests(
         self, request: pb.ListJoinRequestsRequest, context: Context
     ) -> pb.ListJoinRequestsResponse:
         size, bound = page_size(request.page_size, 100), (str(request.show_decided),)
-        skip = 0
-        if request.page_token:
-            skip = int(self._pages.open("joins", bound, request.page_token, "page_token"))
         found = [
             asked
             for asked in await self._office.registry.requests()
             if request.show_decided or asked.state is JoinState.REQUESTED
-        ][skip:]
-        more = str(skip + size).encode() if len(found) > size else b""
+        ]
+        page, next_token = self._tokens.paginate("joins", bound, request.page_token, found, size)
         return pb.ListJoinRequestsResponse(
-            joins=[request_to_pb(asked) for asked in found[:size]],
-            next_page_token=self._pages.seal("joins", bound, more) if more else "",
+            joins=map(request_to_pb, page), next_page_token=next_token
         )
 
     async def ApproveJoinRequest(
@@ -125,16 +118,16 @@ class RegionAdminServicer(RegionServicer):
                 leave=request.leave,
             )
 
-        drain = await self._core.call(make)
+        drain = await self._pump.call(make)
         assert isinstance(drain, Drain), "expected a Drain"
         _log.warning("drain started", region=region, id=id_, by=actor, reason=reason)
         return self._drain(drain)
 
     async def GetDrain(self, request: pb.GetDrainRequest, context: Context) -> pb.Drain:
         region, id_ = parse_drain(request.name)
-        drain = self._core.runtime.view.get(DRAIN, f"{region}/{id_}")
+        drain = self._pump.runtime.view.get(DRAIN, f"{region}/{id_}")
         if not isinstance(drain, Drain):
-            is_known = self._core.runtime.view.get(REGION, region) is not None
+            is_known = self._pump.runtime.view.get(REGION, region) is not None
             raise not_found(request.name) if is_known else region_not_found(region, self._known())
         return self._drain(drain)
 
@@ -142,18 +135,15 @@ class RegionAdminServicer(RegionServicer):
         self, request: pb.ListDrainsRequest, context: Context
     ) -> pb.ListDrainsResponse:
         region = parse_region(request.parent, "parent")
-        if self._core.runtime.view.get(REGION, region) is None:
+        if self._pump.runtime.view.get(REGION, region) is None:
             raise region_not_found(region, self._known())
-        size, skip = page_size(request.page_size, 100), 0
-        if request.page_token:
-            skip = int(self._pages.open("drains", (region,), request.page_token, "page_token"))
-        known = (d for d in self._core.runtime.view.values(DRAIN) if isinstance(d, Drain))
-        found = newest_first(d for d in known if d.region == region)[skip:]
-        more = str(skip + size).encode() if len(found) > size else b""
-        return pb.ListDrainsResponse(
-            drains=[self._drain(drain) for drain in found[:size]],
-            next_page_token=self._pages.seal("drains", (region,), more) if more else "",
+        size = page_size(request.page_size, 100)
+        known = (d for d in self._pump.runtime.view.values(DRAIN) if isinstance(d, Drain))
+        found = newest_first(d for d in known if d.region == region)
+        page, next_token = self._tokens.paginate(
+            "drains", (region,), request.page_token, found, size
         )
+        return pb.ListDrainsResponse(drains=map(self._drain, page), next_page_token=next_token)
 
     async def CancelDrain(self, request: pb.CancelDrainRequest, context: Context) -> pb.Drain:
         region, id_ = parse_drain(request.name)
@@ -164,13 +154,13 @@ class RegionAdminServicer(RegionServicer):
                 correlation_id=correlation_id, region=region, id=id_, reason=reason, actor=actor
             )
 
-        drain = await self._core.call(make)
+        drain = await self._pump.call(make)
         assert isinstance(drain, Drain), "expected a Drain"
         _log.warning("drain cancelled", region=region, id=id_, by=actor, reason=reason)
         return self._drain(drain)
 
     def _drain(self, drain: Drain) -> pb.Drain:
-        core = self._cores.core
+        core = self._tasks.core
         is_running = drain.state is DrainState.RUNNING
         message = pb.Drain(
             name=f"regions/{drain.region}/drains/{drain.id}",
@@ -203,7 +193,7 @@ class RegionAdminServicer(RegionServicer):
                 for_ms=for_ms,
             )
 
-        record = await self._core.call(make)
+        record = await self._pump.call(make)
         assert isinstance(record, RegionRecord), "expected a RegionRecord"
         _log.warning("region state changed", region=region, state=to, by=actor, reason=reason)
         return self._shown(record)

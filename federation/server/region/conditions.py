@@ -11,13 +11,12 @@ from federation.server.region.validation import origin_of
 from federation.server.task.reader import Tasks
 from intertie.model.condition import Condition
 from intertie.model.states import Reachability, RegionState
-from intertie.ports import Now
+from intertie.ports import NS_PER_MS, Now
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.transport.conditions.common import ago, expiry
 
 SKEW_MS = 5_000
 """Clock skew above this fails the status check. At 10 minutes, calls are rejected."""
-_MS = 1_000_000
 _GONE = frozenset({RegionState.LEFT, RegionState.REMOVED, RegionState.REQUESTED})
 
 
@@ -69,7 +68,7 @@ def _reach(subject: str, member: Member | None, now: Now) -> Condition:
     reach = member.reachability if member is not None else Reachability.UNKNOWN
     have = reach.value
     if member is not None:
-        have += f", last seen {ago((now.boot_ns - member.last_seen_ns) // _MS)} ago"
+        have += f", last seen {ago((now.boot_ns - member.last_seen_ns) // NS_PER_MS)} ago"
     return Condition(
         subject=subject,
         name="link",

@@ -21,9 +21,8 @@ from intertie.latency import Matrix, Measurement, Stats, estimated_ms
 from intertie.latency.coordinates import LEAST_NEIGHBOURS, NOWHERE, fit
 from intertie.model.federation_session import BandwidthReport, RttReport
 from intertie.model.position import Position, position
-from intertie.ports import Clock
+from intertie.ports import NS_PER_MS, Clock
 
-MS = 1_000_000
 SWEEP_NS = 1_000_000_000
 """Minimum interval between scans for expired measurements."""
 FIT_EVERY_S = 60.0
@@ -91,7 +90,7 @@ class Distances:
 
     def _transferred(self, region: str, report: BandwidthReport) -> None:
         """Round to two significant digits, so that noise does not invalidate the router's cache."""
-        at_ns = self._clock.now().boot_ns - report.age_ms * MS
+        at_ns = self._clock.now().boot_ns - report.age_ms * NS_PER_MS
         before, known = self._arrived.get(region), int(float(f"{report.bytes_per_s:.1e}"))
         self._arrived[region] = Arrived(known, at_ns)
         self._changes += before is None or before.bytes_per_s != known

@@ -1,28 +1,31 @@
 """RegionService: regions, round-trip times and the circuit breaker."""
 
-from federation.domain.core import REGION
+from federation.domain.core import REGION, FederationCore
+from federation.domain.regions.circuit_breaker import AcknowledgeCircuitBreaker
 from federation.domain.regions.registry import RegionRecord, region_not_found
-from federation.server.region.guard_methods import GuardMethods
 from federation.server.region.latency import Distances
 from federation.server.task.lists import page_size
 from federation.server.task.reader import Tasks
+from federation.server.task.submit import MAX_REASON
+from intertie.api.federation.v1 import failure_pb2
 from intertie.api.federation.v1 import region_service_pb2 as pb
 from intertie.api.federation.v1 import region_service_pb2_grpc as pb_grpc
-from intertie.errors import invalid
+from intertie.errors import Reason, error, invalid
 from intertie.latency import Measurement
 from intertie.model import names
+from intertie.model.circuit_breaker import CircuitBreakerStatus
 from intertie.model.states import Reachability, RegionState
-from intertie.ports import Clock
+from intertie.ports import NS_PER_MS, Clock
 from intertie.runtime.commit_loop import CommitLoop
-from intertie.transport.call import Context
+from intertie.transport.call import Context, caller
+from intertie.wire.canonical import check_request_id
+from intertie.wire.failures import guard_to_pb
 from intertie.wire.pool import summary_to_pb
 from intertie.wire.scalars import fill_timestamp
 from intertie.wire.tokens import Tokens
 
-_MS = 1_000_000
 
-
-class RegionServicer(GuardMethods, pb_grpc.RegionServiceServicer):
+class RegionServicer(pb_grpc.RegionServiceServicer):
     """Implements the read and circuit breaker methods of RegionService. See docs/protocol.md."""
 
     def __init__(
@@ -47,9 +50,7 @@ class RegionServicer(GuardMethods, pb_grpc.RegionServiceServicer):
         self, request: pb.ListRegionsRequest, context: Context
     ) -> pb.ListRegionsResponse:
         size = page_size(request.page_size, 100)
-        after = ""
-        if request.page_token:
-            after = self._tokens.open("regions", (), request.page_token, "page_token").decode()
+        after = self._tokens.open_page("regions", (), request.page_token)
         known = sorted(
             (r for r in self._pump.runtime.view.values(REGION) if isinstance(r, RegionRecord)),
             key=lambda record: record.id,
@@ -58,7 +59,7 @@ class RegionServicer(GuardMethods, pb_grpc.RegionServiceServicer):
         more = left[size - 1].id if len(left) > size else ""
         return pb.ListRegionsResponse(
             regions=[self._shown(record) for record in left[:size]],
-            next_page_token=self._tokens.seal("regions", (), more.encode()) if more else "",
+            next_page_token=self._tokens.seal_page("regions", (), more),
         )
 
     def _known(self) -> list[str]:
@@ -67,12 +68,8 @@ class RegionServicer(GuardMethods, pb_grpc.RegionServiceServicer):
 
     async def ListRtts(self, request: pb.ListRttsRequest, context: Context) -> pb.ListRttsResponse:
         size = page_size(request.page_size, 1_000)
-        after = ("", "")
-        if request.page_token:
-            origin, _, region = (
-                self._tokens.open("rtts", (), request.page_token, "page_token").decode()
-            ).partition("/")
-            after = (origin, region)
+        origin, _, region = self._tokens.open_page("rtts", (), request.page_token).partition("/")
+        after = (origin, region)
         known = [r for r in self._pump.runtime.view.values(REGION) if isinstance(r, RegionRecord)]
         members = [r.id for r in known if r.state not in (RegionState.LEFT, RegionState.REMOVED)]
         left = [pair for pair in self._distances.pairs(members) if pair[:2] > after]
@@ -80,9 +77,38 @@ class RegionServicer(GuardMethods, pb_grpc.RegionServiceServicer):
         more = "/".join(page[-1][:2]) if len(left) > size else ""
         return pb.ListRttsResponse(
             rtts=[self._rtt(*pair) for pair in page],
-            next_page_token=self._tokens.seal("rtts", (), more.encode()) if more else "",
+            next_page_token=self._tokens.seal_page("rtts", (), more),
             revision=self._distances.revision,
         )
+
+    async def GetCircuitBreaker(
+        self, request: pb.GetCircuitBreakerRequest, context: Context
+    ) -> failure_pb2.CircuitBreakerStatus:
+        """Return whether the circuit breaker is holding back rescheduling."""
+        core = self._pump.runtime.core
+        if core is None:
+            raise error(Reason.STORE_UNAVAILABLE, "The store is unavailable.", remedy="Try again.")
+        assert isinstance(core, FederationCore), "expected a FederationCore"
+        return guard_to_pb(core.recovery.guard.status())
+
+    async def AcknowledgeCircuitBreaker(
+        self, request: pb.AcknowledgeCircuitBreakerRequest, context: Context
+    ) -> failure_pb2.CircuitBreakerStatus:
+        """Release the held runs. The breaker is not persisted, so a retry after a restart fails."""
+        check_request_id(request.request_id)
+        if not 0 < len(request.reason) <= MAX_REASON:
+            raise invalid(
+                "reason",
+                f"must explain how the failure was confirmed, in 1 to {MAX_REASON} characters",
+            )
+        actor = str(caller())
+        answer = await self._pump.call(
+            lambda correlation_id: AcknowledgeCircuitBreaker(
+                correlation_id=correlation_id, reason=request.reason, actor=actor
+            )
+        )
+        assert isinstance(answer, CircuitBreakerStatus), "expected a circuit breaker status"
+        return guard_to_pb(answer)
 
     def _rtt(self, origin: str, region: str, found: Measurement | None) -> pb.Rtt:
         if found is None:
@@ -112,14 +138,14 @@ class RegionServicer(GuardMethods, pb_grpc.RegionServiceServicer):
             assigned_runs=len(core.at_region.get(record.id, ())),
         )
         if member is not None:
-            seen_ms = now.utc_ms - (now.boot_ns - member.last_seen_ns) // _MS
+            seen_ms = now.utc_ms - (now.boot_ns - member.last_seen_ns) // NS_PER_MS
             if member.session:
                 message.beacon = member.hello.beacon
             if member.summary is not None:
                 message.summary.CopyFrom(summary_to_pb(member.summary))
         arrived = self._distances.arrived(record.id)
         message.bandwidth = round(self._distances.bandwidth(record.id) or 0)
-        message.bandwidth_age_ms = (now.boot_ns - arrived.at_ns) // _MS if arrived else -1
+        message.bandwidth_age_ms = (now.boot_ns - arrived.at_ns) // NS_PER_MS if arrived else -1
         fill_timestamp(seen_ms, message.seen_time)
         if record.until_ms:
             fill_timestamp(record.until_ms, message.until_time)

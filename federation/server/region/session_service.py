@@ -4,8 +4,8 @@ Each region has one session, which starts with a hello. Received messages are va
 to the core in order. Outgoing messages are sent in batches.
 """
 
-import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
+from functools import partial
 
 from federation.domain.events import MessageReceived, SessionClosed, SessionOpened
 from federation.server.region.bans import BanNews
@@ -19,9 +19,10 @@ from federation.server.region.validation import (
     check_message,
     is_granted,
 )
+from intertie.api.federation.v1 import session_pb2
 from intertie.api.federation.v1 import session_service_pb2 as pb
 from intertie.api.federation.v1 import session_service_pb2_grpc as pb_grpc
-from intertie.errors import Reason, error, invalid
+from intertie.errors import invalid
 from intertie.metering.dsse import StatementKey
 from intertie.model.federation_session import (
     BandwidthReport,
@@ -36,14 +37,12 @@ from intertie.model.federation_session import (
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.telemetry.logs import logger
 from intertie.transport.call import Context, caller, clock_ahead_ms, passed_by
-from intertie.transport.layers.idle_timeout import with_idle_timeout
+from intertie.transport.session_stream import read_first_batch, receiving
 from intertie.transport.versions import software
 from intertie.values import changed
 from intertie.wire.federation_session import region_message_from_pb
 
 HELLO_WITHIN_S = 10.0
-MAX_BACKLOG = 20_000
-"""Events that wait for the core before a link's reader pauses; gRPC then holds the region back."""
 
 _log = logger(__name__)
 
@@ -97,8 +96,8 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
     ) -> None:
         """Serve one session until the region, a ban or a shutdown ends it."""
         requests = aiter(request_iterator)
-        first = await self._first(requests)
-        hello = region_message_from_pb(first.messages[0])
+        first = await read_first_batch(requests, HELLO_WITHIN_S)
+        hello = region_message_from_pb(first[0])
         if not isinstance(hello, RegionHello):
             raise invalid("messages[0]", "must be the hello")
         protocol = check_hello(hello, caller(), self._trust_domain)
@@ -111,7 +110,17 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
             self._links.tell_beacons(BEACONS, link)
             self._distances.placed(hello.region, hello.coordinates)
             _log.info("region attached", region=hello.region, incarnation=hello.incarnation)
-            await self._serve(link, first, requests, context)
+            async with receiving(
+                first,
+                requests,
+                partial(self._hear, link),
+                outbox=link.outbox,
+                core=self._pump,
+                peer=hello.region,
+                idle_timeout_s=self._silence_s,
+            ):
+                async for batch in link.outbox.batches():
+                    await context.write(pb.AttachResponse(messages=batch))
         finally:
             self._links.forget(link)
             self._links.tell_beacons(BEACONS)
@@ -119,16 +128,6 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
             _log.info(
                 "region detached", region=hello.region, reason=str(link.outbox.fault or "ended")
             )
-
-    async def _first(self, requests: AsyncIterator[pb.AttachRequest]) -> pb.AttachRequest:
-        try:
-            async with asyncio.timeout(HELLO_WITHIN_S):
-                first = await anext(requests)
-        except (TimeoutError, StopAsyncIteration):
-            raise error(Reason.DEADLINE_EXCEEDED, "No hello came in time.") from None
-        if not first.messages:
-            raise invalid("messages", "must not be empty")
-        return first
 
     async def _admit(self, link: Link, welcome: FederationHello) -> None:
         """Register the session with the core, which sends the welcome or raises an error."""
@@ -152,40 +151,10 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
             features=tuple(feature for feature in FEATURES if feature in hello.features),
         )
 
-    async def _serve(
-        self,
-        link: Link,
-        first: pb.AttachRequest,
-        requests: AsyncIterator[pb.AttachRequest],
-        context: Context,
-    ) -> None:
-        reader = asyncio.create_task(self._read(link, first, requests), name="link reader")
-        try:
-            async for batch in link.outbox.batches():
-                await context.write(pb.AttachResponse(messages=batch))
-        finally:
-            reader.cancel()
-            await asyncio.wait([reader])
-        if not reader.cancelled():
-            reader.result()  # raises what broke it
-        if link.outbox.fault is not None:
-            raise link.outbox.fault
-
-    async def _read(
-        self, link: Link, first: pb.AttachRequest, requests: AsyncIterator[pb.AttachRequest]
-    ) -> None:
-        try:
-            self._hear(link, first, start=1)
-            async for request in with_idle_timeout(requests, self._silence_s, link.hello.region):
-                self._hear(link, request, start=0)
-                await self._pump.wait_for_backlog(MAX_BACKLOG)
-        finally:
-            link.outbox.close()
-
-    def _hear(self, link: Link, request: pb.AttachRequest, *, start: int) -> None:
+    def _hear(self, link: Link, envelopes: Sequence[session_pb2.RegionMessage]) -> None:
         region = link.hello.region
         self._links.heard(link)
-        for envelope in request.messages[start:]:
+        for envelope in envelopes:
             message = region_message_from_pb(envelope)
             check_message(message, link.hello)
             if isinstance(message, ResyncPage):

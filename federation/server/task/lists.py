@@ -43,10 +43,10 @@ class Lists:
         self._check_names(project, wanted)
         size = page_size(request.page_size, 50)
         bound = (project, request.filter)
-        before = self._opened("tasks", bound, request.page_token)
+        before = self._tokens.open_page("tasks", bound, request.page_token)
         if request.count_only:
             count, before = await self._count(project, wanted, before)
-            token = self._sealed("tasks", bound, before)
+            token = self._tokens.seal_page("tasks", bound, before)
             return pb.ListTasksResponse(count=count, next_page_token=token)
         found, before = await self._matching(project, wanted, size, before)
         tasks = fitting(task_to_pb(self._tasks.shown(task)) for task in found)
@@ -54,7 +54,7 @@ class Lists:
             before = order_of_id(found[len(tasks) - 1].id)
         return pb.ListTasksResponse(
             tasks=tasks,
-            next_page_token=self._sealed("tasks", bound, before),
+            next_page_token=self._tokens.seal_page("tasks", bound, before),
         )
 
     def _check_names(self, project: str, wanted: Filter) -> None:
@@ -107,12 +107,12 @@ class Lists:
         await self._tasks.get(name)
         size = page_size(request.page_size, 100)
         bound = (str(name),)
-        after = int(self._opened("events", bound, request.page_token) or 0)
+        after = int(self._tokens.open_page("events", bound, request.page_token) or 0)
         found = await self._store.events(name.shard, after, limit=size + 1, key=name.id)
         more = str(found[size - 1].seq) if len(found) > size else ""
         return pb.ListTaskEventsResponse(
             events=[event_to_pb(decode_event(event.body)) for event in found[:size]],
-            next_page_token=self._sealed("events", bound, more),
+            next_page_token=self._tokens.seal_page("events", bound, more),
         )
 
     async def run(self, text: str) -> Run:
@@ -127,12 +127,12 @@ class Lists:
         task = await self._tasks.get(name)
         size = page_size(request.page_size, MAX_PAGE)
         bound = (str(name),)
-        after = int(self._opened("runs", bound, request.page_token) or 0)
+        after = int(self._tokens.open_page("runs", bound, request.page_token) or 0)
         left = sorted((run for run in task.runs if run.n > after), key=lambda run: run.n)
         more = str(left[size - 1].n) if len(left) > size else ""
         return pb.ListRunsResponse(
             runs=[run_to_pb(run) for run in left[:size]],
-            next_page_token=self._sealed("runs", bound, more),
+            next_page_token=self._tokens.seal_page("runs", bound, more),
         )
 
     async def outputs(self, request: pb.ListTaskOutputsRequest) -> pb.ListTaskOutputsResponse:
@@ -141,7 +141,7 @@ class Lists:
         task = await self._tasks.get(name)
         size = page_size(request.page_size, MAX_PAGE)
         bound = (str(name),)
-        after = self._opened("outputs", bound, request.page_token)
+        after = self._tokens.open_page("outputs", bound, request.page_token)
         left = [found for found in outputs_of(task) if _position(found[0]) > after]
         more = _position(left[size - 1][0]) if len(left) > size else ""
         return pb.ListTaskOutputsResponse(
@@ -161,16 +161,8 @@ class Lists:
                 )
                 for f, run in left[:size]
             ],
-            next_page_token=self._sealed("outputs", bound, more),
+            next_page_token=self._tokens.seal_page("outputs", bound, more),
         )
-
-    def _opened(self, purpose: str, bound: Sequence[str], token: str) -> str:
-        if not token:
-            return ""
-        return self._tokens.open(purpose, bound, token, "page_token").decode()
-
-    def _sealed(self, purpose: str, bound: Sequence[str], position: str) -> str:
-        return self._tokens.seal(purpose, bound, position.encode()) if position else ""
 
 
 def outputs_of(task: Task) -> Sequence[tuple[StoredFile, Run]]:

@@ -12,7 +12,7 @@ from federation.domain.tasks.fence import FenceRun
 from federation.domain.tasks.retries import RetryTask
 from federation.server.task.checkpoints import Checkpoints
 from federation.server.task.reader import Tasks
-from federation.server.task.submit import MAX_REASON, Uploads, check_request_id
+from federation.server.task.submit import MAX_REASON, Uploads
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.names import TaskName
@@ -23,7 +23,7 @@ from intertie.pki.spiffe import Role
 from intertie.runtime.commit_loop import CommitLoop, EventFactory
 from intertie.runtime.effects import Replayed
 from intertie.transport.layers.authorization import denied
-from intertie.wire.canonical import request_digest
+from intertie.wire.canonical import check_request_id, request_digest
 from intertie.wire.tasks import RETRY_LIMITS
 
 MIN_ATTESTATION = 8

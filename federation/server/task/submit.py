@@ -28,7 +28,14 @@ from intertie.residency.areas import check_against
 from intertie.runtime.commit_loop import CommitLoop, EventFactory, RequestKey
 from intertie.runtime.effects import Replayed
 from intertie.transport.status import status_of
-from intertie.wire.canonical import check_size, encode_spec, read_spec, request_digest, spec_sha256
+from intertie.wire.canonical import (
+    check_request_id,
+    check_size,
+    encode_spec,
+    read_spec,
+    request_digest,
+    spec_sha256,
+)
 from intertie.wire.tasks import spec_from_pb
 
 T = TypeVar("T")
@@ -401,13 +408,3 @@ def check_spec_project(spec: TaskSpec, project: str) -> None:
     """Raise INVALID_FIELD if a spec names a different project than its request."""
     if spec.project and spec.project != project:
         raise invalid("project", f"{spec.project} is not the project of the request")
-
-
-def check_request_id(request_id: str) -> None:
-    """Refuse what is no UUID in lower case."""
-    if not REQUEST_ID.fullmatch(request_id):
-        raise invalid(
-            "request_id",
-            f"{request_id[:60]!r} is not a UUID in lower case",
-            remedy="Make a new UUID for each request, and keep it when you repeat the request.",
-        )

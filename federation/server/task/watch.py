@@ -14,7 +14,7 @@ from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.names import TaskName
 from intertie.model.task import Task, TaskEvent
-from intertie.ports import Clock
+from intertie.ports import NS_PER_MS, Clock
 from intertie.runtime.runtime import LogEntry
 from intertie.transport.outbox import MAX_BATCH_BYTES, fitting
 from intertie.wire.tasks import event_to_pb, task_to_pb
@@ -25,7 +25,6 @@ PAGE = 200
 """Maximum number of events read from one shard at a time."""
 HEARTBEAT_S = 5.0
 _PURPOSE = "watch"
-_MS = 1_000_000
 
 Cursor = dict[int, int]
 """The last sequence number seen, by shard."""
@@ -68,7 +67,7 @@ class Watches:
                 async for response in self._responses(entries, bound, told, cursor):
                     yield response
                 sent_ns = now_ns
-            elif now_ns - sent_ns >= self._heartbeat_s * 1000 * _MS:
+            elif now_ns - sent_ns >= self._heartbeat_s * 1000 * NS_PER_MS:
                 yield pb.WatchTasksResponse(resume_token=self._token(bound, cursor))
                 sent_ns = now_ns
             elif not self._behind(cursor):

@@ -9,13 +9,15 @@ them; must not read or write any: proofs get their hashes through a `TileReader`
 """
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from intertie.metering.faults import Fault, MeteringError
 from intertie.metering.log import strict
 from intertie.metering.log.merkle import HASH_BYTES, CompactRange, NodeReader
+
+T = TypeVar("T")
 
 WIDTH = 256
 HEIGHT = 8
@@ -201,3 +203,32 @@ def _fold(data: bytes) -> bytes:
     assert len(data) % HASH_BYTES == 0, f"{len(data)} bytes are no hashes"
     cuts = range(0, len(data), HASH_BYTES)
     return CompactRange().extend(data[at : at + HASH_BYTES] for at in cuts).root()
+
+
+class _TileNotLoadedError(Exception):
+    def __init__(self, tile: Tile) -> None:
+        super().__init__(tile.path())
+        self.tile = tile
+
+
+class _LoadedTiles(dict[tuple[int, int], bytes]):
+    def hashes(self, tile: Tile) -> bytes:
+        if (tile.level, tile.index) not in self:
+            raise _TileNotLoadedError(tile)
+        return self[tile.level, tile.index]
+
+
+async def with_tiles(
+    compute: Callable[[TileReader], T], load: Callable[[Tile], Awaitable[bytes | None]]
+) -> T:
+    """Run a synchronous computation over tiles that must be loaded asynchronously.
+
+    `compute` is restarted each time it needs another tile, so it must have no side effects.
+    `load` returns None for a missing tile.
+    """
+    tiles = _LoadedTiles()
+    while True:
+        try:
+            return compute(tiles)
+        except _TileNotLoadedError as missing:
+            tiles[missing.tile.level, missing.tile.index] = await load(missing.tile) or b""

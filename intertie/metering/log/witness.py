@@ -183,3 +183,11 @@ def _lines(signed: Note, own: Key) -> list[bytes]:
 
 def _refuse(status: int, message: str, state: WitnessState) -> Decision:
     return Decision(status, f"{message}\n".encode(), TEXT_TYPE, state)
+
+
+def request_origin(body: bytes) -> str:
+    """Return the origin in an add-checkpoint request, or an empty string if it is malformed."""
+    try:
+        return Checkpoint.parse(Note.parse(parse_request(body).signed).text).origin
+    except (MeteringError, UnicodeDecodeError):
+        return ""

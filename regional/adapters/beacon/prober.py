@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from intertie.latency import Window
 from intertie.model.federation_session import Beacons, RoundTrip, RttReport
 from intertie.ports import Clock, IdSource
+from intertie.runtime.background import cancel_and_wait
 from intertie.transport.beacons.probe import ask
 
 MOST_BEACONS = 256
@@ -64,10 +65,8 @@ class Prober:
 
     async def stop(self) -> None:
         """Stop probing. Idempotent."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-            self._task = None
+        await cancel_and_wait(self._task)
+        self._task = None
 
     def heard(self, message: Beacons) -> None:
         """Replace the list of beacons to probe.

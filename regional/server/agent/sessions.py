@@ -12,12 +12,11 @@ from dataclasses import dataclass, field
 from intertie.api.agent.v1 import session_pb2
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.agent_session import AgentByteChunk, AgentHello, AgentRead, FromRegionToAgent
-from intertie.ports import Clock
+from intertie.ports import NS_PER_MS, Clock
 from intertie.telemetry.logs import logger
 from intertie.transport.outbox import Outbox
 from intertie.wire.agent import scheduler_message_to_pb
 
-MS = 1_000_000
 ANSWER_MARGIN_S = 5.0
 """Time to wait for a log chunk in addition to the request's own `wait_ms`."""
 
@@ -48,7 +47,7 @@ class NodeLinks:
         self, clock: Clock, *, silence_ms: int, most: int, alarm: Callable[[str], None]
     ) -> None:
         self._clock = clock
-        self._silence_ns = silence_ms * MS
+        self._silence_ns = silence_ms * NS_PER_MS
         self._most = most
         self._alarm = alarm
         self._by_node: dict[str, NodeLink] = {}

@@ -10,11 +10,11 @@ from intertie.model.names import TaskName
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.runtime.effects import Replayed
 from intertie.transport.call import Context, caller
-from intertie.wire.canonical import request_digest
+from intertie.wire.canonical import check_request_id, request_digest
 from intertie.wire.failures import guard_to_pb
 from regional.domain import events
 from regional.domain.core import REQUESTS, RegionCore
-from regional.server.validation import MAX_REASON, check_reason, check_request_id
+from regional.server.validation import MAX_REASON, check_reason
 
 MIN_ATTESTATION = 8
 """Minimum length of an attestation, which must explain how the run is known to be dead."""

@@ -25,14 +25,15 @@ from intertie.runtime.commit_loop import CommitLoop
 from intertie.runtime.effects import Replayed
 from intertie.store.codec import decoder
 from intertie.transport.call import Context
-from intertie.wire.canonical import request_digest
+from intertie.wire.canonical import check_request_id, request_digest
 from intertie.wire.mapping import mapper
+from intertie.wire.tokens import Tokens
 from regional.domain.admission.lending import LENDING, ONLY, RECLAIM, RECLAIMS
 from regional.domain.admission.residency import ONLY as POLICY_KEY
 from regional.domain.admission.residency import POLICY, KnownPolicy
 from regional.domain.core import REQUESTS, SHARD
 from regional.domain.events import CreateReclaim, ReturnReclaim, SetLending
-from regional.server.validation import Pages, check_reason, check_request_id, page_size
+from regional.server.validation import check_reason, page_size
 
 LENDING_PB = mapper(Lending, lending_pb2.Lending)
 RECLAIM_PB = mapper(Reclaim, lending_pb2.Reclaim)
@@ -50,17 +51,17 @@ class LendingMethods:
     Args:
         pump: Submits requests to the core.
         store: Holds the lending policy and the reclaims.
-        pages: Creates and verifies page tokens.
+        tokens: Creates and verifies page tokens.
         ids: Generates the names of reclaims.
         kill_ms: The time to kill a task, which is the minimum deadline of a reclaim.
     """
 
     def __init__(
-        self, pump: CommitLoop, store: Store, pages: Pages, ids: IdSource, kill_ms: int
+        self, pump: CommitLoop, store: Store, tokens: Tokens, ids: IdSource, kill_ms: int
     ) -> None:
         self._pump = pump
         self._store = store
-        self._pages = pages
+        self._tokens = tokens
         self._ids = ids
         self._kill_ms = kill_ms
 
@@ -171,14 +172,14 @@ class LendingMethods:
         """List reclaims, newest first."""
         del context
         size = page_size(request.page_size)
-        before = self._pages.opened("reclaims", (), request.page_token)
+        before = self._tokens.open_page("reclaims", (), request.page_token)
         rows = await self._store.list_rows(
             RECLAIM, RECLAIMS, before=before, limit=size + 1, descending=True
         )
         more = rows[size - 1].ord if len(rows) > size else ""
         return pb.ListReclaimsResponse(
             reclaims=[RECLAIM_PB.to_pb(_decode_reclaim(row.body)) for row in rows[:size]],
-            next_page_token=self._pages.sealed("reclaims", (), more),
+            next_page_token=self._tokens.seal_page("reclaims", (), more),
         )
 
     async def CancelReclaim(

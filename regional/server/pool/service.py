@@ -27,7 +27,7 @@ from intertie.runtime.effects import Replayed
 from intertie.store.codec import decoder
 from intertie.transport.call import Context, caller
 from intertie.transport.outbox import fitting
-from intertie.wire.canonical import check_size, encode_spec, request_digest
+from intertie.wire.canonical import check_request_id, check_size, encode_spec, request_digest
 from intertie.wire.tasks import spec_from_pb
 from intertie.wire.tokens import Tokens
 from regional.domain.core import DONE, LISTED, REQUESTS, RUN, SHARD, RegionCore
@@ -37,7 +37,7 @@ from regional.domain.runs.run import RegionRun, key_of
 from regional.server.pool.failures import FailureMethods, node_id
 from regional.server.pool.lending import LendingMethods
 from regional.server.pool.messages import missing_node_to_pb, node_to_pb, run_to_pb
-from regional.server.validation import Pages, check_reason, check_request_id, page_size
+from regional.server.validation import check_reason, page_size
 
 MAX_ADJUSTMENTS = 10_000
 MAX_QUANTITY = 1 << 53
@@ -82,7 +82,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         region: str,
         kill_ms: int,
     ) -> None:
-        super().__init__(pump, store, Pages(tokens), ids, kill_ms)
+        super().__init__(pump, store, tokens, ids, kill_ms)
         self._blobs = blobs
         self._log = log
         self._region = region
@@ -96,14 +96,14 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         """List nodes, sorted by ID."""
         del context
         size = page_size(request.page_size)
-        after = self._pages.opened("nodes", (), request.page_token)
+        after = self._tokens.open_page("nodes", (), request.page_token)
         core = self._core()
         nodes = [*core.nodes, *missing_nodes(core)]
         names = sorted(name for name in nodes if name > after)
         more = names[size - 1] if len(names) > size else ""
         return pb.ListNodesResponse(
             nodes=[self._node(name) for name in names[:size]],
-            next_page_token=self._pages.sealed("nodes", (), more),
+            next_page_token=self._tokens.seal_page("nodes", (), more),
         )
 
     async def GetNode(self, request: pb.GetNodeRequest, context: Context) -> pb.Node:
@@ -163,7 +163,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         del context
         size = page_size(request.page_size)
         bound = (str(request.live_only),)
-        before = self._pages.opened("runs", bound, request.page_token)
+        before = self._tokens.open_page("runs", bound, request.page_token)
         kinds = (RUN,) if request.live_only else (RUN, DONE)
         found: dict[str, RegionRun] = {}
         for kind in kinds:
@@ -176,7 +176,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         more = page[len(runs) - 1] if len(page) > len(runs) else ""
         return pb.ListRunsResponse(
             runs=[run for run in runs if not (request.live_only and run.outcome)],
-            next_page_token=self._pages.sealed("runs", bound, more),
+            next_page_token=self._tokens.seal_page("runs", bound, more),
         )
 
     async def CreateNativeTask(

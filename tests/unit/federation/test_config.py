@@ -41,8 +41,8 @@ def test_replicas_that_share_everything_are_accepted(tmp_path: Path) -> None:
 def test_paths_follow_from_the_state_directory(tmp_path: Path) -> None:
     config = load(Config, flags=[f"state_dir={tmp_path}"], environment={})
     assert config.store_url == f"sqlite:///{tmp_path}/store.sqlite"
-    assert config.blob_root == f"{tmp_path}/blobs"
-    assert config.identity == tmp_path / "identity"
+    assert config.blobs_url == f"{tmp_path}/blobs"
+    assert config.identity_path == tmp_path / "identity"
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,106 @@
+"""The server side of a session stream, shared by the federation and the regions.
+
+A session is a bidirectional stream of message batches whose first message is a hello.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from typing import Protocol, TypeVar
+
+from google.protobuf.message import Message
+
+from intertie.errors import Reason, error, invalid
+from intertie.transport.layers.idle_timeout import with_idle_timeout
+from intertie.transport.outbox import Outbox
+
+MAX_BACKLOG = 20_000
+"""Queued events at which a session stops reading. gRPC flow control then slows the peer."""
+
+In = TypeVar("In", covariant=True)  # noqa: PLC0105 - reads better beside Out
+Out = TypeVar("Out", bound=Message)
+
+
+class EventSink(Protocol):
+    """The part of the commit loop that a session needs."""
+
+    def post(self, event: object) -> None:
+        """Queue an event for the core."""
+        ...
+
+    async def wait_for_backlog(self, limit: int, /) -> None:
+        """Wait until at most `limit` events are queued."""
+        ...
+
+
+class MessageBatch(Protocol[In]):
+    """One request of a session stream."""
+
+    @property
+    def messages(self) -> Sequence[In]:
+        """The messages, in order."""
+        ...
+
+
+async def read_first_batch(
+    requests: AsyncIterator[MessageBatch[In]], timeout_s: float
+) -> Sequence[In]:
+    """Return the messages of the first request, which starts with the hello.
+
+    Raises:
+        IntertieError: DEADLINE_EXCEEDED if none arrives in time; INVALID_FIELD if it is empty.
+    """
+    try:
+        async with asyncio.timeout(timeout_s):
+            first = await anext(requests)
+    except (TimeoutError, StopAsyncIteration):
+        raise error(Reason.DEADLINE_EXCEEDED, "Timed out waiting for the hello.") from None
+    if not first.messages:
+        raise invalid("messages", "must not be empty")
+    return first.messages
+
+
+@asynccontextmanager
+async def receiving(
+    first: Sequence[In],
+    requests: AsyncIterator[MessageBatch[In]],
+    handle: Callable[[Sequence[In]], None],
+    *,
+    outbox: Outbox[Out],
+    core: EventSink,
+    peer: str,
+    idle_timeout_s: float,
+) -> AsyncIterator[None]:
+    """Receive messages in the background while the body sends the contents of `outbox`.
+
+    On exit, raises the error that stopped the receiver or closed the outbox.
+
+    Args:
+        first: The result of `read_first_batch`. Its hello is skipped.
+        requests: The rest of the stream.
+        handle: Processes one batch. An exception ends the session.
+        outbox: Closed when the receiver stops, which ends the body's loop.
+        core: Provides backpressure.
+        peer: The peer's name, for error messages.
+        idle_timeout_s: Time without a request after which the session ends.
+    """
+
+    async def receive() -> None:
+        try:
+            handle(first[1:])
+            async for request in with_idle_timeout(requests, idle_timeout_s, peer):
+                handle(request.messages)
+                await core.wait_for_backlog(MAX_BACKLOG)
+        finally:
+            outbox.close()
+
+    receiver = asyncio.create_task(receive(), name=f"session of {peer}")
+    try:
+        yield
+    finally:
+        receiver.cancel()
+        await asyncio.wait([receiver])
+    if not receiver.cancelled():
+        receiver.result()
+    if outbox.fault is not None:
+        raise outbox.fault
