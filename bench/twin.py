@@ -12,7 +12,7 @@ import time
 from collections.abc import Sequence
 
 from bench.harness import Figure, Report, quantile
-from intertie.twin.swarm.generate import draw
+from intertie.twin.swarm.generate import generate_plan
 from intertie.twin.swarm.run import simulate
 
 SEEDS = 40
@@ -25,11 +25,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--seeds", type=int, default=SEEDS)
     options = parser.parse_args(arguments)
     report = Report("twin", as_json=options.output == "json")
-    simulate(draw(0))
+    simulate(generate_plan(0))
     events, failed, took_s = 0, 0, []
     for seed in range(1, options.seeds + 1):
         began = time.process_time()
-        result = simulate(draw(seed))
+        result = simulate(generate_plan(seed))
         took_s.append(time.process_time() - began)
         events += result.events
         failed += bool(result.violations)

@@ -8,14 +8,14 @@ from federation.domain.events import CreateTask
 from intertie.model.names import task_id
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.task import Task
-from tests.simulation.single_region import World
+from tests.simulation.single_region import SingleRegion
 
 Submit = Callable[[TaskSpec], Task]
 
 
 @pytest.fixture
-def world() -> World:
-    return World()
+def world() -> SingleRegion:
+    return SingleRegion()
 
 
 @pytest.fixture
@@ -28,11 +28,11 @@ def _id(n: int) -> str:
 
 
 @pytest.fixture
-def submit(world: World) -> Submit:
-    made = iter(range(1, 1000))
+def submit(world: SingleRegion) -> Submit:
+    created = iter(range(1, 1000))
 
     def _submit(spec: TaskSpec) -> Task:
-        n = next(made)
+        n = next(created)
         count = max(1, spec.array)
         ids = tuple(_id(n * 1000 + i) for i in range(count))
 
@@ -49,8 +49,8 @@ def submit(world: World) -> Submit:
                 request_digest="d",
             )
 
-        answer = world.ask(event)
-        assert isinstance(answer, Task)
-        return answer
+        response = world.request(event)
+        assert isinstance(response, Task)
+        return response
 
     return _submit

@@ -25,9 +25,9 @@ class ScriptedNode:
     supervisor: int = 1
     runs: dict[str, StartRun] = field(default_factory=dict)
     is_up: bool = True
-    link: int = 0
+    session: int = 0
     lease_end_ns: int = 0
-    sent: list[object] = field(default_factory=list)
+    received: list[object] = field(default_factory=list)
     is_mute: bool = False
     cannot_kill: bool = False
     stop_takes_ms: int = 0
@@ -36,20 +36,20 @@ class ScriptedNode:
     started_ns: dict[str, int] = field(default_factory=dict)
     stopping: dict[str, int] = field(default_factory=dict)
 
-    def begin(self, order: StartRun, now_ns: int) -> bool:
+    def start(self, command: StartRun, now_ns: int) -> bool:
         """Start a process unless its token is fenced. Return whether it was started."""
-        fence = self.fence.get(order.task)
-        if fence is not None and order.token <= fence:
+        fence = self.fence.get(command.task)
+        if fence is not None and command.token <= fence:
             return False
-        self.fence[order.task] = order.token
-        self.runs[order.task] = order
-        self.started_ns[order.task] = now_ns
-        self.processes.append((order.task, order.token))
+        self.fence[command.task] = command.token
+        self.runs[command.task] = command
+        self.started_ns[command.task] = now_ns
+        self.processes.append((command.task, command.token))
         return True
 
     def hello(self, *, lists_runs: bool = True) -> AgentHello:
         """Return the hello message. `lists_runs=False` simulates one built before a start arrived."""
-        held = tuple(
+        runs = tuple(
             AgentRun(task=o.task, token=o.token, state=RunState.RUNNING)
             for o in self.runs.values()
             if lists_runs
@@ -65,6 +65,6 @@ class ScriptedNode:
             capability=NodeCapability(
                 cpu=2000, memory=4 << 30, disk=10 << 30, architecture="x86_64"
             ),
-            runs=held,
+            runs=runs,
             supervisor_incarnation=f"k{self.supervisor}",
         )

@@ -65,7 +65,7 @@ MS = 1_000_000
 START_MS = 1_800_000_000_000
 
 
-class World:
+class SingleRegion:
     """A federation with the region "suzhou" and its nodes "n1" and "n2", all connected."""
 
     def __init__(self) -> None:
@@ -76,16 +76,16 @@ class World:
         self.federation_rows: dict[tuple[str, str], object] = {}
         self.region_rows: dict[tuple[str, str], object] = {}
         self.nodes = {name: ScriptedNode(name) for name in ("n1", "n2")}
-        self.links = 0
-        self.uplink = 0
-        self.is_linked = False
-        self.answers: dict[int, object] = {}
+        self.last_session = 0
+        self.federation_session = 0
+        self.is_connected = False
+        self.responses: dict[int, object] = {}
         self.correlation_ids = 0
         self.renewals = 0
-        self.region_life = 0
+        self.region_incarnation = 0
         self.federation = self._start_federation()
         self.region = self._start_region()
-        self.link()
+        self.connect()
         for node in self.nodes.values():
             self.attach(node)
 
@@ -104,24 +104,24 @@ class World:
             self.now_ns += 100 * MS
             if (self.now_ns // MS) % 1_000 < 100:
                 self._heartbeat()
-            for drive in (self.federation, self.region):
-                if drive.deadline is not None and drive.deadline <= self.now_ns:
-                    drive.push(Tick())
-            self._end_saved()
+            for runtime in (self.federation, self.region):
+                if runtime.deadline is not None and runtime.deadline <= self.now_ns:
+                    runtime.push(Tick())
+            self._end_checkpointed()
             self.settle()
 
     def _heartbeat(self) -> None:
-        if self.is_linked:
+        if self.is_connected:
             self.renewals += 1
             self.region.push(RenewalSent(seq=self.renewals, sent_ns=self.now_ns))
-            self._up(LeaseRenew(seq=self.renewals))
+            self._send_to_federation(LeaseRenew(seq=self.renewals))
         for node in self.nodes.values():
-            if node.is_up and node.link:
+            if node.is_up and node.session:
                 self.region.push(
-                    NodeMessage(session_id=node.link, node=node.id, message=Heartbeat(seq=1))
+                    NodeMessage(session_id=node.session, node=node.id, message=Heartbeat(seq=1))
                 )
 
-    def _keep(self, value: object) -> bytes:
+    def _encode(self, value: object) -> bytes:
         """Replace the codec: encode a value as its index in `values`."""
         self.values.append(value)
         return str(len(self.values) - 1).encode()
@@ -129,7 +129,7 @@ class World:
     # --- Processes ---
 
     def _start_federation(self) -> Runtime:
-        def make(rows: Iterable[LoadedRow], now: Now) -> FederationCore:
+        def make_event(rows: Iterable[LoadedRow], now: Now) -> FederationCore:
             return FederationCore(
                 rows,
                 now,
@@ -142,34 +142,34 @@ class World:
                 shard_epochs={},
             )
 
-        drive = Runtime(make, self._keep, hidden_kinds=frozenset({"done"}))
+        runtime = Runtime(make_event, self._encode, hidden_kinds=frozenset({"done"}))
         rows = [LoadedRow(kind, key, v) for (kind, key), v in self.federation_rows.items()]
         heads = [ShardHead(n, 1, 0) for n in range(64)]
-        drive.load(heads, rows, self.now)
-        return drive
+        runtime.load(heads, rows, self.now)
+        return runtime
 
     def _start_region(self) -> Runtime:
-        self.region_life += 1
+        self.region_incarnation += 1
         site = Site(
-            region="suzhou", jurisdiction="CN/CN-JS/park", incarnation=f"r{self.region_life}"
+            region="suzhou", jurisdiction="CN/CN-JS/park", incarnation=f"r{self.region_incarnation}"
         )
 
-        def make(rows: Iterable[LoadedRow], now: Now) -> RegionCore:
+        def make_event(rows: Iterable[LoadedRow], now: Now) -> RegionCore:
             return RegionCore(rows, now, site=site, timing=self.region_timing)
 
-        drive = Runtime(make, self._keep)
+        runtime = Runtime(make_event, self._encode)
         rows = [LoadedRow(kind, key, v) for (kind, key), v in self.region_rows.items()]
-        drive.load([ShardHead(0, 1, 0)], rows, self.now)
-        return drive
+        runtime.load([ShardHead(0, 1, 0)], rows, self.now)
+        return runtime
 
-    def restart_region(self, *, links: bool = True) -> None:
+    def restart_region(self, *, connect: bool = True) -> None:
         """Crash and restart the region. Uncommitted state is lost and all sessions close."""
-        self.unlink()
+        self.disconnect()
         for node in self.nodes.values():
-            node.link = 0
+            node.session = 0
         self.region = self._start_region()
-        if links:
-            self.link()
+        if connect:
+            self.connect()
         for node in self.nodes.values():
             if node.is_up:
                 self.attach(node)
@@ -177,17 +177,17 @@ class World:
 
     def restart_federation(self) -> None:
         """Crash and restart the federation."""
-        self.unlink()
+        self.disconnect()
         self.federation = self._start_federation()
-        self.link()
+        self.connect()
 
-    def link(self) -> None:
+    def connect(self) -> None:
         """Connect the region to the federation."""
-        self.links += 1
-        self.is_linked, self.uplink = True, self.links
+        self.last_session += 1
+        self.is_connected, self.federation_session = True, self.last_session
         hello = RegionHello(
             region="suzhou",
-            incarnation=f"r{self.region_life}",
+            incarnation=f"r{self.region_incarnation}",
             jurisdiction="CN/CN-JS/park",
             software="1",
             protocol_min=1,
@@ -198,46 +198,46 @@ class World:
         self.federation.push(
             SessionOpened(
                 correlation_id=self.correlation_ids,
-                session=self.links,
+                session=self.last_session,
                 hello=hello,
                 welcome=welcome,
             )
         )
         self.region.push(
-            FederationConnected(session_id=self.links, replica="fed-1", supports_resync=True)
+            FederationConnected(session_id=self.last_session, replica="fed-1", supports_resync=True)
         )
         self.settle()
         self._heartbeat()
         self.settle()
 
-    def unlink(self) -> None:
+    def disconnect(self) -> None:
         """Disconnect the region from the federation."""
-        self.is_linked = False
-        self.federation.push(SessionClosed(session=self.uplink, region="suzhou"))
-        self.region.push(FederationDisconnected(session_id=self.uplink))
+        self.is_connected = False
+        self.federation.push(SessionClosed(session=self.federation_session, region="suzhou"))
+        self.region.push(FederationDisconnected(session_id=self.federation_session))
         self.settle()
 
     def attach(self, node: ScriptedNode, *, lists_runs: bool = True) -> None:
         """Connect a node to the region."""
-        self.links += 1
-        node.is_up, node.link = True, self.links
+        self.last_session += 1
+        node.is_up, node.session = True, self.last_session
         self.region.push(
-            NodeConnected(session_id=node.link, hello=node.hello(lists_runs=lists_runs))
+            NodeConnected(session_id=node.session, hello=node.hello(lists_runs=lists_runs))
         )
         self.settle()
 
-    def cut(self, name: str) -> None:
+    def disconnect_node(self, name: str) -> None:
         """Disconnect a node. Its runs continue."""
         node = self.nodes[name]
-        self.region.push(NodeDisconnected(session_id=node.link, node=name))
-        node.link = 0
+        self.region.push(NodeDisconnected(session_id=node.session, node=name))
+        node.session = 0
         self.settle()
 
     def kill(self, name: str) -> None:
         """Kill all processes of a node, including its tasks."""
         node = self.nodes[name]
-        self.region.push(NodeDisconnected(session_id=node.link, node=name))
-        node.is_up, node.link = False, 0
+        self.region.push(NodeDisconnected(session_id=node.session, node=name))
+        node.is_up, node.session = False, 0
         node.runs.clear()
         node.supervisor += 1
         self.settle()
@@ -246,50 +246,52 @@ class World:
 
     def settle(self) -> None:
         """Deliver messages until both cores are idle."""
-        while self._crank(self.federation, self.federation_rows, self._from_federation) or (
-            self._crank(self.region, self.region_rows, self._from_region)
+        while self._process_batch(self.federation, self.federation_rows, self._from_federation) or (
+            self._process_batch(self.region, self.region_rows, self._from_region)
         ):
             pass
 
-    def _crank(
+    def _process_batch(
         self,
-        drive: Runtime,
+        runtime: Runtime,
         rows: dict[tuple[str, str], object],
-        out: Callable[[object], None],
+        dispatch: Callable[[object], None],
     ) -> bool:
-        if drive.begin_batch() is None:
+        if runtime.begin_batch() is None:
             return False
-        commits = drive.decide({}, self.now)
+        commits = runtime.decide({}, self.now)
         for change in (change for commit in commits for change in commit.changes):
             match change:
                 case Put(kind=kind, key=key, body=body):
                     rows[(kind, key)] = self.values[int(body)]
                 case Delete(kind=kind, key=key):
                     rows.pop((kind, key), None)
-        released = drive.on_committed()
+        released = runtime.on_committed()
         for effect in released.effects:
-            out(effect)
+            dispatch(effect)
         return True
 
     def _from_federation(self, effect: object) -> None:
         match effect:
             case Reply(correlation_id, value):
-                self.answers[correlation_id] = value
-            case Fail(correlation_id, fault):
-                self.answers[correlation_id] = fault
+                self.responses[correlation_id] = value
+            case Fail(correlation_id, error):
+                self.responses[correlation_id] = error
             case ReadGrant():
                 grant = self.federation_rows["grant", effect.sha256]
                 assert isinstance(grant, bytes)
                 self.federation.push(GrantRead(task=effect.task, epoch=effect.epoch, grant=grant))
-            case SendAssignment() if self.is_linked:
+            case SendAssignment() if self.is_connected:
                 self._assign(effect)
-            case Send() if self.is_linked and not isinstance(effect.message, FederationHello):
+            case Send() if self.is_connected and not isinstance(effect.message, FederationHello):
                 if isinstance(effect.message, LeaseGrant):
                     assert effect.message.lease_ms
-                self.region.push(FederationMessage(session_id=self.uplink, message=effect.message))
+                self.region.push(
+                    FederationMessage(session_id=self.federation_session, message=effect.message)
+                )
 
     @property
-    def region_link(self) -> int:
+    def region_session(self) -> int:
         """ID of the region core's current federation session."""
         core = self.region.core
         assert isinstance(core, RegionCore)
@@ -318,7 +320,7 @@ class World:
         grant = parse_grant(effect.grant)
         self.region.push(
             Assigned(
-                session_id=self.region_link,
+                session_id=self.region_session,
                 assignment=assignment,
                 spec=spec,
                 budget_ms=grant.budget_ms,
@@ -326,50 +328,50 @@ class World:
             )
         )
 
-    def _up(self, message: object) -> None:
+    def _send_to_federation(self, message: object) -> None:
         core = self.federation.core
         assert isinstance(core, FederationCore)
         member = core.fleet.members.get("suzhou")
-        link = member.session if member else 0
-        self.federation.push(MessageReceived(session=link, region="suzhou", message=message))  # type: ignore[arg-type] # a FromRegion
+        connect = member.session if member else 0
+        self.federation.push(MessageReceived(session=connect, region="suzhou", message=message))  # type: ignore[arg-type] # a FromRegion
 
     def _from_region(self, effect: object) -> None:
         match effect:
-            case ToFederation(message=message) if self.is_linked:
-                self._up(message)
+            case ToFederation(message=message) if self.is_connected:
+                self._send_to_federation(message)
             case Reply(correlation_id, value):
-                self.answers[correlation_id] = value
-            case Fail(correlation_id, fault):
-                self.answers[correlation_id] = fault
+                self.responses[correlation_id] = value
+            case Fail(correlation_id, error):
+                self.responses[correlation_id] = error
             case ToNode(node=name, message=message):
                 node = self.nodes[name]
-                if node.is_up and node.link:
-                    self._at_node(node, message)
+                if node.is_up and node.session:
+                    self._deliver_to_node(node, message)
 
-    def _at_node(self, node: ScriptedNode, message: object) -> None:
-        node.sent.append(message)
+    def _deliver_to_node(self, node: ScriptedNode, message: object) -> None:
+        node.received.append(message)
         match message:
             case StartRun():
-                if node.begin(message, self.now_ns):
-                    self._say(node, message, RunState.STARTING)
-                self._say(node, message, RunState.RUNNING)
+                if node.start(message, self.now_ns):
+                    self._report_state(node, message, RunState.STARTING)
+                self._report_state(node, message, RunState.RUNNING)
             case StopRun() if message.task in node.runs:
                 self._stop(node, message)
             case AckRun(task=task, token=token) if task in node.runs:
                 if node.runs[task].token == token:
                     del node.runs[task]
 
-    def _stop(self, node: ScriptedNode, order: StopRun) -> None:
+    def _stop(self, node: ScriptedNode, command: StopRun) -> None:
         if node.cannot_kill:
             left = {"unkillable": "1", "lost": "1"}
-            self._say(node, node.runs[order.task], RunState.ENDED, left)
+            self._report_state(node, node.runs[command.task], RunState.ENDED, left)
         elif node.stop_takes_ms:
-            takes_ms = min(node.stop_takes_ms, order.notice_ms)
-            node.stopping.setdefault(order.task, self.now_ns + takes_ms * MS)
+            takes_ms = min(node.stop_takes_ms, command.notice_ms)
+            node.stopping.setdefault(command.task, self.now_ns + takes_ms * MS)
         else:
-            self.end(node.id, order.task, signal=15, evidence={"stopped": "1"})
+            self.end(node.id, command.task, signal=15, evidence={"stopped": "1"})
 
-    def _end_saved(self) -> None:
+    def _end_checkpointed(self) -> None:
         """End the stopping runs that have finished their checkpoint."""
         for node in self.nodes.values():
             for task, due_ns in list(node.stopping.items()):
@@ -378,16 +380,16 @@ class World:
                     ran_ms = (self.now_ns - node.started_ns[task]) // MS
                     self.end(node.id, task, signal=15, evidence={"stopped": "1"}, ran_ms=ran_ms)
 
-    def _say(
+    def _report_state(
         self,
         node: ScriptedNode,
-        order: StartRun,
+        command: StartRun,
         state: RunState,
         evidence: dict[str, str] | None = None,
     ) -> None:
         update = AgentRunUpdate(
-            task=order.task,
-            token=order.token,
+            task=command.task,
+            token=command.token,
             state=state,
             started_ms=self.now.utc_ms,
             evidence=evidence or {},
@@ -396,7 +398,7 @@ class World:
 
     def _from_node(self, node: ScriptedNode, message: FromAgent) -> None:
         if not node.is_mute:
-            self.region.push(NodeMessage(session_id=node.link, node=node.id, message=message))
+            self.region.push(NodeMessage(session_id=node.session, node=node.id, message=message))
 
     def end(
         self,
@@ -410,10 +412,10 @@ class World:
     ) -> None:
         """End a run on a node and report its final usage sample."""
         node = self.nodes[name]
-        order = node.runs[task]
+        command = node.runs[task]
         sample = UsageSample(
             task=task,
-            token=order.token,
+            token=command.token,
             interval=1,
             start_ms=self.now.utc_ms - ran_ms,
             end_ms=self.now.utc_ms,
@@ -424,7 +426,7 @@ class World:
         )
         update = AgentRunUpdate(
             task=task,
-            token=order.token,
+            token=command.token,
             state=RunState.ENDED,
             ended_ms=self.now.utc_ms,
             boot_ms=ran_ms,
@@ -452,19 +454,23 @@ class World:
 
     # --- Requests and queries ---
 
-    def ask(self, make: Callable[[int], object], request: Request | None = None) -> object:
+    def request(
+        self, make_event: Callable[[int], object], request: Request | None = None
+    ) -> object:
         """Send a request to the federation and return the response."""
         self.correlation_ids += 1
-        self.federation.push(make(self.correlation_ids), request)
+        self.federation.push(make_event(self.correlation_ids), request)
         self.settle()
-        return self.answers.get(self.correlation_ids)
+        return self.responses.get(self.correlation_ids)
 
-    def order(self, make: Callable[[int], object], request: Request | None = None) -> object:
+    def region_request(
+        self, make_event: Callable[[int], object], request: Request | None = None
+    ) -> object:
         """Send a request to the region and return the response."""
         self.correlation_ids += 1
-        self.region.push(make(self.correlation_ids), request)
+        self.region.push(make_event(self.correlation_ids), request)
         self.settle()
-        return self.answers.get(self.correlation_ids)
+        return self.responses.get(self.correlation_ids)
 
     def task(self, id_: str) -> Task:
         """Return the last committed state of an active or finished task."""
@@ -491,6 +497,6 @@ class World:
         parsed = [json.loads(body) for body in bodies if isinstance(body, bytes)]
         return [body for body in parsed if body["kind"] == kind]
 
-    def where(self, task: str) -> list[str]:
+    def nodes_running(self, task: str) -> list[str]:
         """Return the nodes on which a task has a running process."""
         return [node.id for node in self.nodes.values() if task in node.runs]

@@ -10,7 +10,7 @@ from intertie.model.task import Task
 from intertie.values import changed
 from regional.domain.events import FenceRun, ReleaseNode
 from regional.domain.nodes.quarantine import QUARANTINED
-from tests.simulation.single_region import World
+from tests.simulation.single_region import SingleRegion
 
 Submit = Callable[[TaskSpec], Task]
 
@@ -19,8 +19,8 @@ def _name(task: Task) -> str:
     return str(TaskName("vision", task.id))
 
 
-def _retry(world: World, task: Task) -> object:
-    return world.ask(
+def _retry(world: SingleRegion, task: Task) -> object:
+    return world.request(
         lambda correlation_id: RetryTask(
             correlation_id=correlation_id,
             id=task.id,
@@ -33,15 +33,15 @@ def _retry(world: World, task: Task) -> object:
     )
 
 
-def _fails(world: World, task: Task, evidence: dict[str, str]) -> str:
+def _fails(world: SingleRegion, task: Task, evidence: dict[str, str]) -> str:
     """Fail the task's current run, and return the name of its node."""
-    [node] = world.where(_name(task))
+    [node] = world.nodes_running(_name(task))
     world.end(node, _name(task), signal=9, evidence=evidence)
     return node
 
 
 def test_task_with_the_same_failure_on_two_nodes_is_held_until_retried(
-    world: World, submit: Submit, spec: TaskSpec
+    world: SingleRegion, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
     world.run(500)
@@ -56,17 +56,17 @@ def test_task_with_the_same_failure_on_two_nodes_is_held_until_retried(
     assert {failure.node for failure in after.held.failures} == {first, second}
     world.restart_federation()
     world.run(60_000)
-    assert world.where(_name(task)) == []
+    assert world.nodes_running(_name(task)) == []
     _retry(world, task)
     world.run(5_000)
-    [node] = world.where(_name(task))
+    [node] = world.nodes_running(_name(task))
     world.end(node, _name(task), exit_code=0)
     assert world.task(task.id).state is TaskState.SUCCEEDED
     assert len(world.records("run_end")) == 3
 
 
 def test_node_is_quarantined_after_different_tasks_fail_on_it(
-    world: World, submit: Submit, spec: TaskSpec
+    world: SingleRegion, submit: Submit, spec: TaskSpec
 ) -> None:
     good, bad = world.nodes
     world.kill(good)
@@ -79,8 +79,8 @@ def test_node_is_quarantined_after_different_tasks_fail_on_it(
     assert (QUARANTINED, bad) in world.region_rows
     waiting = submit(spec)
     world.run(20_000)
-    assert world.where(_name(waiting)) == [], "no work for a node that is set aside (I12)"
-    world.order(
+    assert world.nodes_running(_name(waiting)) == [], "no work for a node that is set aside (I12)"
+    world.region_request(
         lambda correlation_id: ReleaseNode(
             correlation_id=correlation_id,
             node=bad,
@@ -91,23 +91,23 @@ def test_node_is_quarantined_after_different_tasks_fail_on_it(
         )
     )
     world.run(30_000)
-    assert world.where(_name(waiting)) == [bad]
+    assert world.nodes_running(_name(waiting)) == [bad]
 
 
 def test_force_fenced_run_restarts_elsewhere_and_is_stopped_when_its_node_returns(
-    world: World, submit: Submit, spec: TaskSpec
+    world: SingleRegion, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
     world.run(500)
-    [name] = world.where(_name(task))
+    [name] = world.nodes_running(_name(task))
     node, [other] = world.nodes[name], [n for n in world.nodes if n != name]
-    world.cut(name)
+    world.disconnect_node(name)
     world.run(20_000)
-    assert world.where(_name(task)) == [name], "a `stay` run moves by no silence"
-    told = world.wait_of(task.id)
-    assert told is not None
-    assert "vouches" in told.next
-    world.order(
+    assert world.nodes_running(_name(task)) == [name], "a `stay` run moves by no silence"
+    output = world.wait_of(task.id)
+    assert output is not None
+    assert "vouches" in output.next
+    world.region_request(
         lambda correlation_id: FenceRun(
             correlation_id=correlation_id,
             task=_name(task),
@@ -118,13 +118,13 @@ def test_force_fenced_run_restarts_elsewhere_and_is_stopped_when_its_node_return
         )
     )
     world.run(5_000)
-    assert sorted(world.where(_name(task))) == sorted([name, other]), "the word was wrong"
+    assert sorted(world.nodes_running(_name(task))) == sorted([name, other]), "the word was wrong"
     run = world.newest_run(task.id)
     assert run.attestation is not None
     assert (run.node, run.attestation.by) == (other, "olga")
     world.attach(node)
     world.run(1_000)
-    assert world.where(_name(task)) == [other]
+    assert world.nodes_running(_name(task)) == [other]
     world.end(other, _name(task), exit_code=0)
     assert world.task(task.id).state is TaskState.SUCCEEDED
     assert len(world.records("run_end")) == 1

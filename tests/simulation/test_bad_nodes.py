@@ -7,7 +7,7 @@ from intertie.model.spec import RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, Outcome, TaskState
 from intertie.model.task import Task
 from regional.domain.events import EvictRun, RemoveNode
-from tests.simulation.single_region import World
+from tests.simulation.single_region import SingleRegion
 
 Submit = Callable[[TaskSpec], Task]
 
@@ -16,8 +16,8 @@ def _name(task: Task) -> str:
     return str(TaskName("vision", task.id))
 
 
-def _evict(world: World, task: Task) -> None:
-    world.order(
+def _evict(world: SingleRegion, task: Task) -> None:
+    world.region_request(
         lambda correlation_id: EvictRun(
             correlation_id=correlation_id,
             task=_name(task),
@@ -28,8 +28,8 @@ def _evict(world: World, task: Task) -> None:
     )
 
 
-def _remove(world: World, node: str) -> object:
-    return world.order(
+def _remove(world: SingleRegion, node: str) -> object:
+    return world.region_request(
         lambda correlation_id: RemoveNode(
             correlation_id=correlation_id,
             node=node,
@@ -40,45 +40,45 @@ def _remove(world: World, node: str) -> object:
     )
 
 
-def _processes(world: World, task: Task) -> int:
+def _processes(world: SingleRegion, task: Task) -> int:
     """Return how many processes were started for a task in total."""
     return sum(name == _name(task) for n in world.nodes.values() for name, _ in n.processes)
 
 
 def test_unkillable_stay_run_is_not_restarted_until_it_exits(
-    world: World, submit: Submit, spec: TaskSpec
+    world: SingleRegion, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
     world.run(500)
-    [node] = world.where(_name(task))
+    [node] = world.nodes_running(_name(task))
     world.nodes[node].cannot_kill = True
     _evict(world, task)
     for _ in range(60):
         world.run(1_000)
-        assert world.where(_name(task)) == [node]
+        assert world.nodes_running(_name(task)) == [node]
     assert _processes(world, task) == 1
     world.nodes[node].cannot_kill = False
     world.end(node, _name(task), signal=9, evidence={"stopped": "1"}, ran_ms=60_000)
     assert world.task(task.id).runs[0].outcome is Outcome.EVICTED
     world.run(60_000)
-    assert len(world.where(_name(task))) == 1
+    assert len(world.nodes_running(_name(task))) == 1
     assert _processes(world, task) == 2
 
 
 def test_resent_start_command_does_not_start_a_second_process(
-    world: World, submit: Submit, spec: TaskSpec
+    world: SingleRegion, submit: Submit, spec: TaskSpec
 ) -> None:
     for node in world.nodes.values():
         node.is_mute = True
     task = submit(spec)
     world.run(500)
-    [name] = world.where(_name(task))
+    [name] = world.nodes_running(_name(task))
     node = world.nodes[name]
-    world.cut(name)
+    world.disconnect_node(name)
     node.is_mute = False
-    before = len(node.sent)
+    before = len(node.received)
     world.attach(node, lists_runs=False)
-    again = [m for m in node.sent[before:] if type(m).__name__ == "StartRun"]
+    again = [m for m in node.received[before:] if type(m).__name__ == "StartRun"]
     assert len(again) == 1, "the region cannot know that the first one came"
     world.run(5_000)
     assert _processes(world, task) == 1
@@ -89,16 +89,18 @@ def test_resent_start_command_does_not_start_a_second_process(
 
 
 def test_removed_node_gets_no_work_until_its_old_run_stops(
-    world: World, submit: Submit, spec: TaskSpec
+    world: SingleRegion, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
     world.run(500)
-    [name] = world.where(_name(task))
+    [name] = world.nodes_running(_name(task))
     node, [other] = world.nodes[name], [n for n in world.nodes if n != name]
-    world.cut(name)
+    world.disconnect_node(name)
     assert _remove(world, name) == 1
     world.run(1_000)
-    assert sorted(world.where(_name(task))) == sorted([name, other]), "the operator was wrong"
+    assert sorted(world.nodes_running(_name(task))) == sorted([name, other]), (
+        "the operator was wrong"
+    )
     node.cannot_kill = True
     world.attach(node)
     more = [submit(spec) for _ in range(3)]
@@ -108,24 +110,26 @@ def test_removed_node_gets_no_work_until_its_old_run_stops(
     node.cannot_kill = False
     world.end(name, _name(task), signal=9, evidence={"stopped": "1"}, ran_ms=10_000)
     world.run(5_000)
-    assert world.where(_name(task)) == [other]
+    assert world.nodes_running(_name(task)) == [other]
     assert len(node.processes) > 1, "it is a node like any other again"
     assert {_processes(world, t) for t in more} == {1}
     world.end(other, _name(task), exit_code=0)
     assert world.task(task.id).state is TaskState.SUCCEEDED
 
 
-def test_reported_run_time_is_capped_at_the_elapsed_time(world: World, submit: Submit) -> None:
+def test_reported_run_time_is_capped_at_the_elapsed_time(
+    world: SingleRegion, submit: Submit
+) -> None:
     tolerance = Tolerance(on_disconnect=OnDisconnect.MOVE)
     task = submit(TaskSpec(run=RunSpec(command=("train",)), tolerance=tolerance))
     world.run(500)
-    [name] = world.where(_name(task))
+    [name] = world.nodes_running(_name(task))
     world.run(4_000)
     world.end(name, _name(task), exit_code=0, ran_ms=3_000_000)
     run = world.newest_run(task.id)
     timing = world.region_timing
-    most_ms = int(4_500 * (1 + 2 * timing.drift)) + timing.delta_ms
-    assert 4_000 <= run.useful_ms <= most_ms
+    max_ms = int(4_500 * (1 + 2 * timing.drift)) + timing.delta_ms
+    assert 4_000 <= run.useful_ms <= max_ms
     [held] = [r for r in world.records("usage") if r["meter"] == "cpu.held_core_ms"]
     [end] = world.records("run_end")
     assert held["boot_ms"] == end["boot_ms"] == run.useful_ms

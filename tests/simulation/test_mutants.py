@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from intertie.twin.scenarios.runner import Stage
-from intertie.twin.scenarios.transcript import played
+from intertie.twin.scenarios.runner import ScenarioRunner
+from intertie.twin.scenarios.transcript import run_scenario
 from tests.simulation.mutants.all import MUTANTS
 from tests.simulation.mutants.recorded import DETECTIONS, SEEDS, Detection
 from tests.simulation.mutants.rewriting import Mutant, by_name, mutated
@@ -17,7 +17,7 @@ SCENARIOS = Path(__file__).parent / "scenarios"
 @pytest.mark.parametrize("name", sorted(DETECTIONS))
 def test_mutant_is_detected(name: str) -> None:
     mutant, recorded = by_name(MUTANTS, name), DETECTIONS[name]
-    assert recorded.invariant in mutant.trips
+    assert recorded.invariant in mutant.invariants
     assert recorded.invariant in _violated(mutant, recorded)
 
 
@@ -25,24 +25,26 @@ def _violated(mutant: Mutant, recorded: Detection) -> set[str]:
     if recorded.scenario is None:
         violation = detect(mutant, SEEDS[mutant.name])
         return {violation.invariant} if violation is not None else set()
-    stage = Stage()
+    runner = ScenarioRunner()
     with mutated(mutant):
-        played((SCENARIOS / f"{recorded.scenario}.txt").read_text(encoding="utf-8"), stage.play)
-    return {violation.invariant for violation in stage.found}
+        run_scenario(
+            (SCENARIOS / f"{recorded.scenario}.txt").read_text(encoding="utf-8"), runner.execute
+        )
+    return {violation.invariant for violation in runner.violations}
 
 
 def test_mutated_code_is_restored_afterwards() -> None:
     text = (SCENARIOS / "tasks_queue_for_capacity.txt").read_text(encoding="utf-8")
     with mutated(by_name(MUTANTS, "ignore_allocated_cpu")):
-        assert "VIOLATED" in played(text, Stage().play)
-    assert played(text, Stage().play) == text
+        assert "VIOLATED" in run_scenario(text, ScenarioRunner().execute)
+    assert run_scenario(text, ScenarioRunner().execute) == text
 
 
 def test_search_reports_detected_and_surviving_mutants() -> None:
-    told: list[str] = []
+    output: list[str] = []
     mutants = [by_name(MUTANTS, name) for name in ("ack_without_commit", "clock_ignores_suspend")]
-    assert search(mutants, range(1), told.append) == {"ack_without_commit": 0}
-    assert [line.partition(",")[0] for line in told] == [
+    assert search(mutants, range(1), output.append) == {"ack_without_commit": 0}
+    assert [line.partition(",")[0] for line in output] == [
         "ack_without_commit: seed 0",
         "clock_ignores_suspend: survived 1 seeds",
     ]

@@ -14,7 +14,7 @@ from intertie.model.states import (
     WaitReason,
 )
 from intertie.model.task import Plan, Task
-from tests.simulation.single_region import World
+from tests.simulation.single_region import SingleRegion
 
 Submit = Callable[[TaskSpec], Task]
 
@@ -29,12 +29,12 @@ def _name(task: Task) -> str:
 
 
 def test_task_succeeds_with_complete_usage_records(
-    world: World, submit: Submit, spec: TaskSpec
+    world: SingleRegion, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
     world.run(500)
     assert world.task(task.id).state is TaskState.RUNNING
-    [node] = world.where(_name(task))
+    [node] = world.nodes_running(_name(task))
     world.end(node, _name(task), exit_code=0)
     after = world.task(task.id)
     assert after.state is TaskState.SUCCEEDED
@@ -51,150 +51,156 @@ def test_task_succeeds_with_complete_usage_records(
     assert len(world.records("placement")) == 1
 
 
-def test_user_error_is_not_retried(world: World, submit: Submit, spec: TaskSpec) -> None:
+def test_user_error_is_not_retried(world: SingleRegion, submit: Submit, spec: TaskSpec) -> None:
     task = submit(spec)
     world.run(500)
-    world.end(world.where(_name(task))[0], _name(task), exit_code=3)
+    world.end(world.nodes_running(_name(task))[0], _name(task), exit_code=3)
     after = world.task(task.id)
     assert (after.state, after.exit_code) == (TaskState.FAILED, 3)
     assert after.failure_class is FailureClass.USER
     world.run(5_000)
-    assert world.where(_name(task)) == []
+    assert world.nodes_running(_name(task)) == []
 
 
 def test_tasks_beyond_capacity_all_run_eventually(
-    world: World, submit: Submit, spec: TaskSpec
+    world: SingleRegion, submit: Submit, spec: TaskSpec
 ) -> None:
     tasks = [submit(spec) for _ in range(20)]
     for _ in range(40):
         world.run(300)
         for task in tasks:
-            for node in world.where(_name(task)):
+            for node in world.nodes_running(_name(task)):
                 world.end(node, _name(task), exit_code=0)
     assert {world.task(t.id).state for t in tasks} == {TaskState.SUCCEEDED}
 
 
-def test_an_array_runs_each_index_once(world: World, submit: Submit) -> None:
+def test_an_array_runs_each_index_once(world: SingleRegion, submit: Submit) -> None:
     first = submit(TaskSpec(run=RunSpec(command=("x",)), array=4))
     world.run(500)
-    indices = [order.index for node in world.nodes.values() for order in node.runs.values()]
+    indices = [command.index for node in world.nodes.values() for command in node.runs.values()]
     assert sorted(indices) == [0, 1, 2, 3]
     assert first.group == first.id
 
 
 def test_a_move_run_waits_for_the_lease_and_resumes_from_its_checkpoint(
-    world: World, submit: Submit
+    world: SingleRegion, submit: Submit
 ) -> None:
     task = submit(_moving())
     world.run(500)
-    [node] = world.where(_name(task))
+    [node] = world.nodes_running(_name(task))
     world.checkpoint(node, _name(task), step=7, written_ms=400)
     world.kill(node)
     world.run(6_000)
-    assert world.where(_name(task)) == []
+    assert world.nodes_running(_name(task)) == []
     world.run(2_500)
-    [other] = world.where(_name(task))
+    [other] = world.nodes_running(_name(task))
     assert other != node
-    order = world.nodes[other].runs[_name(task)]
-    assert order.checkpoint is not None
-    assert order.checkpoint.step == 7
-    assert order.token.sub == 2
+    command = world.nodes[other].runs[_name(task)]
+    assert command.checkpoint is not None
+    assert command.checkpoint.step == 7
+    assert command.token.sub == 2
     world.end(other, _name(task), exit_code=0)
     assert world.task(task.id).state is TaskState.SUCCEEDED
     assert world.newest_run(task.id).placements == 2
 
 
 def test_stay_run_is_not_rescheduled_while_its_node_is_unreachable(
-    world: World, submit: Submit, spec: TaskSpec
+    world: SingleRegion, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
     world.run(500)
-    [node] = world.where(_name(task))
+    [node] = world.nodes_running(_name(task))
     world.kill(node)
     world.run(120_000)
-    assert world.where(_name(task)) == []
+    assert world.nodes_running(_name(task)) == []
     assert world.task(task.id).state is TaskState.RUNNING
 
 
 def test_stay_run_restarts_when_its_node_returns_without_it(
-    world: World, submit: Submit, spec: TaskSpec
+    world: SingleRegion, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
     world.run(500)
-    [node] = world.where(_name(task))
+    [node] = world.nodes_running(_name(task))
     world.kill(node)
     world.attach(world.nodes[node])
     world.run(500)
-    assert len(world.where(_name(task))) == 1
+    assert len(world.nodes_running(_name(task))) == 1
     assert world.newest_run(task.id).token.sub == 2
 
 
 def test_restarted_region_adopts_running_tasks(
-    world: World, submit: Submit, spec: TaskSpec
+    world: SingleRegion, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
     world.run(500)
-    [node] = world.where(_name(task))
+    [node] = world.nodes_running(_name(task))
     world.restart_region()
     world.run(2_000)
-    assert world.where(_name(task)) == [node]
+    assert world.nodes_running(_name(task)) == [node]
     world.end(node, _name(task), exit_code=0)
     assert world.task(task.id).state is TaskState.SUCCEEDED
     assert len(world.task(task.id).runs) == 1
 
 
 def test_restarted_federation_receives_results_from_its_downtime(
-    world: World, submit: Submit, spec: TaskSpec
+    world: SingleRegion, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
     world.run(500)
-    [node] = world.where(_name(task))
-    world.unlink()
+    [node] = world.nodes_running(_name(task))
+    world.disconnect()
     world.end(node, _name(task), exit_code=0)
     world.restart_federation()
     world.run(500)
     assert world.task(task.id).state is TaskState.SUCCEEDED
 
 
-def test_partition_shorter_than_the_lease_reschedules_nothing(world: World, submit: Submit) -> None:
+def test_partition_shorter_than_the_lease_reschedules_nothing(
+    world: SingleRegion, submit: Submit
+) -> None:
     task = submit(_moving())
     world.run(500)
-    [node] = world.where(_name(task))
-    world.unlink()
+    [node] = world.nodes_running(_name(task))
+    world.disconnect()
     world.run(8_000)
     assert world.task(task.id).state is TaskState.UNKNOWN
-    world.link()
+    world.connect()
     world.run(500)
     assert world.task(task.id).state is TaskState.RUNNING
-    assert world.where(_name(task)) == [node]
+    assert world.nodes_running(_name(task)) == [node]
 
 
-def test_partition_longer_than_the_lease_requeues_a_move_task(world: World, submit: Submit) -> None:
+def test_partition_longer_than_the_lease_requeues_a_move_task(
+    world: SingleRegion, submit: Submit
+) -> None:
     task = submit(_moving())
     world.run(500)
-    world.unlink()
+    world.disconnect()
     world.run(25_000)
     after = world.task(task.id)
     assert after.state is TaskState.PENDING
     assert after.runs[0].outcome is Outcome.LOST
 
 
-def test_superseded_run_is_stopped_when_the_partition_heals(world: World, submit: Submit) -> None:
+def test_superseded_run_is_stopped_when_the_partition_heals(
+    world: SingleRegion, submit: Submit
+) -> None:
     task = submit(_moving())
     world.run(500)
-    world.unlink()
+    world.disconnect()
     world.run(25_000)
-    world.link()
+    world.connect()
     world.run(3_000)
     after = world.task(task.id)
     assert after.epoch.n == 2
-    assert len(world.where(_name(task))) == 1
-    [node] = world.where(_name(task))
+    assert len(world.nodes_running(_name(task))) == 1
+    [node] = world.nodes_running(_name(task))
     assert world.nodes[node].runs[_name(task)].token.epoch == after.epoch
 
 
-def _cancel(world: World, task: Task) -> Task:
-    def make(correlation_id: int) -> CancelTask:
+def _cancel(world: SingleRegion, task: Task) -> Task:
+    def make_event(correlation_id: int) -> CancelTask:
         return CancelTask(
             correlation_id=correlation_id,
             id=task.id,
@@ -205,17 +211,17 @@ def _cancel(world: World, task: Task) -> Task:
             request_digest="d",
         )
 
-    answer = world.ask(make)
-    assert isinstance(answer, Task)
-    return answer
+    response = world.request(make_event)
+    assert isinstance(response, Task)
+    return response
 
 
 def test_stay_run_on_a_dead_node_remains_cancelling_with_a_wait_reason(
-    world: World, submit: Submit, spec: TaskSpec
+    world: SingleRegion, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
     world.run(500)
-    [node] = world.where(_name(task))
+    [node] = world.nodes_running(_name(task))
     world.kill(node)
     assert _cancel(world, task).state is TaskState.CANCELLING
     world.run(120_000)
@@ -228,15 +234,15 @@ def test_stay_run_on_a_dead_node_remains_cancelling_with_a_wait_reason(
     world.run(500)
     assert world.task(task.id).state is TaskState.CANCELLED
     assert world.newest_run(task.id).outcome is Outcome.CANCELLED
-    assert world.where(_name(task)) == []
+    assert world.nodes_running(_name(task)) == []
 
 
 def test_cancellation_survives_restarts_while_the_node_is_down(
-    world: World, submit: Submit, spec: TaskSpec
+    world: SingleRegion, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
     world.run(500)
-    [node] = world.where(_name(task))
+    [node] = world.nodes_running(_name(task))
     world.kill(node)
     _cancel(world, task)
     world.restart_federation()
@@ -250,23 +256,23 @@ def test_cancellation_survives_restarts_while_the_node_is_down(
 
 
 def test_cancelled_run_is_stopped_when_its_node_reconnects(
-    world: World, submit: Submit, spec: TaskSpec
+    world: SingleRegion, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
     world.run(500)
-    [node] = world.where(_name(task))
-    world.cut(node)
+    [node] = world.nodes_running(_name(task))
+    world.disconnect_node(node)
     _cancel(world, task)
     world.run(5_000)
-    assert world.where(_name(task)) == [node]
+    assert world.nodes_running(_name(task)) == [node]
     world.attach(world.nodes[node])
     world.run(5_000)
-    assert world.where(_name(task)) == []
+    assert world.nodes_running(_name(task)) == []
     assert world.task(task.id).state is TaskState.CANCELLED
 
 
 def test_cancel_stops_a_running_task_and_records_the_cause(
-    world: World, submit: Submit, spec: TaskSpec
+    world: SingleRegion, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
     world.run(500)
@@ -279,28 +285,32 @@ def test_cancel_stops_a_running_task_and_records_the_cause(
     assert end["lost_ms"] == 0
 
 
-def test_a_plan_names_the_region_and_every_check(world: World) -> None:
+def test_a_plan_names_the_region_and_every_check(world: SingleRegion) -> None:
     world.run(3_000)
-    answer = world.ask(
+    response = world.request(
         lambda correlation_id: PlanTask(
             correlation_id=correlation_id, spec=TaskSpec(run=RunSpec(command=("x",)))
         )
     )
-    assert isinstance(answer, Plan)
-    assert answer.chosen == "suzhou"
-    assert {c.name for c in answer.verdicts[0].checks} >= {"reachable", "residency", "capability"}
+    assert isinstance(response, Plan)
+    assert response.chosen == "suzhou"
+    assert {c.name for c in response.verdicts[0].checks} >= {"reachable", "residency", "capability"}
 
 
-def test_plan_for_an_oversized_task_suggests_a_remedy(world: World) -> None:
+def test_plan_for_an_oversized_task_suggests_a_remedy(world: SingleRegion) -> None:
     world.run(3_000)
     big = TaskSpec(run=RunSpec(command=("x",)), resources=Resources(memory=1 << 40))
-    answer = world.ask(lambda correlation_id: PlanTask(correlation_id=correlation_id, spec=big))
-    assert isinstance(answer, Plan)
-    assert answer.chosen == ""
-    assert "memory" in answer.remedy
+    response = world.request(
+        lambda correlation_id: PlanTask(correlation_id=correlation_id, spec=big)
+    )
+    assert isinstance(response, Plan)
+    assert response.chosen == ""
+    assert "memory" in response.remedy
 
 
-def test_oversized_task_stays_pending_with_a_wait_reason(world: World, submit: Submit) -> None:
+def test_oversized_task_stays_pending_with_a_wait_reason(
+    world: SingleRegion, submit: Submit
+) -> None:
     big = TaskSpec(run=RunSpec(command=("x",)), resources=Resources(memory=1 << 40))
     task = submit(big)
     world.run(2_000)
@@ -311,15 +321,15 @@ def test_oversized_task_stays_pending_with_a_wait_reason(world: World, submit: S
 
 
 def test_repeated_sample_does_not_change_usage(
-    world: World, submit: Submit, spec: TaskSpec
+    world: SingleRegion, submit: Submit, spec: TaskSpec
 ) -> None:
     task = submit(spec)
     world.run(500)
-    [node] = world.where(_name(task))
-    order = world.nodes[node].runs[_name(task)]
+    [node] = world.nodes_running(_name(task))
+    command = world.nodes[node].runs[_name(task)]
     world.end(node, _name(task), exit_code=0)
     before = world.records("usage")
-    world.nodes[node].runs[_name(task)] = order
+    world.nodes[node].runs[_name(task)] = command
     world.end(node, _name(task), exit_code=0, ran_ms=9_000)
     assert world.records("usage") == before
     assert world.newest_run(task.id).state is RunState.ENDED

@@ -8,7 +8,7 @@ from intertie.twin.engine.clock import HostClock
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.loop import MS
 from intertie.twin.replicas.etcd import ETCD, Etcd, EtcdClient
-from intertie.twin.replicas.future import run
+from intertie.twin.replicas.future import run_coroutine
 from intertie.twin.replicas.registration import Registration
 from tests.support.realtime_twin import Paced
 
@@ -36,7 +36,7 @@ class Sessions:
             incarnation=host.name,
             supersedes=(),
             ttl_s=TTL_S,
-            changed=self._changed,
+            on_change=self._changed,
         )
         registration.start()
         return registration
@@ -55,9 +55,9 @@ class Sessions:
 
 @pytest.fixture
 def sessions() -> Sessions:
-    made = Sessions()
-    assert all(registration.is_held for registration in made.held)
-    return made
+    created = Sessions()
+    assert all(registration.is_held for registration in created.held)
+    return created
 
 
 def test_etcd_leader_change_expires_no_session(sessions: Sessions) -> None:
@@ -95,28 +95,28 @@ def test_sessions_are_reacquired_after_a_snapshot_restore(
 def test_watch_converges_despite_lost_responses_and_compaction() -> None:
     world = Paced()
     etcd = Etcd(world.loop, world.network, HostClock(world.loop, ETCD), world.rng)
-    told: list[WatchEvent] = []
-    see = told.append
+    output: list[WatchEvent] = []
+    observe = output.append
 
     async def follow() -> None:
         async for event in EtcdClient(etcd, world.host).watch("bans/"):
-            see(event)
+            observe(event)
 
-    run(follow(), lambda _: None)
-    etcd.loses = 0.5
+    run_coroutine(follow(), lambda _: None)
+    etcd.response_loss_rate = 0.5
     for n in range(200):
         etcd.keys.apply((), (Write(f"bans/{n % 9}", str(n).encode()),))
         if n % 40 == 39:
             etcd.keys.compact(etcd.keys.revision)
         world.loop.run_until(world.loop.now_ns + 100 * MS)
-    etcd.loses = 0.0
+    etcd.response_loss_rate = 0.0
     world.loop.run_until(world.loop.now_ns + 10_000 * MS)
     rows: dict[str, bytes] = {}
-    for event in told:
+    for event in output:
         if isinstance(event, Resync):
             rows = {entry.key: entry.value for entry in event.entries}
         else:
             assert not hasattr(event, "key"), "nothing was deleted"
             rows[event.entry.key] = event.entry.value
     assert rows == {entry.key: entry.value for entry in etcd.keys.listing("bans/").entries}
-    assert sum(isinstance(event, Resync) for event in told) > 1, "history was forgotten meanwhile"
+    assert sum(isinstance(event, Resync) for event in output) > 1, "history was forgotten meanwhile"

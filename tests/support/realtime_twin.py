@@ -26,7 +26,7 @@ from intertie.twin.engine.host import Host
 from intertie.twin.engine.loop import Loop
 from intertie.twin.engine.network import Network
 from intertie.twin.replicas.etcd import ETCD, Etcd, EtcdClient
-from intertie.twin.replicas.future import run
+from intertie.twin.replicas.future import run_coroutine
 
 T = TypeVar("T")
 TURN_S = 0.001
@@ -51,7 +51,7 @@ class Paced:
             HostClock(self.loop, name),
             Disk(lambda *_: None),
             self.rng,
-            broke=lambda *_: None,
+            on_internal_error=lambda *_: None,
         )
         host.is_up = True
         return host
@@ -73,7 +73,7 @@ class Paced:
             except Exception as fault:  # noqa: BLE001 - raised again below
                 return fault
 
-        run(caught(), ended.append)
+        run_coroutine(caught(), ended.append)
         await self.until(lambda: ended)
         if isinstance(ended[0], Exception):
             raise ended[0]

@@ -19,9 +19,9 @@ from intertie.ports import (
     StoredEvent,
     StoreUnavailableError,
 )
-from intertie.twin.engine.disk import Disk, Rows, keep
+from intertie.twin.engine.disk import Disk, Rows, wrap_body
 from intertie.twin.engine.host import Host
-from intertie.twin.replicas.database import Database, Session
+from intertie.twin.replicas.database import Database, SharedStorage
 from intertie.values import changed
 from tests.support.realtime_twin import Paced
 
@@ -51,12 +51,12 @@ class PacedStore:
 
     def __init__(self, shared: PacedDatabase, host: Host) -> None:
         self._shared = shared
-        self._session = Session(shared.database, host)
+        self._session = SharedStorage(shared.database, host)
         self._is_closed = False
 
     async def acquire(self, shard: int, held: int = 0) -> ShardHead:
         """See `Store.acquire`."""
-        head = await self._answer(lambda answered: self._session.take(shard, held, answered))
+        head = await self._answer(lambda answered: self._session.acquire(shard, held, answered))
         assert isinstance(head, ShardHead), "unexpected response type"
         return head
 
@@ -171,14 +171,16 @@ def _kept(commit: ShardCommit) -> ShardCommit:
         match each:
             case Put(kind=kind, key=key):
                 row = Row(shard, kind, key, each.scope, each.ord, each.body)
-                return changed(each, key=_key(shard, key), body=keep(row))
+                return changed(each, key=_key(shard, key), body=wrap_body(row))
             case Delete(kind=kind, key=key):
                 return Delete(kind, _key(shard, key))
         return each
 
     events = [
         Event(
-            e.key, e.scope, keep(StoredEvent(shard, commit.first_seq + n, e.key, e.scope, e.body))
+            e.key,
+            e.scope,
+            wrap_body(StoredEvent(shard, commit.first_seq + n, e.key, e.scope, e.body)),
         )
         for n, e in enumerate(commit.events)
     ]

@@ -49,7 +49,7 @@ def mutants() -> Iterator[str]:
             else "by search only"
         )
         seed = SEEDS.get(mutant.name, "none yet")
-        yield f"| `{mutant.name}` | {mutant.guard} | {where} | {noticed} | {seed} |"
+        yield f"| `{mutant.name}` | {mutant.safety_check} | {where} | {noticed} | {seed} |"
 
 
 PARTS: Mapping[str, Callable[[], Iterator[str]]] = {"checkers": checkers, "mutants": mutants}

@@ -1,22 +1,22 @@
 """The list of all checkers."""
 
 from intertie.twin.checkers.base import Checker
-from intertie.twin.checkers.internal_errors import Broken
-from intertie.twin.checkers.leases import Leases
-from intertie.twin.checkers.liveness import Settled
-from intertie.twin.checkers.message_storms import Storms
-from intertie.twin.checkers.pool.capacity import Capacity
-from intertie.twin.checkers.pool.exclusion import Exclusion
-from intertie.twin.checkers.pool.priority import Order
-from intertie.twin.checkers.pool.reclaims import Reclaims
-from intertie.twin.checkers.pool.residency import Places
-from intertie.twin.checkers.pool.usage import Usage
-from intertie.twin.checkers.shard_ownership import Owners
-from intertie.twin.checkers.tasks.audit import Audit
-from intertie.twin.checkers.tasks.duplicate_runs import Twice
-from intertie.twin.checkers.tasks.durability import Durable
-from intertie.twin.checkers.tasks.lost_tasks import Lost
-from intertie.twin.checkers.tasks.tokens import Tokens
+from intertie.twin.checkers.internal_errors import InternalErrorChecker
+from intertie.twin.checkers.leases import LeaseChecker
+from intertie.twin.checkers.liveness import LivenessChecker
+from intertie.twin.checkers.message_storms import MessageStormChecker
+from intertie.twin.checkers.pool.capacity import CapacityChecker
+from intertie.twin.checkers.pool.exclusion import ExclusionChecker
+from intertie.twin.checkers.pool.priority import PriorityChecker
+from intertie.twin.checkers.pool.reclaims import ReclaimChecker
+from intertie.twin.checkers.pool.residency import ResidencyChecker
+from intertie.twin.checkers.pool.usage import UsageChecker
+from intertie.twin.checkers.shard_ownership import ShardOwnershipChecker
+from intertie.twin.checkers.tasks.audit import AuditChecker
+from intertie.twin.checkers.tasks.duplicate_runs import DuplicateRunChecker
+from intertie.twin.checkers.tasks.durability import DurabilityChecker
+from intertie.twin.checkers.tasks.lost_tasks import LostTaskChecker
+from intertie.twin.checkers.tasks.tokens import TokenChecker
 
 
 def all_checkers(federation: str, kill_ms: int) -> tuple[Checker, ...]:
@@ -27,20 +27,20 @@ def all_checkers(federation: str, kill_ms: int) -> tuple[Checker, ...]:
         kill_ms: Maximum time that a node needs to kill a process and verify it (T_kill).
     """
     return (
-        Broken(),
-        Lost(federation),
-        Twice(kill_ms),
-        Leases(),
-        Tokens(federation),
-        Owners(),
-        Capacity(),
-        Places(),
-        Usage(),
-        Exclusion(),
-        Order(),
-        Durable(federation),
-        Audit(),
-        Reclaims(),
-        Storms(),
-        Settled(federation),
+        InternalErrorChecker(),
+        LostTaskChecker(federation),
+        DuplicateRunChecker(kill_ms),
+        LeaseChecker(),
+        TokenChecker(federation),
+        ShardOwnershipChecker(),
+        CapacityChecker(),
+        ResidencyChecker(),
+        UsageChecker(),
+        ExclusionChecker(),
+        PriorityChecker(),
+        DurabilityChecker(federation),
+        AuditChecker(),
+        ReclaimChecker(),
+        MessageStormChecker(),
+        LivenessChecker(federation),
     )

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from intertie.twin.engine.history import Committed, Entry, Sent
+from intertie.twin.engine.history import Committed, Entry, MessageSent
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,7 +23,7 @@ class Checker:
     """Base class. A subclass lists the IDs that it checks in `invariants`, and defines `handlers`."""
 
     invariants: tuple[str, ...] = ()
-    of_rows: frozenset[type] | None = None
+    row_types: frozenset[type] | None = None
     """Only pass commits that contain a row of one of these types (`NoneType` for a deleted row).
     None passes all commits.
     """
@@ -32,7 +32,7 @@ class Checker:
         self.violations: list[Violation] = []
 
     @property
-    def watches(self) -> Mapping[type, Callable[[Any], None]]:
+    def handlers(self) -> Mapping[type, Callable[[Any], None]]:
         """Handlers by entry type. A message type selects the `MessageSent` entries of that type."""
         raise NotImplementedError
 
@@ -45,44 +45,46 @@ class Checker:
         self.violations.append(Violation(invariant, at_ms, text))
 
 
-class Judge:
+class CheckerSet:
     """Dispatches each history entry to the checkers that handle its type."""
 
     def __init__(self, checkers: Iterable[Checker]) -> None:
         self.checkers = tuple(checkers)
-        self._seeing: dict[type, list[Callable[[Any], None]]] = {}
-        self._of_types: dict[frozenset[type], list[Callable[[Any], None]]] = {}
+        self._handlers: dict[type, list[Callable[[Any], None]]] = {}
+        self._handlers_by_row_types: dict[frozenset[type], list[Callable[[Any], None]]] = {}
         self.violations: list[Violation] = []
         """Violations in the order in which they were reported."""
         for checker in self.checkers:
             checker.violations = self.violations
-            for kind, see in checker.watches.items():
-                self._seeing.setdefault(kind, []).append(see)
+            for kind, observe in checker.handlers.items():
+                self._handlers.setdefault(kind, []).append(observe)
 
-    def see(self, entry: Entry) -> None:
+    def observe(self, entry: Entry) -> None:
         """Pass one history entry to the checkers."""
-        seeing = self._seeing
+        handlers_by_type = self._handlers
         if type(entry) is Committed:
-            for see in self._seeing_rows(frozenset([type(value) for _, _, value in entry.rows])):
-                see(entry)
+            for observe in self._commit_handlers(
+                frozenset([type(value) for _, _, value in entry.rows])
+            ):
+                observe(entry)
             return
-        for see in seeing.get(type(entry), ()):
-            see(entry)
-        if type(entry) is Sent:
-            for see in seeing.get(type(entry.message), ()):
-                see(entry)
+        for observe in handlers_by_type.get(type(entry), ()):
+            observe(entry)
+        if type(entry) is MessageSent:
+            for observe in handlers_by_type.get(type(entry.message), ()):
+                observe(entry)
 
-    def _seeing_rows(self, rows: frozenset[type]) -> Sequence[Callable[[Any], None]]:
+    def _commit_handlers(self, rows: frozenset[type]) -> Sequence[Callable[[Any], None]]:
         """Return the handlers for a commit that contains rows of these types."""
-        found = self._of_types.get(rows)
-        if found is None:
-            found = self._of_types[rows] = [
-                checker.watches[Committed]
+        handlers = self._handlers_by_row_types.get(rows)
+        if handlers is None:
+            handlers = self._handlers_by_row_types[rows] = [
+                checker.handlers[Committed]
                 for checker in self.checkers
-                if Committed in checker.watches
-                and (checker.of_rows is None or not checker.of_rows.isdisjoint(rows))
+                if Committed in checker.handlers
+                and (checker.row_types is None or not checker.row_types.isdisjoint(rows))
             ]
-        return found
+        return handlers
 
     def finish(self, at_ms: int) -> None:
         """Run the final checks of all checkers."""
@@ -90,6 +92,6 @@ class Judge:
             checker.finish(at_ms)
 
     @property
-    def found(self) -> list[Violation]:
+    def sorted_violations(self) -> list[Violation]:
         """All violations so far, sorted by time."""
         return sorted(self.violations, key=lambda v: v.at_ms)

@@ -4,17 +4,17 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Broke
+from intertie.twin.engine.history import InternalError
 
 
-class Broken(Checker):
+class InternalErrorChecker(Checker):
     """Reports every internal error as a violation."""
 
     invariants = ("OWN",)
 
     @property
-    def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        return {Broke: self._broke}
+    def handlers(self) -> Mapping[type, Callable[[Any], None]]:
+        return {InternalError: self._on_error}
 
-    def _broke(self, entry: Broke) -> None:
-        self.fail("OWN", entry.at_ms, f"{entry.host}: {entry.fault}")
+    def _on_error(self, entry: InternalError) -> None:
+        self.fail("OWN", entry.at_ms, f"{entry.host}: {entry.error}")

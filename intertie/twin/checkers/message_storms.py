@@ -4,13 +4,13 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Sent
+from intertie.twin.engine.history import MessageSent
 
-MOST = 50
+MAX_PER_SECOND = 50
 """Limit per second for messages with the same type, task, sender and receiver."""
 
 
-class Storms(Checker):
+class MessageStormChecker(Checker):
     """Counts messages per second and reports a violation when the limit is reached."""
 
     invariants = ("L4",)
@@ -18,21 +18,21 @@ class Storms(Checker):
     def __init__(self) -> None:
         super().__init__()
         self._second = 0
-        self._said: dict[tuple[str, str, type, str], int] = {}
+        self._counts: dict[tuple[str, str, type, str], int] = {}
 
     @property
-    def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        return {Sent: self._sent}
+    def handlers(self) -> Mapping[type, Callable[[Any], None]]:
+        return {MessageSent: self._on_message}
 
-    def _sent(self, entry: Sent) -> None:
+    def _on_message(self, entry: MessageSent) -> None:
         task = getattr(entry.message, "task", "")
         if not task:
             return
         if entry.at_ms // 1_000 != self._second:
             self._second = entry.at_ms // 1_000
-            self._said.clear()
-        what = (entry.source, entry.target, type(entry.message), task)
-        times = self._said[what] = self._said.get(what, 0) + 1
-        if times == MOST:
-            text = f"{entry.source} sent {entry.target} {MOST} messages about {task} in one second"
+            self._counts.clear()
+        key = (entry.source, entry.target, type(entry.message), task)
+        count = self._counts[key] = self._counts.get(key, 0) + 1
+        if count == MAX_PER_SECOND:
+            text = f"{entry.source} sent {entry.target} {MAX_PER_SECOND} messages about {task} in one second"
             self.fail("L4", entry.at_ms, f"{text}: {type(entry.message).__name__}")

@@ -27,9 +27,9 @@ TABLES: Mapping[str, Mapping[Any, frozenset[Any]]] = {
     "region": REGION_TRANSITIONS,
     "node run": TRANSITIONS,
 }
-Row = tuple[str, str, str]
+Transition = tuple[str, str, str]
 """Table name, old state, new state."""
-ROWS: frozenset[Row] = frozenset(
+ALL_TRANSITIONS: frozenset[Transition] = frozenset(
     (name, str(before), str(after))
     for name, table in TABLES.items()
     for before, following in table.items()
@@ -37,56 +37,62 @@ ROWS: frozenset[Row] = frozenset(
 )
 
 
-class Taken(Checker):
+class TransitionCoverage(Checker):
     """Collects the covered transitions in `transitions`. Never reports a violation."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.rows: set[Row] = set()
+        self.transitions: set[Transition] = set()
         self._states: dict[tuple[str, str], str] = {}
 
     @property
-    def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        return {Committed: self._commit}
+    def handlers(self) -> Mapping[type, Callable[[Any], None]]:
+        return {Committed: self._on_commit}
 
-    def _commit(self, entry: Committed) -> None:
+    def _on_commit(self, entry: Committed) -> None:
         for event in entry.events:
             if isinstance(event, TaskEvent):
-                self._task(event)
+                self._on_task_event(event)
             elif isinstance(event, dict) and "state" in event and "token" in event:
                 epoch = str(event["token"]).partition(".")[0]
-                self._moved("run", RunState.QUEUED, f"{event['task']}@{epoch}", event["state"])
+                self._record_state(
+                    "run", RunState.QUEUED, f"{event['task']}@{epoch}", event["state"]
+                )
         for _, key, value in entry.rows:
             if isinstance(value, RegionRecord):
-                self._moved("region", RegionState.REQUESTED, key, value.state)
+                self._record_state("region", RegionState.REQUESTED, key, value.state)
             elif isinstance(value, NodeRun):
-                self._moved("node run", value.phase, f"{entry.store}/{key}", value.phase)
+                self._record_state("node run", value.phase, f"{entry.store}/{key}", value.phase)
 
-    def _task(self, event: TaskEvent) -> None:
+    def _on_task_event(self, event: TaskEvent) -> None:
         if event.before is not None:
-            self._take("task", event.before, event.after)
+            self._add("task", event.before, event.after)
         if event.run_state is not None:  # The federation sees only some of the run states.
             key = f"{event.task}/{event.run}"
-            self._moved("run", RunState.ASSIGNED, key, event.run_state)
+            self._record_state("run", RunState.ASSIGNED, key, event.run_state)
 
-    def _moved(self, table: str, first: str, key: str, state: str) -> None:
+    def _record_state(self, table: str, first: str, key: str, state: str) -> None:
         before = self._states.get((table, key), first)
         self._states[table, key] = state
         if state in TABLES[table][before]:
-            self._take(table, before, state)
+            self._add(table, before, state)
             return
-        ways = [way for way in TABLES[table][before] if state in TABLES[table][way]]
-        if len(ways) == 1 and before != state:
-            self._take(table, before, ways[0])
-            self._take(table, ways[0], state)
+        intermediates = [
+            middle for middle in TABLES[table][before] if state in TABLES[table][middle]
+        ]
+        if len(intermediates) == 1 and before != state:
+            self._add(table, before, intermediates[0])
+            self._add(table, intermediates[0], state)
 
-    def _take(self, table: str, before: str, after: str) -> None:
-        self.rows.add((table, str(before), str(after)))
+    def _add(self, table: str, before: str, after: str) -> None:
+        self.transitions.add((table, str(before), str(after)))
 
 
-def told(taken: Iterable[Row]) -> str:
+def format_coverage(covered: Iterable[Transition]) -> str:
     """Return a summary of the transition coverage that lists the missing transitions."""
-    left = sorted(ROWS - set(taken))
-    missing = ", ".join(f"{table} {before} -> {after}" for table, before, after in left)
-    share = f"{len(ROWS) - len(left)} of {len(ROWS)} transitions covered"
-    return f"{share}; missing: {missing}" if missing else share
+    uncovered = sorted(ALL_TRANSITIONS - set(covered))
+    missing = ", ".join(f"{table} {before} -> {after}" for table, before, after in uncovered)
+    summary = (
+        f"{len(ALL_TRANSITIONS) - len(uncovered)} of {len(ALL_TRANSITIONS)} transitions covered"
+    )
+    return f"{summary}; missing: {missing}" if missing else summary

@@ -9,7 +9,7 @@ from intertie.twin.engine.loop import MS, Loop
 
 UTC_MS = 1_800_000_000_000
 """Time of a correct wall clock at the start of the simulation."""
-FIRST_NS = 1_000 * MS
+INITIAL_BOOT_NS = 1_000 * MS
 """Initial value of a boot clock. Real code never reads a boot clock at 0."""
 MILLION = 1_000_000
 
@@ -33,23 +33,23 @@ class HostClock:
         """ID of the current boot."""
         self._booted_ns = loop.now_ns
         self.offset_ms = offset_ms
-        self.slept_ns = 0
+        self.uncounted_ns = 0
 
     def reboot(self) -> None:
         """Restart the boot clock with a new boot ID."""
         self._boot += 1
         self.boot_id = f"{self._host}-boot{self._boot}"
         self._booted_ns = self._loop.now_ns
-        self.slept_ns = 0
+        self.uncounted_ns = 0
 
-    def slept(self, ns: int) -> None:
+    def on_resume(self, ns: int) -> None:
         """Do nothing: the boot clock includes suspended time."""
 
     @property
     def boot_ns(self) -> int:
         """Current value of the boot clock."""
         since_ns = self._loop.now_ns - self._booted_ns
-        return since_ns + since_ns * self._ppm // MILLION - self.slept_ns + FIRST_NS
+        return since_ns + since_ns * self._ppm // MILLION - self.uncounted_ns + INITIAL_BOOT_NS
 
     def now(self) -> Now:
         """Read both clocks."""
@@ -59,5 +59,5 @@ class HostClock:
 
     def true_ns(self, boot_ns: int) -> int:
         """Return the true time at which the boot clock reaches `boot_ns`, rounded up."""
-        counted = boot_ns - FIRST_NS + self.slept_ns
+        counted = boot_ns - INITIAL_BOOT_NS + self.uncounted_ns
         return self._booted_ns + counted * MILLION // (MILLION + self._ppm) + 1

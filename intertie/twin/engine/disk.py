@@ -27,7 +27,7 @@ class Body(bytes):
     value: object
 
 
-def keep(value: object) -> bytes:
+def wrap_body(value: object) -> bytes:
     """Wrap a value in a `Body`. Replaces the production codec."""
     body = Body()
     body.value = value
@@ -37,45 +37,45 @@ def keep(value: object) -> bytes:
 class Disk:
     """In-memory store contents. `on_commit` receives the rows and events of each commit."""
 
-    def __init__(self, wrote: Callable[[Rows, Sequence[object]], None]) -> None:
+    def __init__(self, on_commit: Callable[[Rows, Sequence[object]], None]) -> None:
         self.rows: dict[str, dict[str, object]] = {}
         self.claimed: dict[tuple[str, str], Claim] = {}
         self.heads: dict[int, ShardHead] = {}
-        self._wrote = wrote
+        self._on_commit = on_commit
 
-    def acquire(self, shard: int, held: int = 0) -> ShardHead:
+    def acquire(self, shard: int, expected_epoch: int = 0) -> ShardHead:
         """Increment the shard's epoch, which fences its previous owner.
 
         Raises:
             FencedError: `expected_epoch` is not 0 and differs from the shard's epoch.
         """
-        self.check_held(shard, held)
+        self.check_epoch(shard, expected_epoch)
         before = self.heads.get(shard, ShardHead(shard, 0, 0))
         head = self.heads[shard] = ShardHead(shard, before.epoch + 1, before.last_seq)
         return head
 
-    def check_held(self, shard: int, held: int) -> None:
+    def check_epoch(self, shard: int, expected_epoch: int) -> None:
         """Raise `FencedError` unless the shard is at the expected epoch. 0 accepts any epoch."""
         epoch = self.heads[shard].epoch if shard in self.heads else 0
-        if held not in (0, epoch):
-            raise FencedError(f"shard {shard} is at epoch {epoch}, not {held}")
+        if expected_epoch not in (0, epoch):
+            raise FencedError(f"shard {shard} is at epoch {epoch}, not {expected_epoch}")
 
     def copy(self) -> "Disk":
         """Return a backup."""
-        copy = Disk(self._wrote)
-        copy.put_back(self)
+        copy = Disk(self._on_commit)
+        copy.restore(self)
         return copy
 
-    def put_back(self, copy: "Disk") -> Rows:
+    def restore(self, backup: "Disk") -> Rows:
         """Restore a backup. Return the rows that changed, with the value None for deleted rows."""
         rows = [
-            (kind, key, copy.get(kind, key))
-            for kind in {**self.rows, **copy.rows}
-            for key in {**self.rows.get(kind, {}), **copy.rows.get(kind, {})}
-            if self.get(kind, key) is not copy.get(kind, key)
+            (kind, key, backup.get(kind, key))
+            for kind in {**self.rows, **backup.rows}
+            for key in {**self.rows.get(kind, {}), **backup.rows.get(kind, {})}
+            if self.get(kind, key) is not backup.get(kind, key)
         ]
-        self.rows = {kind: dict(values) for kind, values in copy.rows.items()}
-        self.claimed, self.heads = dict(copy.claimed), dict(copy.heads)
+        self.rows = {kind: dict(values) for kind, values in backup.rows.items()}
+        self.claimed, self.heads = dict(backup.claimed), dict(backup.heads)
         return rows
 
     def load(self, kinds: Sequence[str]) -> list[LoadedRow]:
@@ -106,44 +106,44 @@ class Disk:
 
     def check(self, commits: Sequence[ShardCommit]) -> None:
         """Validate the commits without applying them. Raises the same errors as `commit`."""
-        last: dict[int, int] = {}
-        for each in commits:
-            self._check_fence(each, last)
-        made: dict[tuple[str, str], Claim] = {}
-        for each in commits:
-            self._check_claims(each, made)
+        last_seqs: dict[int, int] = {}
+        for commit in commits:
+            self._check_fence(commit, last_seqs)
+        new_claims: dict[tuple[str, str], Claim] = {}
+        for commit in commits:
+            self._check_claims(commit, new_claims)
 
     def apply(self, commits: Sequence[ShardCommit]) -> None:
         """Apply validated commits. The caller must prevent other writes since `check`."""
         rows: list[tuple[str, str, object]] = []
         events: list[object] = []
-        for each in commits:
-            self._change(each, rows, events)
-        self._wrote(rows, events)
+        for commit in commits:
+            self._apply_commit(commit, rows, events)
+        self._on_commit(rows, events)
 
-    def _check_fence(self, commit: ShardCommit, last: dict[int, int]) -> None:
+    def _check_fence(self, commit: ShardCommit, last_seqs: dict[int, int]) -> None:
         """`last_seqs` has the sequence numbers after the earlier commits of the same batch."""
         head = self.heads.get(commit.shard)
         if head is None or head.epoch != commit.epoch:
             epoch = head.epoch if head is not None else 0
             raise FencedError(f"shard {commit.shard} is at epoch {epoch}, not {commit.epoch}")
         if commit.events:
-            seq = last.get(commit.shard, head.last_seq)
+            seq = last_seqs.get(commit.shard, head.last_seq)
             if commit.first_seq != seq + 1:
                 raise FencedError(f"shard {commit.shard} is at {seq}, not {commit.first_seq - 1}")
-            last[commit.shard] = seq + len(commit.events)
+            last_seqs[commit.shard] = seq + len(commit.events)
 
-    def _check_claims(self, commit: ShardCommit, made: dict[tuple[str, str], Claim]) -> None:
+    def _check_claims(self, commit: ShardCommit, new_claims: dict[tuple[str, str], Claim]) -> None:
         """`new_claims` has the earlier claims of the same batch."""
         for change in commit.changes:
             if type(change) is Claim:
                 name = (change.space, change.name)
-                standing = self.claimed.get(name) or made.get(name)
-                if standing is not None:
-                    raise ConflictError(standing)
-                made[name] = change
+                existing = self.claimed.get(name) or new_claims.get(name)
+                if existing is not None:
+                    raise ConflictError(existing)
+                new_claims[name] = change
 
-    def _change(
+    def _apply_commit(
         self, commit: ShardCommit, rows: list[tuple[str, str, object]], events: list[object]
     ) -> None:
         for change in commit.changes:

@@ -15,7 +15,7 @@ from intertie.model.token import Token
 from intertie.values import Value, field
 
 
-class Joined(Value, frozen=True):
+class NodeJoined(Value, frozen=True):
     """A node joined the cluster. `site` is its jurisdiction path."""
 
     at_ms: int
@@ -25,7 +25,7 @@ class Joined(Value, frozen=True):
     capability: NodeCapability
 
 
-class Promised(Value, frozen=True):
+class TaskAcknowledged(Value, frozen=True):
     """A client received the acknowledgement that its request created this task."""
 
     at_ms: int
@@ -42,7 +42,7 @@ class Committed(Value, frozen=True):
     events: Sequence[object]
 
 
-class PutBack(Value, frozen=True):
+class StoreRestored(Value, frozen=True):
     """A store was restored from a backup. `rows` are the changed rows, as in `Committed`."""
 
     at_ms: int
@@ -60,7 +60,7 @@ class PutBack(Value, frozen=True):
         return [value for _, _, value in self.rows if isinstance(value, Task)]
 
 
-class Owned(Value, frozen=True):
+class ShardAccessed(Value, frozen=True):
     """A replica accessed a shard of the shared database.
 
     `kind` is "acquired", "written" or "fenced". `process` identifies one incarnation of the
@@ -68,13 +68,13 @@ class Owned(Value, frozen=True):
     """
 
     at_ms: int
-    what: str
+    kind: str
     shard: int
     epoch: int
     process: str
 
 
-class Sent(Value, frozen=True):
+class MessageSent(Value, frozen=True):
     """A process sent a message."""
 
     at_ms: int
@@ -83,7 +83,7 @@ class Sent(Value, frozen=True):
     message: object
 
 
-class Lived(Value, frozen=True, kw_only=True):
+class ProcessEvent(Value, frozen=True, kw_only=True):
     """The state of a task's process changed.
 
     `kind` is "start", "end", "suspend", "resume" or "unkillable" (a kill had no effect, which
@@ -92,7 +92,7 @@ class Lived(Value, frozen=True, kw_only=True):
     """
 
     at_ms: int
-    what: str
+    kind: str
     region: str
     node: str
     task: str
@@ -105,7 +105,7 @@ class Lived(Value, frozen=True, kw_only=True):
     rank: int = 0
 
 
-class Faulted(Value, frozen=True, kw_only=True):
+class FaultEvent(Value, frozen=True, kw_only=True):
     """An injected fault started, or ended if `is_over` is set."""
 
     at_ms: int
@@ -115,7 +115,7 @@ class Faulted(Value, frozen=True, kw_only=True):
     is_over: bool = False
 
 
-class Healed(Value, frozen=True):
+class ClusterHealed(Value, frozen=True):
     """From now on the federation and the listed regions and nodes have no faults."""
 
     at_ms: int
@@ -123,32 +123,32 @@ class Healed(Value, frozen=True):
     nodes: frozenset[str]
 
 
-class Guarded(Value, frozen=True):
+class BreakerEvent(Value, frozen=True):
     """A mass-expiry circuit breaker opened, which pauses rescheduling, or closed."""
 
     at_ms: int
     host: str
-    is_frozen: bool
+    is_open: bool
 
 
-class Broke(Value, frozen=True):
+class InternalError(Value, frozen=True):
     """A service failed an assertion or raised an unexpected exception."""
 
     at_ms: int
     host: str
-    fault: str
+    error: str
 
 
 Entry = (
-    Joined
-    | Promised
+    NodeJoined
+    | TaskAcknowledged
     | Committed
-    | PutBack
-    | Owned
-    | Sent
-    | Lived
-    | Faulted
-    | Healed
-    | Guarded
-    | Broke
+    | StoreRestored
+    | ShardAccessed
+    | MessageSent
+    | ProcessEvent
+    | FaultEvent
+    | ClusterHealed
+    | BreakerEvent
+    | InternalError
 )

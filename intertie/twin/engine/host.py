@@ -16,14 +16,14 @@ from intertie.runtime.effects import Fail, Reply, Request
 from intertie.runtime.ownership import AcquireShards, ReadRows, ShardOwnership
 from intertie.runtime.runtime import Core, LoadedRow, Runtime
 from intertie.twin.engine.clock import HostClock
-from intertie.twin.engine.disk import Disk, keep
+from intertie.twin.engine.disk import Disk, wrap_body
 from intertie.twin.engine.loop import MS, Loop
-from intertie.twin.engine.storage import DiskState, OwnDisk, Storage
+from intertie.twin.engine.storage import DiskState, LocalStorage, Storage
 
-Make = Callable[[int], object]
+EventFactory = Callable[[int], object]
 """Creates a request event from a correlation ID."""
-Answered = Callable[[object], None]
-Named = tuple[str, str, str] | None
+OnResponse = Callable[[object], None]
+IdempotencyKey = tuple[str, str, str] | None
 """Idempotency key of a request: (space, name, payload digest)."""
 MAX_BATCH = 8
 """Maximum events per batch. It is small so that full batches, which are decided while the previous
@@ -31,7 +31,7 @@ commit is still in progress, occur often.
 """
 
 
-class Part(Protocol):
+class Service(Protocol):
     """The service-specific code around a core. Replaces the production servers and adapters."""
 
     kinds: Sequence[str]
@@ -42,15 +42,15 @@ class Part(Protocol):
         """Create the core from the loaded rows, and close the sessions of the previous core."""
         ...
 
-    def release(self, effect: object) -> None:
+    def dispatch(self, effect: object) -> None:
         """Execute an external effect."""
         ...
 
-    def started(self) -> None:
+    def on_start(self) -> None:
         """Handle the process start. Unless the store is shared, loading has already started."""
         ...
 
-    def ended(self) -> None:
+    def on_stop(self) -> None:
         """Close all connections, because the process has stopped serving."""
         ...
 
@@ -70,7 +70,7 @@ class Host:
         disk: Disk,
         rng: random.Random,
         *,
-        broke: Callable[[str, str], None],
+        on_internal_error: Callable[[str, str], None],
     ) -> None:
         self.name = name
         self.loop = loop
@@ -78,27 +78,27 @@ class Host:
         self.disk = disk
         self.rng = rng
         self.disk_state = DiskState()
-        self.fenced: Callable[[], None] | None = None
+        self.on_fenced: Callable[[], None] | None = None
         """Set if the store is shared. Called when another replica takes the shards. Such a host
         does not load its state until `serve` is called.
         """
-        self.storage: Storage = OwnDisk(disk, self.disk_state, rng, self.later)
+        self.storage: Storage = LocalStorage(disk, self.disk_state, rng, self.call_later)
         self.is_up = False
         self.is_frozen = False
-        self.life = 0
-        self.starts = 0
+        self.incarnation = 0
+        self.start_count = 0
         self.events = 0
         """Number of events handled, across all restarts."""
-        self.drive: Runtime
-        self.part: Part
-        self._broke = broke
-        self._waiting: dict[int, Answered] = {}
-        self._tickets = 0
-        self._busy = False
-        self._turning = False
-        self._ahead: Sequence[ShardCommit] | StoreUnavailableError | None = None
+        self.runtime: Runtime
+        self.service: Service
+        self._on_internal_error = on_internal_error
+        self._waiting: dict[int, OnResponse] = {}
+        self._last_correlation_id = 0
+        self._is_committing = False
+        self._is_step_scheduled = False
+        self._next_commits: Sequence[ShardCommit] | StoreUnavailableError | None = None
         """The batch that was decided during the current commit, or the error that prevented it."""
-        self._holding: ShardOwnership
+        self._ownership: ShardOwnership
         self._timer_ns = self._due_ns = 0
         self._backlog: list[tuple[Callable[..., None], tuple[object, ...]]] = []
 
@@ -107,43 +107,45 @@ class Host:
     def start(self) -> None:
         """Start the process."""
         assert not self.is_up, f"{self.name} is already running"
-        self.is_up, self.starts = True, self.starts + 1
-        self._begin()
-        if self.fenced is None:
+        self.is_up, self.start_count = True, self.start_count + 1
+        self._reset()
+        if self.on_fenced is None:
             self.serve()
         if self.is_up:
-            self.part.started()
+            self.service.on_start()
 
     def serve(self) -> None:
         """Acquire the shards and load the core."""
-        self._guard(self._load)
+        self._run_or_crash(self._load)
 
-    def _begin(self) -> None:
-        self.life += 1
-        self._busy = self._turning = False
-        self._ahead = None
+    def _reset(self) -> None:
+        self.incarnation += 1
+        self._is_committing = self._is_step_scheduled = False
+        self._next_commits = None
         self._timer_ns = self._due_ns = 0
-        self.drive = Runtime(
-            self.part.make_core, keep, hidden_kinds=self.part.unseen, max_batch=MAX_BATCH
+        self.runtime = Runtime(
+            self.service.make_core, wrap_body, hidden_kinds=self.service.unseen, max_batch=MAX_BATCH
         )
-        self._holding = ShardOwnership(self.part.shards, yields_to_leader=self.fenced is not None)
+        self._ownership = ShardOwnership(
+            self.service.shards, yields_to_leader=self.on_fenced is not None
+        )
 
-    def retire(self) -> None:
+    def stop_serving(self) -> None:
         """Stop serving, but keep the process running."""
         self._waiting.clear()
-        self.part.ended()
-        self._begin()
+        self.service.on_stop()
+        self._reset()
 
     def crash(self) -> None:
         """Simulate SIGKILL. A commit in progress may or may not reach the store."""
         if not self.is_up:
             return
         self.is_up = self.is_frozen = False
-        self.life += 1
-        self.storage.crashed()
+        self.incarnation += 1
+        self.storage.on_crash()
         self._backlog.clear()
         self._waiting.clear()
-        self.part.ended()
+        self.service.on_stop()
 
     def freeze(self) -> None:
         """Simulate SIGSTOP or a suspended host: time passes, but nothing runs."""
@@ -156,220 +158,232 @@ class Host:
             return
         self.is_frozen = False
         backlog, self._backlog = self._backlog, []
-        for act, arguments in backlog:
-            act(*arguments)
+        for callback, arguments in backlog:
+            callback(*arguments)
         self._wake()
 
-    def do(self, act: Callable[..., None], *arguments: object) -> None:
+    def call(self, callback: Callable[..., None], *arguments: object) -> None:
         """Run a callback in the process. It is deferred if the process is frozen, dropped if down."""
         if self.is_frozen:
-            self._backlog.append((act, arguments))
+            self._backlog.append((callback, arguments))
         elif self.is_up:
-            act(*arguments)
+            callback(*arguments)
 
-    def later(self, ms: float, act: Callable[..., None], *arguments: object) -> None:
+    def call_later(self, ms: float, callback: Callable[..., None], *arguments: object) -> None:
         """Schedule a callback. It is dropped if the process restarts or stops serving first."""
         at_ns = self.loop.now_ns + int(ms * MS)
-        self.loop.at(at_ns, self.in_life, self.life, act, *arguments)
+        self.loop.at(at_ns, self.call_if_current, self.incarnation, callback, *arguments)
 
-    def in_life(self, life: int, act: Callable[..., None], *arguments: object) -> None:
+    def call_if_current(
+        self, incarnation: int, callback: Callable[..., None], *arguments: object
+    ) -> None:
         """Like `call`, but drop the callback if the incarnation has changed."""
-        if life != self.life:
+        if incarnation != self.incarnation:
             return
         if self.is_frozen:
-            self._backlog.append((act, arguments))
+            self._backlog.append((callback, arguments))
         elif self.is_up:
-            act(*arguments)
+            callback(*arguments)
 
     @property
     def is_writing(self) -> bool:
         """Whether a commit is in progress."""
-        return self.is_up and self._busy
+        return self.is_up and self._is_committing
 
     @property
     def heads(self) -> Iterable[ShardHead]:
         """The shard heads from the most recent acquisition."""
-        return self._holding.heads.values()
+        return self._ownership.heads.values()
 
     # --- Events ---
 
     def push(self, event: object, request: Request | None = None) -> None:
         """Queue an event. It is dropped if the process is down."""
         if self.is_up:
-            self.drive.push(event, request)
-            if not self._turning:
+            self.runtime.push(event, request)
+            if not self._is_step_scheduled:
                 self._wake()
 
-    def ask(self, make: Make, answered: Answered, named: Named = None) -> None:
+    def request(
+        self,
+        make_event: EventFactory,
+        on_response: OnResponse,
+        idempotency_key: IdempotencyKey = None,
+    ) -> None:
         """Queue a request. `on_response` receives the result or an `IntertieError`."""
         if not self.is_up:
             return
-        self._tickets += 1
-        correlation_id = self._tickets
-        self._waiting[correlation_id] = answered
+        self._last_correlation_id += 1
+        correlation_id = self._last_correlation_id
+        self._waiting[correlation_id] = on_response
         self.push(
-            make(correlation_id), Request(*named, correlation_id) if named is not None else None
+            make_event(correlation_id),
+            Request(*idempotency_key, correlation_id) if idempotency_key is not None else None,
         )
 
     def _wake(self) -> None:
-        if not self._turning:
-            self._turning = True
-            self.loop.soon(self._turn, self.life)
+        if not self._is_step_scheduled:
+            self._is_step_scheduled = True
+            self.loop.soon(self._step, self.incarnation)
 
-    def _turn(self, life: int) -> None:
+    def _step(self, incarnation: int) -> None:
         """Process the next batch. Inlines `call_if_current` because this is the hot path."""
-        if life != self.life or not self.is_up:
+        if incarnation != self.incarnation or not self.is_up:
             return
         if self.is_frozen:
-            self._backlog.append((self._turn, (life,)))
+            self._backlog.append((self._step, (incarnation,)))
             return
-        self._turning = False
-        is_late = self._busy and (self._ahead is not None or not self.drive.is_full)
-        if not is_late and self.drive.core is not None:
-            self._guard(self._crank)
+        self._is_step_scheduled = False
+        must_wait = self._is_committing and (
+            self._next_commits is not None or not self.runtime.is_full
+        )
+        if not must_wait and self.runtime.core is not None:
+            self._run_or_crash(self._process_batch)
 
-    def _crank(self) -> None:
+    def _process_batch(self) -> None:
         now = self.clock.now()
-        self.drive.tick(now)
-        backlog = self.drive.backlog
-        names = self.drive.begin_batch()
+        self.runtime.tick(now)
+        backlog = self.runtime.backlog
+        names = self.runtime.begin_batch()
         if names is None:
             self._set_timer()
             return
         commits: Sequence[ShardCommit] | StoreUnavailableError
         try:
-            commits = self.drive.decide(self.storage.claims(names) if names else {}, now)
-        except StoreUnavailableError as fault:
-            commits = fault
-        self.events += backlog - self.drive.backlog
-        if self._busy:
-            self._ahead = commits
+            commits = self.runtime.decide(self.storage.claims(names) if names else {}, now)
+        except StoreUnavailableError as error:
+            commits = error
+        self.events += backlog - self.runtime.backlog
+        if self._is_committing:
+            self._next_commits = commits
         else:
             self._write(commits)
 
     def _write(self, commits: Sequence[ShardCommit] | StoreUnavailableError) -> None:
         if isinstance(commits, StoreUnavailableError):
-            self._failed(commits)
+            self._on_store_error(commits)
         elif commits:
-            self._busy = True
-            self.storage.commit(commits, self._stored)
-            if self.drive.is_full:
+            self._is_committing = True
+            self.storage.commit(commits, self._on_committed)
+            if self.runtime.is_full:
                 self._wake()
         else:
-            self._out()
+            self._dispatch_effects()
 
-    def _stored(self, fault: Exception | None) -> None:
-        self._busy = False
-        self._guard(partial(self._settled, fault))
+    def _on_committed(self, error: Exception | None) -> None:
+        self._is_committing = False
+        self._run_or_crash(partial(self._finish_commit, error))
 
-    def _settled(self, fault: Exception | None) -> None:
-        if isinstance(fault, FencedError | StoreUnavailableError):
-            self._failed(fault)
-        elif fault is not None:
-            raise fault
+    def _finish_commit(self, error: Exception | None) -> None:
+        if isinstance(error, FencedError | StoreUnavailableError):
+            self._on_store_error(error)
+        elif error is not None:
+            raise error
         else:
-            self._holding.on_committed()
-            self._out()
+            self._ownership.on_committed()
+            self._dispatch_effects()
 
-    def _out(self) -> None:
-        for effect in self.drive.on_committed().effects:
+    def _dispatch_effects(self) -> None:
+        for effect in self.runtime.on_committed().effects:
             if type(effect) is Reply:
-                self._answer(effect.correlation_id, effect.value)
+                self._respond(effect.correlation_id, effect.value)
             elif type(effect) is Fail:
-                self._answer(effect.correlation_id, effect.error)
+                self._respond(effect.correlation_id, effect.error)
             else:
-                self.part.release(effect)
-        if self._ahead is not None:
-            commits, self._ahead = self._ahead, None
+                self.service.dispatch(effect)
+        if self._next_commits is not None:
+            commits, self._next_commits = self._next_commits, None
             self._write(commits)
-        elif self.drive.backlog:
+        elif self.runtime.backlog:
             self._wake()
         else:
             self._set_timer()
 
-    def _answer(self, correlation_id: int, answer: object) -> None:
-        answered = self._waiting.pop(correlation_id, None)
-        if answered is not None:
-            answered(answer)
+    def _respond(self, correlation_id: int, response: object) -> None:
+        on_response = self._waiting.pop(correlation_id, None)
+        if on_response is not None:
+            on_response(response)
 
-    def _failed(self, fault: Exception) -> None:
-        self._ahead = None
-        for fail in (*self.drive.on_commit_failed(), *self.drive.reject_queued()):
-            self._answer(fail.correlation_id, fail.error)
-        self._again(fault)
+    def _on_store_error(self, error: Exception) -> None:
+        self._next_commits = None
+        for fail in (*self.runtime.on_commit_failed(), *self.runtime.reject_queued()):
+            self._respond(fail.correlation_id, fail.error)
+        self._reload_or_step_down(error)
 
-    def _again(self, fault: Exception) -> None:
+    def _reload_or_step_down(self, error: Exception) -> None:
         """Schedule a reload, or step down if another replica should own the shards."""
-        if self.fenced is not None and self._holding.is_lost(fault):
-            self.fenced()
+        if self.on_fenced is not None and self._ownership.is_lost(error):
+            self.on_fenced()
         else:
-            self.later(self._holding.next_backoff_ms(), self.serve)
+            self.call_later(self._ownership.next_backoff_ms(), self.serve)
 
     def _load(self) -> None:
-        self._go_on(self._holding.load_steps(), ())
+        self._continue_loading(self._ownership.load_steps(), ())
 
-    def _go_on(self, steps: Iterator[AcquireShards | ReadRows], rows: Sequence[LoadedRow]) -> None:
+    def _continue_loading(
+        self, steps: Iterator[AcquireShards | ReadRows], rows: Sequence[LoadedRow]
+    ) -> None:
         """Execute the next loading step. `rows` are the rows read so far."""
         step = next(steps, None)
         if isinstance(step, AcquireShards):
-            self._take(step, steps, rows)
+            self._acquire(step, steps, rows)
         elif isinstance(step, ReadRows):
-            self.storage.load(self.part.kinds, partial(self._read, steps))
+            self.storage.load(self.service.kinds, partial(self._on_loaded, steps))
         else:
-            self.drive.load(self.heads, rows, self.clock.now())
+            self.runtime.load(self.heads, rows, self.clock.now())
             self._wake()
 
-    def _take(
+    def _acquire(
         self,
         step: AcquireShards,
         steps: Iterator[AcquireShards | ReadRows],
         rows: Sequence[LoadedRow],
     ) -> None:
         """Acquire all shards concurrently. Handle errors after all responses have arrived."""
-        answers: list[ShardHead | Exception] = []
+        results: list[ShardHead | Exception] = []
 
-        def took(answer: ShardHead | Exception) -> None:
-            answers.append(answer)
-            if isinstance(answer, ShardHead):
-                self._holding.on_acquired(answer)
-            if len(answers) == len(step.expected_epochs):
-                fault = next((a for a in answers if isinstance(a, Exception)), None)
-                self._guard(
-                    partial(self._go_on, steps, rows)
-                    if fault is None
-                    else partial(self._again, fault)
+        def on_acquired(result: ShardHead | Exception) -> None:
+            results.append(result)
+            if isinstance(result, ShardHead):
+                self._ownership.on_acquired(result)
+            if len(results) == len(step.expected_epochs):
+                error = next((a for a in results if isinstance(a, Exception)), None)
+                self._run_or_crash(
+                    partial(self._continue_loading, steps, rows)
+                    if error is None
+                    else partial(self._reload_or_step_down, error)
                 )
 
-        for shard, held in step.expected_epochs.items():
-            self.storage.take(shard, held, took)
+        for shard, expected_epoch in step.expected_epochs.items():
+            self.storage.acquire(shard, expected_epoch, on_acquired)
 
-    def _read(
+    def _on_loaded(
         self, steps: Iterator[AcquireShards | ReadRows], rows: Sequence[LoadedRow] | Exception
     ) -> None:
         if isinstance(rows, Exception):
-            self._again(rows)
+            self._reload_or_step_down(rows)
         else:
-            self._guard(partial(self._go_on, steps, rows))
+            self._run_or_crash(partial(self._continue_loading, steps, rows))
 
     def _set_timer(self) -> None:
-        due_ns, now_ns = self.drive.deadline, self.loop.now_ns
+        due_ns, now_ns = self.runtime.deadline, self.loop.now_ns
         if due_ns is None or (due_ns == self._due_ns and self._timer_ns > now_ns):
             return
         self._due_ns = due_ns
         true_ns = max(self.clock.true_ns(due_ns), now_ns)
         if self._timer_ns <= now_ns or true_ns < self._timer_ns:
             self._timer_ns = true_ns
-            self.loop.at(true_ns, self.in_life, self.life, self._rang)
+            self.loop.at(true_ns, self.call_if_current, self.incarnation, self._on_timer)
 
-    def _rang(self) -> None:
+    def _on_timer(self) -> None:
         self._timer_ns = 0
         self._wake()
 
-    def _guard(self, act: Callable[[], None]) -> None:
+    def _run_or_crash(self, callback: Callable[[], None]) -> None:
         """Run a callback. Report any exception and crash, as the production commit loop does."""
         try:
-            act()
-        except Exception as fault:  # noqa: BLE001 - every one of them is a finding
+            callback()
+        except Exception as error:  # noqa: BLE001 - every one of them is a finding
             lines = traceback.format_exc().splitlines()
-            self._broke(self.name, f"{fault!r}\n" + "\n".join(lines[-12:]))
+            self._on_internal_error(self.name, f"{error!r}\n" + "\n".join(lines[-12:]))
             self.crash()

@@ -11,7 +11,7 @@ from typing import Any
 MS = 1_000_000
 """Nanoseconds per millisecond."""
 
-Act = Callable[..., Any]
+Callback = Callable[..., Any]
 
 
 class Loop:
@@ -19,9 +19,9 @@ class Loop:
 
     def __init__(self) -> None:
         self.now_ns = 0
-        self.is_over = False
-        self._queue: list[tuple[int, int, Act, tuple[object, ...]]] = []
-        self._at_once: deque[tuple[Act, tuple[object, ...]]] = deque()
+        self.is_stopped = False
+        self._queue: list[tuple[int, int, Callback, tuple[object, ...]]] = []
+        self._ready: deque[tuple[Callback, tuple[object, ...]]] = deque()
         self._count = 0
 
     @property
@@ -29,36 +29,36 @@ class Loop:
         """True time since the start of the simulation."""
         return self.now_ns // MS
 
-    def at(self, at_ns: int, act: Act, *arguments: object) -> None:
+    def at(self, at_ns: int, callback: Callback, *arguments: object) -> None:
         """Schedule a callback at an absolute time. If that time has passed, run it soon."""
         if at_ns <= self.now_ns:
-            self._at_once.append((act, arguments))
+            self._ready.append((callback, arguments))
         else:
             self._count += 1
-            heappush(self._queue, (at_ns, self._count, act, arguments))
+            heappush(self._queue, (at_ns, self._count, callback, arguments))
 
-    def after(self, ms: float, act: Act, *arguments: object) -> None:
+    def after(self, ms: float, callback: Callback, *arguments: object) -> None:
         """Schedule a callback after a delay."""
         assert ms >= 0, "the delay must not be negative"
-        self.at(self.now_ns + int(ms * MS), act, *arguments)
+        self.at(self.now_ns + int(ms * MS), callback, *arguments)
 
-    def soon(self, act: Act, *arguments: object) -> None:
+    def soon(self, callback: Callback, *arguments: object) -> None:
         """Schedule a callback at the current time, after those already scheduled."""
-        self._at_once.append((act, arguments))
+        self._ready.append((callback, arguments))
 
     def run_until(self, until_ns: int) -> None:
         """Advance the time to `until_ns`, or until `is_stopped` is set."""
-        queue, at_once = self._queue, self._at_once
-        while not self.is_over:
-            if at_once:
-                act, arguments = at_once.popleft()
+        queue, ready = self._queue, self._ready
+        while not self.is_stopped:
+            if ready:
+                callback, arguments = ready.popleft()
             elif queue and queue[0][0] <= until_ns:
-                now_ns, _, act, arguments = heappop(queue)
+                now_ns, _, callback, arguments = heappop(queue)
                 self.now_ns = now_ns
                 # Run callbacks that were scheduled earlier before those scheduled during this step.
                 while queue and queue[0][0] == now_ns:
-                    at_once.append(heappop(queue)[2:])
+                    ready.append(heappop(queue)[2:])
             else:
                 self.now_ns = max(self.now_ns, until_ns)
                 return
-            act(*arguments)
+            callback(*arguments)

@@ -16,18 +16,18 @@ from dataclasses import dataclass, field
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.loop import MS, Loop
 
-LOOK_MS = 500
+FROZEN_POLL_MS = 500
 """Polling interval of the idle check while a host is frozen."""
-LOOK_MOST_MS = 2_500
+MAX_IDLE_CHECK_MS = 2_500
 """Maximum interval between idle checks, because the idle timeout can change."""
-RESENT_MS = 200
+RETRANSMIT_MS = 200
 """TCP retransmission timeout. It doubles with each consecutive loss."""
-LATE_MS = 5_000
+MAX_REORDER_MS = 5_000
 """Maximum extra delay of a reordered message. Most delays are much shorter."""
 
 
 @dataclass(slots=True)
-class Weather:
+class Conditions:
     """Conditions of one direction between two hosts. All fields but `delay_ms` are probabilities."""
 
     delay_ms: float = 0.0
@@ -37,7 +37,7 @@ class Weather:
     reorder: float = 0.0
 
 
-CLEAR = Weather()
+HEALTHY = Conditions()
 
 
 class Network:
@@ -47,40 +47,40 @@ class Network:
         self.loop = loop
         self.rng = rng
         self.delay_ms = delay_ms
-        self.weather: dict[tuple[str, str], Weather] = {}
-        self.lost = 0
-        self.cuts: dict[tuple[str, str], int] = {}
+        self.conditions: dict[tuple[str, str], Conditions] = {}
+        self.dropped = 0
+        self.partitions: dict[tuple[str, str], int] = {}
         """Number of active partitions for each (source, target) pair."""
         self._streams: list[Stream] = []
 
-    def cut(self, source: str, target: str) -> None:
+    def partition(self, source: str, target: str) -> None:
         """Block traffic in one direction. Overlapping partitions are counted."""
-        self.cuts[source, target] = self.cuts.get((source, target), 0) + 1
+        self.partitions[source, target] = self.partitions.get((source, target), 0) + 1
 
-    def mend(self, source: str, target: str) -> None:
+    def heal(self, source: str, target: str) -> None:
         """Remove one partition. If it was the last one, deliver the buffered messages."""
-        left = self.cuts.get((source, target), 0) - 1
-        assert left >= 0, "there is no partition to heal"
-        if left:
-            self.cuts[source, target] = left
+        remaining = self.partitions.get((source, target), 0) - 1
+        assert remaining >= 0, "there is no partition to heal"
+        if remaining:
+            self.partitions[source, target] = remaining
             return
-        del self.cuts[source, target]
-        for stream in [s for s in self._streams if s.joins(source, target)]:
+        del self.partitions[source, target]
+        for stream in [s for s in self._streams if s.connects_hosts(source, target)]:
             stream.flush()
 
-    def is_cut(self, source: str, target: str) -> bool:
+    def is_partitioned(self, source: str, target: str) -> bool:
         """Return whether traffic from `source` to `target` is blocked."""
-        return (source, target) in self.cuts
+        return (source, target) in self.partitions
 
-    def connects(self, one: str, other: str) -> bool:
+    def is_reachable(self, one: str, other: str) -> bool:
         """Return whether traffic can pass in both directions."""
-        return not self.is_cut(one, other) and not self.is_cut(other, one)
+        return not self.is_partitioned(one, other) and not self.is_partitioned(other, one)
 
-    def open(self, stream: "Stream") -> None:
+    def register(self, stream: "Stream") -> None:
         """Register a new stream."""
         self._streams.append(stream)
 
-    def over(self, stream: "Stream") -> None:
+    def unregister(self, stream: "Stream") -> None:
         """Unregister a stream after both endpoints have closed."""
         self._streams.remove(stream)
 
@@ -90,39 +90,39 @@ class Network:
             (stream, index)
             for stream in self._streams
             for index in (0, 1)
-            if stream.ends[index].host is host and stream.ends[index].is_open
+            if stream.endpoints[index].host is host and stream.endpoints[index].is_open
         ]
 
 
 @dataclass(slots=True)
-class End:
+class Endpoint:
     """One side of a stream."""
 
     host: Host
-    heard: Callable[[object], None]
-    closed: Callable[[], None]
-    silence_ms: int
+    on_message: Callable[[object], None]
+    on_close: Callable[[], None]
+    idle_timeout_ms: int
     is_open: bool = True
-    heard_ns: int = 0
-    last_ns: int = 0
-    waiting: list[object] = field(default_factory=list)
+    last_received_ns: int = 0
+    last_delivery_ns: int = 0
+    buffered: list[object] = field(default_factory=list)
 
 
 class Stream:
     """A bidirectional stream. `endpoints[0]` is the client and `endpoints[1]` is the server."""
 
-    def __init__(self, network: Network, dialler: End, acceptor: End) -> None:
-        self.ends = (dialler, acceptor)
-        one, other = dialler.host.name, acceptor.host.name
+    def __init__(self, network: Network, client: Endpoint, server: Endpoint) -> None:
+        self.endpoints = (client, server)
+        one, other = client.host.name, server.host.name
         self._paths = ((one, other), (other, one))
         """The (source, target) pair for messages sent from each endpoint."""
         self._network = network
-        network.open(self)
+        network.register(self)
         for index in (0, 1):
-            self.ends[index].heard_ns = network.loop.now_ns
-            self._look(index)
+            self.endpoints[index].last_received_ns = network.loop.now_ns
+            self._check_idle(index)
 
-    def joins(self, source: str, target: str) -> bool:
+    def connects_hosts(self, source: str, target: str) -> bool:
         """Return whether the stream connects these two hosts."""
         return (source, target) in self._paths
 
@@ -130,95 +130,101 @@ class Stream:
 
     def send(self, index: int, message: object) -> None:
         """Send a message from an endpoint. It is dropped if that endpoint is closed."""
-        end = self.ends[index]
-        if not end.is_open:
+        endpoint = self.endpoints[index]
+        if not endpoint.is_open:
             return
         network, path = self._network, self._paths[index]
-        if end.waiting or path in network.cuts:
-            end.waiting.append(message)
+        if endpoint.buffered or path in network.partitions:
+            endpoint.buffered.append(message)
             return
-        weather = network.weather.get(path, CLEAR)
-        if weather is CLEAR:
-            self._deliver(index, message, weather)
+        conditions = network.conditions.get(path, HEALTHY)
+        if conditions is HEALTHY:
+            self._deliver(index, message, conditions)
             return
         rng = network.rng
-        if weather.drop and rng.random() < weather.drop:
-            network.lost += 1
+        if conditions.drop and rng.random() < conditions.drop:
+            network.dropped += 1
             return
-        self._deliver(index, message, weather)
-        if weather.duplicate and rng.random() < weather.duplicate:
-            self._deliver(index, message, weather)
+        self._deliver(index, message, conditions)
+        if conditions.duplicate and rng.random() < conditions.duplicate:
+            self._deliver(index, message, conditions)
 
-    def _deliver(self, index: int, message: object, weather: Weather) -> None:
-        network, end = self._network, self.ends[index]
+    def _deliver(self, index: int, message: object, conditions: Conditions) -> None:
+        network, endpoint = self._network, self.endpoints[index]
         rng = network.rng
-        delay_ms = (network.delay_ms + weather.delay_ms) * (0.5 + rng.random())
-        if weather.loss:
-            resent_ms = RESENT_MS
-            while rng.random() < weather.loss:
-                delay_ms += resent_ms
-                resent_ms *= 2
+        delay_ms = (network.delay_ms + conditions.delay_ms) * (0.5 + rng.random())
+        if conditions.loss:
+            retransmit_ms = RETRANSMIT_MS
+            while rng.random() < conditions.loss:
+                delay_ms += retransmit_ms
+                retransmit_ms *= 2
         at_ns = network.loop.now_ns + int(delay_ms * MS)
-        if weather.reorder and rng.random() < weather.reorder:
-            at_ns += int(rng.random() ** 4 * LATE_MS * MS)
+        if conditions.reorder and rng.random() < conditions.reorder:
+            at_ns += int(rng.random() ** 4 * MAX_REORDER_MS * MS)
         else:
-            at_ns = end.last_ns = max(at_ns, end.last_ns)
-        network.loop.at(at_ns, self.ends[1 - index].host.do, self._hear, 1 - index, message)
+            at_ns = endpoint.last_delivery_ns = max(at_ns, endpoint.last_delivery_ns)
+        network.loop.at(
+            at_ns, self.endpoints[1 - index].host.call, self._receive, 1 - index, message
+        )
 
-    def _hear(self, index: int, message: object) -> None:
-        end = self.ends[index]
-        if end.is_open:
-            end.heard_ns = self._network.loop.now_ns
-            end.heard(message)
+    def _receive(self, index: int, message: object) -> None:
+        endpoint = self.endpoints[index]
+        if endpoint.is_open:
+            endpoint.last_received_ns = self._network.loop.now_ns
+            endpoint.on_message(message)
 
     def flush(self) -> None:
         """Send the buffered messages in each direction that is no longer partitioned."""
         for index in (0, 1):
-            end = self.ends[index]
-            if end.waiting and not self._network.is_cut(*self._paths[index]):
-                waiting, end.waiting = end.waiting, []
-                for message in waiting:
+            endpoint = self.endpoints[index]
+            if endpoint.buffered and not self._network.is_partitioned(*self._paths[index]):
+                buffered, endpoint.buffered = endpoint.buffered, []
+                for message in buffered:
                     self.send(index, message)
 
     # --- Closing ---
 
     def close(self, index: int) -> None:
         """Close an endpoint, and notify the peer unless the path is partitioned."""
-        end = self.ends[index]
-        if not end.is_open:
+        endpoint = self.endpoints[index]
+        if not endpoint.is_open:
             return
-        self._shut(index)
-        if not self._network.is_cut(*self._paths[index]):
+        self._close_endpoint(index)
+        if not self._network.is_partitioned(*self._paths[index]):
             at_ns = self._network.loop.now_ns + int(self._network.delay_ms * MS)
-            self._network.loop.at(max(at_ns, end.last_ns), self._hung_up, 1 - index)
+            self._network.loop.at(
+                max(at_ns, endpoint.last_delivery_ns), self._on_peer_closed, 1 - index
+            )
 
-    def vanish(self, index: int) -> None:
+    def abort(self, index: int) -> None:
         """Close an endpoint without notifying the peer, as after a power loss."""
-        if self.ends[index].is_open:
-            self._shut(index)
+        if self.endpoints[index].is_open:
+            self._close_endpoint(index)
 
-    def _shut(self, index: int) -> None:
-        end = self.ends[index]
-        end.is_open = False
-        end.waiting.clear()
-        if not self.ends[1 - index].is_open:
-            self._network.over(self)
-        end.closed()
+    def _close_endpoint(self, index: int) -> None:
+        endpoint = self.endpoints[index]
+        endpoint.is_open = False
+        endpoint.buffered.clear()
+        if not self.endpoints[1 - index].is_open:
+            self._network.unregister(self)
+        endpoint.on_close()
 
-    def _hung_up(self, index: int) -> None:
-        end = self.ends[index]
-        if end.is_open:
-            end.host.do(self.close, index)
+    def _on_peer_closed(self, index: int) -> None:
+        endpoint = self.endpoints[index]
+        if endpoint.is_open:
+            endpoint.host.call(self.close, index)
 
-    def _look(self, index: int) -> None:
+    def _check_idle(self, index: int) -> None:
         """Close the endpoint if its idle timeout has expired, otherwise schedule the next check."""
-        end, loop = self.ends[index], self._network.loop
-        if not end.is_open:
+        endpoint, loop = self.endpoints[index], self._network.loop
+        if not endpoint.is_open:
             return
-        silent_ns = end.heard_ns + end.silence_ms * MS
-        if end.host.is_frozen:
-            loop.after(LOOK_MS, self._look, index)
-        elif silent_ns > loop.now_ns:
-            loop.at(min(silent_ns, loop.now_ns + LOOK_MOST_MS * MS), self._look, index)
+        idle_deadline_ns = endpoint.last_received_ns + endpoint.idle_timeout_ms * MS
+        if endpoint.host.is_frozen:
+            loop.after(FROZEN_POLL_MS, self._check_idle, index)
+        elif idle_deadline_ns > loop.now_ns:
+            loop.at(
+                min(idle_deadline_ns, loop.now_ns + MAX_IDLE_CHECK_MS * MS), self._check_idle, index
+            )
         else:
             self.close(index)

@@ -10,9 +10,9 @@ from intertie.twin.engine.loop import Loop
 class Recorder:
     """Passes each history entry to `observe`, and provides the true time for timestamps."""
 
-    def __init__(self, loop: Loop, see: Callable[[Entry], None]) -> None:
+    def __init__(self, loop: Loop, observe: Callable[[Entry], None]) -> None:
         self._loop = loop
-        self.add = see
+        self.add = observe
         """Appends an entry to the history."""
 
     @property
@@ -20,10 +20,10 @@ class Recorder:
         """The true time."""
         return self._loop.now_ms
 
-    def disk(self, store: str) -> Callable[[Rows, Sequence[object]], None]:
+    def commit_observer(self, store: str) -> Callable[[Rows, Sequence[object]], None]:
         """Return a callback that records the commits of a store."""
 
-        def wrote(rows: Rows, events: Sequence[object]) -> None:
+        def on_commit(rows: Rows, events: Sequence[object]) -> None:
             self.add(Committed(self._loop.now_ms, store, rows, events))
 
-        return wrote
+        return on_commit

@@ -20,10 +20,10 @@ from intertie.ports import (
 from intertie.runtime.runtime import LoadedRow
 from intertie.twin.engine.disk import Disk
 
-Stored = Callable[[Exception | None], None]
+OnCommitted = Callable[[Exception | None], None]
 """Receives the outcome of a commit: None if it is durable, otherwise the error."""
-Took = Callable[[ShardHead | Exception], None]
-Read = Callable[[Sequence[LoadedRow] | Exception], None]
+OnAcquired = Callable[[ShardHead | Exception], None]
+OnLoaded = Callable[[Sequence[LoadedRow] | Exception], None]
 
 
 @dataclass(slots=True)
@@ -31,8 +31,8 @@ class DiskState:
     """Mean commit latency, and the probabilities that a commit fails or has an unknown outcome."""
 
     commit_ms: float = 2.0
-    fail: float = 0.0
-    unknown: float = 0.0
+    failure_rate: float = 0.0
+    unknown_rate: float = 0.0
 
 
 class Storage(Protocol):
@@ -42,24 +42,24 @@ class Storage(Protocol):
         """Return the existing claims for these names, or raise `StoreUnavailableError`."""
         ...
 
-    def commit(self, commits: Sequence[ShardCommit], stored: Stored) -> None:
+    def commit(self, commits: Sequence[ShardCommit], on_committed: OnCommitted) -> None:
         """Write the commits atomically."""
         ...
 
-    def take(self, shard: int, held: int, took: Took) -> None:
+    def acquire(self, shard: int, expected_epoch: int, on_acquired: OnAcquired) -> None:
         """Increment a shard's epoch, if it is at `expected_epoch` (0 accepts any epoch)."""
         ...
 
-    def load(self, kinds: Sequence[str], read: Read) -> None:
+    def load(self, kinds: Sequence[str], on_loaded: OnLoaded) -> None:
         """Read all rows of these kinds."""
         ...
 
-    def crashed(self) -> None:
+    def on_crash(self) -> None:
         """Handle a crash of the host's process."""
         ...
 
 
-class OwnDisk:
+class LocalStorage:
     """A disk that only one service uses. A commit in progress may or may not survive a crash."""
 
     def __init__(
@@ -67,57 +67,57 @@ class OwnDisk:
         disk: Disk,
         state: DiskState,
         rng: random.Random,
-        later: Callable[..., None],
+        call_later: Callable[..., None],
     ) -> None:
         self._disk = disk
         self._state = state
         self._rng = rng
-        self._later = later
+        self._call_later = call_later
         self._in_flight: Sequence[ShardCommit] = ()
 
     def claims(self, names: Sequence[tuple[str, str]]) -> Mapping[tuple[str, str], Claim]:
         """See `Storage.claims`."""
         return self._disk.claims(names)
 
-    def commit(self, commits: Sequence[ShardCommit], stored: Stored) -> None:
+    def commit(self, commits: Sequence[ShardCommit], on_committed: OnCommitted) -> None:
         """See `Storage.commit`."""
         self._in_flight = commits
-        takes_ms = self._state.commit_ms * (0.5 + self._rng.random())
-        self._later(takes_ms, self._written, commits, stored)
+        latency_ms = self._state.commit_ms * (0.5 + self._rng.random())
+        self._call_later(latency_ms, self._finish_commit, commits, on_committed)
 
-    def _written(self, commits: Sequence[ShardCommit], stored: Stored) -> None:
+    def _finish_commit(self, commits: Sequence[ShardCommit], on_committed: OnCommitted) -> None:
         self._in_flight = ()
-        draw = self._rng.random()
-        fault: Exception | None = None
-        if draw < self._state.fail:
-            fault = StoreUnavailableError("disk failure")
-        elif draw < self._state.fail + self._state.unknown:
+        sample = self._rng.random()
+        error: Exception | None = None
+        if sample < self._state.failure_rate:
+            error = StoreUnavailableError("disk failure")
+        elif sample < self._state.failure_rate + self._state.unknown_rate:
             if self._rng.random() < 0.5:
                 self._apply(commits)
-            fault = StoreUnavailableError("commit outcome unknown")
+            error = StoreUnavailableError("commit outcome unknown")
         else:
-            fault = self._apply(commits)
-        stored(fault)
+            error = self._apply(commits)
+        on_committed(error)
 
     def _apply(self, commits: Sequence[ShardCommit]) -> Exception | None:
         try:
             self._disk.commit(commits)
-        except (FencedError, ConflictError) as fault:
-            return fault
+        except (FencedError, ConflictError) as error:
+            return error
         return None
 
-    def take(self, shard: int, held: int, took: Took) -> None:
+    def acquire(self, shard: int, expected_epoch: int, on_acquired: OnAcquired) -> None:
         """See `Storage.take`."""
-        took(self._disk.acquire(shard, held))
+        on_acquired(self._disk.acquire(shard, expected_epoch))
 
-    def load(self, kinds: Sequence[str], read: Read) -> None:
+    def load(self, kinds: Sequence[str], on_loaded: OnLoaded) -> None:
         """See `Storage.load`."""
-        if self._state.fail and self._rng.random() < self._state.fail:
-            read(StoreUnavailableError("the disk fails"))
+        if self._state.failure_rate and self._rng.random() < self._state.failure_rate:
+            on_loaded(StoreUnavailableError("the disk fails"))
         else:
-            read(self._disk.load(kinds))
+            on_loaded(self._disk.load(kinds))
 
-    def crashed(self) -> None:
+    def on_crash(self) -> None:
         """See `Storage.crashed`."""
         if self._in_flight and self._rng.random() < 0.5:
             self._apply(self._in_flight)

@@ -27,13 +27,13 @@ from intertie.twin.engine.disk import Disk
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.loop import Loop
 from intertie.twin.engine.network import Network
-from intertie.twin.engine.storage import DiskState, Read, Stored, Took
+from intertie.twin.engine.storage import DiskState, OnAcquired, OnCommitted, OnLoaded
 
 STORE = "store"
 """Host name of the database in the simulated network."""
 COMMAND_MS = 30_000
 """Client timeout. Matches the command timeout of the production PostgreSQL store."""
-OnOwned = Callable[[str, int, int, str], None]
+OnShardAccess = Callable[[str, int, int, str], None]
 """Receives the kind, shard, epoch and process of a `ShardAccessed` history entry."""
 IDLE_MS = 5_000
 """A transaction is rolled back if its client is idle for this long."""
@@ -44,21 +44,26 @@ class _Transaction:
     """`check` runs under the lock and may raise. `apply` runs when COMMIT is flushed."""
 
     host: Host
-    life: int
+    incarnation: int
     shards: frozenset[int]
     check: Callable[[], object]
     apply: Callable[[], object]
-    answer: Callable[[object], None]
+    respond: Callable[[object], None]
 
 
 class Database:
     """The database server: shard locks, transactions and injected failures."""
 
     def __init__(
-        self, loop: Loop, network: Network, disk: Disk, rng: random.Random, owned: OnOwned
+        self,
+        loop: Loop,
+        network: Network,
+        disk: Disk,
+        rng: random.Random,
+        record_access: OnShardAccess,
     ) -> None:
         self.disk = disk
-        self.owned = owned
+        self.record_access = record_access
         self.state = DiskState()
         self.is_full = False
         """Whether the server refuses connections because it has reached its limit."""
@@ -72,14 +77,14 @@ class Database:
 
     # --- Faults ---
 
-    def fail_over(self) -> None:
+    def crash_primary(self) -> None:
         """Crash the primary. Open transactions are rolled back and get no response."""
         self._outages += 1
         self._running.clear()
         self._locked.clear()
         self._waiting.clear()
 
-    def take_over(self) -> None:
+    def promote_standby(self) -> None:
         """Promote the standby, which has every acknowledged commit."""
         self._outages -= 1
         assert self._outages >= 0, "the primary has not crashed"
@@ -89,10 +94,10 @@ class Database:
         """Whether any transaction holds locks."""
         return bool(self._running)
 
-    def answers(self, host: Host) -> bool:
+    def is_available(self, host: Host) -> bool:
         """Return whether a host can query the database now."""
-        is_cut = not self._network.connects(host.name, STORE)
-        return not is_cut and not self._outages and not self.is_full
+        is_partitioned = not self._network.is_reachable(host.name, STORE)
+        return not is_partitioned and not self._outages and not self.is_full
 
     # --- Transactions ---
 
@@ -102,88 +107,94 @@ class Database:
         shards: Sequence[int],
         check: Callable[[], object],
         apply: Callable[[], object],
-        answered: Callable[[object], None],
+        on_response: Callable[[object], None],
     ) -> None:
         """Run a transaction. `on_response` receives the result of `apply`, or an exception."""
-        answers: list[object] = []
+        responses: list[object] = []
 
-        def answer(value: object) -> None:
-            if not answers:
-                answers.append(value)
-                answered(value)
+        def respond(value: object) -> None:
+            if not responses:
+                responses.append(value)
+                on_response(value)
 
-        host.later(COMMAND_MS, answer, StoreUnavailableError("timeout"))
-        work = _Transaction(host, host.life, frozenset(shards), check, apply, answer)
-        if not self._network.is_cut(host.name, STORE):
-            self._loop.after(self._delay_ms(), self._arrived, work)
+        host.call_later(COMMAND_MS, respond, StoreUnavailableError("timeout"))
+        transaction = _Transaction(host, host.incarnation, frozenset(shards), check, apply, respond)
+        if not self._network.is_partitioned(host.name, STORE):
+            self._loop.after(self._delay_ms(), self._on_request, transaction)
 
     def _delay_ms(self) -> float:
         return self._network.delay_ms * (0.5 + self._rng.random()) / 2
 
-    def _arrived(self, work: _Transaction) -> None:
+    def _on_request(self, transaction: _Transaction) -> None:
         if self._outages or self.is_full:
-            self._answer(work, StoreUnavailableError("no connection"))
+            self._respond(transaction, StoreUnavailableError("no connection"))
             return
-        self._waiting.append(work)
-        self._let_in()
+        self._waiting.append(transaction)
+        self._start_waiting()
 
-    def _let_in(self) -> None:
+    def _start_waiting(self) -> None:
         """Start the waiting transactions whose locks are free, in arrival order."""
-        wanted: set[int] = set()
-        for work in list(self._waiting):
-            if self._is_locked(work.shards) or work.shards & wanted:
-                wanted |= work.shards
+        contended: set[int] = set()
+        for transaction in list(self._waiting):
+            if self._is_locked(transaction.shards) or transaction.shards & contended:
+                contended |= transaction.shards
             else:
-                self._waiting.remove(work)
-                self._begin(work)
+                self._waiting.remove(transaction)
+                self._begin(transaction)
 
     def _is_locked(self, shards: frozenset[int]) -> bool:
         return not self._locked.isdisjoint(shards)
 
-    def _begin(self, work: _Transaction) -> None:
+    def _begin(self, transaction: _Transaction) -> None:
         try:
-            work.check()
-        except (FencedError, ConflictError) as fault:
-            self._answer(work, fault)
+            transaction.check()
+        except (FencedError, ConflictError) as error:
+            self._respond(transaction, error)
             return
-        self._running.append(work)
-        self._locked |= work.shards
-        takes_ms = self.state.commit_ms * (0.5 + self._rng.random())
-        self._loop.after(takes_ms, self._commit, work)
+        self._running.append(transaction)
+        self._locked |= transaction.shards
+        latency_ms = self.state.commit_ms * (0.5 + self._rng.random())
+        self._loop.after(latency_ms, self._commit, transaction)
 
-    def _commit(self, work: _Transaction) -> None:
-        if work not in self._running:
+    def _commit(self, transaction: _Transaction) -> None:
+        if transaction not in self._running:
             return  # The primary crashed in the meantime.
-        if work.host.is_frozen and self._rng.random() < 0.5:
+        if transaction.host.is_frozen and self._rng.random() < 0.5:
             # The client froze before it sent COMMIT. The locks stay held until the idle timeout.
-            self._loop.after(IDLE_MS, self._end, work, StoreUnavailableError("idle timeout"))
+            self._loop.after(IDLE_MS, self._end, transaction, StoreUnavailableError("idle timeout"))
             return
-        if work.host.life != work.life and self._rng.random() < 0.5:
-            self._end(work, StoreUnavailableError("client disconnected"))
+        if transaction.host.incarnation != transaction.incarnation and self._rng.random() < 0.5:
+            self._end(transaction, StoreUnavailableError("client disconnected"))
             return
-        draw = self._rng.random()
-        if draw < self.state.fail:
-            self._end(work, StoreUnavailableError("disk failure"))
-        elif draw < self.state.fail + self.state.unknown:
+        sample = self._rng.random()
+        if sample < self.state.failure_rate:
+            self._end(transaction, StoreUnavailableError("disk failure"))
+        elif sample < self.state.failure_rate + self.state.unknown_rate:
             if self._rng.random() < 0.5:
-                work.apply()
-            self._end(work, StoreUnavailableError("connection lost"))
+                transaction.apply()
+            self._end(transaction, StoreUnavailableError("connection lost"))
         else:
-            self._end(work, work.apply())
+            self._end(transaction, transaction.apply())
 
-    def _end(self, work: _Transaction, answer: object) -> None:
-        if work in self._running:
-            self._running.remove(work)
-            self._locked -= work.shards
-            self._answer(work, answer)
-            self._let_in()
+    def _end(self, transaction: _Transaction, response: object) -> None:
+        if transaction in self._running:
+            self._running.remove(transaction)
+            self._locked -= transaction.shards
+            self._respond(transaction, response)
+            self._start_waiting()
 
-    def _answer(self, work: _Transaction, answer: object) -> None:
-        if not self._network.is_cut(STORE, work.host.name):
-            self._loop.after(self._delay_ms(), work.host.in_life, work.life, work.answer, answer)
+    def _respond(self, transaction: _Transaction, response: object) -> None:
+        if not self._network.is_partitioned(STORE, transaction.host.name):
+            self._loop.after(
+                self._delay_ms(),
+                transaction.host.call_if_current,
+                transaction.incarnation,
+                transaction.respond,
+                response,
+            )
 
 
-class Session:
+class SharedStorage:
     """Implements `Storage` for one process on the shared database."""
 
     def __init__(self, database: Database, host: Host) -> None:
@@ -192,22 +203,22 @@ class Session:
 
     def claims(self, names: Sequence[tuple[str, str]]) -> Mapping[tuple[str, str], Claim]:
         """See `Storage.claims`."""
-        if not self._database.answers(self._host):
+        if not self._database.is_available(self._host):
             raise StoreUnavailableError("no connection")
         return self._database.disk.claims(names)
 
-    def commit(self, commits: Sequence[ShardCommit], stored: Stored) -> None:
+    def commit(self, commits: Sequence[ShardCommit], on_committed: OnCommitted) -> None:
         """See `Storage.commit`."""
-        disk, owned = self._database.disk, self._owned()
+        disk, record_access = self._database.disk, self._access_recorder()
 
-        def answered(answer: object) -> None:
-            if isinstance(answer, FencedError):
-                owned("fenced", commits[0].shard, commits[0].epoch)
-            stored(answer if isinstance(answer, Exception) else None)
+        def on_response(response: object) -> None:
+            if isinstance(response, FencedError):
+                record_access("fenced", commits[0].shard, commits[0].epoch)
+            on_committed(response if isinstance(response, Exception) else None)
 
         def apply() -> None:
             for commit in commits:
-                owned("written", commit.shard, commit.epoch)
+                record_access("written", commit.shard, commit.epoch)
             disk.apply(commits)
 
         self._database.run(
@@ -215,43 +226,43 @@ class Session:
             [commit.shard for commit in commits],
             lambda: disk.check(commits),
             apply,
-            answered,
+            on_response,
         )
 
-    def take(self, shard: int, held: int, took: Took) -> None:
+    def acquire(self, shard: int, expected_epoch: int, on_acquired: OnAcquired) -> None:
         """See `Storage.take`."""
-        disk, owned = self._database.disk, self._owned()
+        disk, record_access = self._database.disk, self._access_recorder()
 
-        def answered(answer: object) -> None:
-            assert isinstance(answer, ShardHead | Exception), "unexpected response type"
-            took(answer)
+        def on_response(response: object) -> None:
+            assert isinstance(response, ShardHead | Exception), "unexpected response type"
+            on_acquired(response)
 
         def apply() -> ShardHead:
             head = disk.acquire(shard)
-            owned("acquired", shard, head.epoch)
+            record_access("acquired", shard, head.epoch)
             return head
 
         self._database.run(
             self._host,
             [shard],
-            lambda: disk.check_held(shard, held),
+            lambda: disk.check_epoch(shard, expected_epoch),
             apply,
-            answered,
+            on_response,
         )
 
-    def _owned(self) -> Callable[[str, int, int], None]:
+    def _access_recorder(self) -> Callable[[str, int, int], None]:
         """Bind the current incarnation now, because a transaction may finish after a restart."""
-        process = f"{self._host.name}/{self._host.starts}"
-        return lambda what, shard, epoch: self._database.owned(what, shard, epoch, process)
+        process = f"{self._host.name}/{self._host.start_count}"
+        return lambda kind, shard, epoch: self._database.record_access(kind, shard, epoch, process)
 
-    def load(self, kinds: Sequence[str], read: Read) -> None:
+    def load(self, kinds: Sequence[str], on_loaded: OnLoaded) -> None:
         """See `Storage.load`."""
         rows: Sequence[LoadedRow] | Exception
-        if self._database.answers(self._host):
+        if self._database.is_available(self._host):
             rows = self._database.disk.load(kinds)
         else:
             rows = StoreUnavailableError("no connection")
-        self._host.later(self._database.state.commit_ms, read, rows)
+        self._host.call_later(self._database.state.commit_ms, on_loaded, rows)
 
-    def crashed(self) -> None:
+    def on_crash(self) -> None:
         """Do nothing, because transactions that were already sent continue on the server."""

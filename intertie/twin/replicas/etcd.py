@@ -31,25 +31,25 @@ from intertie.twin.engine.clock import HostClock
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.loop import MS, Loop
 from intertie.twin.engine.network import Network
-from intertie.twin.replicas.future import Later
+from intertie.twin.replicas.future import Future
 
 ETCD = "etcd"
 """Host name of etcd in the simulated network."""
 CALL_MS, ATTEMPT_MS, PAUSE_MS = 6_000, 2_000, 100
 """Operation timeout, attempt timeout and retry delay. They match the production client."""
-LOOK_MS = 500
+EXPIRY_CHECK_MS = 500
 """Interval at which the cluster checks for expired leases."""
 
 T = TypeVar("T")
-Act = Callable[[Keyspace, int], T]
+Operation = Callable[[Keyspace, int], T]
 """An operation on the keyspace. The second argument is the cluster's clock in ns."""
 
 
-class _Nothing:
+class _Timeout:
     """Marks an attempt that timed out."""
 
 
-_NOTHING = _Nothing()
+_TIMEOUT = _Timeout()
 
 
 class Etcd:
@@ -57,13 +57,13 @@ class Etcd:
 
     def __init__(self, loop: Loop, network: Network, clock: HostClock, rng: random.Random) -> None:
         self.keys = Keyspace()
-        self.loses = 0.0
+        self.response_loss_rate = 0.0
         self._loop = loop
         self._network = network
         self._clock = clock
         self._rng = rng
         self._outages = 0
-        loop.after(LOOK_MS, self._look)
+        loop.after(EXPIRY_CHECK_MS, self._expire_leases)
 
     # --- Faults ---
 
@@ -86,32 +86,42 @@ class Etcd:
 
     # --- Requests ---
 
-    def ask(self, host: Host, act: Act[T], answer: "Later[T | Exception | _Nothing]") -> None:
+    def send(
+        self, host: Host, operation: Operation[T], response: "Future[T | Exception | _Timeout]"
+    ) -> None:
         """Send a request from a host. The response may never arrive."""
-        if not self._network.is_cut(host.name, ETCD):
-            self._loop.after(self._delay_ms(), self._arrived, host, host.life, act, answer)
+        if not self._network.is_partitioned(host.name, ETCD):
+            self._loop.after(
+                self._delay_ms(), self._on_request, host, host.incarnation, operation, response
+            )
 
     def _delay_ms(self) -> float:
         return self._network.delay_ms * (0.5 + self._rng.random())
 
-    def _arrived(
-        self, host: Host, life: int, act: Act[T], answer: "Later[T | Exception | _Nothing]"
+    def _on_request(
+        self,
+        host: Host,
+        incarnation: int,
+        operation: Operation[T],
+        response: "Future[T | Exception | _Timeout]",
     ) -> None:
         if self._outages:
             return
         self.keys.expire(self._clock.boot_ns)
         try:
-            result: T | Exception = act(self.keys, self._clock.boot_ns)
-        except LeaseGoneError as gone:
-            result = gone
-        is_lost = self.loses and self._rng.random() < self.loses
-        if not is_lost and not self._network.is_cut(ETCD, host.name):
-            self._loop.after(self._delay_ms(), host.in_life, life, answer.set, result)
+            result: T | Exception = operation(self.keys, self._clock.boot_ns)
+        except LeaseGoneError as error:
+            result = error
+        is_lost = self.response_loss_rate and self._rng.random() < self.response_loss_rate
+        if not is_lost and not self._network.is_partitioned(ETCD, host.name):
+            self._loop.after(
+                self._delay_ms(), host.call_if_current, incarnation, response.set, result
+            )
 
-    def _look(self) -> None:
+    def _expire_leases(self) -> None:
         if not self._outages:
             self.keys.expire(self._clock.boot_ns)
-        self._loop.after(LOOK_MS, self._look)
+        self._loop.after(EXPIRY_CHECK_MS, self._expire_leases)
 
 
 class EtcdClient:
@@ -124,11 +134,11 @@ class EtcdClient:
 
     async def get(self, key: str) -> Entry | None:
         """See `Membership.get`."""
-        return await self._ask(f"read {key}", lambda keys, _: keys.get(key))
+        return await self._request(f"read {key}", lambda keys, _: keys.get(key))
 
     async def list(self, prefix: str) -> Listing:
         """See `Membership.list`."""
-        return await self._ask(f"list {prefix}", lambda keys, _: keys.listing(prefix))
+        return await self._request(f"list {prefix}", lambda keys, _: keys.listing(prefix))
 
     async def txn(
         self,
@@ -138,92 +148,92 @@ class EtcdClient:
         repeatable: bool = False,
     ) -> TxnResult:
         """See `Membership.txn`."""
-        return await self._ask(
+        return await self._request(
             "write",
             lambda keys, _: keys.apply(guards, operations),
-            changes=True,
+            is_write=True,
             repeatable=repeatable,
         )
 
     async def grant(self, ttl_s: int) -> Lease:
         """See `Membership.grant`."""
-        return await self._ask(
-            "grant a lease", lambda keys, now_ns: keys.grant(ttl_s, now_ns), changes=True
+        return await self._request(
+            "grant a lease", lambda keys, now_ns: keys.grant(ttl_s, now_ns), is_write=True
         )
 
     async def renew(self, lease: int, *, timeout_s: float) -> Lease:
         """See `Membership.renew`."""
-        return await self._ask(
+        return await self._request(
             f"renew lease {lease:x}",
             lambda keys, now_ns: keys.renew(lease, now_ns),
-            within_ms=int(timeout_s * 1_000),
+            timeout_ms=int(timeout_s * 1_000),
         )
 
     async def revoke(self, lease: int) -> None:
         """See `Membership.revoke`."""
-        await self._ask("revoke a lease", lambda keys, _: keys.revoke(lease), changes=True)
+        await self._request("revoke a lease", lambda keys, _: keys.revoke(lease), is_write=True)
 
     async def compact(self, revision: int) -> None:
         """See `Membership.compact`."""
-        await self._ask("compact", lambda keys, _: keys.compact(revision), changes=True)
+        await self._request("compact", lambda keys, _: keys.compact(revision), is_write=True)
 
     async def watch(self, prefix: str) -> AsyncGenerator[WatchEvent, None]:
         """See `Membership.watch`."""
-        seen = (0, 0)
+        position = (0, 0)
         while not self._is_closed:
             try:
-                told = await self._ask("watch", partial(_news, prefix, seen))
+                result = await self._request("watch", partial(_watch_events, prefix, position))
             except EtcdUnavailableError:
                 continue
-            seen, events = told
+            position, events = result
             for event in events:
                 yield event
-            await self._pause(PAUSE_MS)
+            await self._sleep(PAUSE_MS)
 
     async def close(self) -> None:
         """See `Membership.close`."""
         self._is_closed = True
 
-    async def _ask(
+    async def _request(
         self,
-        doing: str,
-        act: Act[T],
+        description: str,
+        operation: Operation[T],
         *,
-        within_ms: int = CALL_MS,
-        changes: bool = False,
+        timeout_ms: int = CALL_MS,
+        is_write: bool = False,
         repeatable: bool = True,
     ) -> T:
         """Retry a request until it gets a response or times out, like the production client."""
-        until_ns = self._host.loop.now_ns + within_ms * MS
+        until_ns = self._host.loop.now_ns + timeout_ms * MS
         while True:
-            answer: Later[T | Exception | _Nothing] = Later()
-            self._etcd.ask(self._host, act, answer)
-            self._host.later(min(ATTEMPT_MS, within_ms), answer.set, _NOTHING)
-            came = await answer
-            if isinstance(came, Exception):
-                raise came
-            if not isinstance(came, _Nothing):
-                return came
-            if changes and not repeatable:
-                raise OutcomeUnknownError(doing, "the response was lost")
+            response: Future[T | Exception | _Timeout] = Future()
+            self._etcd.send(self._host, operation, response)
+            self._host.call_later(min(ATTEMPT_MS, timeout_ms), response.set, _TIMEOUT)
+            result = await response
+            if isinstance(result, Exception):
+                raise result
+            if not isinstance(result, _Timeout):
+                return result
+            if is_write and not repeatable:
+                raise OutcomeUnknownError(description, "the response was lost")
             if self._host.loop.now_ns >= until_ns:
-                raise EtcdUnavailableError(doing, "timeout")
-            await self._pause(PAUSE_MS)
+                raise EtcdUnavailableError(description, "timeout")
+            await self._sleep(PAUSE_MS)
 
-    async def _pause(self, ms: int) -> None:
-        over: Later[None] = Later()
-        self._host.later(ms, over.set, None)
-        await over
+    async def _sleep(self, ms: int) -> None:
+        timer: Future[None] = Future()
+        self._host.call_later(ms, timer.set, None)
+        await timer
 
 
-def _news(
-    prefix: str, seen: tuple[int, int], keys: Keyspace, _: int
+def _watch_events(
+    prefix: str, position: tuple[int, int], keys: Keyspace, _: int
 ) -> tuple[tuple[int, int], list[WatchEvent]]:
     """Return the new (cluster ID, revision) position of a watch, and the events since the old one."""
-    cluster, revision = seen
-    now = (keys.cluster, keys.revision)
+    cluster, revision = position
+    current = (keys.cluster, keys.revision)
     changes = keys.since(prefix, revision + 1) if cluster == keys.cluster else None
     if changes is None:
         listing = keys.listing(prefix)
-        return now, [Resync(listing.revision, listing.entries)]
-    return now, [*changes]
+        return current, [Resync(listing.revision, listing.entries)]
+    return current, [*changes]

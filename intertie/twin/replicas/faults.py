@@ -4,72 +4,72 @@ from collections.abc import Callable, Mapping
 
 from intertie.twin.replicas.database import STORE
 from intertie.twin.replicas.etcd import ETCD
-from intertie.twin.replicas.replica_set import Shared
+from intertie.twin.replicas.replica_set import ReplicaSet
 
 Undo = Callable[[], None]
-Begin = Callable[[Shared, str, float], Undo]
+Inject = Callable[[ReplicaSet, str, float], Undo]
 """Injects a fault, given a replica name and a magnitude. Returns a function that heals it."""
 
 
-def _etcd_away(shared: Shared, _: str, __: float) -> Undo:
+def _etcd_quorum_loss(replica_set: ReplicaSet, _: str, __: float) -> Undo:
     """Lose the quorum. Healing elects a new etcd leader."""
-    shared.etcd.lose_quorum()
-    return shared.etcd.elect
+    replica_set.etcd.lose_quorum()
+    return replica_set.etcd.elect
 
 
-def _etcd_answers_lost(shared: Shared, _: str, share: float) -> Undo:
+def _etcd_response_loss(replica_set: ReplicaSet, _: str, magnitude: float) -> Undo:
     """Apply requests, but drop some responses."""
-    shared.etcd.loses = share
+    replica_set.etcd.response_loss_rate = magnitude
 
     def undo() -> None:
-        shared.etcd.loses = 0.0
+        replica_set.etcd.response_loss_rate = 0.0
 
     return undo
 
 
-def _etcd_restored(shared: Shared, _: str, __: float) -> Undo:
+def _etcd_restore(replica_set: ReplicaSet, _: str, __: float) -> Undo:
     """Take a snapshot now, and restore it when the fault ends."""
-    snapshot = shared.etcd.keys.copied()
-    return lambda: shared.etcd.restore(snapshot)
+    snapshot = replica_set.etcd.keys.copied()
+    return lambda: replica_set.etcd.restore(snapshot)
 
 
-def _store_fails_over(shared: Shared, _: str, __: float) -> Undo:
-    shared.database.fail_over()
-    return shared.database.take_over
+def _store_failover(replica_set: ReplicaSet, _: str, __: float) -> Undo:
+    replica_set.database.crash_primary()
+    return replica_set.database.promote_standby
 
 
-def _store_full(shared: Shared, _: str, __: float) -> Undo:
+def _store_connection_limit(replica_set: ReplicaSet, _: str, __: float) -> Undo:
     """Refuse all connections."""
-    shared.database.is_full = True
+    replica_set.database.is_full = True
 
     def undo() -> None:
-        shared.database.is_full = False
+        replica_set.database.is_full = False
 
     return undo
 
 
-def _store(field: str, normal: float) -> Begin:
-    def begin(shared: Shared, _: str, share: float) -> Undo:
-        setattr(shared.database.state, field, share)
-        return lambda: setattr(shared.database.state, field, normal)
+def _store(field: str, normal: float) -> Inject:
+    def inject(replica_set: ReplicaSet, _: str, magnitude: float) -> Undo:
+        setattr(replica_set.database.state, field, magnitude)
+        return lambda: setattr(replica_set.database.state, field, normal)
 
-    return begin
+    return inject
 
 
-def _cut(other: str) -> Begin:
+def _partition(other: str) -> Inject:
     """Partition one replica from the host `other`."""
 
-    def begin(shared: Shared, replica: str, _: float) -> Undo:
-        return shared.cut(replica, other)
+    def inject(replica_set: ReplicaSet, replica: str, _: float) -> Undo:
+        return replica_set.partition(replica, other)
 
-    return begin
+    return inject
 
 
-def _stop(shared: Shared, replica: str, _: float) -> Undo:
+def _stop(replica_set: ReplicaSet, replica: str, _: float) -> Undo:
     """Simulate a rolling restart: send SIGTERM now, and start a new process when the fault ends."""
-    host = shared.parts[replica].host
+    host = replica_set.replicas[replica].host
     if host.is_up and not host.is_frozen:
-        shared.parts[replica].stop()
+        replica_set.replicas[replica].stop()
 
     def undo() -> None:
         host.crash()
@@ -78,21 +78,21 @@ def _stop(shared: Shared, replica: str, _: float) -> Undo:
     return undo
 
 
-SHARED_KINDS: Mapping[str, Begin] = {
+REPLICA_FAULTS: Mapping[str, Inject] = {
     "stop": _stop,
-    "etcd_partition": _cut(ETCD),
-    "etcd_quorum_loss": _etcd_away,
-    "etcd_response_loss": _etcd_answers_lost,
-    "etcd_restore": _etcd_restored,
-    "store_partition": _cut(STORE),
-    "store_failover": _store_fails_over,
-    "store_connection_limit": _store_full,
+    "etcd_partition": _partition(ETCD),
+    "etcd_quorum_loss": _etcd_quorum_loss,
+    "etcd_response_loss": _etcd_response_loss,
+    "etcd_restore": _etcd_restore,
+    "store_partition": _partition(STORE),
+    "store_failover": _store_failover,
+    "store_connection_limit": _store_connection_limit,
     "store_slow": _store("commit_ms", 2.0),
-    "store_failing": _store("fail", 0.0),
-    "store_unknown_commit": _store("unknown", 0.0),
+    "store_failing": _store("failure_rate", 0.0),
+    "store_unknown_commit": _store("unknown_rate", 0.0),
 }
 
-SHARES = {
+MAGNITUDES = {
     "etcd_response_loss": (0.1, 0.9),
     "store_slow": (20.0, 4_000.0),
     "store_failing": (0.01, 0.3),

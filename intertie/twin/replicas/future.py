@@ -10,43 +10,43 @@ from typing import Any, Generic, TypeVar
 T = TypeVar("T")
 
 
-class Later(Generic[T]):
+class Future(Generic[T]):
     """An awaitable value that can be set once."""
 
     def __init__(self) -> None:
         self._values: list[T] = []
-        self._go_on: Callable[[], None] | None = None
+        self._resume: Callable[[], None] | None = None
 
     def set(self, value: T) -> None:
         """Set the value and resume the waiter. Later calls have no effect."""
         if self._values:
             return
         self._values.append(value)
-        if self._go_on is not None:
-            self._go_on()
+        if self._resume is not None:
+            self._resume()
 
-    def then(self, go_on: Callable[[], None]) -> None:
+    def on_result(self, resume: Callable[[], None]) -> None:
         """Register the callback to run when the value is set."""
-        self._go_on = go_on
+        self._resume = resume
 
-    def __await__(self) -> Generator["Later[T]", None, T]:
+    def __await__(self) -> Generator["Future[T]", None, T]:
         """Suspend until the value is set."""
         if not self._values:
             yield self
         return self._values[0]
 
 
-def run(coroutine: Coroutine[Any, None, T], ended: Callable[[T], None]) -> None:
+def run_coroutine(coroutine: Coroutine[Any, None, T], on_done: Callable[[T], None]) -> None:
     """Start a coroutine and pass its result to `on_done`. Exceptions are bugs and propagate."""
 
-    def go_on() -> None:
+    def resume() -> None:
         try:
-            waits_for: Later[object] = coroutine.send(None)
+            awaited: Future[object] = coroutine.send(None)
         except StopIteration as end:
             value: T = end.value
         else:
-            waits_for.then(go_on)
+            awaited.on_result(resume)
             return
-        ended(value)
+        on_done(value)
 
-    go_on()
+    resume()

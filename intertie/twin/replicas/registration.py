@@ -11,9 +11,9 @@ from intertie.etcd import lease_session
 from intertie.etcd.port import Membership
 from intertie.etcd.steps import Steps
 from intertie.twin.engine.host import Host
-from intertie.twin.replicas.future import run
+from intertie.twin.replicas.future import run_coroutine
 
-AT_THE_END = frozenset({lease_session.State.REFUSED, lease_session.State.CLOSED})
+FINAL_STATES = frozenset({lease_session.State.REFUSED, lease_session.State.CLOSED})
 
 
 class Registration:
@@ -28,7 +28,7 @@ class Registration:
         incarnation: str,
         supersedes: Collection[str],
         ttl_s: int,
-        changed: Callable[[], None],
+        on_change: Callable[[], None],
         body: bytes = b"",
     ) -> None:
         self._host = host
@@ -39,56 +39,56 @@ class Registration:
             incarnation=incarnation,
             body=body,
             supersedes=supersedes,
-            failed=_unheard,
+            failed=_ignore_error,
         )
-        self._tenure = lease_session.LeaseSession(ttl_s)
-        self._changed = changed
+        self._session = lease_session.LeaseSession(ttl_s)
+        self._on_change = on_change
         self._wake_ns: int | None = None
 
     @property
     def is_held(self) -> bool:
         """Whether this process is certain to hold the key now."""
-        return self._tenure.is_held(self._host.clock.now())
+        return self._session.is_held(self._host.clock.now())
 
     @property
     def rival(self) -> bytes | None:
         """The value written by another live holder, if registration was refused for that reason."""
-        refused = self._tenure.state is lease_session.State.REFUSED and self._steps.rival
+        refused = self._session.state is lease_session.State.REFUSED and self._steps.rival
         return refused.holder.value if refused else None
 
     def start(self) -> None:
         """Start acquiring the key."""
-        self._carry_out(self._tenure.begin(self._host.clock.now()))
+        self._execute(self._session.begin(self._host.clock.now()))
 
     def close(self) -> None:
         """Release the key."""
-        self._happened(lease_session.Close())
+        self._handle(lease_session.Close())
 
-    def _happened(self, event: lease_session.Event | None) -> None:
+    def _handle(self, event: lease_session.Event | None) -> None:
         if event is not None:
-            self._carry_out(self._tenure.handle(event, self._host.clock.now()))
+            self._execute(self._session.handle(event, self._host.clock.now()))
 
-    def _carry_out(self, effects: list[lease_session.Effect]) -> None:
+    def _execute(self, effects: list[lease_session.Effect]) -> None:
         for effect in effects:
             match effect:
                 case lease_session.WakeAt(boot_ns=boot_ns):
                     self._wake_ns = boot_ns
                     left_ns = boot_ns - self._host.clock.boot_ns
-                    self._host.later(max(0, left_ns) / 1_000_000 + 1, self._wake, boot_ns)
+                    self._host.call_later(max(0, left_ns) / 1_000_000 + 1, self._wake, boot_ns)
                 case lease_session.Tell():
-                    self._changed()
+                    self._on_change()
                 case _:
-                    run(self._steps.take(effect), self._happened)
-        if self._tenure.state in AT_THE_END:
+                    run_coroutine(self._steps.take(effect), self._handle)
+        if self._session.state in FINAL_STATES:
             self._wake_ns = None
-            self._changed()
+            self._on_change()
 
     def _wake(self, boot_ns: int) -> None:
         if boot_ns == self._wake_ns:
             self._wake_ns = None
-            self._happened(lease_session.Woken())
+            self._handle(lease_session.Woken())
 
 
-def _unheard(fault: InfrastructureError) -> None:
+def _ignore_error(error: InfrastructureError) -> None:
     """Ignore an error that a real service would log."""
-    del fault
+    del error

@@ -29,32 +29,32 @@ from intertie.errors import InfrastructureError, IntertieError, Reason, error
 from intertie.etcd.claims import body_of
 from intertie.model.federation_session import RegionHello
 from intertie.ports import FencedError, ShardCommit
-from intertie.twin.engine.host import Answered, Host, Make, Named
-from intertie.twin.engine.network import End, Network, Stream
+from intertie.twin.engine.host import EventFactory, Host, IdempotencyKey, OnResponse
+from intertie.twin.engine.network import Endpoint, Network, Stream
 from intertie.twin.engine.recorder import Recorder
-from intertie.twin.replicas.database import Database, Session
+from intertie.twin.replicas.database import Database, SharedStorage
 from intertie.twin.replicas.etcd import Etcd, EtcdClient
-from intertie.twin.replicas.future import run
+from intertie.twin.replicas.future import run_coroutine
 from intertie.twin.replicas.registration import Registration
-from intertie.twin.services.federation import FederationPart
+from intertie.twin.services.federation import FederationService
 
 TTL_S = 3
 """TTL of the leader key."""
-ASK_STORE_MS = 1_000
+EPOCH_CHECK_MS = 1_000
 """Interval at which the leader checks its epoch in the store, as in production."""
 EXTEND_MS = 2_000
 """Maximum time that a graceful shutdown waits for lease extensions, as in production."""
 
 
 @dataclass(eq=False, slots=True)
-class _Passed:
+class _ForwardedSession:
     """A forwarded region session: the stream from the region and the stream to the leader."""
 
     region: Stream
-    onward: Stream
+    upstream: Stream
 
 
-class ReplicaPart(FederationPart):
+class ReplicaService(FederationService):
     """A federation server with leader election. `peers` has all replicas by name, including this
     one.
     """
@@ -67,7 +67,7 @@ class ReplicaPart(FederationPart):
         network: Network,
         etcd: Etcd,
         database: Database,
-        peers: "Mapping[str, ReplicaPart]",
+        peers: "Mapping[str, ReplicaService]",
     ) -> None:
         super().__init__(host, timing, recorder, is_shared=True)
         self.election = Election(host.name)
@@ -75,60 +75,62 @@ class ReplicaPart(FederationPart):
         self._etcd = EtcdClient(etcd, host)
         self._peers = peers
         self._registration: Registration | None = None
-        self._serves = False
+        self._is_leader = False
         self._since_ms = 0
-        self._passed: list[_Passed] = []
-        host.storage = Session(database, host)
-        host.fenced = self._over
+        self._forwarded: list[_ForwardedSession] = []
+        host.storage = SharedStorage(database, host)
+        host.on_fenced = self._step_down
 
     # --- Leader election ---
 
-    def started(self) -> None:
+    def on_start(self) -> None:
         """Start as a standby."""
         self.election = Election(self.host.name)
-        self._registration, self._serves = None, False
-        self._next(Ready())
+        self._registration, self._is_leader = None, False
+        self._advance(Ready())
 
-    def ended(self) -> None:
+    def on_stop(self) -> None:
         """Close all sessions, including forwarded ones."""
-        super().ended()
-        for passed in list(self._passed):
-            passed.region.close(1)
+        super().on_stop()
+        for forwarded in list(self._forwarded):
+            forwarded.region.close(1)
 
-    def _next(self, event: Event) -> None:
+    def _advance(self, event: Event) -> None:
         step = self.election.handle(event)
         match step:
             case ReadKey(after_ms=after_ms):
-                self.host.later(after_ms, lambda: run(self._look(), self._next))
+                self.host.call_later(
+                    after_ms, lambda: run_coroutine(self._read_leader(), self._advance)
+                )
             case Campaign():
-                self._seek()
+                self._campaign()
             case Serve():
                 self._serve()
             case StandBy():
-                self.host.later(0, self._stand_by)
+                self.host.call_later(0, self._stand_by)
 
-    async def _look(self) -> Event:
+    async def _read_leader(self) -> Event:
         try:
             holder = await self._etcd.get(KEY)
         except InfrastructureError:
             return EtcdUnreachable()
         return KeyRead(body_of(holder.value).decode() if holder is not None else "")
 
-    def _seek(self) -> None:
-        name, starts = self.host.name, self.host.starts
+    def _campaign(self) -> None:
+        name, starts = self.host.name, self.host.start_count
 
-        def changed() -> None:
+        def on_change() -> None:
             if registration is not self._registration:
                 return
             if registration.rival is not None:
                 holder = body_of(registration.rival).decode()
-                if self._serves:
-                    self._over()
+                if self._is_leader:
+                    self._step_down()
                 else:
                     self._registration = None
-                    self._next(Lost(holder))
-            elif registration.is_held and not self._serves:
-                self._next(Won())
+                    self._advance(Lost(holder))
+            elif registration.is_held and not self._is_leader:
+                self._advance(Won())
 
         self._registration = registration = Registration(
             self.host,
@@ -137,133 +139,162 @@ class ReplicaPart(FederationPart):
             incarnation=f"{name}-{starts}",
             supersedes=[f"{name}-{n}" for n in range(starts)],
             ttl_s=TTL_S,
-            changed=changed,
+            on_change=on_change,
             body=name.encode(),
         )
         registration.start()
 
     def _serve(self) -> None:
-        for passed in list(self._passed):
-            passed.region.close(1)
-        self._serves, self._since_ms = True, self._network.loop.now_ms
+        for forwarded in list(self._forwarded):
+            forwarded.region.close(1)
+        self._is_leader, self._since_ms = True, self._network.loop.now_ms
         self.host.serve()
-        self.host.later(ASK_STORE_MS, self._ask_store)
+        self.host.call_later(EPOCH_CHECK_MS, self._check_epoch)
 
-    def _over(self) -> None:
+    def _step_down(self) -> None:
         """Step down, because the store has fenced this replica or another one has the leader key."""
-        if self._serves:
-            self._serves = False
-            self._next(Deposed(self._network.loop.now_ms - self._since_ms))
+        if self._is_leader:
+            self._is_leader = False
+            self._advance(Deposed(self._network.loop.now_ms - self._since_ms))
 
     def _stand_by(self) -> None:
-        self.host.retire()
-        self._let_go()
-        self._next(Ready())
+        self.host.stop_serving()
+        self._release_key()
+        self._advance(Ready())
 
-    def _let_go(self) -> None:
+    def _release_key(self) -> None:
         registration, self._registration = self._registration, None
         if registration is not None:
             registration.close()
 
-    def _ask_store(self) -> None:
-        if not self._serves:
+    def _check_epoch(self) -> None:
+        if not self._is_leader:
             return
         head = next(iter(self.host.heads), None)
-        if self.host.drive.core is not None and head is not None:
+        if self.host.runtime.core is not None and head is not None:
 
-            def answered(fault: Exception | None) -> None:
-                now = next(iter(self.host.heads), None)
-                if isinstance(fault, FencedError) and now is not None and now.epoch == head.epoch:
-                    self._over()
+            def on_response(error: Exception | None) -> None:
+                current = next(iter(self.host.heads), None)
+                if (
+                    isinstance(error, FencedError)
+                    and current is not None
+                    and current.epoch == head.epoch
+                ):
+                    self._step_down()
 
-            self.host.storage.commit([ShardCommit(head.shard, head.epoch, 0)], answered)
-        self.host.later(ASK_STORE_MS, self._ask_store)
+            self.host.storage.commit([ShardCommit(head.shard, head.epoch, 0)], on_response)
+        self.host.call_later(EPOCH_CHECK_MS, self._check_epoch)
 
     # --- Requests ---
 
-    def call(self, make: Make, answered: Answered, named: Named) -> None:
+    def handle_request(
+        self, make_event: EventFactory, on_response: OnResponse, idempotency_key: IdempotencyKey
+    ) -> None:
         """Handle a client request, or forward it to the leader."""
-        if self._serves:
-            self.take_call(make, answered, named)
+        if self._is_leader:
+            self.handle_locally(make_event, on_response, idempotency_key)
             return
-        owner = self._owner()
-        if owner is None:
-            answered(_no_owner())
+        leader = self._leader()
+        if leader is None:
+            on_response(_no_leader_error())
             return
-        network, life = self._network, self.host.life
+        network, incarnation = self._network, self.host.incarnation
 
-        def back(answer: object) -> None:
-            if network.connects(owner.host.name, self.host.name):
-                network.loop.after(network.delay_ms, self.host.in_life, life, answered, answer)
+        def relay(response: object) -> None:
+            if network.is_reachable(leader.host.name, self.host.name):
+                network.loop.after(
+                    network.delay_ms, self.host.call_if_current, incarnation, on_response, response
+                )
 
-        network.loop.after(network.delay_ms, owner.host.do, owner.take_call, make, back, named)
+        network.loop.after(
+            network.delay_ms,
+            leader.host.call,
+            leader.handle_locally,
+            make_event,
+            relay,
+            idempotency_key,
+        )
 
-    def take_call(self, make: Make, answered: Answered, named: Named) -> None:
+    def handle_locally(
+        self, make_event: EventFactory, on_response: OnResponse, idempotency_key: IdempotencyKey
+    ) -> None:
         """Handle a request without forwarding it. Fail it if this replica is not the leader."""
-        if self._serves and self.host.drive.core is not None:
-            self.host.ask(make, answered, named)
+        if self._is_leader and self.host.runtime.core is not None:
+            self.host.request(make_event, on_response, idempotency_key)
         else:
-            answered(_no_owner())
+            on_response(_no_leader_error())
 
-    def _owner(self) -> "ReplicaPart | None":
-        owner = self._peers.get(self.election.leader)
-        if owner is None or not self._network.connects(self.host.name, owner.host.name):
+    def _leader(self) -> "ReplicaService | None":
+        leader = self._peers.get(self.election.leader)
+        if leader is None or not self._network.is_reachable(self.host.name, leader.host.name):
             return None
-        return owner
+        return leader
 
     # --- Sessions ---
 
     def accept(self, stream: Stream, hello: RegionHello) -> None:
         """Accept a region's session, or forward it to the leader."""
-        if self._serves:
-            self.take_link(stream, hello)
+        if self._is_leader:
+            self.accept_locally(stream, hello)
             return
-        owner = self._owner()
-        if owner is None or not owner.host.is_up:
+        leader = self._leader()
+        if leader is None or not leader.host.is_up:
             stream.close(1)
             return
-        onward = Stream(
+        upstream = Stream(
             self._network,
-            End(self.host, lambda m: stream.send(1, m), lambda: self._break(passed), 10_000),
-            End(owner.host, lambda m: owner.heard(onward, m), lambda: owner.closed(onward), 6_000),
+            Endpoint(
+                self.host,
+                lambda m: stream.send(1, m),
+                lambda: self._close_forwarded(forwarded),
+                10_000,
+            ),
+            Endpoint(
+                leader.host,
+                lambda m: leader.on_message(upstream, m),
+                lambda: leader.on_close(upstream),
+                6_000,
+            ),
         )
-        passed = _Passed(stream, onward)
-        self._passed.append(passed)
+        forwarded = _ForwardedSession(stream, upstream)
+        self._forwarded.append(forwarded)
         self._network.loop.after(
-            self._network.delay_ms, owner.host.do, owner.take_link, onward, hello
+            self._network.delay_ms, leader.host.call, leader.accept_locally, upstream, hello
         )
 
-    def take_link(self, stream: Stream, hello: RegionHello) -> None:
+    def accept_locally(self, stream: Stream, hello: RegionHello) -> None:
         """Accept a session without forwarding it. Close it if this replica is not the leader."""
-        if self._serves and self.host.drive.core is not None:
+        if self._is_leader and self.host.runtime.core is not None:
             super().accept(stream, hello)
         else:
             stream.close(1)
 
-    def heard(self, stream: Stream, message: object) -> None:
+    def on_message(self, stream: Stream, message: object) -> None:
         """Handle or forward a region's message."""
-        passed = self._passed_of(stream)
-        if passed is not None:
-            passed.onward.send(0, message)
+        forwarded = self._find_forwarded(stream)
+        if forwarded is not None:
+            forwarded.upstream.send(0, message)
         else:
-            super().heard(stream, message)
+            super().on_message(stream, message)
 
-    def closed(self, stream: Stream) -> None:
+    def on_close(self, stream: Stream) -> None:
         """Handle the end of a region's session."""
-        passed = self._passed_of(stream)
-        if passed is not None:
-            self._break(passed)
+        forwarded = self._find_forwarded(stream)
+        if forwarded is not None:
+            self._close_forwarded(forwarded)
         else:
-            super().closed(stream)
+            super().on_close(stream)
 
-    def _passed_of(self, stream: Stream) -> _Passed | None:
-        return next((passed for passed in self._passed if passed.region is stream), None)
+    def _find_forwarded(self, stream: Stream) -> _ForwardedSession | None:
+        return next(
+            (forwarded for forwarded in self._forwarded if forwarded.region is stream), None
+        )
 
-    def _break(self, passed: _Passed) -> None:
-        if passed in self._passed:
-            self._passed.remove(passed)
-            passed.onward.close(0)
-            passed.region.close(1)
+    def _close_forwarded(self, forwarded: _ForwardedSession) -> None:
+        if forwarded in self._forwarded:
+            self._forwarded.remove(forwarded)
+            forwarded.upstream.close(0)
+            forwarded.region.close(1)
 
     # --- Graceful shutdown ---
 
@@ -271,21 +302,23 @@ class ReplicaPart(FederationPart):
         """Handle SIGTERM: extend the leases, stop serving, release the leader key and exit."""
         done: list[None] = []
 
-        def end(_: object) -> None:
+        def finish(_: object) -> None:
             if done:
                 return
             done.append(None)
-            self._serves = False
-            self.host.retire()
-            self._let_go()
-            self.host.later(50, self.host.crash)
+            self._is_leader = False
+            self.host.stop_serving()
+            self._release_key()
+            self.host.call_later(50, self.host.crash)
 
-        if self._serves and self.host.drive.core is not None:
-            self.host.later(EXTEND_MS, end, None)
-            self.host.ask(lambda correlation_id: PlannedStop(correlation_id=correlation_id), end)
+        if self._is_leader and self.host.runtime.core is not None:
+            self.host.call_later(EXTEND_MS, finish, None)
+            self.host.request(
+                lambda correlation_id: PlannedStop(correlation_id=correlation_id), finish
+            )
         else:
-            end(None)
+            finish(None)
 
 
-def _no_owner() -> IntertieError:
+def _no_leader_error() -> IntertieError:
     return error(Reason.NOT_LEADER, "The federation has no leader at the moment.", remedy="Retry.")

@@ -6,56 +6,62 @@ from collections.abc import Callable, Sequence
 from federation.domain.regions.fleet import Timing
 from intertie.twin.engine.clock import HostClock
 from intertie.twin.engine.disk import Disk
-from intertie.twin.engine.history import Owned
-from intertie.twin.engine.host import Answered, Host, Make, Named
+from intertie.twin.engine.history import ShardAccessed
+from intertie.twin.engine.host import EventFactory, Host, IdempotencyKey, OnResponse
 from intertie.twin.engine.loop import Loop
 from intertie.twin.engine.network import Network
 from intertie.twin.engine.recorder import Recorder
 from intertie.twin.replicas.database import Database
 from intertie.twin.replicas.etcd import ETCD, Etcd
-from intertie.twin.replicas.replica import ReplicaPart
+from intertie.twin.replicas.replica import ReplicaService
 
 
-class Shared:
+class ReplicaSet:
     """The replicas of one federation, with their database and etcd cluster."""
 
     def __init__(
         self, loop: Loop, network: Network, disk: Disk, rng: random.Random, recorder: Recorder
     ) -> None:
-        def owned(what: str, shard: int, epoch: int, process: str) -> None:
-            recorder.add(Owned(loop.now_ms, what, shard, epoch, process))
+        def record_access(kind: str, shard: int, epoch: int, process: str) -> None:
+            recorder.add(ShardAccessed(loop.now_ms, kind, shard, epoch, process))
 
-        self.database = Database(loop, network, disk, rng, owned)
+        self.database = Database(loop, network, disk, rng, record_access)
         clock = HostClock(loop, ETCD, ppm=rng.randint(-1_000, 1_000))
         self.etcd = Etcd(loop, network, clock, rng)
-        self.parts: dict[str, ReplicaPart] = {}
+        self.replicas: dict[str, ReplicaService] = {}
         self._network = network
         self._recorder = recorder
 
-    def replicas(self, hosts: Sequence[Host], timing: Timing) -> Sequence[ReplicaPart]:
+    def add_replicas(self, hosts: Sequence[Host], timing: Timing) -> Sequence[ReplicaService]:
         """Run a replica on each host."""
         for host in hosts:
-            host.part = self.parts[host.name] = ReplicaPart(
-                host, timing, self._recorder, self._network, self.etcd, self.database, self.parts
+            host.service = self.replicas[host.name] = ReplicaService(
+                host, timing, self._recorder, self._network, self.etcd, self.database, self.replicas
             )
-        return tuple(self.parts.values())
+        return tuple(self.replicas.values())
 
-    def cut(self, replica: str, other: str) -> Callable[[], None]:
+    def partition(self, replica: str, other: str) -> Callable[[], None]:
         """Partition a replica from another host. Return a function that heals the partition."""
         network = self._network
-        network.cut(replica, other)
-        network.cut(other, replica)
+        network.partition(replica, other)
+        network.partition(other, replica)
 
-        def mend() -> None:
-            network.mend(replica, other)
-            network.mend(other, replica)
+        def heal() -> None:
+            network.heal(replica, other)
+            network.heal(other, replica)
 
-        return mend
+        return heal
 
-    def ask(self, number: int, make: Make, answered: Answered, named: Named) -> bool:
+    def request(
+        self,
+        attempt: int,
+        make_event: EventFactory,
+        on_response: OnResponse,
+        idempotency_key: IdempotencyKey,
+    ) -> bool:
         """Send a request to a replica, round-robin by `attempt`. Return whether it is running."""
-        part = tuple(self.parts.values())[number % len(self.parts)]
-        if not part.host.is_up or part.host.is_frozen:
+        replica = tuple(self.replicas.values())[attempt % len(self.replicas)]
+        if not replica.host.is_up or replica.host.is_frozen:
             return False
-        part.call(make, answered, named)
+        replica.handle_request(make_event, on_response, idempotency_key)
         return True

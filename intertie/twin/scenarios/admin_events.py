@@ -7,7 +7,7 @@ from federation.domain.regions.states import AdmitRegion, ChangeRegion
 from intertie.model.states import RegionState
 from regional.domain.events import QuarantineNode
 
-ACTOR, WHY = "op", "requested"
+ACTOR, REASON = "op", "requested"
 _STATES: Mapping[str, RegionState] = {
     "cordon": RegionState.CORDONED,
     "open": RegionState.ACTIVE,
@@ -15,33 +15,37 @@ _STATES: Mapping[str, RegionState] = {
 }
 
 
-def decision(word: str, region: str, place: str) -> Callable[[int], object]:
+def region_event(action: str, region: str, jurisdiction: str) -> Callable[[int], object]:
     """Return the event factory for the command `region ACTION REGION`."""
-    if word in _STATES:
+    if action in _STATES:
         return lambda correlation_id: ChangeRegion(
-            correlation_id=correlation_id, region=region, to=_STATES[word], reason=WHY, actor=ACTOR
+            correlation_id=correlation_id,
+            region=region,
+            to=_STATES[action],
+            reason=REASON,
+            actor=ACTOR,
         )
-    if word == "admit":
+    if action == "admit":
         return lambda correlation_id: AdmitRegion(
-            correlation_id=correlation_id, region=region, jurisdiction=place, actor=ACTOR
+            correlation_id=correlation_id, region=region, jurisdiction=jurisdiction, actor=ACTOR
         )
-    assert word in ("drain", "leave"), f"unknown region action: {word}"
+    assert action in ("drain", "leave"), f"unknown region action: {action}"
     return lambda correlation_id: CreateDrain(
         correlation_id=correlation_id,
         region=region,
         id=f"drain{correlation_id}",
-        reason=WHY,
+        reason=REASON,
         actor=ACTOR,
-        leave=word == "leave",
+        leave=action == "leave",
     )
 
 
-def suspicion(node: str) -> Callable[[int], object]:
+def quarantine_event(node: str) -> Callable[[int], object]:
     """Return the event factory for the command `quarantine NODE`."""
     return lambda correlation_id: QuarantineNode(
         correlation_id=correlation_id,
         node=node,
-        reason=WHY,
+        reason=REASON,
         actor=ACTOR,
         request_id=f"suspect{correlation_id}",
         request_digest="quarantine",

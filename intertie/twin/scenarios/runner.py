@@ -46,130 +46,139 @@ from intertie.model.states import OnDisconnect
 from intertie.model.task import Task
 from intertie.model.token import Token
 from intertie.twin.checkers.all import all_checkers
-from intertie.twin.checkers.base import Judge, Violation
-from intertie.twin.checkers.transitions import Taken
-from intertie.twin.engine.history import Committed, Entry, Healed, Lived, Owned, Promised
+from intertie.twin.checkers.base import CheckerSet, Violation
+from intertie.twin.checkers.transitions import TransitionCoverage
+from intertie.twin.engine.history import (
+    ClusterHealed,
+    Committed,
+    Entry,
+    ProcessEvent,
+    ShardAccessed,
+    TaskAcknowledged,
+)
 from intertie.twin.engine.loop import MS
-from intertie.twin.scenarios.admin_events import decision, suspicion
+from intertie.twin.scenarios.admin_events import quarantine_event, region_event
 from intertie.twin.services.federation import FEDERATION
 from intertie.twin.services.workload import Behaviour
 from intertie.twin.swarm.clients import PROJECT, Clients
 from intertie.twin.swarm.cluster import KILL_MS, Cluster
 from intertie.twin.swarm.faults import ALL_KINDS
-from intertie.twin.swarm.generate import PLACES
-from intertie.twin.swarm.plan import Ask, Fault, NodePlan, Plan, RegionPlan
+from intertie.twin.swarm.generate import SITES
+from intertie.twin.swarm.plan import ClientRequest, Fault, NodePlan, Plan, RegionPlan
 from regional.domain.runs.run import RegionRun
 
-Words = dict[str, str]
+Options = dict[str, str]
 SETTLE_MS = 150_000
 
 
-class Stage:
+class ScenarioRunner:
     """Executes the commands of one scenario file."""
 
     def __init__(self) -> None:
         self._cluster: Cluster
         self._clients: Clients
-        self.taken = Taken()
-        self._judge = Judge((*all_checkers(FEDERATION, KILL_MS), self.taken))
-        self._told = 0
-        self._moved: list[str] = []
+        self.coverage = TransitionCoverage()
+        self._checkers = CheckerSet((*all_checkers(FEDERATION, KILL_MS), self.coverage))
+        self._reported = 0
+        self._output: list[str] = []
         self._states: dict[str, str] = {}
         self._names: dict[str, str] = {}
         self._waiting: list[str] = []
         self._behaviours: dict[str, Behaviour] = {}
         self._undo: dict[tuple[str, ...], Callable[[], None]] = {}
-        self._asks = 0
+        self._request_count = 0
 
     @property
-    def found(self) -> list[Violation]:
+    def violations(self) -> list[Violation]:
         """All violations so far."""
-        return self._judge.found
+        return self._checkers.sorted_violations
 
-    def play(self, command: str) -> list[str]:
+    def execute(self, command: str) -> list[str]:
         """Execute one command and return its output lines."""
         verb, *rest = command.split()
-        positional = [word for word in rest if "=" not in word]
-        named = dict(word.split("=", 1) for word in rest if "=" in word)
-        self._moved = []
-        act: Callable[[list[str], Words], None] = getattr(self, f"_do_{verb}")
-        act(positional, named)
-        new = self._judge.found[self._told :]
-        self._told += len(new)
-        return self._moved + [f"VIOLATED {violation}" for violation in new]
+        positional = [argument for argument in rest if "=" not in argument]
+        options = dict(argument.split("=", 1) for argument in rest if "=" in argument)
+        self._output = []
+        handler: Callable[[list[str], Options], None] = getattr(self, f"_do_{verb}")
+        handler(positional, options)
+        new = self._checkers.sorted_violations[self._reported :]
+        self._reported += len(new)
+        return self._output + [f"VIOLATED {violation}" for violation in new]
 
     # --- Commands ---
 
-    def _do_federation(self, _: list[str], named: Words) -> None:
-        nodes = int(named.get("nodes", "2"))
-        cpu, devices = int(named.get("cpu", "2000")), int(named.get("devices", "0"))
+    def _do_federation(self, _: list[str], options: Options) -> None:
+        nodes = int(options.get("nodes", "2"))
+        cpu, devices = int(options.get("cpu", "2000")), int(options.get("devices", "0"))
         regions = tuple(
             RegionPlan(
                 id=name,
-                jurisdiction=place,
+                jurisdiction=jurisdiction,
                 nodes=tuple(
                     NodePlan(id=f"{name}-{i}", cpu=cpu, devices=devices)
                     for i in range(1, nodes + 1)
                 ),
             )
-            for name, place in PLACES[: int(named.get("regions", "2"))]
+            for name, jurisdiction in SITES[: int(options.get("regions", "2"))]
         )
         plan = Plan(
-            seed=int(named.get("seed", "1")),
+            seed=int(options.get("seed", "1")),
             regions=regions,
-            replicas=int(named.get("replicas", "1")),
+            replicas=int(options.get("replicas", "1")),
         )
-        self._cluster = Cluster(plan, self._see, self._behave)
+        self._cluster = Cluster(plan, self._observe, self._behaviour_of)
         self._clients = Clients(self._cluster)
-        self._pass(2_000)
-        self._moved = [f"{r.id}: {', '.join(n.id for n in r.nodes)}" for r in regions]
+        self._advance(2_000)
+        self._output = [f"{r.id}: {', '.join(n.id for n in r.nodes)}" for r in regions]
 
-    def _do_submit(self, positional: list[str], named: Words) -> None:
+    def _do_submit(self, positional: list[str], options: Options) -> None:
         (name,) = positional
-        saves_ms = _ms(named.get("checkpoint", "0s"))
+        checkpoint_ms = _ms(options.get("checkpoint", "0s"))
         self._behaviours[name] = Behaviour(
-            lasts_ms=_ms(named.get("duration", "60s")),
-            step_ms=saves_ms,
-            exit_code=int(named.get("exit", "0")),
-            term_ms=_ms(named.get("term", "0s")),
-            evidence=named.get("evidence", ""),
+            duration_ms=_ms(options.get("duration", "60s")),
+            step_ms=checkpoint_ms,
+            exit_code=int(options.get("exit", "0")),
+            term_ms=_ms(options.get("term", "0s")),
+            evidence=options.get("evidence", ""),
         )
         spec = TaskSpec(
             run=RunSpec(command=("true",)),
             resources=Resources(
-                cpu=int(named.get("cpu", "500")),
+                cpu=int(options.get("cpu", "500")),
                 memory=1 << 27,
                 disk=1 << 20,
-                accelerators=Accelerators(count=int(named.get("devices", "0"))),
+                accelerators=Accelerators(count=int(options.get("devices", "0"))),
             ),
-            gang=Gang(nodes=int(named["gang"])) if "gang" in named else None,
-            residency=Residency(within=tuple(w for w in (named.get("within", ""),) if w)),
-            checkpoint=CheckpointSpec(interval=saves_ms) if saves_ms else None,
-            priority=Priority(named.get("priority", "normal")),
+            gang=Gang(nodes=int(options["gang"])) if "gang" in options else None,
+            residency=Residency(within=tuple(w for w in (options.get("within", ""),) if w)),
+            checkpoint=CheckpointSpec(interval=checkpoint_ms) if checkpoint_ms else None,
+            priority=Priority(options.get("priority", "normal")),
             tolerance=Tolerance(
-                interruptible=named.get("interruptible") == "yes",
-                on_disconnect=OnDisconnect(named.get("mode", "stay")),
-                move_after=_ms(named.get("move_after", "8s")),
-                max_attempts=int(named.get("attempts", "3")),
-                deadline=_ms(named.get("deadline", "0s")),
+                interruptible=options.get("interruptible") == "yes",
+                on_disconnect=OnDisconnect(options.get("mode", "stay")),
+                move_after=_ms(options.get("move_after", "8s")),
+                max_attempts=int(options.get("attempts", "3")),
+                deadline=_ms(options.get("deadline", "0s")),
             ),
         )
         self._waiting.append(name)
-        region = named.get("native", "")
-        self._ask(Ask(kind="native" if region else "submit", at_ms=0, spec=spec, region=region))
+        region = options.get("native", "")
+        self._client_request(
+            ClientRequest(kind="native" if region else "submit", at_ms=0, spec=spec, region=region)
+        )
 
-    def _do_cancel(self, positional: list[str], _: Words) -> None:
-        self._of_task(CancelTask, positional[0])
+    def _do_cancel(self, positional: list[str], _: Options) -> None:
+        self._task_request(CancelTask, positional[0])
 
-    def _do_retry(self, positional: list[str], _: Words) -> None:
-        self._of_task(RetryTask, positional[0])
+    def _do_retry(self, positional: list[str], _: Options) -> None:
+        self._task_request(RetryTask, positional[0])
 
-    def _do_fence(self, positional: list[str], _: Words) -> None:
-        self._of_task(FenceRun, positional[0])
+    def _do_fence(self, positional: list[str], _: Options) -> None:
+        self._task_request(FenceRun, positional[0])
 
-    def _of_task(self, kind: type[CancelTask | RetryTask | FenceRun], name: str) -> None:
-        id_, request = self._id(name), f"request{self._asks}"
-        self._decided(
+    def _task_request(self, kind: type[CancelTask | RetryTask | FenceRun], name: str) -> None:
+        id_, request = self._id(name), f"request{self._request_count}"
+        self._admin_request(
             lambda correlation_id: kind(
                 correlation_id=correlation_id,
                 id=id_,
@@ -181,78 +190,82 @@ class Stage:
             )
         )
 
-    def _do_region(self, positional: list[str], _: Words) -> None:
-        word, region = positional
-        self._decided(decision(word, region, dict(PLACES)[region]))
+    def _do_region(self, positional: list[str], _: Options) -> None:
+        argument, region = positional
+        self._admin_request(region_event(argument, region, dict(SITES)[region]))
 
-    def _do_quarantine(self, positional: list[str], _: Words) -> None:
+    def _do_quarantine(self, positional: list[str], _: Options) -> None:
         (node,) = positional
-        self._decided(suspicion(node), self._cluster.machines[node].region)
+        self._admin_request(quarantine_event(node), self._cluster.machines[node].region)
 
-    def _do_remove(self, positional: list[str], _: Words) -> None:
-        self._ask(Ask(kind="remove", at_ms=0, node=positional[0]))
+    def _do_remove(self, positional: list[str], _: Options) -> None:
+        self._client_request(ClientRequest(kind="remove", at_ms=0, node=positional[0]))
 
-    def _decided(self, make: Callable[[int], object], by: str = FEDERATION) -> None:
-        self._cluster.ask(
-            by,
+    def _admin_request(
+        self, make_event: Callable[[int], object], service: str = FEDERATION
+    ) -> None:
+        self._cluster.request(
+            service,
             0,
-            make,
-            lambda answer: self._moved.append(f"response: {getattr(answer, 'state', answer)}"),
+            make_event,
+            lambda response: self._output.append(
+                f"response: {getattr(response, 'state', response)}"
+            ),
             None,
         )
-        self._asks += 1
-        self._pass(200)
+        self._request_count += 1
+        self._advance(200)
 
-    def _do_reclaim(self, positional: list[str], named: Words) -> None:
-        ms = _ms(named.get("within", "5s"))
-        self._ask(Ask(kind="reclaim", at_ms=0, region=positional[0], ms=ms))
+    def _do_reclaim(self, positional: list[str], options: Options) -> None:
+        ms = _ms(options.get("within", "5s"))
+        self._client_request(ClientRequest(kind="reclaim", at_ms=0, region=positional[0], ms=ms))
 
-    def _do_drain(self, positional: list[str], _: Words) -> None:
-        self._ask(Ask(kind="drain", at_ms=0, region=positional[0]))
+    def _do_drain(self, positional: list[str], _: Options) -> None:
+        self._client_request(ClientRequest(kind="drain", at_ms=0, region=positional[0]))
 
-    def _do_fault(self, positional: list[str], named: Words) -> None:
+    def _do_fault(self, positional: list[str], options: Options) -> None:
         kind, target, *other = positional
         fault = Fault(
             kind=kind,
             at_ms=0,
             target=target,
             other=other[0] if other else "",
-            share=float(named.get("magnitude", "0")),
+            magnitude=float(options.get("magnitude", "0")),
         )
         self._undo[tuple(positional)] = ALL_KINDS[kind](self._cluster, fault)
-        self._pass(1)
+        self._advance(1)
 
-    def _do_heal(self, positional: list[str], _: Words) -> None:
+    def _do_heal(self, positional: list[str], _: Options) -> None:
         self._undo.pop(tuple(positional))()
-        self._pass(1)
+        self._advance(1)
 
-    def _do_run(self, positional: list[str], _: Words) -> None:
-        self._pass(_ms(positional[0]))
+    def _do_run(self, positional: list[str], _: Options) -> None:
+        self._advance(_ms(positional[0]))
 
-    def _do_show(self, _: list[str], __: Words) -> None:
+    def _do_show(self, _: list[str], __: Options) -> None:
         for name in sorted(self._names):
-            living = [
+            running = [
                 f"{machine.host.name}@{key.token}"
                 for machine in self._cluster.machines.values()
                 for key in machine.supervisor.living
                 if key.task.endswith(self._names[name])
             ]
             state = self._states.get(name, "native")
-            self._moved.append(f"{name}: {state}; processes: {', '.join(living) or 'none'}")
+            self._output.append(f"{name}: {state}; processes: {', '.join(running) or 'none'}")
 
-    def _do_bill(self, positional: list[str], _: Words) -> None:
+    def _do_bill(self, positional: list[str], _: Options) -> None:
         id_ = self._id(positional[0])
         for region in self._cluster.regions:
             bodies = self._cluster.hosts[region].disk.rows.get("pending", {}).values()
             records: list[dict[str, Any]] = [json.loads(b) for b in bodies if isinstance(b, bytes)]
-            mine = [record for record in records if record["task"] == id_]
-            for end in (record for record in mine if record["kind"] == "run_end"):
-                held = [r for r in mine if r.get("meter") == "cpu.held_core_ms"]
+            task_records = [record for record in records if record["task"] == id_]
+            for end in (record for record in task_records if record["kind"] == "run_end"):
+                held = [r for r in task_records if r.get("meter") == "cpu.held_core_ms"]
                 run = str(end["run"]).partition(".")[0]
                 core_s = sum(int(r["quantity"]) for r in held if r["run"].startswith(run)) / 1_000
-                self._moved.append(f"{region}: run {run} {end['outcome']}, {core_s:.0f} core s")
+                self._output.append(f"{region}: run {run} {end['outcome']}, {core_s:.0f} core s")
 
-    def _do_settle(self, _: list[str], __: Words) -> None:
+    def _do_settle(self, _: list[str], __: Options) -> None:
         for undo in list(self._undo.values()):
             undo()
         self._undo.clear()
@@ -260,21 +273,21 @@ class Stage:
         for host in cluster.hosts.values():
             for stream, index in cluster.network.streams_of(host):
                 stream.close(index)
-        everybody = Healed(
+        healed = ClusterHealed(
             cluster.loop.now_ms, frozenset(cluster.regions), frozenset(cluster.machines)
         )
-        cluster.recorder.add(everybody)
-        self._pass(SETTLE_MS)
-        self._judge.finish(cluster.loop.now_ms)
+        cluster.recorder.add(healed)
+        self._advance(SETTLE_MS)
+        self._checkers.finish(cluster.loop.now_ms)
 
     # --- Helpers ---
 
-    def _ask(self, ask: Ask) -> None:
-        self._asks += 1
-        self._clients.ask(1_000 + self._asks, ask)
-        self._pass(200)
+    def _client_request(self, request: ClientRequest) -> None:
+        self._request_count += 1
+        self._clients.send(1_000 + self._request_count, request)
+        self._advance(200)
 
-    def _pass(self, ms: int) -> None:
+    def _advance(self, ms: int) -> None:
         loop = self._cluster.loop
         loop.run_until(loop.now_ns + ms * MS)
 
@@ -283,40 +296,40 @@ class Stage:
 
     def _name_of(self, task: str) -> str:
         id_ = task.rpartition("/")[2]
-        return next((name for name, known in self._names.items() if known == id_), id_)
+        return next((name for name, task_id in self._names.items() if task_id == id_), id_)
 
-    def _behave(self, task: str, token: Token) -> Behaviour:
+    def _behaviour_of(self, task: str, token: Token) -> Behaviour:
         del token
-        return self._behaviours.get(self._name_of(task), Behaviour(lasts_ms=10_000))
+        return self._behaviours.get(self._name_of(task), Behaviour(duration_ms=10_000))
 
-    def _see(self, entry: Entry) -> None:
-        self._judge.see(entry)
+    def _observe(self, entry: Entry) -> None:
+        self._checkers.observe(entry)
         match entry:
-            case Promised(task=task) if self._waiting:
+            case TaskAcknowledged(task=task) if self._waiting:
                 self._names[self._waiting.pop(0)] = task.rpartition("/")[2]
             case Committed(store=store) if store == FEDERATION:
                 for kind, _, value in entry.rows:
                     if kind in ("task", "done") and isinstance(value, Task):
-                        self._changed(value)
+                        self._on_task(value)
             case Committed(rows=rows) if self._waiting:
                 for _, _, run in rows:
                     if isinstance(run, RegionRun) and run.native and not run.has_started:
                         self._names[self._waiting.pop(0)] = run.task.rpartition("/")[2]
                         return
-            case Owned(shard=0, what="acquired"):
-                self._moved.append(f"{entry.process.partition('/')[0]} acquires the shards")
-            case Lived(what="start" | "end" | "suspend" | "resume"):
+            case ShardAccessed(shard=0, kind="acquired"):
+                self._output.append(f"{entry.process.partition('/')[0]} acquires the shards")
+            case ProcessEvent(kind="start" | "end" | "suspend" | "resume"):
                 name = self._name_of(entry.task)
-                self._moved.append(f"{entry.node}: {name} {entry.what}s with token {entry.token}")
+                self._output.append(f"{entry.node}: {name} {entry.kind}s with token {entry.token}")
 
-    def _changed(self, task: Task) -> None:
+    def _on_task(self, task: Task) -> None:
         name = self._name_of(task.id)
         if name == task.id and self._waiting:
             name = self._waiting[0]
         state = f"{task.state.value}" + (f" at {task.region}" if task.region else "")
         if self._states.get(name) != state:
             self._states[name] = state
-            self._moved.append(f"{name} is {state}")
+            self._output.append(f"{name} is {state}")
 
 
 def _ms(text: str) -> int:

@@ -18,18 +18,18 @@ _RULE = "----"
 class Step:
     """A command, the comment lines before it, and its recorded output."""
 
-    before: tuple[str, ...]
+    comments: tuple[str, ...]
     command: str
     output: tuple[str, ...]
 
 
 def parse(text: str) -> Iterator[Step]:
     """Yield the steps of a file. Trailing comments become a step with an empty command."""
-    before: list[str] = []
+    comments: list[str] = []
     lines = iter(text.splitlines())
     for line in lines:
         if not line.strip() or line.startswith("#"):
-            before.append(line)
+            comments.append(line)
             continue
         output: list[str] = []
         rule = next(lines, "")
@@ -38,17 +38,17 @@ def parse(text: str) -> Iterator[Step]:
             if not printed.strip():
                 break
             output.append(printed)
-        yield Step(tuple(before), line, tuple(output))
-        before = []
-    if before:
-        yield Step(tuple(before), "", ())
+        yield Step(tuple(comments), line, tuple(output))
+        comments = []
+    if comments:
+        yield Step(tuple(comments), "", ())
 
 
-def played(text: str, play: Callable[[str], list[str]]) -> str:
+def run_scenario(text: str, execute: Callable[[str], list[str]]) -> str:
     """Execute all commands, and return the file's text with the new outputs."""
     parts: list[str] = []
     for step in parse(text):
-        parts += step.before
+        parts += step.comments
         if step.command:
-            parts += [step.command, _RULE, *(play(step.command) or ["(no output)"]), ""]
+            parts += [step.command, _RULE, *(execute(step.command) or ["(no output)"]), ""]
     return "\n".join(parts).rstrip() + "\n"

@@ -40,11 +40,11 @@ from intertie.model.spec import TaskSpec
 from intertie.model.task import Run, Task
 from intertie.ports import Now
 from intertie.runtime.runtime import Core, LoadedRow
-from intertie.twin.engine.history import Guarded, Sent
+from intertie.twin.engine.history import BreakerEvent, MessageSent
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.network import Stream
 from intertie.twin.engine.recorder import Recorder
-from intertie.twin.services.messages import Handed
+from intertie.twin.services.messages import VerifiedAssignment
 from intertie.wire.canonical import spec_sha256
 
 FEDERATION = "federation"
@@ -53,14 +53,14 @@ MARK_KEY = b"a key that survives its process!"
 
 
 @dataclass(slots=True)
-class _Link:
-    number: int
+class _Session:
+    session_id: int
     hello: RegionHello
     stream: Stream
     is_welcomed: bool = False
 
 
-class FederationPart:
+class FederationService:
     """One federation server. `is_shared` is true if another replica can take its shards."""
 
     kinds: Sequence[str] = (
@@ -84,17 +84,17 @@ class FederationPart:
         self.timing = timing
         self._recorder = recorder
         self._is_shared = is_shared
-        self._links: dict[str, _Link] = {}
-        self._numbers = 0
-        self._is_guarded = False
+        self._sessions: dict[str, _Session] = {}
+        self._last_session_id = 0
+        self._is_breaker_open = False
         self._digests: dict[int, tuple[TaskSpec, str]] = {}
 
     # --- Process lifecycle ---
 
     def make_core(self, loaded: Iterable[LoadedRow], now: Now) -> Core:
         """Create the core, and close all sessions so that the regions reconnect."""
-        self.ended()
-        self._guarded(is_frozen=False)
+        self.on_stop()
+        self._record_breaker(is_breaker_open=False)
         return FederationCore(
             loaded,
             now,
@@ -109,99 +109,104 @@ class FederationPart:
             is_shared=self._is_shared,
         )
 
-    def started(self) -> None:
+    def on_start(self) -> None:
         """Do nothing, because the regions open the connections."""
 
-    def ended(self) -> None:
+    def on_stop(self) -> None:
         """Close all sessions, and record that this server's circuit breaker no longer applies."""
-        for link in list(self._links.values()):
-            link.stream.close(1)
-        self._links.clear()
-        if self._is_guarded:
-            self._guarded(is_frozen=False)
+        for session in list(self._sessions.values()):
+            session.stream.close(1)
+        self._sessions.clear()
+        if self._is_breaker_open:
+            self._record_breaker(is_breaker_open=False)
 
-    def _guarded(self, *, is_frozen: bool) -> None:
-        self._is_guarded = is_frozen
-        self._recorder.add(Guarded(self._recorder.now_ms, FEDERATION, is_frozen=is_frozen))
+    def _record_breaker(self, *, is_breaker_open: bool) -> None:
+        self._is_breaker_open = is_breaker_open
+        self._recorder.add(BreakerEvent(self._recorder.now_ms, FEDERATION, is_open=is_breaker_open))
 
     def _digest(self, spec: TaskSpec) -> str:
-        known = self._digests.get(id(spec))
-        if known is None or known[0] is not spec:
-            known = self._digests[id(spec)] = (spec, spec_sha256(spec))
-        return known[1]
+        cached = self._digests.get(id(spec))
+        if cached is None or cached[0] is not spec:
+            cached = self._digests[id(spec)] = (spec, spec_sha256(spec))
+        return cached[1]
 
     # --- Sessions ---
 
     def accept(self, stream: Stream, hello: RegionHello) -> None:
         """Accept a region's session, unless another incarnation of the region is connected."""
-        before = self._links.get(hello.region)
+        before = self._sessions.get(hello.region)
         if before is not None and before.hello.incarnation != hello.incarnation:
             stream.close(1)
             return
         if before is not None:
             before.stream.close(1)
-        self._numbers += 1
-        link = self._links[hello.region] = _Link(self._numbers, hello, stream)
+        self._last_session_id += 1
+        session = self._sessions[hello.region] = _Session(self._last_session_id, hello, stream)
         welcome = FederationHello(replica=self.host.name, software="1", protocol=1, generation=1)
 
-        def answered(answer: object) -> None:
-            if isinstance(answer, IntertieError):
+        def on_response(response: object) -> None:
+            if isinstance(response, IntertieError):
                 stream.close(1)
 
-        self.host.ask(
+        self.host.request(
             lambda correlation_id: SessionOpened(
-                correlation_id=correlation_id, session=link.number, hello=hello, welcome=welcome
+                correlation_id=correlation_id,
+                session=session.session_id,
+                hello=hello,
+                welcome=welcome,
             ),
-            answered,
+            on_response,
         )
 
-    def closed(self, stream: Stream) -> None:
+    def on_close(self, stream: Stream) -> None:
         """Notify the core that a session has closed."""
-        for region, link in list(self._links.items()):
-            if link.stream is stream:
-                del self._links[region]
-                self.host.push(SessionClosed(session=link.number, region=region))
+        for region, session in list(self._sessions.items()):
+            if session.stream is stream:
+                del self._sessions[region]
+                self.host.push(SessionClosed(session=session.session_id, region=region))
 
-    def heard(self, stream: Stream, message: object) -> None:
+    def on_message(self, stream: Stream, message: object) -> None:
         """Pass a region's message to the core."""
-        for region, link in self._links.items():
-            if link.stream is stream:
+        for region, session in self._sessions.items():
+            if session.stream is stream:
                 self.host.push(
-                    MessageReceived(session=link.number, region=region, message=message)  # type: ignore[arg-type] # regions send only those
+                    MessageReceived(session=session.session_id, region=region, message=message)  # type: ignore[arg-type] # regions send only those
                 )
 
     # --- Effects ---
 
-    def release(self, effect: object) -> None:
+    def dispatch(self, effect: object) -> None:
         """Execute an effect of the core."""
         match effect:
             case Send():
                 self._send(effect.region, effect.session, effect.message)
             case SendAssignment():
-                self._hand_over(effect)
+                self._send_assignment(effect)
             case ReadGrant():
-                self.host.later(1, self._read_grant, effect)
+                self.host.call_later(1, self._read_grant, effect)
             case CloseSession(region=region):
-                link = self._links.get(region)
-                if link is not None:
-                    link.stream.close(1)
+                session = self._sessions.get(region)
+                if session is not None:
+                    session.stream.close(1)
             case CircuitBreakerChanged(frozen=frozen):
-                self._guarded(is_frozen=frozen)
+                self._record_breaker(is_breaker_open=frozen)
             case FederationAlarm() | PublishMark():
                 pass
             case _:
                 raise AssertionError(f"unknown effect {type(effect).__name__}")
 
-    def _send(self, region: str, number: int, message: FromFederation | Handed) -> None:
-        link = self._links.get(region)
-        if link is None or link.number != number:
+    def _send(
+        self, region: str, session_id: int, message: FromFederation | VerifiedAssignment
+    ) -> None:
+        session = self._sessions.get(region)
+        if session is None or session.session_id != session_id:
             return
-        link.is_welcomed = link.is_welcomed or isinstance(message, FederationHello)
-        if link.is_welcomed:
-            self._recorder.add(Sent(self._recorder.now_ms, self.host.name, region, message))
-            link.stream.send(1, message)
+        session.is_welcomed = session.is_welcomed or isinstance(message, FederationHello)
+        if session.is_welcomed:
+            self._recorder.add(MessageSent(self._recorder.now_ms, self.host.name, region, message))
+            session.stream.send(1, message)
 
-    def _hand_over(self, effect: SendAssignment) -> None:
+    def _send_assignment(self, effect: SendAssignment) -> None:
         task, run = effect.task, effect.task.run
         assert run is not None, "an assigned task has a run"
         assert task.spec is not None, "an active task has a spec"
@@ -225,8 +230,10 @@ class FederationPart:
             last_seen=effect.last_heard,
         )
         grant = parse_grant(effect.grant)
-        handed = Handed(assignment, task.spec, grant.budget_ms, grant.sha256, effect.grant)
-        self._send(run.region, effect.session, handed)
+        verified = VerifiedAssignment(
+            assignment, task.spec, grant.budget_ms, grant.sha256, effect.grant
+        )
+        self._send(run.region, effect.session, verified)
 
     def _read_grant(self, effect: ReadGrant) -> None:
         grant = self.host.disk.get(GRANT, effect.sha256)

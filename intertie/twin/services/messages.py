@@ -7,7 +7,7 @@ from intertie.model.spec import TaskSpec
 
 
 @dataclass(frozen=True, slots=True)
-class Handed:
+class VerifiedAssignment:
     """An `Assign` message after the region has decoded it and verified its grant."""
 
     assignment: Assignment

@@ -27,12 +27,12 @@ from intertie.model.federation_session import (
 from intertie.model.pool import Summary
 from intertie.ports import Now
 from intertie.runtime.runtime import Core, LoadedRow
-from intertie.twin.engine.history import Guarded, Sent
+from intertie.twin.engine.history import BreakerEvent, MessageSent
 from intertie.twin.engine.host import Host
-from intertie.twin.engine.network import End, Network, Stream
+from intertie.twin.engine.network import Endpoint, Network, Stream
 from intertie.twin.engine.recorder import Recorder
-from intertie.twin.services.federation import FederationPart
-from intertie.twin.services.messages import Handed
+from intertie.twin.services.federation import FederationService
+from intertie.twin.services.messages import VerifiedAssignment
 from regional.domain.admission.lending import LENDING, POOL, RECLAIM
 from regional.domain.admission.residency import POLICY
 from regional.domain.core import DONE, GRANT, PENDING, RUN, SHARD, RegionCore
@@ -67,10 +67,10 @@ from regional.domain.runs.run import RegionRun, key_of
 from regional.domain.session import HIGH_WATER
 from regional.domain.settings import Site, Timing
 
-FIRST_DIAL_MS, MOST_DIAL_MS = 200, 1_000
+MIN_BACKOFF_MS, MAX_BACKOFF_MS = 200, 1_000
 RENEWALS = 6
-SILENT_HEARTBEATS = 3
-RECALLED_RUNS = 3
+MAX_MISSED_HEARTBEATS = 3
+RESYNC_PAGE_SIZE = 3
 """Runs per resync page. It is small so that many events happen between pages."""
 
 
@@ -83,24 +83,24 @@ class Replica(Protocol):
         """Handle a new session."""
         ...
 
-    def heard(self, stream: Stream, message: object) -> None:
+    def on_message(self, stream: Stream, message: object) -> None:
         """Handle a message from the region."""
         ...
 
-    def closed(self, stream: Stream) -> None:
+    def on_close(self, stream: Stream) -> None:
         """Handle the end of the session."""
         ...
 
 
 @dataclass(slots=True)
-class _NodeLink:
-    number: int
+class _AgentSession:
+    session_id: int
     hello: AgentHello
     stream: Stream
-    heard_ns: int
+    connected_ns: int
 
 
-class RegionPart:
+class RegionService:
     """The server of one region."""
 
     kinds: Sequence[str] = (
@@ -128,7 +128,7 @@ class RegionPart:
         jurisdiction: str,
         timing: Timing,
         network: Network,
-        replicas: Sequence[FederationPart],
+        replicas: Sequence[FederationService],
         recorder: Recorder,
     ) -> None:
         self.host = host
@@ -138,18 +138,18 @@ class RegionPart:
         self.timing = timing
         self._network = network
         self._replicas: Sequence[Replica] = replicas
-        self._dialled = 0
+        self._replica_index = 0
         self._recorder = recorder
         self._stream: Stream | None = None
-        self._number = 0
-        self._numbers = 0
+        self._session_id = 0
+        self._last_session_id = 0
         self._seq = 0
         self._renew_ms = 1_000.0
         self._renewing = 0
-        self._dial_ms = FIRST_DIAL_MS
-        self._nodes: dict[str, _NodeLink] = {}
-        self._node_numbers = 0
-        self._read_for: RegionCore | None = None
+        self._backoff_ms = MIN_BACKOFF_MS
+        self._nodes: dict[str, _AgentSession] = {}
+        self._last_agent_session_id = 0
+        self._replayed_core: RegionCore | None = None
         self.mirrored = 0
         """Number of metering records in the mirror: those written before the last lease grant."""
         self.fetched: Sequence[bytes] = ()
@@ -158,41 +158,41 @@ class RegionPart:
     @property
     def incarnation(self) -> str:
         """ID of the current process incarnation."""
-        return f"{self.region}-{self.host.starts}"
+        return f"{self.region}-{self.host.start_count}"
 
     # --- Process lifecycle ---
 
     def make_core(self, loaded: Iterable[LoadedRow], now: Now) -> Core:
         """Create the core, and close all sessions so that they are opened again."""
-        self._hang_up()
-        self._recorder.add(Guarded(self._recorder.now_ms, self.region, is_frozen=False))
+        self._close_sessions()
+        self._recorder.add(BreakerEvent(self._recorder.now_ms, self.region, is_open=False))
         site = Site(
             region=self.region, jurisdiction=self.jurisdiction, incarnation=self.incarnation
         )
         return RegionCore(loaded, now, site=site, timing=self.timing)
 
-    def started(self) -> None:
+    def on_start(self) -> None:
         """Start connecting to the federation."""
-        self._numbers = self._node_numbers = self._seq = self._renewing = 0
-        self._dial_ms = FIRST_DIAL_MS
-        self.host.later(50 * self.host.rng.random(), self._dial)
+        self._last_session_id = self._last_agent_session_id = self._seq = self._renewing = 0
+        self._backoff_ms = MIN_BACKOFF_MS
+        self.host.call_later(50 * self.host.rng.random(), self._connect)
 
-    def ended(self) -> None:
+    def on_stop(self) -> None:
         """Close all sessions."""
-        self._hang_up()
+        self._close_sessions()
 
-    def _hang_up(self) -> None:
+    def _close_sessions(self) -> None:
         if self._stream is not None:
             self._stream.close(0)
         self._close_nodes()
 
     def _close_nodes(self) -> None:
-        for link in list(self._nodes.values()):
-            link.stream.close(1)
+        for session in list(self._nodes.values()):
+            session.stream.close(1)
 
     # --- Session with the federation ---
 
-    def reach(self, replicas: Sequence[Replica]) -> Sequence[Replica]:
+    def switch_replicas(self, replicas: Sequence[Replica]) -> Sequence[Replica]:
         """Reconnect to a different list of replicas. Return the previous list."""
         before, self._replicas = self._replicas, replicas
         if self._stream is not None:
@@ -202,29 +202,29 @@ class RegionPart:
     @property
     def _federation(self) -> Replica:
         """The current replica. The region moves to the next one after each connection failure."""
-        return self._replicas[self._dialled % len(self._replicas)]
+        return self._replicas[self._replica_index % len(self._replicas)]
 
-    def _dial(self) -> None:
+    def _connect(self) -> None:
         host, federation = self.host, self._federation
         if self._stream is not None:
             return
-        is_open = self._network.connects(host.name, federation.host.name)
-        is_there = federation.host.is_up and not federation.host.is_frozen
-        core = host.drive.core
-        if not isinstance(core, RegionCore) or not is_open or not is_there:
-            self._dial_again()
+        is_reachable = self._network.is_reachable(host.name, federation.host.name)
+        is_running = federation.host.is_up and not federation.host.is_frozen
+        core = host.runtime.core
+        if not isinstance(core, RegionCore) or not is_reachable or not is_running:
+            self._reconnect_later()
             return
         stream = Stream(
             self._network,
-            End(host, self._heard, self._closed, 10_000),
-            End(
+            Endpoint(host, self._on_message, self._on_close, 10_000),
+            Endpoint(
                 federation.host,
-                lambda m: federation.heard(stream, m),
-                lambda: federation.closed(stream),
+                lambda m: federation.on_message(stream, m),
+                lambda: federation.on_close(stream),
                 6_000,
             ),
         )
-        self._stream, self._number = stream, 0
+        self._stream, self._session_id = stream, 0
         hello = RegionHello(
             region=self.region,
             incarnation=self.incarnation,
@@ -236,44 +236,44 @@ class RegionPart:
             high_water=core.session.high_water,
         )
         self._network.loop.after(
-            self._network.delay_ms, federation.host.do, federation.accept, stream, hello
+            self._network.delay_ms, federation.host.call, federation.accept, stream, hello
         )
 
-    def _dial_again(self) -> None:
-        self._dialled += 1
-        self.host.later(self._dial_ms * (0.5 + self.host.rng.random() / 2), self._dial)
-        self._dial_ms = min(self._dial_ms * 2, MOST_DIAL_MS)
+    def _reconnect_later(self) -> None:
+        self._replica_index += 1
+        self.host.call_later(self._backoff_ms * (0.5 + self.host.rng.random() / 2), self._connect)
+        self._backoff_ms = min(self._backoff_ms * 2, MAX_BACKOFF_MS)
 
-    def _closed(self) -> None:
-        number, self._stream, self._number = self._number, None, 0
+    def _on_close(self) -> None:
+        session_id, self._stream, self._session_id = self._session_id, None, 0
         if not self.host.is_up:
             return
-        if number:
-            self._dial_ms = FIRST_DIAL_MS
-            self.host.push(FederationDisconnected(session_id=number))
-        self._dial_again()
+        if session_id:
+            self._backoff_ms = MIN_BACKOFF_MS
+            self.host.push(FederationDisconnected(session_id=session_id))
+        self._reconnect_later()
 
-    def _heard(self, message: object) -> None:
+    def _on_message(self, message: object) -> None:
         host = self.host
         match message:
             case FederationHello():
-                self._numbers += 1
-                self._number = self._numbers
+                self._last_session_id += 1
+                self._session_id = self._last_session_id
                 host.push(
                     FederationConnected(
-                        session_id=self._number,
+                        session_id=self._session_id,
                         replica=message.replica,
                         generation=message.generation,
                         shard_epoch=message.shard_epoch,
                         supports_resync=True,
                     )
                 )
-            case _ if not self._number:
+            case _ if not self._session_id:
                 return
-            case Handed():
+            case VerifiedAssignment():
                 host.push(
                     Assigned(
-                        session_id=self._number,
+                        session_id=self._session_id,
                         assignment=message.assignment,
                         spec=message.spec,
                         budget_ms=message.budget_ms,
@@ -282,65 +282,67 @@ class RegionPart:
                     )
                 )
             case ResyncRequest():
-                self._send_up(self._recalled(message.page))
+                self._send_to_federation(self._resync_page(message.page))
             case _:
                 if isinstance(message, LeaseGrant) and message.lease_ms > 0:
                     self._renew_ms = max(100.0, message.lease_ms / RENEWALS)
-                    self._meet_the_mirror()
+                    self._sync_mirror()
                 host.push(
-                    FederationMessage(session_id=self._number, message=message)  # type: ignore[arg-type] # the federation sends only those
+                    FederationMessage(session_id=self._session_id, message=message)  # type: ignore[arg-type] # the federation sends only those
                 )
 
-    def _meet_the_mirror(self) -> None:
+    def _sync_mirror(self) -> None:
         """Push the metering log to the mirror. After a restore, replay the mirror's records."""
         self.mirrored = len(self.host.disk.rows.get(PENDING, ()))
-        core = self.host.drive.core
+        core = self.host.runtime.core
         if (
             not isinstance(core, RegionCore)
             or not core.restore.in_progress
             or core.restore.is_replayed
         ):
             return
-        if self._read_for is core:
+        if self._replayed_core is core:
             return
-        self._read_for, found = core, LogReplay(core.runs.values())
+        self._replayed_core, replay = core, LogReplay(core.runs.values())
         for body in self.fetched:
-            found.add(json.loads(body))
+            replay.add(json.loads(body))
         self.host.push(
             LogReplayed(
-                correlation_id=0, known_runs=found.known_runs(), unknown_runs=found.unknown_runs()
+                correlation_id=0, known_runs=replay.known_runs(), unknown_runs=replay.unknown_runs()
             )
         )
 
-    def _recalled(self, page: str) -> ResyncPage:
+    def _resync_page(self, page: str) -> ResyncPage:
         """Return a page of open and closed guest runs. `page` is the last key of the previous page."""
         disk = self.host.disk
-        kept = {r.key: r.value for r in disk.load((DONE, RUN)) if isinstance(r.value, RegionRun)}
-        grants = [row for row in disk.load((GRANT,)) if row.key > page][:RECALLED_RUNS]
+        stored = {r.key: r.value for r in disk.load((DONE, RUN)) if isinstance(r.value, RegionRun)}
+        grants = [row for row in disk.load((GRANT,)) if row.key > page][:RESYNC_PAGE_SIZE]
         runs = []
         for row in grants:
             assert isinstance(row.value, SignedGrant), "unexpected row type"
-            head = kept[row.key]
+            head = stored[row.key]
             ranks = [
-                kept[key_of(head.task, head.token.epoch, n)] for n in range(head.resources.nodes)
+                stored[key_of(head.task, head.token.epoch, n)] for n in range(head.resources.nodes)
             ]
             runs.append(
                 ResyncRun(update=build_update(ranks), variant=head.variant, grant=row.value.grant)
             )
         return ResyncPage(page=page, runs=tuple(runs), next=grants[-1].key if grants else "")
 
-    def _renew(self, number: int) -> None:
-        if number != self._number or self._stream is None:
+    def _renew(self, session_id: int) -> None:
+        if session_id != self._session_id or self._stream is None:
             return
         self._seq += 1
         self.host.push(RenewalSent(seq=self._seq, sent_ns=self.host.clock.boot_ns))
-        self._send_up(LeaseRenew(seq=self._seq))
-        self.host.later(self._renew_ms, self._renew, number)
+        self._send_to_federation(LeaseRenew(seq=self._seq))
+        self.host.call_later(self._renew_ms, self._renew, session_id)
 
-    def _send_up(self, message: FromRegion) -> None:
+    def _send_to_federation(self, message: FromRegion) -> None:
         if self._stream is not None:
             recorder = self._recorder
-            recorder.add(Sent(recorder.now_ms, self.region, self._federation.host.name, message))
+            recorder.add(
+                MessageSent(recorder.now_ms, self.region, self._federation.host.name, message)
+            )
             self._stream.send(0, message)
 
     # --- Sessions with agents ---
@@ -350,61 +352,61 @@ class RegionPart:
         before = self._nodes.get(hello.node)
         now_ns = self._network.loop.now_ns
         if before is not None:
-            lives = now_ns - before.stream.ends[1].heard_ns < (
-                SILENT_HEARTBEATS * self.timing.heartbeat_ms * 1_000_000
+            is_alive = now_ns - before.stream.endpoints[1].last_received_ns < (
+                MAX_MISSED_HEARTBEATS * self.timing.heartbeat_ms * 1_000_000
             )
-            if before.hello.incarnation != hello.incarnation and lives:
+            if before.hello.incarnation != hello.incarnation and is_alive:
                 stream.close(1)
                 return
             before.stream.close(1)
-        self._node_numbers += 1
-        self._nodes[hello.node] = _NodeLink(self._node_numbers, hello, stream, now_ns)
-        self.host.push(NodeConnected(session_id=self._node_numbers, hello=hello))
+        self._last_agent_session_id += 1
+        self._nodes[hello.node] = _AgentSession(self._last_agent_session_id, hello, stream, now_ns)
+        self.host.push(NodeConnected(session_id=self._last_agent_session_id, hello=hello))
 
-    def node_closed(self, stream: Stream) -> None:
+    def on_agent_close(self, stream: Stream) -> None:
         """Notify the core that an agent's session has closed."""
-        for node, link in list(self._nodes.items()):
-            if link.stream is stream:
+        for node, session in list(self._nodes.items()):
+            if session.stream is stream:
                 del self._nodes[node]
-                self.host.push(NodeDisconnected(session_id=link.number, node=node))
+                self.host.push(NodeDisconnected(session_id=session.session_id, node=node))
 
-    def node_heard(self, stream: Stream, message: object) -> None:
+    def on_agent_message(self, stream: Stream, message: object) -> None:
         """Pass an agent's message to the core."""
-        for node, link in self._nodes.items():
-            if link.stream is stream:
+        for node, session in self._nodes.items():
+            if session.stream is stream:
                 self.host.push(
-                    NodeMessage(session_id=link.number, node=node, message=message)  # type: ignore[arg-type] # agents send only those
+                    NodeMessage(session_id=session.session_id, node=node, message=message)  # type: ignore[arg-type] # agents send only those
                 )
                 return
 
     # --- Effects ---
 
-    def release(self, effect: object) -> None:
+    def dispatch(self, effect: object) -> None:
         """Execute an effect of the core."""
         match effect:
-            case ToFederation(session_id=number, message=message):
-                if number == self._number:
-                    self._send_up(message)
-                    if isinstance(message, Summary) and number != self._renewing:
-                        self._renewing = number  # All runs are reported before the summary.
-                        self._renew(number)
-            case ToNode(node=node, session_id=number, message=to_node):
-                self._send_down(node, number, to_node)
-            case CloseFederationSession(session_id=number):
-                if number == self._number and self._stream is not None:
+            case ToFederation(session_id=session_id, message=message):
+                if session_id == self._session_id:
+                    self._send_to_federation(message)
+                    if isinstance(message, Summary) and session_id != self._renewing:
+                        self._renewing = session_id  # All runs are reported before the summary.
+                        self._renew(session_id)
+            case ToNode(node=node, session_id=session_id, message=to_node):
+                self._send_to_node(node, session_id, to_node)
+            case CloseFederationSession(session_id=session_id):
+                if session_id == self._session_id and self._stream is not None:
                     self._stream.close(0)
             case ReconnectNodes():
                 self._close_nodes()
             case UsagePending() | Alarm():
                 pass
             case CircuitBreakerChanged(frozen=frozen):
-                entry = Guarded(self._recorder.now_ms, self.region, is_frozen=frozen)
+                entry = BreakerEvent(self._recorder.now_ms, self.region, is_open=frozen)
                 self._recorder.add(entry)
             case _:
                 raise AssertionError(f"unknown effect {type(effect).__name__}")
 
-    def _send_down(self, node: str, number: int, message: FromRegionToAgent) -> None:
-        link = self._nodes.get(node)
-        if link is not None and link.number == number:
-            self._recorder.add(Sent(self._recorder.now_ms, self.region, node, message))
-            link.stream.send(1, message)
+    def _send_to_node(self, node: str, session_id: int, message: FromRegionToAgent) -> None:
+        session = self._nodes.get(node)
+        if session is not None and session.session_id == session_id:
+            self._recorder.add(MessageSent(self._recorder.now_ms, self.region, node, message))
+            session.stream.send(1, message)

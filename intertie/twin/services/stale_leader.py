@@ -23,11 +23,11 @@ from intertie.twin.engine.network import Stream
 from regional.domain.failures.owner import Leader
 
 LEASE_MS = 20_000
-OLD = Leader(generation=1, shard_epoch=1, replica="old")
+FIRST_LEADER = Leader(generation=1, shard_epoch=1, replica="old")
 """The first leader of every simulation."""
 
 
-class OldOwner:
+class StaleLeader:
     """Serves region sessions as a stale leader. `host` is its location in the network."""
 
     def __init__(self, host: Host) -> None:
@@ -37,32 +37,32 @@ class OldOwner:
         """Accept the session and request the region's run inventory."""
         del hello
         welcome = FederationHello(
-            replica=OLD.replica,
+            replica=FIRST_LEADER.replica,
             software="1",
             protocol=1,
-            generation=OLD.generation,
-            shard_epoch=OLD.shard_epoch,
+            generation=FIRST_LEADER.generation,
+            shard_epoch=FIRST_LEADER.shard_epoch,
         )
         stream.send(1, welcome)
         stream.send(1, InventoryRequest(id=1))
 
-    def closed(self, stream: Stream) -> None:
+    def on_close(self, stream: Stream) -> None:
         """Do nothing, because the stale leader keeps no session state."""
 
-    def heard(self, stream: Stream, message: object) -> None:
+    def on_message(self, stream: Stream, message: object) -> None:
         """Grant leases, and treat every reported run as unknown."""
         match message:
             case LeaseRenew(seq=seq):
                 stream.send(1, LeaseGrant(seq=seq, lease_ms=LEASE_MS))
             case RunUpdate(task=task, token=token, state=state):
-                self._unknown(stream, task, token, state)
+                self._reject_run(stream, task, token, state)
             case RunInventory(entries=entries):
                 for entry in entries:
-                    self._unknown(stream, entry.task, entry.token, entry.state)
+                    self._reject_run(stream, entry.task, entry.token, entry.state)
 
-    def _unknown(self, stream: Stream, task: str, token: Token, state: RunState) -> None:
+    def _reject_run(self, stream: Stream, task: str, token: Token, state: RunState) -> None:
         if state is RunState.ENDED:
             stream.send(1, RunClosed(task=task, token=token))
             return
-        why = "superseded by another run of the task"
-        stream.send(1, CancelRun(task=task, epoch=token.epoch, reason=why, superseded=True))
+        reason = "superseded by another run of the task"
+        stream.send(1, CancelRun(task=task, epoch=token.epoch, reason=reason, superseded=True))

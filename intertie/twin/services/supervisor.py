@@ -25,7 +25,7 @@ from edge_agent.domain.events import (
 )
 from intertie.model.agent_session import StartRun
 from intertie.model.token import Token
-from intertie.twin.engine.history import Lived
+from intertie.twin.engine.history import ProcessEvent
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.loop import MS, Loop
 from intertie.twin.engine.recorder import Recorder
@@ -35,7 +35,7 @@ STARTS_MS = 20.0
 SAYS_MS = 1.0
 BACK_MS = 300.0
 KILLS_MS = 50.0
-SICK = Behaviour(lasts_ms=300, exit_code=1, evidence="disk")
+SICK = Behaviour(duration_ms=300, exit_code=1, evidence="disk")
 
 
 @dataclass(slots=True)
@@ -128,7 +128,7 @@ class Supervisor:
             self._loop.after(20, self._connected, connection)
             return
         processes = tuple(self._view(proc) for proc in self._procs.values())
-        self.agent.do(
+        self.agent.call(
             self.agent.push, SupervisorUp(incarnation=self.incarnation, processes=processes)
         )
 
@@ -137,7 +137,7 @@ class Supervisor:
 
         def say() -> None:
             if connection == self._connection:
-                self.agent.do(self.agent.push, event)
+                self.agent.call(self.agent.push, event)
 
         self._after(SAYS_MS, say)
 
@@ -158,7 +158,7 @@ class Supervisor:
 
     # --- requests --------------------------------------------------------------------------------
 
-    def ask(self, effect: object) -> None:
+    def request(self, effect: object) -> None:
         """A request of the agent; lost if the supervisor or the connection is gone meanwhile."""
         self._after(SAYS_MS, self._asked, self._connection, effect)
 
@@ -241,7 +241,7 @@ class Supervisor:
         proc.started_ns = now_ns
         self._record("start", proc)
         self._seen(proc)
-        self._at(now_ns + proc.behaviour.lasts_ms * MS, self._finish, proc)
+        self._at(now_ns + proc.behaviour.duration_ms * MS, self._finish, proc)
         if proc.order.execution.timeout:
             self._at(now_ns + proc.order.execution.timeout * MS, self._out_of_time, proc)
         if proc.deadline_ns is not None:
@@ -364,7 +364,7 @@ class Supervisor:
         for proc in list(self._procs.values()):
             if proc.end is None and not (proc.lives and self.is_stuck):
                 self._end(proc, by="lost", signal=9)
-        self.agent.do(self.agent.push, SupervisorDown())
+        self.agent.call(self.agent.push, SupervisorDown())
         self._loop.after(BACK_MS, self._come_back)
 
     def _come_back(self) -> None:
@@ -414,31 +414,31 @@ class Supervisor:
             overdue_ns = now_ns - (proc.deadline_ns if proc.deadline_ns is not None else now_ns)
             if overdue_ns > self.kill_ms * MS // 2 and not self.is_stuck:
                 self._end(proc, by="deadline", signal=9)
-        for act, arguments in late:
-            act(*arguments)
+        for callback, arguments in late:
+            callback(*arguments)
 
     # --- time ------------------------------------------------------------------------------------
 
-    def _after(self, ms: float, act: Callable[..., None], *arguments: object) -> None:
-        self._loop.after(ms, self._do, act, arguments)
+    def _after(self, ms: float, callback: Callable[..., None], *arguments: object) -> None:
+        self._loop.after(ms, self._do, callback, arguments)
 
-    def _at(self, boot_ns: int, act: Callable[..., None], *arguments: object) -> None:
-        self._loop.at(self.agent.clock.true_ns(boot_ns), self._do, act, arguments)
+    def _at(self, boot_ns: int, callback: Callable[..., None], *arguments: object) -> None:
+        self._loop.at(self.agent.clock.true_ns(boot_ns), self._do, callback, arguments)
 
-    def _do(self, act: Callable[..., None], arguments: tuple[object, ...]) -> None:
+    def _do(self, callback: Callable[..., None], arguments: tuple[object, ...]) -> None:
         if self._is_frozen:
-            self._late.append((act, arguments))
+            self._late.append((callback, arguments))
         else:
-            act(*arguments)
+            callback(*arguments)
 
     def _record(self, what: str, proc: _Proc) -> None:
         until_ms = 0
         if proc.deadline_ns is not None:
             until_ms = self.agent.clock.true_ns(proc.deadline_ns) // MS
         self._recorder.add(
-            Lived(
+            ProcessEvent(
                 at_ms=self._recorder.now_ms,
-                what=what,
+                kind=what,
                 region=self._region,
                 node=self.agent.name,
                 task=proc.key.task,

@@ -20,7 +20,7 @@ class Behaviour:
         evidence: Failure evidence that the supervisor would observe, such as "disk".
     """
 
-    lasts_ms: int
+    duration_ms: int
     exit_code: int = 0
     signal: int = 0
     term_ms: int = 0
@@ -29,24 +29,26 @@ class Behaviour:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Habits:
+class Workload:
     """Distribution of process behaviour: a range of durations, and probabilities of misbehaviour."""
 
-    shortest_ms: int = 500
-    longest_ms: int = 20_000
-    fails: float = 0.0
-    fills_disk: float = 0.0
-    stubborn: float = 0.0
+    min_duration_ms: int = 500
+    max_duration_ms: int = 20_000
+    failure_rate: float = 0.0
+    disk_full_rate: float = 0.0
+    ignores_sigterm_rate: float = 0.0
 
 
-def behaviour(seed: int, habits: Habits, task: str, token: Token) -> Behaviour:
+def sample_behaviour(seed: int, workload: Workload, task: str, token: Token) -> Behaviour:
     """Sample the behaviour of one run."""
     rng = random.Random(f"{seed}/{task}/{token}")
-    lasts_ms = rng.randint(habits.shortest_ms, habits.longest_ms)
-    term_ms = 60_000 if rng.random() < habits.stubborn else rng.randint(0, 1_500)
-    draw = rng.random()
-    if draw < habits.fails:
-        return Behaviour(lasts_ms=lasts_ms, exit_code=rng.choice((1, 2, 137)), term_ms=term_ms)
-    if draw < habits.fails + habits.fills_disk:
-        return Behaviour(lasts_ms=lasts_ms, exit_code=1, term_ms=term_ms, evidence="disk")
-    return Behaviour(lasts_ms=lasts_ms, term_ms=term_ms, step_ms=rng.choice((0, 700, 2_500)))
+    duration_ms = rng.randint(workload.min_duration_ms, workload.max_duration_ms)
+    term_ms = 60_000 if rng.random() < workload.ignores_sigterm_rate else rng.randint(0, 1_500)
+    sample = rng.random()
+    if sample < workload.failure_rate:
+        return Behaviour(
+            duration_ms=duration_ms, exit_code=rng.choice((1, 2, 137)), term_ms=term_ms
+        )
+    if sample < workload.failure_rate + workload.disk_full_rate:
+        return Behaviour(duration_ms=duration_ms, exit_code=1, term_ms=term_ms, evidence="disk")
+    return Behaviour(duration_ms=duration_ms, term_ms=term_ms, step_ms=rng.choice((0, 700, 2_500)))

@@ -19,11 +19,11 @@ from intertie.model.names import TaskName, shard_of, task_id
 from intertie.model.states import RegionState
 from intertie.model.task import Task
 from intertie.runtime.effects import Replayed
-from intertie.twin.engine.history import Promised
-from intertie.twin.engine.host import Answered, Make, Named
+from intertie.twin.engine.history import TaskAcknowledged
+from intertie.twin.engine.host import EventFactory, IdempotencyKey, OnResponse
 from intertie.twin.services.federation import FEDERATION
 from intertie.twin.swarm.cluster import Cluster
-from intertie.twin.swarm.plan import Ask, number_of
+from intertie.twin.swarm.plan import ClientRequest, request_number
 from regional.domain.core import REQUESTS as REGION_REQUESTS
 from regional.domain.events import (
     CreateNative,
@@ -35,8 +35,8 @@ from regional.domain.events import (
 )
 
 PROJECT = "vision"
-PATIENCE_MS = 4_000
-AGAIN_MS = 1_500
+TIMEOUT_MS = 4_000
+RETRY_MS = 1_500
 MIB = 1 << 20
 
 
@@ -46,54 +46,56 @@ class Clients:
     def __init__(self, cluster: Cluster) -> None:
         self.tasks: list[str] = []
         """IDs of the acknowledged tasks."""
-        self.unanswered = 0
+        self.pending = 0
         """Number of requests to the federation that are still being retried."""
         self._cluster = cluster
         self._natives = 0
-        for number, ask in enumerate(cluster.plan.asks):
-            cluster.loop.after(ask.at_ms, self.ask, number, ask)
+        for number, request in enumerate(cluster.plan.requests):
+            cluster.loop.after(request.at_ms, self.send, number, request)
 
-    def ask(self, number: int, ask: Ask) -> None:
+    def send(self, number: int, request: ClientRequest) -> None:
         """Send a request. `number` must be unique within the simulation."""
         name = f"ask{number}"
-        match ask.kind:
+        match request.kind:
             case "submit":
-                self._submit(number, ask)
+                self._submit(number, request)
             case "cancel" | "retry" if self.tasks:
-                kind = CancelTask if ask.kind == "cancel" else RetryTask
-                self._of_task(kind, name, self.tasks[ask.n % len(self.tasks)])
+                kind = CancelTask if request.kind == "cancel" else RetryTask
+                self._task_request(kind, name, self.tasks[request.n % len(self.tasks)])
             case "end":
-                self._end(number, ask)
+                self._stop_long_running(number, request)
             case "native":
-                self._native(number, ask)
+                self._native(number, request)
             case "evict" if self.tasks:
-                task = str(TaskName(PROJECT, self.tasks[ask.n % len(self.tasks)]))
-                self._operator(ask.region, name, lambda t: _evict(t, task, name))
+                task = str(TaskName(PROJECT, self.tasks[request.n % len(self.tasks)]))
+                self._operator_request(request.region, name, lambda t: _evict(t, task, name))
             case "reclaim":
-                self._operator(ask.region, name, lambda t: _reclaim(t, name, ask))
+                self._operator_request(request.region, name, lambda t: _reclaim(t, name, request))
             case "quarantine":
-                self._operator(ask.region, name, lambda t: _suspect(t, name, ask))
+                self._operator_request(
+                    request.region, name, lambda t: _quarantine(t, name, request)
+                )
             case "remove":
-                self._remove(name, ask)
+                self._remove(name, request)
             case "fence":
-                self._fence(name, ask.region)
+                self._fence(name, request.region)
             case "drain":
-                self._try(FEDERATION, lambda t: _drain(t, name, ask), _done, None)
+                self._retry(FEDERATION, lambda t: _drain(t, name, request), _ignore_response, None)
             case "cordon":
-                self._cordon(ask)
+                self._cordon(request)
 
     # --- Users ---
 
-    def _submit(self, number: int, ask: Ask) -> None:
-        assert ask.spec is not None, "a submission has a spec"
+    def _submit(self, number: int, request: ClientRequest) -> None:
+        assert request.spec is not None, "a submission has a spec"
         request_id = f"00000000-0000-4000-8000-{number:012x}"
         shard = shard_of(PROJECT, request_id)
         tries = [0]
 
-        def make(correlation_id: int) -> CreateTask:
-            assert ask.spec is not None, "a submission has a spec"
+        def make_event(correlation_id: int) -> CreateTask:
+            assert request.spec is not None, "a submission has a spec"
             tries[0] += 1
-            count = max(1, ask.spec.array)
+            count = max(1, request.spec.array)
             low = tries[0] << 32 | number << 8
             ids = tuple(
                 task_id(shard, f"01890000-{number:04x}-7000-8000-{low + i:012x}")
@@ -103,7 +105,7 @@ class Clients:
                 correlation_id=correlation_id,
                 project=PROJECT,
                 ids=ids,
-                spec=ask.spec,
+                spec=request.spec,
                 spec_sha256=f"{number:064x}",
                 principal="p",
                 actor="p",
@@ -111,26 +113,26 @@ class Clients:
                 request_digest=f"digest{number}",
             )
 
-        def answered(answer: object) -> None:
-            name = _name_of(answer)
+        def on_response(response: object) -> None:
+            name = _name_of(response)
             if name:
                 recorder = self._cluster.recorder
-                recorder.add(Promised(recorder.now_ms, name, request_id))
+                recorder.add(TaskAcknowledged(recorder.now_ms, name, request_id))
                 self.tasks.append(name.rpartition("/")[2])
 
-        named = (REQUESTS, f"{PROJECT}/{request_id}", f"digest{number}")
-        self._try(FEDERATION, make, answered, named)
+        idempotency_key = (REQUESTS, f"{PROJECT}/{request_id}", f"digest{number}")
+        self._retry(FEDERATION, make_event, on_response, idempotency_key)
 
-    def _end(self, number: int, ask: Ask) -> None:
+    def _stop_long_running(self, number: int, request: ClientRequest) -> None:
         """Cancel a long-running task, as soon as its submission has been acknowledged."""
-        made = next((id_ for id_ in self.tasks if number_of(id_) == ask.n), "")
-        if made:
-            self._of_task(CancelTask, f"ask{number}", made)
+        submitted = next((id_ for id_ in self.tasks if request_number(id_) == request.n), "")
+        if submitted:
+            self._task_request(CancelTask, f"ask{number}", submitted)
         else:
-            self._cluster.loop.after(AGAIN_MS, self.ask, number, ask)
+            self._cluster.loop.after(RETRY_MS, self.send, number, request)
 
-    def _of_task(self, kind: type[CancelTask] | type[RetryTask], name: str, id_: str) -> None:
-        def make(correlation_id: int) -> object:
+    def _task_request(self, kind: type[CancelTask] | type[RetryTask], name: str, id_: str) -> None:
+        def make_event(correlation_id: int) -> object:
             return kind(
                 correlation_id=correlation_id,
                 id=id_,
@@ -141,16 +143,16 @@ class Clients:
                 request_digest=name,
             )
 
-        self._try(FEDERATION, make, _done, (REQUESTS, f"{PROJECT}/{name}", name))
+        self._retry(FEDERATION, make_event, _ignore_response, (REQUESTS, f"{PROJECT}/{name}", name))
 
     # --- Operators ---
 
-    def _native(self, number: int, ask: Ask) -> None:
-        task = f"projects/{ask.region}/tasks/00-01890000-{number:04x}-7000-9000-{number:012x}"
-        assert ask.spec is not None, "a native task has a spec"
-        spec, name = ask.spec, f"ask{number}"
+    def _native(self, number: int, request: ClientRequest) -> None:
+        task = f"projects/{request.region}/tasks/00-01890000-{number:04x}-7000-9000-{number:012x}"
+        assert request.spec is not None, "a native task has a spec"
+        spec, name = request.spec, f"ask{number}"
 
-        def make(correlation_id: int) -> CreateNative:
+        def make_event(correlation_id: int) -> CreateNative:
             return CreateNative(
                 correlation_id=correlation_id,
                 task=task,
@@ -160,20 +162,24 @@ class Clients:
                 request_digest=name,
             )
 
-        self._operator(ask.region, name, make)
+        self._operator_request(request.region, name, make_event)
 
-    def _operator(self, region: str, name: str, make: Make) -> None:
-        self._try(region, make, _done, (REGION_REQUESTS, name, name))
+    def _operator_request(self, region: str, name: str, make_event: EventFactory) -> None:
+        self._retry(region, make_event, _ignore_response, (REGION_REQUESTS, name, name))
 
-    def _remove(self, name: str, ask: Ask) -> None:
+    def _remove(self, name: str, request: ClientRequest) -> None:
         """Remove a node, but only if it has no power. Operators never attest something false."""
-        machine = self._cluster.machines[ask.node]
+        machine = self._cluster.machines[request.node]
         if not machine.is_off:
             return
-        make = lambda t: RemoveNode(  # noqa: E731 - as the others
-            correlation_id=t, node=ask.node, reason="no power", request_id=name, request_digest=name
+        make_event = lambda t: RemoveNode(  # noqa: E731 - as the others
+            correlation_id=t,
+            node=request.node,
+            reason="no power",
+            request_id=name,
+            request_digest=name,
         )
-        self._operator(machine.region, name, make)
+        self._operator_request(machine.region, name, make_event)
 
     def _fence(self, name: str, region: str) -> None:
         """Force-fence a region's runs if all its nodes are off. No retries: power may return."""
@@ -182,60 +188,70 @@ class Clients:
             return
         host, fence = (region, _fence_run) if cluster.hosts[region].is_up else (FEDERATION, _fence)
         unordered = [f for f in cluster.plan.faults if f.kind in ("drop", "reorder")]
-        links = [{region, replica} for replica in cluster.plan.federations]
-        if host == FEDERATION and any({f.target, f.other} in links for f in unordered):
+        pairs = [{region, replica} for replica in cluster.plan.federations]
+        if host == FEDERATION and any({f.target, f.other} in pairs for f in unordered):
             return  # Fencing needs ordered streams: no lease grant may overtake the fence message.
         for task in cluster.hosts[FEDERATION].disk.rows.get(LIVE, {}).values():
             if isinstance(task, Task) and task.region == region:
-                cluster.ask(host, 0, partial(fence, task, f"{name}/{task.id}"), _done, None)
+                cluster.request(
+                    host, 0, partial(fence, task, f"{name}/{task.id}"), _ignore_response, None
+                )
 
-    def _cordon(self, ask: Ask) -> None:
-        def change(to: RegionState) -> Make:
+    def _cordon(self, request: ClientRequest) -> None:
+        def change(to: RegionState) -> EventFactory:
             return lambda t: ChangeRegion(
-                correlation_id=t, region=ask.region, to=to, reason="requested", actor="op"
+                correlation_id=t, region=request.region, to=to, reason="requested", actor="op"
             )
 
-        self._try(FEDERATION, change(RegionState.CORDONED), _done, None)
+        self._retry(FEDERATION, change(RegionState.CORDONED), _ignore_response, None)
         self._cluster.loop.after(
-            ask.ms, self._try, FEDERATION, change(RegionState.ACTIVE), _done, None
+            request.ms, self._retry, FEDERATION, change(RegionState.ACTIVE), _ignore_response, None
         )
 
     # --- Retries ---
 
-    def _try(self, host: str, make: Make, answered: Answered, named: Named) -> None:
+    def _retry(
+        self,
+        host: str,
+        make_event: EventFactory,
+        on_response: OnResponse,
+        idempotency_key: IdempotencyKey,
+    ) -> None:
         """Send a request until it gets a response. Transient server errors are retried."""
         state = {"done": False}
         cluster, loop = self._cluster, self._cluster.loop
         tries = count()
-        self.unanswered += host == FEDERATION
+        self.pending += host == FEDERATION
 
-        def heard(answer: object) -> None:
+        def on_attempt_response(response: object) -> None:
             if state["done"]:
                 return
-            if isinstance(answer, InfrastructureError):
+            if isinstance(response, InfrastructureError):
                 return
             state["done"] = True
-            self.unanswered -= host == FEDERATION
-            answered(answer)
+            self.pending -= host == FEDERATION
+            on_response(response)
 
         def attempt() -> None:
             if state["done"]:
                 return
-            is_asked = cluster.ask(host, next(tries), make, heard, named)
-            loop.after(PATIENCE_MS if is_asked else AGAIN_MS, attempt)
+            is_delivered = cluster.request(
+                host, next(tries), make_event, on_attempt_response, idempotency_key
+            )
+            loop.after(TIMEOUT_MS if is_delivered else RETRY_MS, attempt)
 
         loop.after(1, attempt)
 
 
-def _done(answer: object) -> None:
-    del answer
+def _ignore_response(response: object) -> None:
+    del response
 
 
-def _name_of(answer: object) -> str:
-    if isinstance(answer, Task):
-        return str(answer.name)
-    if isinstance(answer, Replayed):
-        return answer.result
+def _name_of(response: object) -> str:
+    if isinstance(response, Task):
+        return str(response.name)
+    if isinstance(response, Replayed):
+        return response.result
     return ""
 
 
@@ -273,10 +289,10 @@ def _fence_run(task: Task, name: str, correlation_id: int) -> FenceRun:
     )
 
 
-def _suspect(correlation_id: int, name: str, ask: Ask) -> QuarantineNode:
+def _quarantine(correlation_id: int, name: str, request: ClientRequest) -> QuarantineNode:
     return QuarantineNode(
         correlation_id=correlation_id,
-        node=ask.node,
+        node=request.node,
         reason="requested",
         actor="op",
         request_id=name,
@@ -284,25 +300,25 @@ def _suspect(correlation_id: int, name: str, ask: Ask) -> QuarantineNode:
     )
 
 
-def _reclaim(correlation_id: int, name: str, ask: Ask) -> CreateReclaim:
+def _reclaim(correlation_id: int, name: str, request: ClientRequest) -> CreateReclaim:
     return CreateReclaim(
         correlation_id=correlation_id,
         name=f"reclaims/{name}",
-        quantity=Quantity(cpu=(1_000, 2_000, 4_000)[ask.n % 3], memory=256 * MIB),
-        deadline_ms=ask.ms,
-        for_ms=2 * ask.ms,
+        quantity=Quantity(cpu=(1_000, 2_000, 4_000)[request.n % 3], memory=256 * MIB),
+        deadline_ms=request.ms,
+        for_ms=2 * request.ms,
         reason="requested",
         request_id=name,
         request_digest=name,
     )
 
 
-def _drain(correlation_id: int, name: str, ask: Ask) -> CreateDrain:
+def _drain(correlation_id: int, name: str, request: ClientRequest) -> CreateDrain:
     return CreateDrain(
         correlation_id=correlation_id,
-        region=ask.region,
+        region=request.region,
         id=name,
         reason="requested",
         actor="op",
-        wait_ms=ask.ms,
+        wait_ms=request.ms,
     )

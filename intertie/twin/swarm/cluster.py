@@ -10,18 +10,18 @@ from intertie.model.pool import Device, NodeCapability
 from intertie.model.token import Token
 from intertie.twin.engine.clock import HostClock
 from intertie.twin.engine.disk import Disk
-from intertie.twin.engine.history import Broke, Entry, Joined
-from intertie.twin.engine.host import Answered, Host, Make, Named
+from intertie.twin.engine.history import Entry, InternalError, NodeJoined
+from intertie.twin.engine.host import EventFactory, Host, IdempotencyKey, OnResponse
 from intertie.twin.engine.loop import Loop
 from intertie.twin.engine.network import Network
 from intertie.twin.engine.recorder import Recorder
-from intertie.twin.replicas.replica_set import Shared
-from intertie.twin.services.agent import AgentPart
-from intertie.twin.services.federation import FEDERATION, FederationPart
-from intertie.twin.services.region import RegionPart
+from intertie.twin.replicas.replica_set import ReplicaSet
+from intertie.twin.services.agent import AgentService
+from intertie.twin.services.federation import FEDERATION, FederationService
+from intertie.twin.services.region import RegionService
 from intertie.twin.services.supervisor import Supervisor
-from intertie.twin.services.workload import Behaviour, behaviour
-from intertie.twin.swarm.plan import NodePlan, Plan, RegionPlan, number_of
+from intertie.twin.services.workload import Behaviour, sample_behaviour
+from intertie.twin.swarm.plan import NodePlan, Plan, RegionPlan, request_number
 from regional.domain.settings import Timing as RegionTiming
 
 KILL_MS, DELTA_MS, AGENT_LEASE_MS = 2_000, 1_000, 6_000
@@ -31,10 +31,10 @@ FEDERATION_TIMING = FederationTiming(
 REGION_TIMING = RegionTiming(
     agent_lease_ms=AGENT_LEASE_MS, kill_ms=KILL_MS, delta_ms=DELTA_MS, unknown_after_ms=3_000
 )
-FOR_EVER_MS = 3_600_000
+LONG_RUNNING_MS = 3_600_000
 GIB = 1 << 30
 
-Behave = Callable[[str, Token], Behaviour]
+BehaviourOf = Callable[[str, Token], Behaviour]
 
 
 @dataclass(slots=True)
@@ -44,7 +44,7 @@ class Machine:
     plan: NodePlan
     region: str
     host: Host
-    part: AgentPart
+    agent: AgentService
     supervisor: Supervisor
     suspended_ns: int = 0
     is_off: bool = False
@@ -61,38 +61,38 @@ class Cluster:
     """
 
     def __init__(
-        self, plan: Plan, see: Callable[[Entry], None], behave: Behave | None = None
+        self, plan: Plan, observe: Callable[[Entry], None], behaviour_of: BehaviourOf | None = None
     ) -> None:
         self.plan = plan
-        self._behave = behave or self._as_drawn
-        self._services = {ask.n for ask in plan.asks if ask.kind == "end"}
+        self._behaviour_of = behaviour_of or self._sample_behaviour
+        self._long_running = {request.n for request in plan.requests if request.kind == "end"}
         self.loop = Loop()
-        self.recorder = Recorder(self.loop, see)
+        self.recorder = Recorder(self.loop, observe)
         self.network = Network(self.loop, self._rng("network"), delay_ms=plan.delay_ms)
         self.hosts: dict[str, Host] = {}
         self.machines: dict[str, Machine] = {}
-        self.shared: Shared | None = None
+        self.replica_set: ReplicaSet | None = None
         """The replicas and their shared services, or None for a single federation server."""
         self._federations = self._add_federation()
-        self.regions: dict[str, RegionPart] = {}
+        self.regions: dict[str, RegionService] = {}
         for region in plan.regions:
             self._add_region(region)
-        for each in self.hosts.values():
-            each.start()
+        for host in self.hosts.values():
+            host.start()
 
-    def _rng(self, what: str) -> random.Random:
-        return random.Random(f"{self.plan.seed}/{what}")
+    def _rng(self, stream: str) -> random.Random:
+        return random.Random(f"{self.plan.seed}/{stream}")
 
     def _host(self, name: str, ppm: int, offset_ms: int, disk: Disk | None = None) -> Host:
         clock = HostClock(self.loop, name, ppm=ppm, offset_ms=offset_ms)
-        disk = disk or Disk(self.recorder.disk(name))
+        disk = disk or Disk(self.recorder.commit_observer(name))
         host = Host(
             name,
             self.loop,
             clock,
             disk,
             self._rng(name),
-            broke=self._broke,
+            on_internal_error=self._on_internal_error,
         )
         self.hosts[name] = host
         return host
@@ -102,47 +102,58 @@ class Cluster:
         """Total number of events that the cores have handled."""
         return sum(host.events for host in self.hosts.values())
 
-    def _broke(self, host: str, fault: str) -> None:
-        self.recorder.add(Broke(self.loop.now_ms, host, fault))
+    def _on_internal_error(self, host: str, error: str) -> None:
+        self.recorder.add(InternalError(self.loop.now_ms, host, error))
 
-    def _add_federation(self) -> Sequence[FederationPart]:
-        plan, disk = self.plan, Disk(self.recorder.disk(FEDERATION))
+    def _add_federation(self) -> Sequence[FederationService]:
+        plan, disk = self.plan, Disk(self.recorder.commit_observer(FEDERATION))
         hosts = [self._host(name, plan.federation_ppm, 0, disk) for name in plan.federations]
         if len(hosts) == 1:
             host = hosts[0]
-            host.part = part = FederationPart(host, FEDERATION_TIMING, self.recorder)
-            return (part,)
-        self.shared = Shared(self.loop, self.network, disk, self._rng("shared"), self.recorder)
-        return self.shared.replicas(hosts, FEDERATION_TIMING)
+            host.service = federation = FederationService(host, FEDERATION_TIMING, self.recorder)
+            return (federation,)
+        self.replica_set = ReplicaSet(
+            self.loop, self.network, disk, self._rng("shared"), self.recorder
+        )
+        return self.replica_set.add_replicas(hosts, FEDERATION_TIMING)
 
-    def ask(self, name: str, number: int, make: Make, answered: Answered, named: Named) -> bool:
+    def request(
+        self,
+        name: str,
+        attempt: int,
+        make_event: EventFactory,
+        on_response: OnResponse,
+        idempotency_key: IdempotencyKey,
+    ) -> bool:
         """Send a request to a service. Return whether it was delivered.
 
         For a replicated federation, `attempt` selects the replica.
         """
         host = self.hosts[name]
-        if self.shared is not None and name == FEDERATION:
-            return self.shared.ask(number, make, answered, named)
-        if not host.is_up or host.is_frozen or host.drive.core is None:
+        if self.replica_set is not None and name == FEDERATION:
+            return self.replica_set.request(attempt, make_event, on_response, idempotency_key)
+        if not host.is_up or host.is_frozen or host.runtime.core is None:
             return False
-        host.ask(make, answered, named)
+        host.request(make_event, on_response, idempotency_key)
         return True
 
     def _add_region(self, plan: RegionPlan) -> None:
         host = self._host(plan.id, plan.ppm, plan.offset_ms)
-        part = RegionPart(
+        region = RegionService(
             host, plan.jurisdiction, REGION_TIMING, self.network, self._federations, self.recorder
         )
-        host.part = part
-        self.regions[plan.id] = part
+        host.service = region
+        self.regions[plan.id] = region
         for node in plan.nodes:
-            self._add_node(part, node)
+            self._add_node(region, node)
 
-    def _add_node(self, region: RegionPart, plan: NodePlan) -> None:
+    def _add_node(self, region: RegionService, plan: NodePlan) -> None:
         host = self._host(plan.id, plan.ppm, plan.offset_ms)
-        supervisor = Supervisor(host, region.region, self._behave, self.recorder, kill_ms=KILL_MS)
+        supervisor = Supervisor(
+            host, region.region, self._behaviour_of, self.recorder, kill_ms=KILL_MS
+        )
         capability = _capability(plan)
-        part = AgentPart(
+        agent = AgentService(
             host,
             region,
             supervisor,
@@ -152,15 +163,15 @@ class Cluster:
             site=region.jurisdiction,
             reserve=LeaseMargin(KILL_MS, DELTA_MS),
         )
-        host.part = part
-        self.machines[plan.id] = Machine(plan, region.region, host, part, supervisor)
+        host.service = agent
+        self.machines[plan.id] = Machine(plan, region.region, host, agent, supervisor)
         site = region.jurisdiction
-        self.recorder.add(Joined(0, region.region, plan.id, site, capability))
+        self.recorder.add(NodeJoined(0, region.region, plan.id, site, capability))
 
-    def _as_drawn(self, task: str, token: Token) -> Behaviour:
-        drawn = behaviour(self.plan.seed, self.plan.habits, task, token)
-        is_service = number_of(task) in self._services and not drawn.exit_code
-        return replace(drawn, lasts_ms=FOR_EVER_MS) if is_service else drawn
+    def _sample_behaviour(self, task: str, token: Token) -> Behaviour:
+        sampled = sample_behaviour(self.plan.seed, self.plan.workload, task, token)
+        is_long_running = request_number(task) in self._long_running and not sampled.exit_code
+        return replace(sampled, duration_ms=LONG_RUNNING_MS) if is_long_running else sampled
 
 
 def _capability(plan: NodePlan) -> NodeCapability:

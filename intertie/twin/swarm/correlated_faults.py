@@ -12,45 +12,47 @@ from intertie.model.spec import Residency, Resources, RunSpec, TaskSpec
 from intertie.twin.replicas.database import STORE
 from intertie.twin.replicas.etcd import ETCD
 from intertie.twin.services.federation import FEDERATION
-from intertie.twin.swarm.plan import Ask, Fault, Plan
+from intertie.twin.swarm.plan import ClientRequest, Fault, Plan
 
 
-def parted(rng: random.Random, plan: Plan) -> Plan:
+def network_split(rng: random.Random, plan: Plan) -> Plan:
     """Split the network in two. One side has some regions and, if replicated, one replica."""
     regions = [region.id for region in plan.regions]
-    near = rng.sample(regions, rng.randint(1, len(regions) - 1))
-    links = [(region, replica) for region in regions for replica in plan.federations]
+    one_side = rng.sample(regions, rng.randint(1, len(regions) - 1))
+    pairs = [(region, replica) for region in regions for replica in plan.federations]
     if plan.replicas > 1:
-        near.append(rng.choice(plan.federations))
-        beside = [*plan.federations, STORE, ETCD]
-        links += [(one, two) for i, one in enumerate(plan.federations) for two in beside[i + 1 :]]
+        one_side.append(rng.choice(plan.federations))
+        backends = [*plan.federations, STORE, ETCD]
+        pairs += [
+            (one, other) for i, one in enumerate(plan.federations) for other in backends[i + 1 :]
+        ]
     at_ms = rng.randint(2_000, plan.safety_ms // 3)
     for_ms = rng.randint(20_000, plan.safety_ms)
-    return _with(
+    return _add_faults(
         plan,
         (
-            Fault(kind="partition", at_ms=at_ms, for_ms=for_ms, target=one, other=two)
-            for one, two in links
-            if (one in near) is not (two in near)
+            Fault(kind="partition", at_ms=at_ms, for_ms=for_ms, target=one, other=other)
+            for one, other in pairs
+            if (one in one_side) is not (other in one_side)
         ),
     )
 
 
-def rolling(rng: random.Random, plan: Plan) -> Plan:
+def rolling_partitions(rng: random.Random, plan: Plan) -> Plan:
     """Partition the nodes of a region one after another, each for about one lease period."""
     region = rng.choice(plan.regions)
     at_ms = rng.randint(2_000, plan.safety_ms // 3)
-    cuts = []
+    partitions = []
     for node in region.nodes:
         for_ms = rng.randint(6_000, 12_000)
-        cuts.append(
+        partitions.append(
             Fault(kind="partition", at_ms=at_ms, for_ms=for_ms, target=node.id, other=region.id)
         )
         at_ms += rng.randint(3_000, 8_000)
-    return _with(plan, cuts)
+    return _add_faults(plan, partitions)
 
 
-def written_off(rng: random.Random, plan: Plan) -> Plan:
+def removed_nodes_return(rng: random.Random, plan: Plan) -> Plan:
     """Power off and remove all nodes of the smallest region, then let them return.
 
     The region has a task that cannot run anywhere else.
@@ -63,16 +65,18 @@ def written_off(rng: random.Random, plan: Plan) -> Plan:
         resources=Resources(cpu=250, memory=1 << 27, disk=1 << 20),
         residency=Residency(within=(region.jurisdiction,)),
     )
-    bound = Ask(kind="submit", at_ms=at_ms - 500, spec=spec)
-    asks = (Ask(kind="remove", at_ms=at_ms + rng.randint(4_000, 7_000), node=n) for n in nodes)
+    restricted = ClientRequest(kind="submit", at_ms=at_ms - 500, spec=spec)
+    requests = (
+        ClientRequest(kind="remove", at_ms=at_ms + rng.randint(4_000, 7_000), node=n) for n in nodes
+    )
     outages = (
         Fault(kind="power_loss", at_ms=at_ms, for_ms=rng.randint(8_000, 15_000), target=node)
         for node in nodes
     )
-    return _with(replace(plan, asks=(*plan.asks, bound, *asks)), outages)
+    return _add_faults(replace(plan, requests=(*plan.requests, restricted, *requests)), outages)
 
 
-def blacked_out(rng: random.Random, plan: Plan) -> Plan:
+def site_power_loss(rng: random.Random, plan: Plan) -> Plan:
     """Power off all nodes of a region and, usually, its server. Operators then force-fence its
     runs.
 
@@ -84,45 +88,49 @@ def blacked_out(rng: random.Random, plan: Plan) -> Plan:
         Fault(kind="power_loss", at_ms=at_ms, for_ms=for_ms, target=n.id) for n in region.nodes
     ]
     if rng.random() < 0.7:
-        cut_ms = for_ms + rng.choice((0, 4_000, 15_000))
+        partition_ms = for_ms + rng.choice((0, 4_000, 15_000))
         faults.append(Fault(kind="crash", at_ms=at_ms, for_ms=for_ms, target=region.id))
         faults += [
-            Fault(kind="partition", at_ms=at_ms, for_ms=cut_ms, target=region.id, other=replica)
+            Fault(
+                kind="partition", at_ms=at_ms, for_ms=partition_ms, target=region.id, other=replica
+            )
             for replica in plan.federations
         ]
-    ask = Ask(kind="fence", at_ms=at_ms + rng.randint(7_000, for_ms), region=region.id)
-    submitted = [each for each in plan.asks if each.kind == "submit"]
+    request = ClientRequest(
+        kind="fence", at_ms=at_ms + rng.randint(7_000, for_ms), region=region.id
+    )
+    submitted = [each for each in plan.requests if each.kind == "submit"]
     busy = (replace(rng.choice(submitted), at_ms=at_ms - 1_500) for _ in range(4))
-    return _with(replace(plan, asks=(*plan.asks, *busy, ask)), faults)
+    return _add_faults(replace(plan, requests=(*plan.requests, *busy, request)), faults)
 
 
-def hung(rng: random.Random, plan: Plan) -> Plan:
+def kernel_hang(rng: random.Random, plan: Plan) -> Plan:
     """Hang the kernel of a node: it is unreachable and its processes cannot be killed."""
     region = rng.choice(plan.regions)
     node = rng.choice(region.nodes).id
     at_ms = rng.randint(2_000, plan.safety_ms // 3)
-    cut_ms = rng.randint(6_000, 12_000)
-    return _with(
+    partition_ms = rng.randint(6_000, 12_000)
+    return _add_faults(
         plan,
         (
             Fault(kind="unkillable", at_ms=at_ms, for_ms=plan.safety_ms, target=node),
-            Fault(kind="partition", at_ms=at_ms, for_ms=cut_ms, target=node, other=region.id),
+            Fault(kind="partition", at_ms=at_ms, for_ms=partition_ms, target=node, other=region.id),
         ),
     )
 
 
-def followed(rng: random.Random, plan: Plan) -> Plan:
+def stale_leader(rng: random.Random, plan: Plan) -> Plan:
     """Restart the federation, and later route a region to the stale leader."""
     region = rng.choice(plan.regions).id
     at_ms = rng.randint(500, plan.safety_ms // 3)
-    woken_ms = at_ms + rng.randint(4_000, plan.safety_ms // 3)
-    return _with(
+    resumed_ms = at_ms + rng.randint(4_000, plan.safety_ms // 3)
+    return _add_faults(
         plan,
         (
             Fault(kind="crash", at_ms=at_ms, for_ms=rng.randint(50, 2_000), target=FEDERATION),
             Fault(
                 kind="stale_leader",
-                at_ms=woken_ms,
+                at_ms=resumed_ms,
                 for_ms=rng.randint(1_000, 10_000),
                 target=region,
             ),
@@ -130,7 +138,7 @@ def followed(rng: random.Random, plan: Plan) -> Plan:
     )
 
 
-def strained(rng: random.Random, plan: Plan) -> Plan:
+def degraded_backends(rng: random.Random, plan: Plan) -> Plan:
     """Slow down the shared database, and partition replicas from etcd from time to time."""
     if plan.replicas == 1:
         return plan
@@ -140,9 +148,9 @@ def strained(rng: random.Random, plan: Plan) -> Plan:
         at_ms=at_ms,
         for_ms=plan.safety_ms,
         target=FEDERATION,
-        share=rng.choice((50.0, 200.0, 800.0)),
+        magnitude=rng.choice((50.0, 200.0, 800.0)),
     )
-    cuts = (
+    partitions = (
         Fault(
             kind="etcd_partition",
             at_ms=rng.randint(at_ms, plan.safety_ms * 2 // 3),
@@ -151,8 +159,8 @@ def strained(rng: random.Random, plan: Plan) -> Plan:
         )
         for replica in plan.federations * 2
     )
-    return _with(plan, (slow, *cuts))
+    return _add_faults(plan, (slow, *partitions))
 
 
-def _with(plan: Plan, faults: Iterable[Fault]) -> Plan:
+def _add_faults(plan: Plan, faults: Iterable[Fault]) -> Plan:
     return replace(plan, faults=(*plan.faults, *faults))

@@ -6,59 +6,59 @@ Each kind is a function that injects the fault and returns a function that heals
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 
-from intertie.twin.engine.history import Faulted
-from intertie.twin.engine.network import Weather
-from intertie.twin.replicas.faults import SHARED_KINDS
+from intertie.twin.engine.history import FaultEvent
+from intertie.twin.engine.network import Conditions
+from intertie.twin.replicas.faults import REPLICA_FAULTS
 from intertie.twin.services.federation import FEDERATION
-from intertie.twin.services.stale_leader import OLD, OldOwner
+from intertie.twin.services.stale_leader import FIRST_LEADER, StaleLeader
 from intertie.twin.swarm.cluster import Cluster
 from intertie.twin.swarm.plan import Fault
-from intertie.twin.swarm.restores import federation_restored, region_restored
+from intertie.twin.swarm.restores import federation_restore, region_restore
 from regional.domain.failures.owner import LEADER, Leader
 
 Undo = Callable[[], None]
-Begin = Callable[[Cluster, Fault], Undo]
+Inject = Callable[[Cluster, Fault], Undo]
 
 MS = 1_000_000
 
 
-def _nothing() -> None:
+def _no_op() -> None:
     """Heal a fault that needs no cleanup."""
 
 
-def _cut(cluster: Cluster, fault: Fault) -> Undo:
+def _partition(cluster: Cluster, fault: Fault) -> Undo:
     network, one, other = cluster.network, fault.target, fault.other
-    network.cut(one, other)
-    network.cut(other, one)
+    network.partition(one, other)
+    network.partition(other, one)
 
     def undo() -> None:
-        network.mend(one, other)
-        network.mend(other, one)
+        network.heal(one, other)
+        network.heal(other, one)
 
     return undo
 
 
-def _cut_one_way(cluster: Cluster, fault: Fault) -> Undo:
+def _partition_one_way(cluster: Cluster, fault: Fault) -> Undo:
     network = cluster.network
-    network.cut(fault.target, fault.other)
-    return lambda: network.mend(fault.target, fault.other)
+    network.partition(fault.target, fault.other)
+    return lambda: network.heal(fault.target, fault.other)
 
 
 def _flap(cluster: Cluster, fault: Fault) -> Undo:
     """Alternate between partitioned and healed every `magnitude` seconds."""
-    loop, each_ms = cluster.loop, fault.share * 1_000
+    loop, period_ms = cluster.loop, fault.magnitude * 1_000
     state: dict[str, Undo | None] = {"partition": None}
     running = [True]
 
-    def turn() -> None:
+    def toggle() -> None:
         undo = state["partition"]
         if undo is not None:
             state["partition"] = None
             undo()
         elif running[0]:
-            state["partition"] = _cut(cluster, fault)
+            state["partition"] = _partition(cluster, fault)
         if running[0]:
-            loop.after(each_ms, turn)
+            loop.after(period_ms, toggle)
 
     def stop() -> None:
         running[0] = False
@@ -67,24 +67,26 @@ def _flap(cluster: Cluster, fault: Fault) -> Undo:
         if undo is not None:
             undo()
 
-    turn()
+    toggle()
     return stop
 
 
-def _weather(field: str) -> Begin:
-    def begin(cluster: Cluster, fault: Fault) -> Undo:
+def _network_condition(field: str) -> Inject:
+    def inject(cluster: Cluster, fault: Fault) -> Undo:
         paths = [(fault.target, fault.other), (fault.other, fault.target)]
-        weather = cluster.network.weather
+        conditions = cluster.network.conditions
         for path in paths:
-            weather[path] = replace(weather.get(path, Weather()), **{field: fault.share})
+            conditions[path] = replace(
+                conditions.get(path, Conditions()), **{field: fault.magnitude}
+            )
 
         def undo() -> None:
             for path in paths:
-                weather[path] = replace(weather.get(path, Weather()), **{field: 0.0})
+                conditions[path] = replace(conditions.get(path, Conditions()), **{field: 0.0})
 
         return undo
 
-    return begin
+    return inject
 
 
 def _crash(cluster: Cluster, fault: Fault) -> Undo:
@@ -110,14 +112,14 @@ def _suspend(cluster: Cluster, fault: Fault) -> Undo:
     """Suspend the whole host. The supervisor resumes first and kills expired runs."""
     host, machine = cluster.hosts[fault.target], cluster.machines.get(fault.target)
     if host.is_frozen or not host.is_up:
-        return _nothing
-    began_ns = cluster.loop.now_ns
+        return _no_op
+    suspended_ns = cluster.loop.now_ns
     host.freeze()
     if machine is not None:
         machine.supervisor.freeze()
 
     def undo() -> None:
-        host.clock.slept(cluster.loop.now_ns - began_ns)
+        host.clock.on_resume(cluster.loop.now_ns - suspended_ns)
         if machine is not None:
             machine.supervisor.thaw()
         host.thaw()
@@ -125,14 +127,14 @@ def _suspend(cluster: Cluster, fault: Fault) -> Undo:
     return undo
 
 
-def _power(cluster: Cluster, fault: Fault) -> Undo:
+def _power_loss(cluster: Cluster, fault: Fault) -> Undo:
     """Cut a node's power without notifying its peers. It returns with a new boot ID."""
     machine = cluster.machines[fault.target]
     if machine.is_off:
-        return _nothing
+        return _no_op
     machine.is_off = True
     for stream, index in cluster.network.streams_of(machine.host):
-        stream.vanish(index)
+        stream.abort(index)
     machine.host.crash()
     machine.supervisor.power_off()
 
@@ -146,19 +148,19 @@ def _power(cluster: Cluster, fault: Fault) -> Undo:
     return undo
 
 
-def _supervisor_dies(cluster: Cluster, fault: Fault) -> Undo:
+def _supervisor_crash(cluster: Cluster, fault: Fault) -> Undo:
     cluster.machines[fault.target].supervisor.die()
-    return _nothing
+    return _no_op
 
 
-def _stuck(cluster: Cluster, fault: Fault) -> Undo:
+def _unkillable(cluster: Cluster, fault: Fault) -> Undo:
     """Make processes hang in the kernel so that kills have no effect (breaks assumption C3)."""
     supervisor = cluster.machines[fault.target].supervisor
     supervisor.is_stuck = True
     return supervisor.unstick
 
 
-def _sick(cluster: Cluster, fault: Fault) -> Undo:
+def _faulty_node(cluster: Cluster, fault: Fault) -> Undo:
     """Make every new run on the node fail quickly, as with a full disk."""
     supervisor = cluster.machines[fault.target].supervisor
     supervisor.is_sick = True
@@ -169,10 +171,10 @@ def _sick(cluster: Cluster, fault: Fault) -> Undo:
     return undo
 
 
-def _owner_frozen(cluster: Cluster, _: Fault) -> Undo:
+def _leader_pause(cluster: Cluster, _: Fault) -> Undo:
     """Freeze the current leader, including its pending writes."""
     hosts = [cluster.hosts[name] for name in cluster.plan.federations]
-    serving = [h for h in hosts if h.is_up and not h.is_frozen and h.drive.core is not None]
+    serving = [h for h in hosts if h.is_up and not h.is_frozen and h.runtime.core is not None]
     for host in serving:
         host.freeze()
 
@@ -183,84 +185,84 @@ def _owner_frozen(cluster: Cluster, _: Fault) -> Undo:
     return undo
 
 
-def _old_owner(cluster: Cluster, fault: Fault) -> Undo:
+def _stale_leader(cluster: Cluster, fault: Fault) -> Undo:
     """Route a region to a stale leader, if the region has already seen a newer one."""
     region = cluster.regions[fault.target]
-    heard = region.host.disk.get(LEADER, "only")
-    if not isinstance(heard, Leader) or not heard.is_after(OLD):
-        return _nothing
-    before = region.reach([OldOwner(cluster.hosts[FEDERATION])])
+    known_leader = region.host.disk.get(LEADER, "only")
+    if not isinstance(known_leader, Leader) or not known_leader.is_after(FIRST_LEADER):
+        return _no_op
+    before = region.switch_replicas([StaleLeader(cluster.hosts[FEDERATION])])
 
     def undo() -> None:
-        region.reach(before)
+        region.switch_replicas(before)
 
     return undo
 
 
-def _staging(cluster: Cluster, fault: Fault) -> Undo:
-    part = cluster.machines[fault.target].part
-    part.staging_fails = fault.share
+def _staging_failure(cluster: Cluster, fault: Fault) -> Undo:
+    agent = cluster.machines[fault.target].agent
+    agent.staging_failure_rate = fault.magnitude
 
     def undo() -> None:
-        part.staging_fails = 0.0
+        agent.staging_failure_rate = 0.0
 
     return undo
 
 
-def _disk(field: str, normal: float) -> Begin:
-    def begin(cluster: Cluster, fault: Fault) -> Undo:
+def _disk(field: str, normal: float) -> Inject:
+    def inject(cluster: Cluster, fault: Fault) -> Undo:
         state = cluster.hosts[fault.target].disk_state
-        setattr(state, field, fault.share)
+        setattr(state, field, fault.magnitude)
         return lambda: setattr(state, field, normal)
 
-    return begin
+    return inject
 
 
 def _utc_step(cluster: Cluster, fault: Fault) -> Undo:
     """Move the wall clock by `magnitude` ms, permanently."""
-    cluster.hosts[fault.target].clock.offset_ms += int(fault.share)
-    return _nothing
+    cluster.hosts[fault.target].clock.offset_ms += int(fault.magnitude)
+    return _no_op
 
 
-def _shared(kind: str) -> Begin:
-    def begin(cluster: Cluster, fault: Fault) -> Undo:
-        assert cluster.shared is not None, f"{kind} needs several replicas"
-        return SHARED_KINDS[kind](cluster.shared, fault.target, fault.share)
+def _replica_fault(kind: str) -> Inject:
+    def inject(cluster: Cluster, fault: Fault) -> Undo:
+        assert cluster.replica_set is not None, f"{kind} needs several replicas"
+        return REPLICA_FAULTS[kind](cluster.replica_set, fault.target, fault.magnitude)
 
-    return begin
+    return inject
 
 
-KINDS: Mapping[str, Begin] = {
-    "partition": _cut,
-    "partition_one_way": _cut_one_way,
+KINDS: Mapping[str, Inject] = {
+    "partition": _partition,
+    "partition_one_way": _partition_one_way,
     "flap": _flap,
-    "delay": _weather("delay_ms"),
-    "loss": _weather("loss"),
-    "drop": _weather("drop"),
-    "duplicate": _weather("duplicate"),
-    "reorder": _weather("reorder"),
+    "delay": _network_condition("delay_ms"),
+    "loss": _network_condition("loss"),
+    "drop": _network_condition("drop"),
+    "duplicate": _network_condition("duplicate"),
+    "reorder": _network_condition("reorder"),
     "crash": _crash,
     "pause": _pause,
     "suspend": _suspend,
-    "power_loss": _power,
-    "supervisor_crash": _supervisor_dies,
-    "unkillable": _stuck,
-    "staging_failure": _staging,
+    "power_loss": _power_loss,
+    "supervisor_crash": _supervisor_crash,
+    "unkillable": _unkillable,
+    "staging_failure": _staging_failure,
     "slow_disk": _disk("commit_ms", 2.0),
-    "failing_disk": _disk("fail", 0.0),
-    "unknown_commit": _disk("unknown", 0.0),
+    "failing_disk": _disk("failure_rate", 0.0),
+    "unknown_commit": _disk("unknown_rate", 0.0),
     "utc_step": _utc_step,
 }
 
 
 ALL_KINDS = {
     **KINDS,
-    **{kind: _shared(kind) for kind in SHARED_KINDS},
-    "faulty_node": _sick,
-    "leader_pause": _owner_frozen,
-    "stale_leader": _old_owner,
-    "federation_restore": federation_restored,
-    "region_restore": region_restored,
+    **{kind: _replica_fault(kind) for kind in REPLICA_FAULTS},
+    "faulty_node": _faulty_node,
+    "leader_pause": _leader_pause,
+    "stale_leader": _stale_leader,
+    "federation_restore": federation_restore,
+    "region_restore": region_restore,
 }
 """`KINDS`, plus the faults that only replicated plans and plan variations use."""
 
@@ -271,36 +273,36 @@ class Injector:
     def __init__(self, cluster: Cluster) -> None:
         self.counts: dict[str, int] = {}
         self._cluster = cluster
-        self._standing: dict[int, tuple[Fault, Undo]] = {}
+        self._active: dict[int, tuple[Fault, Undo]] = {}
         for number, fault in enumerate(cluster.plan.faults):
-            cluster.loop.after(fault.at_ms, self._begin, number, fault)
+            cluster.loop.after(fault.at_ms, self._inject, number, fault)
 
-    def _begin(self, number: int, fault: Fault) -> None:
+    def _inject(self, number: int, fault: Fault) -> None:
         cluster = self._cluster
         self.counts[fault.kind] = self.counts.get(fault.kind, 0) + 1
-        self._standing[number] = (fault, ALL_KINDS[fault.kind](cluster, fault))
-        self._note(fault, is_over=False)
+        self._active[number] = (fault, ALL_KINDS[fault.kind](cluster, fault))
+        self._record(fault, is_over=False)
         if fault.for_ms and not fault.is_permanent:
             cluster.loop.after(fault.for_ms, self._end, number)
 
     def _end(self, number: int) -> None:
-        standing = self._standing.pop(number, None)
-        if standing is not None:
-            fault, undo = standing
+        active = self._active.pop(number, None)
+        if active is not None:
+            fault, undo = active
             undo()
-            self._note(fault, is_over=True)
+            self._record(fault, is_over=True)
 
     def heal(self) -> None:
         """Heal all faults that are not permanent."""
-        for number, (fault, _) in list(self._standing.items()):
+        for number, (fault, _) in list(self._active.items()):
             if not fault.is_permanent:
                 self._end(number)
 
-    def _note(self, fault: Fault, *, is_over: bool) -> None:
+    def _record(self, fault: Fault, *, is_over: bool) -> None:
         cluster = self._cluster
-        detail = {"other": fault.other, "share": fault.share, "for_ms": fault.for_ms}
+        detail = {"other": fault.other, "magnitude": fault.magnitude, "for_ms": fault.for_ms}
         cluster.recorder.add(
-            Faulted(
+            FaultEvent(
                 at_ms=cluster.loop.now_ms,
                 kind=fault.kind,
                 target=fault.target,

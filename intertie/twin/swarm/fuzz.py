@@ -7,18 +7,18 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 
-from intertie.twin.checkers.transitions import Row, told
-from intertie.twin.swarm.generate import draw
+from intertie.twin.checkers.transitions import Transition, format_coverage
+from intertie.twin.swarm.generate import generate_plan
 from intertie.twin.swarm.plan import Plan
 from intertie.twin.swarm.run import Result, simulate
 from intertie.twin.swarm.shrink import shrink
-from intertie.twin.swarm.trace import line_of
+from intertie.twin.swarm.trace import format_entry
 
-Say = Callable[[str], None]
+Writer = Callable[[str], None]
 
 
 @dataclass(slots=True)
-class Total:
+class Totals:
     """Aggregated results of all seeds."""
 
     seeds: int = 0
@@ -26,7 +26,7 @@ class Total:
     tasks: int = 0
     failed: list[int] = field(default_factory=list)
     faults: Counter[str] = field(default_factory=Counter)
-    taken: Counter[Row] = field(default_factory=Counter)
+    transitions: Counter[Transition] = field(default_factory=Counter)
 
     def add(self, result: Result) -> None:
         """Add the result of one seed."""
@@ -34,33 +34,33 @@ class Total:
         self.events += result.events
         self.tasks += result.tasks
         self.faults.update(result.faults)
-        self.taken.update(result.taken)
+        self.transitions.update(result.transitions)
         if result.violations:
             self.failed.append(result.plan.seed)
 
 
 def run_seed(seed: int) -> Result:
     """Generate and simulate the plan of one seed."""
-    return simulate(draw(seed))
+    return simulate(generate_plan(seed))
 
 
-def fuzz(seeds: Iterable[int], *, jobs: int, say: Say) -> Total:
+def fuzz(seeds: Iterable[int], *, jobs: int, write: Writer) -> Totals:
     """Run the seeds in `jobs` processes. Write a report for each failure, then a summary."""
-    total, began = Total(), time.perf_counter()
+    total, started = Totals(), time.perf_counter()
     for result in _results(seeds, jobs):
         total.add(result)
         if result.violations:
-            report(result, say)
-    took_s = time.perf_counter() - began
-    say(
-        f"{total.seeds} seeds, {total.tasks} tasks, {total.events} events, {took_s:.1f} s, "
+            report(result, write)
+    elapsed_s = time.perf_counter() - started
+    write(
+        f"{total.seeds} seeds, {total.tasks} tasks, {total.events} events, {elapsed_s:.1f} s, "
         f"{len(total.failed)} failed"
     )
     counts = ", ".join(f"{kind} {count}" for kind, count in sorted(total.faults.items()))
-    say(f"faults: {sum(total.faults.values())}: {counts}")
-    say(told(total.taken))
+    write(f"faults: {sum(total.faults.values())}: {counts}")
+    write(format_coverage(total.transitions))
     for seed in total.failed:
-        say(f"seed {seed} failed; reproduce: python -m intertie.twin replay {seed} --trace")
+        write(f"seed {seed} failed; reproduce: python -m intertie.twin replay {seed} --trace")
     return total
 
 
@@ -72,35 +72,35 @@ def _results(seeds: Iterable[int], jobs: int) -> Iterator[Result]:
         yield from pool.map(run_seed, seeds, chunksize=4)
 
 
-def report(result: Result, say: Say, *, shrunk: bool = True) -> None:
+def report(result: Result, write: Writer, *, shrink_plan: bool = True) -> None:
     """Write the first violation, the history before it and, optionally, a minimal set of faults."""
     seed, first = result.plan.seed, result.violations[0]
-    say(f"seed {seed} fails at commit {commit()}: {first}")
-    say(f"  reproduce: python -m intertie.twin replay {seed} --trace")
+    write(f"seed {seed} fails at commit {git_commit()}: {first}")
+    write(f"  reproduce: python -m intertie.twin replay {seed} --trace")
     for entry in result.tail:
-        if line := line_of(entry):
-            say("  " + line[:240])
-    if shrunk:
+        if line := format_entry(entry):
+            write("  " + line[:240])
+    if shrink_plan:
         plan = shrink(result.plan, first.invariant)
-        say(f"  the failure needs {len(plan.faults)} of {len(result.plan.faults)} faults:")
+        write(f"  the failure needs {len(plan.faults)} of {len(result.plan.faults)} faults:")
         for fault in plan.faults:
-            say(f"    {fault}")
+            write(f"    {fault}")
 
 
-def replay(plan: Plan, say: Say, *, trace: bool) -> Result:
+def replay(plan: Plan, write: Writer, *, trace: bool) -> Result:
     """Run one plan. If `trace` is set, write its history."""
 
     def show(entry: object) -> None:
-        if line := line_of(entry):  # type: ignore[arg-type] # histories hold entries only
-            say(line)
+        if line := format_entry(entry):  # type: ignore[arg-type] # histories hold entries only
+            write(line)
 
     return simulate(plan, watch=show if trace else None)
 
 
-def commit() -> str:
+def git_commit() -> str:
     """Return the current git commit, or "unknown"."""
     try:
-        done = subprocess.run(
+        process = subprocess.run(
             ("git", "rev-parse", "--short", "HEAD"),
             capture_output=True,
             text=True,
@@ -108,4 +108,4 @@ def commit() -> str:
         )
     except OSError:
         return "unknown"
-    return done.stdout.strip() or "unknown"
+    return process.stdout.strip() or "unknown"

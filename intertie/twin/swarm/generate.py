@@ -19,26 +19,26 @@ from intertie.model.spec import (
     Tolerance,
 )
 from intertie.model.states import OnDisconnect
-from intertie.twin.replicas.faults import SHARED_KINDS
-from intertie.twin.replicas.faults import SHARES as SHARED_SHARES
-from intertie.twin.services.workload import Habits
+from intertie.twin.replicas.faults import MAGNITUDES as SHARED_SHARES
+from intertie.twin.replicas.faults import REPLICA_FAULTS
+from intertie.twin.services.workload import Workload
 from intertie.twin.swarm.faults import KINDS
-from intertie.twin.swarm.plan import Ask, Fault, NodePlan, Plan, RegionPlan
-from intertie.twin.swarm.variations import sometimes
+from intertie.twin.swarm.plan import ClientRequest, Fault, NodePlan, Plan, RegionPlan
+from intertie.twin.swarm.variations import add_variations
 from intertie.values import changed
 
-PLACES = (
+SITES = (
     ("suzhou", "CN/CN-JS/park"),
     ("hangzhou", "CN/CN-ZJ/lake"),
     ("berlin", "DE/DE-BE/spree"),
     ("oslo", "NO/NO-03/fjord"),
 )
 MIB = 1 << 20
-_LINKS = frozenset(
+_NETWORK_FAULTS = frozenset(
     {"partition", "partition_one_way", "flap", "delay", "loss", "drop", "duplicate", "reorder"}
 )
-_NODES_ONLY = frozenset({"power_loss", "supervisor_crash", "unkillable", "staging_failure"})
-_SHARES = {
+_NODE_FAULTS = frozenset({"power_loss", "supervisor_crash", "unkillable", "staging_failure"})
+_MAGNITUDES = {
     "flap": (0.3, 4.0),
     "delay": (20.0, 3_000.0),
     "loss": (0.02, 0.3),
@@ -51,61 +51,66 @@ _SHARES = {
     "unknown_commit": (0.1, 0.7),
     "utc_step": (-3_600_000.0, 3_600_000.0),
 }
-_OF_A_DISK = frozenset({"slow_disk", "failing_disk", "unknown_commit"})
-_DOUBLED = 0.3
+_DISK_FAULTS = frozenset({"slow_disk", "failing_disk", "unknown_commit"})
+_DUPLICATE_RATE = 0.3
 REPLICAS = (1, 1, 1, 1, 1, 2, 2, 3)
 """Distribution of the replica count. Most seeds use one replica, which is fastest to simulate."""
-_ASKS = ("cancel", "native", "evict", "reclaim", "drain", "cordon", "remove", "retry")
+_REQUEST_KINDS = ("cancel", "native", "evict", "reclaim", "drain", "cordon", "remove", "retry")
 
 
-def draw(seed: int) -> Plan:
+def generate_plan(seed: int) -> Plan:
     """Return the plan for a seed."""
-    regions = _regions(_source(seed, "layout"))
-    rng = _source(seed, "plan")
+    regions = _regions(_random_stream(seed, "layout"))
+    rng = _random_stream(seed, "plan")
     safety_ms = rng.choice((30_000, 45_000, 60_000))
-    habits = Habits(
-        shortest_ms=rng.choice((200, 2_000)),
-        longest_ms=rng.choice((3_000, 15_000, 40_000)),
-        fails=rng.choice((0.0, 0.0, 0.1, 0.3)),
-        fills_disk=rng.choice((0.0, 0.0, 0.15)),
-        stubborn=rng.choice((0.0, 0.2)),
+    workload = Workload(
+        min_duration_ms=rng.choice((200, 2_000)),
+        max_duration_ms=rng.choice((3_000, 15_000, 40_000)),
+        failure_rate=rng.choice((0.0, 0.0, 0.1, 0.3)),
+        disk_full_rate=rng.choice((0.0, 0.0, 0.15)),
+        ignores_sigterm_rate=rng.choice((0.0, 0.2)),
     )
     faults = _faults(random.Random(f"{seed}/faults"), regions, safety_ms)
-    shared = _source(seed, "replicas")
-    replicas = shared.choice(REPLICAS)
+    replica_rng = _random_stream(seed, "replicas")
+    replicas = replica_rng.choice(REPLICAS)
     plan = Plan(
         seed=seed,
         regions=regions,
-        asks=_gangs(
-            _source(seed, "gangs"),
-            _doubled(_source(seed, "doubled"), _asks(_source(seed, "asks"), regions, safety_ms)),
+        requests=_with_gangs(
+            _random_stream(seed, "gangs"),
+            _with_duplicates(
+                _random_stream(seed, "doubled"),
+                _requests(_random_stream(seed, "asks"), regions, safety_ms),
+            ),
         ),
         replicas=replicas,
-        faults=_of_replicas(shared, faults, replicas, safety_ms) if replicas > 1 else faults,
-        habits=habits,
+        faults=_spread_over_replicas(replica_rng, faults, replicas, safety_ms)
+        if replicas > 1
+        else faults,
+        workload=workload,
         delay_ms=rng.choice((0.5, 2.0, 20.0)),
         federation_ppm=rng.randint(-1_000, 1_000),
         safety_ms=safety_ms,
     )
-    return sometimes(plan)
+    return add_variations(plan)
 
 
-def _source(seed: int, what: str) -> random.Random:
-    return random.Random(f"{seed}/{what}")
+def _random_stream(seed: int, name: str) -> random.Random:
+    return random.Random(f"{seed}/{name}")
 
 
 def _regions(rng: random.Random) -> tuple[RegionPlan, ...]:
     drifts = rng.random() < 0.5
-    off = rng.random() < 0.3
+    has_offsets = rng.random() < 0.3
 
     def ppm() -> int:
         return rng.randint(-1_000, 1_000) if drifts else 0
 
     def offset() -> int:
-        return rng.randint(-3_600_000, 3_600_000) if off else 0
+        return rng.randint(-3_600_000, 3_600_000) if has_offsets else 0
 
     regions = []
-    for name, jurisdiction in PLACES[: rng.randint(2, 4)]:
+    for name, jurisdiction in SITES[: rng.randint(2, 4)]:
         nodes = tuple(
             NodePlan(
                 id=f"{name}-{i}",
@@ -136,35 +141,37 @@ def _faults(
     count = rng.choice((1, 3, 8, 16, 30))
     faults = [_fault(rng, rng.choice(kinds), regions, safety_ms) for _ in range(count)]
     if rng.random() < 0.25:
-        faults.append(_for_good(rng, regions, safety_ms))
+        faults.append(_permanent_fault(rng, regions, safety_ms))
     return tuple(sorted(faults, key=lambda fault: fault.at_ms))
 
 
 def _fault(rng: random.Random, kind: str, regions: tuple[RegionPlan, ...], safety_ms: int) -> Fault:
     at_ms = rng.randint(500, safety_ms * 2 // 3)
-    longest_ms = rng.choice((1_000, 15_000, 30_000, safety_ms))
-    for_ms = rng.randint(50, max(51, min(longest_ms, safety_ms - at_ms)))
+    max_ms = rng.choice((1_000, 15_000, 30_000, safety_ms))
+    for_ms = rng.randint(50, max(51, min(max_ms, safety_ms - at_ms)))
     target, other = _target(rng, kind, regions)
-    low, high = _SHARES.get(kind, (0.0, 0.0))
-    share = low + (high - low) * rng.random()
+    low, high = _MAGNITUDES.get(kind, (0.0, 0.0))
+    magnitude = low + (high - low) * rng.random()
     if kind == "slow_disk" and rng.random() < 0.1:
-        share = 30_000.0  # A hung fsync.
-    return Fault(kind=kind, at_ms=at_ms, for_ms=for_ms, target=target, other=other, share=share)
+        magnitude = 30_000.0  # A hung fsync.
+    return Fault(
+        kind=kind, at_ms=at_ms, for_ms=for_ms, target=target, other=other, magnitude=magnitude
+    )
 
 
 def _target(rng: random.Random, kind: str, regions: tuple[RegionPlan, ...]) -> tuple[str, str]:
     region = rng.choice(regions)
     node = rng.choice(region.nodes).id
-    if kind in _LINKS:
+    if kind in _NETWORK_FAULTS:
         pair = (region.id, "federation") if rng.random() < 0.5 else (node, region.id)
         return pair if rng.random() < 0.5 else (pair[1], pair[0])
-    if kind in _NODES_ONLY:
+    if kind in _NODE_FAULTS:
         return node, ""
-    draw_ = rng.random()
-    return ("federation" if draw_ < 0.25 else region.id if draw_ < 0.6 else node), ""
+    sample = rng.random()
+    return ("federation" if sample < 0.25 else region.id if sample < 0.6 else node), ""
 
 
-def _of_replicas(
+def _spread_over_replicas(
     rng: random.Random, faults: tuple[Fault, ...], replicas: int, safety_ms: int
 ) -> tuple[Fault, ...]:
     """Spread the federation's faults over its replicas, and add etcd and database faults."""
@@ -176,9 +183,10 @@ def _of_replicas(
             other=rng.choice(names) if fault.other == names[0] else fault.other,
         )
         for fault in faults
-        if fault.target != names[0] or fault.kind not in _OF_A_DISK  # Replicas have no local disk.
+        if fault.target != names[0]
+        or fault.kind not in _DISK_FAULTS  # Replicas have no local disk.
     ]
-    kinds = [kind for kind in SHARED_KINDS if rng.random() < 0.4] or ["stop"]
+    kinds = [kind for kind in REPLICA_FAULTS if rng.random() < 0.4] or ["stop"]
     for _ in range(rng.choice((1, 3, 6, 12))):
         kind = rng.choice(kinds)
         at_ms = rng.randint(500, safety_ms * 2 // 3)
@@ -189,13 +197,13 @@ def _of_replicas(
                 at_ms=at_ms,
                 for_ms=rng.randint(50, rng.choice((1_000, 15_000, safety_ms - at_ms))),
                 target=rng.choice(names),
-                share=low + (high - low) * rng.random(),
+                magnitude=low + (high - low) * rng.random(),
             )
         )
     return tuple(sorted(spread, key=lambda fault: fault.at_ms))
 
 
-def _for_good(rng: random.Random, regions: tuple[RegionPlan, ...], safety_ms: int) -> Fault:
+def _permanent_fault(rng: random.Random, regions: tuple[RegionPlan, ...], safety_ms: int) -> Fault:
     """Return a fault that is never healed."""
     region = rng.choice(regions)
     at_ms = rng.randint(safety_ms // 3, safety_ms - 2_000)
@@ -211,48 +219,61 @@ def _for_good(rng: random.Random, regions: tuple[RegionPlan, ...], safety_ms: in
 # --- Requests ---
 
 
-def _asks(rng: random.Random, regions: tuple[RegionPlan, ...], safety_ms: int) -> tuple[Ask, ...]:
-    kinds = [kind for kind in _ASKS if rng.random() < 0.4]
+def _requests(
+    rng: random.Random, regions: tuple[RegionPlan, ...], safety_ms: int
+) -> tuple[ClientRequest, ...]:
+    kinds = [kind for kind in _REQUEST_KINDS if rng.random() < 0.4]
     modes = rng.choice(
         ((OnDisconnect.STAY,), (OnDisconnect.MOVE,), (OnDisconnect.STAY, OnDisconnect.MOVE))
     )
-    asks = [
-        Ask(kind="submit", at_ms=rng.randint(0, safety_ms * 3 // 4), spec=_spec(rng, modes))
+    requests = [
+        ClientRequest(
+            kind="submit", at_ms=rng.randint(0, safety_ms * 3 // 4), spec=_spec(rng, modes)
+        )
         for _ in range(rng.choice((3, 8, 15, 25)))
     ]
     if kinds:
-        asks += [
-            _ask(rng, rng.choice(kinds), regions, safety_ms) for _ in range(rng.choice((1, 4, 10)))
+        requests += [
+            _request(rng, rng.choice(kinds), regions, safety_ms)
+            for _ in range(rng.choice((1, 4, 10)))
         ]
-    return tuple(sorted(asks, key=lambda ask: ask.at_ms))
+    return tuple(sorted(requests, key=lambda request: request.at_ms))
 
 
-def _doubled(rng: random.Random, asks: tuple[Ask, ...]) -> tuple[Ask, ...]:
+def _with_duplicates(
+    rng: random.Random, requests: tuple[ClientRequest, ...]
+) -> tuple[ClientRequest, ...]:
     """In some plans, set `on_disconnect: duplicate` on half of the tasks."""
-    if rng.random() >= _DOUBLED:
-        return asks
-    return tuple(_may_double(ask) if rng.random() < 0.5 else ask for ask in asks)
-
-
-def _may_double(ask: Ask) -> Ask:
-    if ask.kind != "submit" or ask.spec is None:
-        return ask
-    tolerance = changed(ask.spec.tolerance, on_disconnect=OnDisconnect.DUPLICATE)
-    return replace(ask, spec=changed(ask.spec, tolerance=tolerance))
-
-
-def _gangs(rng: random.Random, asks: tuple[Ask, ...]) -> tuple[Ask, ...]:
-    """In a third of the plans, turn some tasks into gangs."""
-    share = rng.choice((0.0, 0.0, 0.3))
+    if rng.random() >= _DUPLICATE_RATE:
+        return requests
     return tuple(
-        replace(ask, spec=changed(ask.spec, gang=Gang(nodes=rng.choice((2, 2, 3)))))
-        if ask.spec is not None and rng.random() < share
-        else ask
-        for ask in asks
+        _allow_duplicate(request) if rng.random() < 0.5 else request for request in requests
     )
 
 
-def _ask(rng: random.Random, kind: str, regions: tuple[RegionPlan, ...], safety_ms: int) -> Ask:
+def _allow_duplicate(request: ClientRequest) -> ClientRequest:
+    if request.kind != "submit" or request.spec is None:
+        return request
+    tolerance = changed(request.spec.tolerance, on_disconnect=OnDisconnect.DUPLICATE)
+    return replace(request, spec=changed(request.spec, tolerance=tolerance))
+
+
+def _with_gangs(
+    rng: random.Random, requests: tuple[ClientRequest, ...]
+) -> tuple[ClientRequest, ...]:
+    """In a third of the plans, turn some tasks into gangs."""
+    gang_rate = rng.choice((0.0, 0.0, 0.3))
+    return tuple(
+        replace(request, spec=changed(request.spec, gang=Gang(nodes=rng.choice((2, 2, 3)))))
+        if request.spec is not None and rng.random() < gang_rate
+        else request
+        for request in requests
+    )
+
+
+def _request(
+    rng: random.Random, kind: str, regions: tuple[RegionPlan, ...], safety_ms: int
+) -> ClientRequest:
     region = rng.choice(regions)
     spec = None
     if kind == "native":
@@ -260,7 +281,7 @@ def _ask(rng: random.Random, kind: str, regions: tuple[RegionPlan, ...], safety_
             run=RunSpec(command=("true",)),
             resources=Resources(cpu=rng.choice((300, 1_000)), memory=256 * MIB, disk=MIB),
         )
-    return Ask(
+    return ClientRequest(
         kind=kind,
         at_ms=rng.randint(1_000, safety_ms),
         n=rng.randint(0, 1_000),
@@ -273,13 +294,13 @@ def _ask(rng: random.Random, kind: str, regions: tuple[RegionPlan, ...], safety_
 
 def _spec(rng: random.Random, modes: tuple[OnDisconnect, ...]) -> TaskSpec:
     residency = Residency()
-    draw_ = rng.random()
-    if draw_ < 0.2:
+    sample = rng.random()
+    if sample < 0.2:
         residency = Residency(within=("CN",))
-    elif draw_ < 0.3:
+    elif sample < 0.3:
         residency = Residency(not_within=("CN/CN-JS",))
     devices = rng.choice((0, 0, 0, 1))
-    saves = rng.random() < 0.4
+    has_checkpoints = rng.random() < 0.4
     return TaskSpec(
         run=RunSpec(command=("true",), timeout=rng.choice((0, 0, 12_000))),
         array=rng.choice((0, 0, 0, 3)),
@@ -289,7 +310,7 @@ def _spec(rng: random.Random, modes: tuple[OnDisconnect, ...]) -> TaskSpec:
             disk=MIB,
             accelerators=Accelerators(count=devices, memory=1 << 30 if devices else 0),
         ),
-        checkpoint=CheckpointSpec(interval=1_000, write_time=500) if saves else None,
+        checkpoint=CheckpointSpec(interval=1_000, write_time=500) if has_checkpoints else None,
         residency=residency,
         tolerance=Tolerance(
             interruptible=rng.random() < 0.5,

@@ -7,10 +7,10 @@ own random stream, so removing a fault does not change the rest of the plan.
 from dataclasses import dataclass, field
 
 from intertie.model.spec import TaskSpec
-from intertie.twin.services.workload import Habits
+from intertie.twin.services.workload import Workload
 
 
-def number_of(task: str) -> int:
+def request_number(task: str) -> int:
     """Return the number of the request that created a task. Clients encode it in the task ID."""
     return int(task.rpartition("/")[2].split("-")[2], 16)
 
@@ -50,12 +50,12 @@ class Fault:
     for_ms: int = 0
     target: str = ""
     other: str = ""
-    share: float = 0.0
+    magnitude: float = 0.0
     is_permanent: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Ask:
+class ClientRequest:
     """A request from a user or an operator.
 
     `n` selects the task to act on, or the size of a reclaim. For the kind "end", it is the number
@@ -82,8 +82,8 @@ class Plan:
     seed: int
     regions: tuple[RegionPlan, ...]
     faults: tuple[Fault, ...] = ()
-    asks: tuple[Ask, ...] = ()
-    habits: Habits = field(default_factory=Habits)
+    requests: tuple[ClientRequest, ...] = ()
+    workload: Workload = field(default_factory=Workload)
     delay_ms: float = 2.0
     federation_ppm: int = 0
     replicas: int = 1

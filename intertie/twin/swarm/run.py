@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from intertie.model.task import Task
 from intertie.runtime.process.collector import seldom
 from intertie.twin.checkers.all import all_checkers
-from intertie.twin.checkers.base import Judge, Violation
-from intertie.twin.checkers.transitions import Row, Taken
-from intertie.twin.engine.history import Entry, Healed
+from intertie.twin.checkers.base import CheckerSet, Violation
+from intertie.twin.checkers.transitions import Transition, TransitionCoverage
+from intertie.twin.engine.history import ClusterHealed, Entry
 from intertie.twin.engine.loop import MS
 from intertie.twin.services.federation import FEDERATION
 from intertie.twin.swarm.clients import Clients
@@ -18,7 +18,7 @@ from intertie.twin.swarm.faults import KINDS, Injector
 from intertie.twin.swarm.plan import Fault, Plan
 
 TAIL = 60
-LOOK_MS = 2_000
+POLL_MS = 2_000
 STUCK_MS = 75_000
 QUIET_MS = 14_000
 """Time to continue after all work is done, to check that the state converges and stays stable. It
@@ -43,45 +43,45 @@ class Result:
     faults: dict[str, int] = field(default_factory=dict)
     tasks: int = 0
     ended: int = 0
-    taken: frozenset[Row] = frozenset()
+    transitions: frozenset[Transition] = frozenset()
 
 
 @seldom()
 def simulate(plan: Plan, *, watch: Callable[[Entry], None] | None = None) -> Result:
     """Run a plan to its end or to the first violation. `watch` receives each history entry."""
-    taken = Taken()
-    judge = Judge((*all_checkers(FEDERATION, KILL_MS), taken))
+    transitions = TransitionCoverage()
+    checkers = CheckerSet((*all_checkers(FEDERATION, KILL_MS), transitions))
     tail: deque[Entry] = deque(maxlen=TAIL)
     stop: list[Callable[[], None]] = []
 
-    def see(entry: Entry) -> None:
+    def observe(entry: Entry) -> None:
         tail.append(entry)
         if watch is not None:
             watch(entry)
-        judge.see(entry)
-        if judge.violations and stop:
+        checkers.observe(entry)
+        if checkers.violations and stop:
             stop[0]()
 
-    cluster = Cluster(plan, see)
-    stop.append(lambda: setattr(cluster.loop, "is_over", True))
+    cluster = Cluster(plan, observe)
+    stop.append(lambda: setattr(cluster.loop, "is_stopped", True))
     clients, injector = Clients(cluster), Injector(cluster)
     loop = cluster.loop
     loop.run_until(plan.safety_ms * MS)
-    if not judge.violations:
+    if not checkers.violations:
         _heal(cluster, injector)
-        _live(cluster, clients)
-    if not judge.violations:
-        judge.finish(loop.now_ms)
+        _run_liveness_phase(cluster, clients)
+    if not checkers.violations:
+        checkers.finish(loop.now_ms)
     disk = cluster.hosts[FEDERATION].disk
     return Result(
         plan=plan,
-        violations=tuple(judge.found),
+        violations=tuple(checkers.sorted_violations),
         tail=tuple(tail),
         events=cluster.events,
         faults=injector.counts,
         tasks=len(clients.tasks),
         ended=len(disk.rows.get("done", {})),
-        taken=frozenset(taken.rows),
+        transitions=frozenset(transitions.transitions),
     )
 
 
@@ -100,11 +100,11 @@ def _heal(cluster: Cluster, injector: Injector) -> None:
     for host in cluster.hosts.values():
         for stream, index in cluster.network.streams_of(host):
             stream.close(index)
-    regions, nodes = _core(cluster.plan)
-    cluster.recorder.add(Healed(cluster.loop.now_ms, regions, nodes))
+    regions, nodes = _healthy_hosts(cluster.plan)
+    cluster.recorder.add(ClusterHealed(cluster.loop.now_ms, regions, nodes))
 
 
-def _core(plan: Plan) -> tuple[frozenset[str], frozenset[str]]:
+def _healthy_hosts(plan: Plan) -> tuple[frozenset[str], frozenset[str]]:
     lost = {fault.target for fault in plan.faults if _is_for_good(fault)}
     regions = frozenset(region.id for region in plan.regions if region.id not in lost)
     nodes = frozenset(
@@ -120,21 +120,21 @@ def _is_for_good(fault: Fault) -> bool:
     return fault.is_permanent
 
 
-def _live(cluster: Cluster, clients: Clients) -> None:
+def _run_liveness_phase(cluster: Cluster, clients: Clients) -> None:
     """Run until all work is done or nothing has changed for `STUCK_MS`, then for `QUIET_MS`."""
     loop, plan = cluster.loop, cluster.plan
     end_ns = loop.now_ns + plan.liveness_ms * MS
-    last_ask_ms = max((ask.at_ms for ask in plan.asks), default=0)
+    last_request_ms = max((request.at_ms for request in plan.requests), default=0)
     before, since_ms = _versions(cluster), loop.now_ms
-    while loop.now_ns < end_ns and not loop.is_over:
-        loop.run_until(min(end_ns, loop.now_ns + LOOK_MS * MS))
+    while loop.now_ns < end_ns and not loop.is_stopped:
+        loop.run_until(min(end_ns, loop.now_ns + POLL_MS * MS))
         versions = _versions(cluster)
         if versions != before:
             before, since_ms = versions, loop.now_ms
-        is_done = not versions and not clients.unanswered and loop.now_ms > last_ask_ms
+        is_done = not versions and not clients.pending and loop.now_ms > last_request_ms
         # A slow commit can outlast its fault.
-        hangs = any(host.is_writing for host in cluster.hosts.values())
-        if (is_done and not hangs) or loop.now_ms - since_ms > STUCK_MS:
+        is_committing = any(host.is_writing for host in cluster.hosts.values())
+        if (is_done and not is_committing) or loop.now_ms - since_ms > STUCK_MS:
             loop.run_until(min(end_ns, loop.now_ns + QUIET_MS * MS))
             return
 

@@ -13,34 +13,34 @@ from intertie.twin.swarm.run import simulate
 T = TypeVar("T")
 
 
-def shrink(plan: Plan, invariant: str, *, most_runs: int = 200) -> Plan:
+def shrink(plan: Plan, invariant: str, *, max_runs: int = 200) -> Plan:
     """Return the smallest failing plan found within `max_runs` simulations."""
-    left = [most_runs]
+    runs_left = [max_runs]
 
-    def fails(tried: Plan) -> bool:
-        if left[0] <= 0:
+    def fails(candidate: Plan) -> bool:
+        if runs_left[0] <= 0:
             return False
-        left[0] -= 1
-        return any(v.invariant == invariant for v in simulate(tried).violations)
+        runs_left[0] -= 1
+        return any(v.invariant == invariant for v in simulate(candidate).violations)
 
-    faults = _fewest(plan.faults, lambda some: fails(replace(plan, faults=tuple(some))))
+    faults = _minimize(plan.faults, lambda subset: fails(replace(plan, faults=tuple(subset))))
     plan = replace(plan, faults=tuple(faults))
-    asks = _fewest(plan.asks, lambda some: fails(replace(plan, asks=tuple(some))))
-    return replace(plan, asks=tuple(asks))
+    requests = _minimize(plan.requests, lambda subset: fails(replace(plan, requests=tuple(subset))))
+    return replace(plan, requests=tuple(requests))
 
 
-def _fewest(entries: Sequence[T], fails: Callable[[Sequence[T]], bool]) -> Sequence[T]:
+def _minimize(entries: Sequence[T], fails: Callable[[Sequence[T]], bool]) -> Sequence[T]:
     """Remove the entries that are not needed for the failure."""
     if entries and fails(()):
         return ()
     size = len(entries) // 2
     while size >= 1:
-        at = 0
-        while at < len(entries):
-            fewer = [*entries[:at], *entries[at + size :]]
+        index = 0
+        while index < len(entries):
+            fewer = [*entries[:index], *entries[index + size :]]
             if len(fewer) < len(entries) and fails(fewer):
                 entries = fewer
             else:
-                at += size
+                index += size
         size //= 2
     return entries

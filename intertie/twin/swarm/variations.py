@@ -9,73 +9,78 @@ from dataclasses import replace
 
 from intertie.twin.swarm import restores
 from intertie.twin.swarm.correlated_faults import (
-    blacked_out,
-    followed,
-    hung,
-    parted,
-    rolling,
-    strained,
-    written_off,
+    degraded_backends,
+    kernel_hang,
+    network_split,
+    removed_nodes_return,
+    rolling_partitions,
+    site_power_loss,
+    stale_leader,
 )
-from intertie.twin.swarm.plan import Ask, Fault, Plan
+from intertie.twin.swarm.plan import ClientRequest, Fault, Plan
 
-Add = Callable[[random.Random, Plan], Plan]
+Variation = Callable[[random.Random, Plan], Plan]
 
 
-def sometimes(plan: Plan) -> Plan:
+def add_variations(plan: Plan) -> Plan:
     """Return the plan with the variations that its seed selects."""
-    for name, (share, *adds) in _PARTS.items():
+    for name, (probability, *variations) in _VARIATIONS.items():
         rng = random.Random(f"{plan.seed}/{name}")
-        if rng.random() < share:
-            for add in adds:
-                plan = add(rng, plan)
+        if rng.random() < probability:
+            for variation in variations:
+                plan = variation(rng, plan)
     return plan
 
 
-def _crowd(rng: random.Random, plan: Plan) -> Plan:
+def _request_burst(rng: random.Random, plan: Plan) -> Plan:
     """Add a burst of requests."""
-    asked = [ask for ask in plan.asks if ask.spec and not ask.spec.array] or list(plan.asks)
+    templates = [
+        request for request in plan.requests if request.spec and not request.spec.array
+    ] or list(plan.requests)
     since_ms = rng.randint(500, plan.safety_ms // 2)
-    more = (
-        replace(rng.choice(asked), at_ms=since_ms + rng.randint(0, 3_000))
+    burst = (
+        replace(rng.choice(templates), at_ms=since_ms + rng.randint(0, 3_000))
         for _ in range(rng.randint(10, 30))
     )
-    return replace(plan, asks=(*plan.asks, *more))
+    return replace(plan, requests=(*plan.requests, *burst))
 
 
-def _services(rng: random.Random, plan: Plan) -> Plan:
+def _long_running_tasks(rng: random.Random, plan: Plan) -> Plan:
     """Make some tasks run until they are cancelled after healing, which exposes missed stops."""
-    served = [
+    long_running = [
         number
-        for number, ask in enumerate(plan.asks)
-        if ask.kind == "submit" and ask.spec and not ask.spec.array and rng.random() < 0.5
+        for number, request in enumerate(plan.requests)
+        if request.kind == "submit"
+        and request.spec
+        and not request.spec.array
+        and rng.random() < 0.5
     ]
     ends = (
-        Ask(kind="end", at_ms=plan.safety_ms + rng.randint(100, 5_000), n=number)
-        for number in served
+        ClientRequest(kind="end", at_ms=plan.safety_ms + rng.randint(100, 5_000), n=number)
+        for number in long_running
     )
-    return replace(plan, asks=(*plan.asks, *ends))
+    return replace(plan, requests=(*plan.requests, *ends))
 
 
-def _sick(rng: random.Random, plan: Plan) -> Plan:
+def _faulty_nodes(rng: random.Random, plan: Plan) -> Plan:
     nodes = [node.id for region in plan.regions for node in region.nodes]
-    return _faulty(rng, plan, "faulty_node", rng.sample(nodes, rng.randint(1, 2)), 40_000)
+    return _add_faults(rng, plan, "faulty_node", rng.sample(nodes, rng.randint(1, 2)), 40_000)
 
 
-def _suspected(rng: random.Random, plan: Plan) -> Plan:
+def _quarantine(rng: random.Random, plan: Plan) -> Plan:
     region = rng.choice(plan.regions)
-    ask = Ask(
+    request = ClientRequest(
         kind="quarantine",
         at_ms=rng.randint(1_000, plan.safety_ms // 2),
         region=region.id,
         node=rng.choice(region.nodes).id,
     )
-    return replace(plan, asks=(*plan.asks, ask))
+    return replace(plan, requests=(*plan.requests, request))
 
 
-def _taken_back(rng: random.Random, plan: Plan) -> Plan:
-    asks = (
-        Ask(
+def _reclaims(rng: random.Random, plan: Plan) -> Plan:
+    requests = (
+        ClientRequest(
             kind="reclaim",
             at_ms=rng.randint(2_000, plan.safety_ms),
             n=rng.randint(0, 1_000),
@@ -85,43 +90,48 @@ def _taken_back(rng: random.Random, plan: Plan) -> Plan:
         for region in plan.regions
         for _ in range(rng.randint(1, 3))
     )
-    return replace(plan, asks=(*plan.asks, *asks))
+    return replace(plan, requests=(*plan.requests, *requests))
 
 
-def _frozen_owner(rng: random.Random, plan: Plan) -> Plan:
+def _leader_pause(rng: random.Random, plan: Plan) -> Plan:
     if plan.replicas == 1:
         return plan
-    return _faulty(rng, plan, "leader_pause", [plan.federations[0]], 25_000)
+    return _add_faults(rng, plan, "leader_pause", [plan.federations[0]], 25_000)
 
 
-def _faulty(rng: random.Random, plan: Plan, kind: str, targets: list[str], longest_ms: int) -> Plan:
-    made = (
+def _add_faults(rng: random.Random, plan: Plan, kind: str, targets: list[str], max_ms: int) -> Plan:
+    faults = (
         Fault(
             kind=kind,
             at_ms=rng.randint(500, plan.safety_ms // 2),
-            for_ms=rng.randint(5_000, longest_ms),
+            for_ms=rng.randint(5_000, max_ms),
             target=target,
         )
         for target in targets
     )
-    return replace(plan, faults=(*plan.faults, *made))
+    return replace(plan, faults=(*plan.faults, *faults))
 
 
-_PARTS: dict[str, tuple[float, *tuple[Add, ...]]] = {
-    "crowd": (0.15, _crowd),
-    "services": (0.25, _services),
-    "faulty_node": (0.2, _sick),
-    "suspected": (0.15, _suspected),
-    "frozen owner": (0.5, _frozen_owner),
-    "taken back": (0.15, _taken_back, _services),
-    "parted": (0.15, parted, _services),
-    "rolling": (0.15, rolling, _services),
-    "written off": (0.1, written_off),
-    "hung": (0.15, _crowd, _services, hung),
-    "followed": (0.1, followed),
-    "strained": (0.4, strained),
-    "blacked out": (0.06, blacked_out),
-    "federation restored": (0.08, blacked_out, _services, restores.of_the_federation),
-    "region restored": (0.09, restores.of_a_region),
+_VARIATIONS: dict[str, tuple[float, *tuple[Variation, ...]]] = {
+    "crowd": (0.15, _request_burst),
+    "services": (0.25, _long_running_tasks),
+    "faulty_node": (0.2, _faulty_nodes),
+    "suspected": (0.15, _quarantine),
+    "frozen owner": (0.5, _leader_pause),
+    "taken back": (0.15, _reclaims, _long_running_tasks),
+    "parted": (0.15, network_split, _long_running_tasks),
+    "rolling": (0.15, rolling_partitions, _long_running_tasks),
+    "written off": (0.1, removed_nodes_return),
+    "hung": (0.15, _request_burst, _long_running_tasks, kernel_hang),
+    "followed": (0.1, stale_leader),
+    "strained": (0.4, degraded_backends),
+    "blacked out": (0.06, site_power_loss),
+    "federation restored": (
+        0.08,
+        site_power_loss,
+        _long_running_tasks,
+        restores.add_federation_restore,
+    ),
+    "region restored": (0.09, restores.add_region_restore),
 }
 """For each variation: its probability, and the functions that apply it."""

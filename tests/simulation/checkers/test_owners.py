@@ -1,25 +1,35 @@
 """The shard ownership checker requires a fenced replica to back off."""
 
-from intertie.twin.checkers.base import Judge
-from intertie.twin.checkers.shard_ownership import Owners
-from intertie.twin.engine.history import Owned
+from intertie.twin.checkers.base import CheckerSet
+from intertie.twin.checkers.shard_ownership import ShardOwnershipChecker
+from intertie.twin.engine.history import ShardAccessed
 
 
-def _found(*history: Owned) -> list[str]:
-    judge = Judge([Owners()])
+def _violations(*history: ShardAccessed) -> list[str]:
+    checkers = CheckerSet([ShardOwnershipChecker()])
     for entry in history:
-        judge.see(entry)
-    return [violation.invariant for violation in judge.found]
+        checkers.observe(entry)
+    return [violation.invariant for violation in checkers.sorted_violations]
 
 
 def test_fenced_replica_must_back_off_before_reacquiring() -> None:
-    first, next_ = Owned(0, "acquired", 0, 1, "fed-1/1"), Owned(500, "acquired", 0, 2, "fed-2/1")
-    refused = Owned(600, "fenced", 0, 1, "fed-1/1")
-    assert _found(first, next_, refused, Owned(2_000, "acquired", 0, 3, "fed-1/1")) == []
-    assert _found(first, next_, refused, Owned(700, "acquired", 0, 3, "fed-1/1")) == ["I5"]
+    first, next_ = (
+        ShardAccessed(0, "acquired", 0, 1, "fed-1/1"),
+        ShardAccessed(500, "acquired", 0, 2, "fed-2/1"),
+    )
+    fenced = ShardAccessed(600, "fenced", 0, 1, "fed-1/1")
+    assert (
+        _violations(first, next_, fenced, ShardAccessed(2_000, "acquired", 0, 3, "fed-1/1")) == []
+    )
+    assert _violations(first, next_, fenced, ShardAccessed(700, "acquired", 0, 3, "fed-1/1")) == [
+        "I5"
+    ]
 
 
 def test_replica_fenced_by_its_own_reload_needs_no_backoff() -> None:
-    first, again = Owned(0, "acquired", 0, 1, "fed-1/1"), Owned(500, "acquired", 0, 2, "fed-1/1")
-    refused = Owned(501, "fenced", 0, 1, "fed-1/1")
-    assert _found(first, again, refused, Owned(510, "acquired", 1, 2, "fed-1/1")) == []
+    first, again = (
+        ShardAccessed(0, "acquired", 0, 1, "fed-1/1"),
+        ShardAccessed(500, "acquired", 0, 2, "fed-1/1"),
+    )
+    fenced = ShardAccessed(501, "fenced", 0, 1, "fed-1/1")
+    assert _violations(first, again, fenced, ShardAccessed(510, "acquired", 1, 2, "fed-1/1")) == []

@@ -60,7 +60,7 @@ def test_node_and_token_are_parsed_from_the_work_directory() -> None:
     begin, end = lived(life, {"n1": "eu"}, cpu=100, memory=1)
     assert (begin.region, begin.node, str(begin.token)) == ("eu", "n1", "1-2.3")
     ordered = in_order([(2_500_000_000, end), (1_500_000_000, begin)])
-    assert [(entry.at_ms, getattr(entry, "what", "")) for entry in ordered] == [
+    assert [(entry.at_ms, getattr(entry, "kind", "")) for entry in ordered] == [
         (0, "start"),
         (1_000, "end"),
     ]

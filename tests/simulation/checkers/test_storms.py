@@ -2,19 +2,19 @@
 
 from intertie.model.agent_session import AckRun
 from intertie.model.token import Epoch, Token
-from intertie.twin.checkers.base import Judge
-from intertie.twin.checkers.message_storms import MOST, Storms
-from intertie.twin.engine.history import Sent
+from intertie.twin.checkers.base import CheckerSet
+from intertie.twin.checkers.message_storms import MAX_PER_SECOND, MessageStormChecker
+from intertie.twin.engine.history import MessageSent
 
 
-def _found(every_ms: int) -> list[str]:
-    judge = Judge([Storms()])
-    for n in range(MOST):
+def _violations(every_ms: int) -> list[str]:
+    checkers = CheckerSet([MessageStormChecker()])
+    for n in range(MAX_PER_SECOND):
         message = AckRun(task="t", token=Token(Epoch(1, 1), 1))
-        judge.see(Sent(n * every_ms, "oslo", "oslo-1", message))
-    return [violation.invariant for violation in judge.found]
+        checkers.observe(MessageSent(n * every_ms, "oslo", "oslo-1", message))
+    return [violation.invariant for violation in checkers.sorted_violations]
 
 
 def test_rapidly_repeated_message_is_a_violation() -> None:
-    assert _found(every_ms=1) == ["L4"]
-    assert _found(every_ms=100) == []
+    assert _violations(every_ms=1) == ["L4"]
+    assert _violations(every_ms=100) == []

@@ -1,19 +1,19 @@
 """The duplicate run checker detects processes that outlive their deadline."""
 
 from intertie.model.token import Epoch, Token
-from intertie.twin.checkers.tasks.duplicate_runs import Twice
-from intertie.twin.engine.history import Lived
+from intertie.twin.checkers.tasks.duplicate_runs import DuplicateRunChecker
+from intertie.twin.engine.history import ProcessEvent
 
 KILL_MS = 2_000
 
 
-def _found(*lives: tuple[int, str]) -> list[str]:
-    checker = Twice(KILL_MS)
-    for at_ms, what in lives:
-        checker.watches[Lived](
-            Lived(
+def _violations(*records: tuple[int, str]) -> list[str]:
+    checker = DuplicateRunChecker(KILL_MS)
+    for at_ms, kind in records:
+        checker.handlers[ProcessEvent](
+            ProcessEvent(
                 at_ms=at_ms,
-                what=what,
+                kind=kind,
                 region="oslo",
                 node="n1",
                 task="t",
@@ -27,12 +27,12 @@ def _found(*lives: tuple[int, str]) -> list[str]:
 
 
 def test_run_past_its_deadline_is_a_violation() -> None:
-    assert _found((0, "start"), (9_000, "end")) == ["I2b"]
+    assert _violations((0, "start"), (9_000, "end")) == ["I2b"]
 
 
 def test_kill_within_the_kill_timeout_is_allowed() -> None:
-    assert _found((0, "start"), (6_900, "end")) == []
+    assert _violations((0, "start"), (6_900, "end")) == []
 
 
 def test_process_that_ends_during_a_suspend_is_not_late() -> None:
-    assert _found((0, "start"), (1_000, "suspend"), (9_000, "end")) == []
+    assert _violations((0, "start"), (1_000, "suspend"), (9_000, "end")) == []

@@ -9,9 +9,9 @@ MUTANTS = (
         ("I2a", "I2b"),
         (
             Cut(
-                "intertie.twin.engine.clock:HostClock.slept",
+                "intertie.twin.engine.clock:HostClock.on_resume",
                 '"""Do nothing: the boot clock includes suspended time."""',
-                "self.slept_ns += ns",
+                "self.uncounted_ns += ns",
             ),
         ),
     ),

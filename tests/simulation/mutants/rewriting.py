@@ -27,8 +27,8 @@ class Mutant:
     """A removed safety check. At least one of `invariants` must be violated without it."""
 
     name: str
-    guard: str
-    trips: tuple[str, ...]
+    safety_check: str
+    invariants: tuple[str, ...]
     cuts: tuple[Cut, ...]
 
 
@@ -37,19 +37,19 @@ def mutated(mutant: Mutant) -> Iterator[None]:
     """Apply the mutant for the duration of the context."""
     with ExitStack() as stack:
         for cut in mutant.cuts:
-            stack.enter_context(_cut(cut))
+            stack.enter_context(_apply_cut(cut))
         yield
 
 
 @contextmanager
-def _cut(cut: Cut) -> Iterator[None]:
+def _apply_cut(cut: Cut) -> Iterator[None]:
     owner, name = _owner(cut.where)
-    before = inspect.getattr_static(owner, name)
-    setattr(owner, name, _rewritten(before, cut))
+    original = inspect.getattr_static(owner, name)
+    setattr(owner, name, _rewrite(original, cut))
     try:
         yield
     finally:
-        setattr(owner, name, before)
+        setattr(owner, name, original)
 
 
 def _owner(where: str) -> tuple[Any, str]:
@@ -61,23 +61,23 @@ def _owner(where: str) -> tuple[Any, str]:
     return owner, name
 
 
-def function_of(where: str) -> Any:  # noqa: ANN401 - any function object
+def function_of(where: str) -> Any:
     """Return the function that `where` names."""
-    return _bare(inspect.getattr_static(*_owner(where)))
+    return _unwrap(inspect.getattr_static(*_owner(where)))
 
 
-def _bare(found: Any) -> Any:  # noqa: ANN401 - a function or a property
-    return found.fget if isinstance(found, property) else found
+def _unwrap(attribute: Any) -> Any:
+    return attribute.fget if isinstance(attribute, property) else attribute
 
 
-def _rewritten(before: Any, cut: Cut) -> Any:  # noqa: ANN401 - a function or a property
-    function = _bare(before)
+def _rewrite(original: Any, cut: Cut) -> Any:
+    function = _unwrap(original)
     source = textwrap.dedent(inspect.getsource(function))
-    found = source.count(cut.old)
-    assert found == 1, f"{cut.where} contains {cut.old!r} {found} times"
+    count = source.count(cut.old)
+    assert count == 1, f"{cut.where} contains {cut.old!r} {count} times"
     scope: dict[str, Any] = {}
     code = compile(source.replace(cut.old, cut.new), f"<{cut.where}, cut>", "exec")
-    exec(code, function.__globals__, scope)  # noqa: S102 - the project's own source
+    exec(code, function.__globals__, scope)
     return scope[function.__name__]
 
 

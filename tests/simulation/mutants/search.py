@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Sequence
 from types import CodeType, FrameType
 
 from intertie.twin.checkers.base import Violation
-from intertie.twin.swarm.generate import draw
+from intertie.twin.swarm.generate import generate_plan
 from intertie.twin.swarm.run import simulate
 from tests.simulation.mutants.recorded import DETECTIONS
 from tests.simulation.mutants.rewriting import Mutant, function_of, mutated
@@ -15,9 +15,9 @@ def detect(mutant: Mutant, seed: int) -> Violation | None:
     """Simulate a seed with the mutant applied. Return the first expected violation, or None."""
     detection = DETECTIONS.get(mutant.name)
     # If the tests rely on the seed, it must violate the invariant that they assert.
-    expected = (detection.invariant,) if detection and not detection.scenario else mutant.trips
+    expected = (detection.invariant,) if detection and not detection.scenario else mutant.invariants
     with mutated(mutant):
-        violations = simulate(draw(seed)).violations
+        violations = simulate(generate_plan(seed)).violations
     return next((v for v in violations if v.invariant in expected), None)
 
 
@@ -56,7 +56,7 @@ def _executed_code(seed: int) -> set[CodeType]:
 
     sys.setprofile(profile)
     try:
-        simulate(draw(seed))
+        simulate(generate_plan(seed))
     finally:
         sys.setprofile(None)
     return executed

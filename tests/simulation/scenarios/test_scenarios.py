@@ -9,24 +9,24 @@ from pathlib import Path
 
 import pytest
 
-from intertie.twin.checkers.transitions import ROWS, Row, told
-from intertie.twin.scenarios.runner import Stage
-from intertie.twin.scenarios.transcript import played
+from intertie.twin.checkers.transitions import ALL_TRANSITIONS, Transition, format_coverage
+from intertie.twin.scenarios.runner import ScenarioRunner
+from intertie.twin.scenarios.transcript import run_scenario
 
 FILES = sorted(Path(__file__).parent.glob("*.txt"))
 
 
 @cache
-def _play(path: Path) -> tuple[str, frozenset[Row]]:
+def _run(path: Path) -> tuple[str, frozenset[Transition]]:
     """Return a scenario's current transcript and the transitions that it covers."""
-    stage = Stage()
-    now = played(path.read_text(encoding="utf-8"), stage.play)
-    return now, frozenset(stage.taken.rows)
+    runner = ScenarioRunner()
+    now = run_scenario(path.read_text(encoding="utf-8"), runner.execute)
+    return now, frozenset(runner.coverage.transitions)
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_scenario_matches_its_recorded_output(path: Path, request: pytest.FixtureRequest) -> None:
-    now, _ = _play(path)
+    now, _ = _run(path)
     assert "VIOLATED" not in now, now
     if request.config.getoption("--rewrite", default=False):
         path.write_text(now, encoding="utf-8")
@@ -35,5 +35,5 @@ def test_scenario_matches_its_recorded_output(path: Path, request: pytest.Fixtur
 
 def test_scenarios_cover_every_transition() -> None:
     """An unreachable transition is an error in its table."""
-    taken = frozenset[Row]().union(*(_play(path)[1] for path in FILES))
-    assert taken >= ROWS, told(taken)
+    acquired = frozenset[Transition]().union(*(_run(path)[1] for path in FILES))
+    assert acquired >= ALL_TRANSITIONS, format_coverage(acquired)

@@ -15,7 +15,7 @@ from intertie.metering.grant import parse_grant
 from intertie.model.money import Money
 from intertie.model.spec import Budget
 from intertie.twin.engine.history import Committed, Entry
-from intertie.twin.swarm.generate import draw
+from intertie.twin.swarm.generate import generate_plan
 from intertie.twin.swarm.run import simulate
 from intertie.values import changed
 
@@ -23,7 +23,7 @@ CPU = "cpu.held_core_ms"
 PRICES = Prices(PriceList("prices-1", "EUR", 9, {CPU: Money("EUR", 3_600)}))
 
 
-class Books:
+class BudgetLedger:
     """Observes all commits and asserts after each one that no budget is exceeded."""
 
     def __init__(self, total: Money) -> None:
@@ -35,7 +35,7 @@ class Books:
     def limit(self, grant: str) -> int:
         return self.millicores[grant] * self.reservations[grant].granted_ms // 1000
 
-    def see(self, entry: Entry) -> None:
+    def observe(self, entry: Entry) -> None:
         accounts = set()
         for kind, key, row in entry.rows if isinstance(entry, Committed) else ():
             if isinstance(row, Reservation):
@@ -57,16 +57,16 @@ def test_budgets_are_respected_and_recorded_usage_is_billable(
 ) -> None:
     priced = partial(FederationCore, prices=PRICES)
     monkeypatch.setattr("intertie.twin.services.federation.FederationCore", priced)
-    plan, books = draw(seed), Books(Money("EUR", (8, 25, 70)[seed % 3]))
-    asks = tuple(
-        replace(ask, spec=changed(ask.spec, budget=Budget(total=books.total)))
-        if ask.spec is not None and index % 4
-        else ask
-        for index, ask in enumerate(plan.asks)
+    plan, ledger = generate_plan(seed), BudgetLedger(Money("EUR", (8, 25, 70)[seed % 3]))
+    requests = tuple(
+        replace(request, spec=changed(request.spec, budget=Budget(total=ledger.total)))
+        if request.spec is not None and index % 4
+        else request
+        for index, request in enumerate(plan.requests)
     )
     faults = tuple(fault for fault in plan.faults if "restore" not in fault.kind)
-    result = simulate(replace(plan, asks=asks, faults=faults), watch=books.see)
+    result = simulate(replace(plan, requests=requests, faults=faults), watch=ledger.observe)
     assert not result.violations
-    assert any(row.limited for row in books.reservations.values())
-    for grant in books.reservations:
-        assert books.recorded[grant] <= books.limit(grant)
+    assert any(row.limited for row in ledger.reservations.values())
+    for grant in ledger.reservations:
+        assert ledger.recorded[grant] <= ledger.limit(grant)

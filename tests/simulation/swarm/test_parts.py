@@ -1,11 +1,11 @@
 """The simulated services load the same row kinds as the production services."""
 
 from federation.server.rows import DECODERS as FEDERATION_DECODERS
-from intertie.twin.services.federation import FederationPart
-from intertie.twin.services.region import RegionPart
+from intertie.twin.services.federation import FederationService
+from intertie.twin.services.region import RegionService
 from regional.adapters.rows import DECODERS as REGION_DECODERS
 
 
 def test_simulated_services_load_the_production_row_kinds() -> None:
-    assert set(FederationPart.kinds) == FEDERATION_DECODERS.keys()
-    assert set(RegionPart.kinds) == REGION_DECODERS.keys()
+    assert set(FederationService.kinds) == FEDERATION_DECODERS.keys()
+    assert set(RegionService.kinds) == REGION_DECODERS.keys()

@@ -9,7 +9,7 @@ import pytest
 
 from edge_agent.domain.core import AgentCore
 from federation.domain.core import FederationCore
-from intertie.twin.swarm.generate import draw
+from intertie.twin.swarm.generate import generate_plan
 from intertie.twin.swarm.run import simulate
 from regional.domain.core import RegionCore
 
@@ -20,7 +20,7 @@ def _digest(effects: object) -> str:
     return sha256(repr(effects).encode()).hexdigest()
 
 
-def _recording(core: type[Any], lives: list[tuple[Callable[[], Any], list[Any]]]) -> type[Any]:
+def _recording(core: type[Any], records: list[tuple[Callable[[], Any], list[Any]]]) -> type[Any]:
     """Return a subclass of the core that records its arguments, events and effect digests."""
 
     class Recording(core):  # type: ignore[misc] # which core is an argument
@@ -29,7 +29,7 @@ def _recording(core: type[Any], lives: list[tuple[Callable[[], Any], list[Any]]]
             if given["rng"] is None:
                 del given["rng"]
             self.history: list[Any] = []
-            lives.append((lambda: core(rows, now, **given), self.history))
+            records.append((lambda: core(rows, now, **given), self.history))
             super().__init__(rows, now, **settings)
 
         def handle(self, event: object, now: Any) -> Any:
@@ -48,11 +48,11 @@ def _recording(core: type[Any], lives: list[tuple[Callable[[], Any], list[Any]]]
 def test_a_recorded_history_replays_to_the_same_decisions(
     module: str, core: type[Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    lives: list[tuple[Callable[[], Any], list[Any]]] = []
-    recording = _recording(core, lives)
+    records: list[tuple[Callable[[], Any], list[Any]]] = []
+    recording = _recording(core, records)
     monkeypatch.setattr(f"intertie.twin.services.{module}.{core.__name__}", recording)
-    assert not simulate(draw(SEED)).violations
-    assert sum(len(history) for _, history in lives) > 100
-    for make, history in lives:
-        again = make()
-        assert all(_digest(again.handle(event, now)) == was for event, now, was in history)
+    assert not simulate(generate_plan(SEED)).violations
+    assert sum(len(history) for _, history in records) > 100
+    for make_event, history in records:
+        again = make_event()
+        assert all(_digest(again.handle(event, now)) == digest for event, now, digest in history)

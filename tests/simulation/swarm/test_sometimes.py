@@ -2,10 +2,10 @@
 
 from intertie.model.spec import Resources, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect
-from intertie.twin.engine.history import Entry, Lived, Owned
-from intertie.twin.services.workload import Habits
-from intertie.twin.swarm.generate import draw
-from intertie.twin.swarm.plan import Ask, Fault, NodePlan, Plan, RegionPlan
+from intertie.twin.engine.history import Entry, ProcessEvent, ShardAccessed
+from intertie.twin.services.workload import Workload
+from intertie.twin.swarm.generate import generate_plan
+from intertie.twin.swarm.plan import ClientRequest, Fault, NodePlan, Plan, RegionPlan
 from intertie.twin.swarm.run import simulate
 from intertie.values import changed
 
@@ -13,14 +13,14 @@ PARK = RegionPlan(id="suzhou", jurisdiction="CN/CN-JS/park", nodes=(NodePlan(id=
 SPEC = TaskSpec(
     run=RunSpec(command=("true",)), resources=Resources(cpu=500, memory=1 << 28, disk=1 << 20)
 )
-SUBMIT = Ask(kind="submit", at_ms=1_000, spec=SPEC)
+SUBMIT = ClientRequest(kind="submit", at_ms=1_000, spec=SPEC)
 
 
 def test_long_running_task_runs_until_it_is_cancelled() -> None:
-    end = Ask(kind="end", at_ms=61_000, n=0)
+    end = ClientRequest(kind="end", at_ms=61_000, n=0)
     history: list[Entry] = []
-    result = simulate(Plan(seed=1, regions=(PARK,), asks=(SUBMIT, end)), watch=history.append)
-    ends = [e.at_ms for e in history if isinstance(e, Lived) and e.what == "end"]
+    result = simulate(Plan(seed=1, regions=(PARK,), requests=(SUBMIT, end)), watch=history.append)
+    ends = [e.at_ms for e in history if isinstance(e, ProcessEvent) and e.kind == "end"]
     assert not result.violations
     assert result.ended == 1
     assert len(ends) == 1
@@ -28,41 +28,41 @@ def test_long_running_task_runs_until_it_is_cancelled() -> None:
 
 
 def test_every_run_on_a_faulty_node_fails() -> None:
-    sick = Fault(kind="faulty_node", at_ms=500, for_ms=20_000, target="suzhou-1")
+    faulty = Fault(kind="faulty_node", at_ms=500, for_ms=20_000, target="suzhou-1")
     history: list[Entry] = []
     result = simulate(
-        Plan(seed=1, regions=(PARK,), asks=(SUBMIT,), faults=(sick,)), watch=history.append
+        Plan(seed=1, regions=(PARK,), requests=(SUBMIT,), faults=(faulty,)), watch=history.append
     )
-    begins = [e for e in history if isinstance(e, Lived) and e.what == "start"]
+    starts = [e for e in history if isinstance(e, ProcessEvent) and e.kind == "start"]
     assert not result.violations
-    assert len(begins) > 1, "a failure of the disk is tried again"
+    assert len(starts) > 1, "a failure of the disk is tried again"
 
 
 def test_standby_takes_over_from_a_paused_leader() -> None:
     frozen = Fault(kind="leader_pause", at_ms=5_000, for_ms=20_000, target="federation")
     history: list[Entry] = []
-    plan = Plan(seed=1, regions=(PARK,), asks=(SUBMIT,), faults=(frozen,), replicas=2)
+    plan = Plan(seed=1, regions=(PARK,), requests=(SUBMIT,), faults=(frozen,), replicas=2)
     result = simulate(plan, watch=history.append)
-    owners = [e.process for e in history if isinstance(e, Owned) and e.what == "acquired"]
+    leaders = [e.process for e in history if isinstance(e, ShardAccessed) and e.kind == "acquired"]
     assert not result.violations
-    assert len(set(owners)) == 2
+    assert len(set(leaders)) == 2
 
 
 def test_stale_leader_cannot_stop_runs() -> None:
     again = Fault(kind="crash", at_ms=500, for_ms=100, target="federation")
-    woken = Fault(kind="stale_leader", at_ms=10_000, for_ms=20_000, target="suzhou")
-    end = Ask(kind="end", at_ms=61_000, n=0)
-    plan = Plan(seed=1, regions=(PARK,), asks=(SUBMIT, end), faults=(again, woken))
+    stale = Fault(kind="stale_leader", at_ms=10_000, for_ms=20_000, target="suzhou")
+    end = ClientRequest(kind="end", at_ms=61_000, n=0)
+    plan = Plan(seed=1, regions=(PARK,), requests=(SUBMIT, end), faults=(again, stale))
     history: list[Entry] = []
     result = simulate(plan, watch=history.append)
-    ends = [e.at_ms for e in history if isinstance(e, Lived) and e.what == "end"]
+    ends = [e.at_ms for e in history if isinstance(e, ProcessEvent) and e.kind == "end"]
     assert not result.violations
     assert ends[0] > end.at_ms
 
 
 def test_stale_leader_fault_is_skipped_without_a_newer_leader() -> None:
-    woken = Fault(kind="stale_leader", at_ms=10_000, for_ms=20_000, target="suzhou")
-    result = simulate(Plan(seed=1, regions=(PARK,), asks=(SUBMIT,), faults=(woken,)))
+    stale = Fault(kind="stale_leader", at_ms=10_000, for_ms=20_000, target="suzhou")
+    result = simulate(Plan(seed=1, regions=(PARK,), requests=(SUBMIT,), faults=(stale,)))
     assert not result.violations
     assert result.ended == 1
 
@@ -72,14 +72,14 @@ def test_healing_reboots_a_node_whose_unkillable_process_outlived_its_supervisor
     died = Fault(kind="supervisor_crash", at_ms=3_000, target="suzhou-1")
     moves = changed(SPEC, tolerance=Tolerance(on_disconnect=OnDisconnect.MOVE))
     whole = changed(SPEC, resources=changed(SPEC.resources, cpu=2_000))
-    first = Ask(kind="submit", at_ms=1_000, spec=moves)
-    later = Ask(kind="submit", at_ms=30_000, spec=whole)
+    first = ClientRequest(kind="submit", at_ms=1_000, spec=moves)
+    later = ClientRequest(kind="submit", at_ms=30_000, spec=whole)
     plan = Plan(
         seed=1,
         regions=(PARK,),
-        asks=(first, later),
+        requests=(first, later),
         faults=(stuck, died),
-        habits=Habits(shortest_ms=9_000),
+        workload=Workload(min_duration_ms=9_000),
     )
     result = simulate(plan)
     assert not result.violations
@@ -87,5 +87,5 @@ def test_healing_reboots_a_node_whose_unkillable_process_outlived_its_supervisor
 
 
 def test_all_faults_start_before_the_healing_phase() -> None:
-    for plan in map(draw, range(300)):
+    for plan in map(generate_plan, range(300)):
         assert all(fault.at_ms < plan.safety_ms for fault in plan.faults)

@@ -74,17 +74,17 @@ class Pen:
         os.write(self._file, _SIZE.pack(len(data)) + data)
 
 
-def record(store: Any, pen: Pen) -> None:  # noqa: ANN401 - a class of stores, of any kind
+def record(store: Any, pen: Pen) -> None:
     """Have each commit of a class of stores written down, from now on, in this process."""
     acquire: Callable[..., Any] = store.acquire
     commit: Callable[..., Any] = store.commit
 
-    async def acquired(self: Any, shard: int, held: int = 0) -> Any:  # noqa: ANN401 - as above
+    async def acquired(self: Any, shard: int, held: int = 0) -> Any:
         head = await acquire(self, shard, held)
         pen.took((head.shard, head.epoch, head.last_seq))
         return head
 
-    async def committed(self: Any, commits: Sequence[ShardCommit]) -> None:  # noqa: ANN401 - as above
+    async def committed(self: Any, commits: Sequence[ShardCommit]) -> None:
         number = pen.tries(commits)
         await commit(self, commits)
         pen.did(number)

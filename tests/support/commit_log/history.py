@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from intertie.model.token import Token
-from intertie.twin.engine.history import Committed, Entry, Lived
+from intertie.twin.engine.history import Committed, Entry, ProcessEvent
 from intertie.values import changed
 from tests.support.commit_log.commits import DID, TOOK, TRIES, Line, read_lines
 from tests.support.process_log import Life
@@ -90,7 +90,9 @@ def _decoded(
     return rows, [bodies.event(event) for event in line.events]
 
 
-def lived(life: Life, region_of: Mapping[str, str], cpu: int, memory: int) -> tuple[Lived, Lived]:
+def lived(
+    life: Life, region_of: Mapping[str, str], cpu: int, memory: int
+) -> tuple[ProcessEvent, ProcessEvent]:
     """The first and the last instant at which a process was surely alive, as a checker sees them.
 
     Args:
@@ -103,10 +105,10 @@ def lived(life: Life, region_of: Mapping[str, str], cpu: int, memory: int) -> tu
     node, id_ = run.parents[1].name, life.task.rpartition("/")[2]
     token = Token.parse(run.name.removeprefix(f"{id_}-"))
 
-    def entry(at_s: float, what: str) -> Lived:
-        return Lived(
+    def entry(at_s: float, what: str) -> ProcessEvent:
+        return ProcessEvent(
             at_ms=round(at_s * 1_000),
-            what=what,
+            kind=what,
             region=region_of[node],
             node=node,
             task=life.task,

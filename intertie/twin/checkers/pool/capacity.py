@@ -13,42 +13,42 @@ from typing import Any
 from intertie.model.pool import NodeCapability
 from intertie.model.token import Token
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Committed, Joined, Lived, PutBack
+from intertie.twin.engine.history import Committed, NodeJoined, ProcessEvent, StoreRestored
 from regional.domain.runs.run import RegionRun
 
-Taken = tuple[int, int, tuple[int, ...]]
+Allocation = tuple[int, int, tuple[int, ...]]
 """CPU in millicores, memory in bytes, and device indexes."""
 
 
-class Capacity(Checker):
+class CapacityChecker(Checker):
     """Compares placements and running processes with the capacity of each node."""
 
     invariants = ("I6",)
-    of_rows = frozenset({RegionRun, NoneType})
+    row_types = frozenset({RegionRun, NoneType})
 
     def __init__(self) -> None:
         super().__init__()
         self._nodes: dict[str, NodeCapability] = {}
-        self._placed: dict[str, dict[str, Taken]] = {}
-        self._at: dict[tuple[str, str], str] = {}
-        self._living: dict[str, dict[str, Taken]] = {}
+        self._placed: dict[str, dict[str, Allocation]] = {}
+        self._node_by_row: dict[tuple[str, str], str] = {}
+        self._running: dict[str, dict[str, Allocation]] = {}
         self._tokens: dict[tuple[str, str], Token] = {}
 
     @property
-    def watches(self) -> Mapping[type, Callable[[Any], None]]:
+    def handlers(self) -> Mapping[type, Callable[[Any], None]]:
         return {
-            Joined: self._joined,
-            Committed: self._commit,
-            PutBack: self._put_back,
-            Lived: self._lived,
+            NodeJoined: self._on_node_joined,
+            Committed: self._on_commit,
+            StoreRestored: self._on_restore,
+            ProcessEvent: self._on_process,
         }
 
-    def _joined(self, entry: Joined) -> None:
+    def _on_node_joined(self, entry: NodeJoined) -> None:
         self._nodes[entry.node] = entry.capability
 
-    def _commit(self, entry: Committed) -> None:
-        self._hold(entry)
-        for placement, ranks in self._new(entry).items():
+    def _on_commit(self, entry: Committed) -> None:
+        self._update_placements(entry)
+        for placement, ranks in self._new_placements(entry).items():
             nodes = {run.node for run in ranks}
             if len(nodes) != ranks[0].resources.nodes:
                 text = (
@@ -59,16 +59,16 @@ class Capacity(Checker):
             for node in nodes & self._placed.keys():
                 self._check(entry.at_ms, node, self._placed[node].values(), "placed on")
 
-    def _put_back(self, entry: PutBack) -> None:
-        self._hold(entry.as_commit)
-        self._new(entry.as_commit)
+    def _on_restore(self, entry: StoreRestored) -> None:
+        self._update_placements(entry.as_commit)
+        self._new_placements(entry.as_commit)
 
-    def _hold(self, entry: Committed) -> None:
+    def _update_placements(self, entry: Committed) -> None:
         for kind, key, value in entry.rows:
             if kind not in ("run", "unfenced"):
                 continue
             slot = f"{kind}/{key}"
-            node = self._at.pop((entry.store, slot), "")
+            node = self._node_by_row.pop((entry.store, slot), "")
             if node:
                 self._placed[node].pop(slot, None)
             if (
@@ -77,11 +77,11 @@ class Capacity(Checker):
                 and (value.is_live or kind == "unfenced")
             ):
                 shape = value.resources
-                taken = (shape.cpu, shape.memory, value.devices)
-                self._placed.setdefault(value.node, {})[slot] = taken
-                self._at[entry.store, slot] = value.node
+                allocation = (shape.cpu, shape.memory, value.devices)
+                self._placed.setdefault(value.node, {})[slot] = allocation
+                self._node_by_row[entry.store, slot] = value.node
 
-    def _new(self, entry: Committed) -> Mapping[str, list[RegionRun]]:
+    def _new_placements(self, entry: Committed) -> Mapping[str, list[RegionRun]]:
         """Return the ranks that a commit newly places, excluding runs replayed after a restore."""
         placed: dict[str, list[RegionRun]] = {}
         for kind, key, value in entry.rows:
@@ -92,24 +92,24 @@ class Capacity(Checker):
                     placed.setdefault(value.placement_id, []).append(value)
         return placed
 
-    def _lived(self, entry: Lived) -> None:
-        living = self._living.setdefault(entry.node, {})
-        who = f"{entry.task}@{entry.token}"
-        if entry.what == "start":
-            living[who] = (entry.cpu, entry.memory, entry.devices)
-            self._check(entry.at_ms, entry.node, living.values(), "running on")
-        elif entry.what == "end":
-            living.pop(who, None)
+    def _on_process(self, entry: ProcessEvent) -> None:
+        running = self._running.setdefault(entry.node, {})
+        process_key = f"{entry.task}@{entry.token}"
+        if entry.kind == "start":
+            running[process_key] = (entry.cpu, entry.memory, entry.devices)
+            self._check(entry.at_ms, entry.node, running.values(), "running on")
+        elif entry.kind == "end":
+            running.pop(process_key, None)
 
-    def _check(self, at_ms: int, node: str, taken: Iterable[Taken], how: str) -> None:
-        has = self._nodes[node]
+    def _check(self, at_ms: int, node: str, allocations: Iterable[Allocation], verb: str) -> None:
+        capability = self._nodes[node]
         cpu = memory = 0
         devices: list[int] = []
-        for each in taken:
-            cpu, memory = cpu + each[0], memory + each[1]
-            devices += each[2]
-        if cpu > has.cpu or memory > has.memory:
-            text = f"{cpu} of {has.cpu} cpu, {memory} of {has.memory} bytes are {how} {node}"
+        for allocation in allocations:
+            cpu, memory = cpu + allocation[0], memory + allocation[1]
+            devices += allocation[2]
+        if cpu > capability.cpu or memory > capability.memory:
+            text = f"{cpu} of {capability.cpu} cpu, {memory} of {capability.memory} bytes are {verb} {node}"
             self.fail("I6", at_ms, text)
         if len(devices) > len(set(devices)):
-            self.fail("I6", at_ms, f"devices {sorted(devices)} are {how} {node} twice")
+            self.fail("I6", at_ms, f"devices {sorted(devices)} are {verb} {node} twice")

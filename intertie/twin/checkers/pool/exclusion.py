@@ -12,11 +12,11 @@ from typing import Any
 from intertie.model.states import TaskState
 from intertie.model.task import Task, TaskEvent
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Committed, PutBack
+from intertie.twin.engine.history import Committed, StoreRestored
 from regional.domain.runs.run import RegionRun
 
 
-class Exclusion(Checker):
+class ExclusionChecker(Checker):
     """Checks assignments and placements against exclusions, quarantines and attempt limits."""
 
     invariants = ("I10", "I12")
@@ -24,46 +24,48 @@ class Exclusion(Checker):
     def __init__(self) -> None:
         super().__init__()
         self._tasks: dict[str, Task] = {}
-        self._shunned: dict[tuple[str, str], set[str]] = {}
-        self._aside: dict[str, set[str]] = {"removed": set(), "quarantined": set()}
+        self._excluded_nodes: dict[tuple[str, str], set[str]] = {}
+        self._unschedulable: dict[str, set[str]] = {"removed": set(), "quarantined": set()}
         self._tokens: dict[str, object] = {}
 
     @property
-    def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        return {Committed: self._commit, PutBack: self._put_back}
+    def handlers(self) -> Mapping[type, Callable[[Any], None]]:
+        return {Committed: self._on_commit, StoreRestored: self._on_restore}
 
-    def _put_back(self, entry: PutBack) -> None:
+    def _on_restore(self, entry: StoreRestored) -> None:
         self._tasks.update((task.id, task) for task in entry.tasks)
-        self._set_aside(entry.as_commit)
+        self._update_unschedulable(entry.as_commit)
         for kind, key, run in entry.rows:
             if kind in ("run", "done"):
-                self._shunned.pop((entry.host, key.partition("@")[0]), None)
+                self._excluded_nodes.pop((entry.host, key.partition("@")[0]), None)
             if kind == "run" and isinstance(run, RegionRun):
                 self._tokens[key] = run.token
 
-    def _set_aside(self, entry: Committed) -> None:
+    def _update_unschedulable(self, entry: Committed) -> None:
         for kind, key, value in entry.rows:
-            if kind in self._aside:
-                nodes = self._aside[kind]
+            if kind in self._unschedulable:
+                nodes = self._unschedulable[kind]
                 (nodes.discard if value is None else nodes.add)(key)
 
-    def _commit(self, entry: Committed) -> None:
+    def _on_commit(self, entry: Committed) -> None:
         for event in entry.events:
             match event:
                 case TaskEvent(reason="RETRY", before=TaskState.PENDING):
-                    self._lift(event.task)
-        self._set_aside(entry)
+                    self._clear_exclusions(event.task)
+        self._update_unschedulable(entry)
         for kind, key, value in entry.rows:
             if kind == "task" and isinstance(value, Task):
-                self._task(entry.at_ms, value)
+                self._check_task(entry.at_ms, value)
             elif kind == "run" and isinstance(value, RegionRun):
-                self._run(entry.at_ms, entry.store, key, value)
+                self._check_run(entry.at_ms, entry.store, key, value)
 
-    def _lift(self, task: str) -> None:
+    def _clear_exclusions(self, task: str) -> None:
         self._tasks.pop(task.rpartition("/")[2], None)
-        self._shunned = {key: nodes for key, nodes in self._shunned.items() if key[1] != task}
+        self._excluded_nodes = {
+            key: nodes for key, nodes in self._excluded_nodes.items() if key[1] != task
+        }
 
-    def _task(self, at_ms: int, task: Task) -> None:
+    def _check_task(self, at_ms: int, task: Task) -> None:
         before = self._tasks.get(task.id)
         self._tasks[task.id] = task
         if task.state is not TaskState.ASSIGNED or (before and before.epoch == task.epoch):
@@ -78,14 +80,14 @@ class Exclusion(Checker):
             )
             self.fail("I10", at_ms, text)
 
-    def _run(self, at_ms: int, region: str, key: str, run: RegionRun) -> None:
+    def _check_run(self, at_ms: int, region: str, key: str, run: RegionRun) -> None:
         is_new = self._tokens.get(key) != run.token
         self._tokens[key] = run.token
-        shunned = self._shunned.setdefault((region, run.task), set())
+        excluded = self._excluded_nodes.setdefault((region, run.task), set())
         if run.node and run.is_live and is_new and not run.is_replayed:
-            if run.node in shunned:
+            if run.node in excluded:
                 self.fail("I10", at_ms, f"{key} was placed on excluded node {run.node}")
-            for why, nodes in self._aside.items():
+            for status, nodes in self._unschedulable.items():
                 if run.node in nodes:
-                    self.fail("I12", at_ms, f"{key} was placed on {run.node}, which is {why}")
-        shunned.update(run.excluded)
+                    self.fail("I12", at_ms, f"{key} was placed on {run.node}, which is {status}")
+        excluded.update(run.excluded)

@@ -11,16 +11,16 @@ from typing import Any
 
 from intertie.model.states import RunState
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Committed, PutBack
+from intertie.twin.engine.history import Committed, StoreRestored
 from intertie.values import changed
 from regional.domain.runs.run import RegionRun
 
 
-class Order(Checker):
+class PriorityChecker(Checker):
     """Detects priority inversions. Gangs are scheduled separately and are not checked."""
 
     invariants = ("I11",)
-    of_rows = frozenset({RegionRun, NoneType})
+    row_types = frozenset({RegionRun, NoneType})
 
     def __init__(self) -> None:
         super().__init__()
@@ -28,14 +28,14 @@ class Order(Checker):
         self._tokens: dict[tuple[str, str], object] = {}
 
     @property
-    def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        return {Committed: self._commit, PutBack: self._put_back}
+    def handlers(self) -> Mapping[type, Callable[[Any], None]]:
+        return {Committed: self._on_commit, StoreRestored: self._on_restore}
 
-    def _put_back(self, entry: PutBack) -> None:
+    def _on_restore(self, entry: StoreRestored) -> None:
         self._waiting.pop(entry.host, None)
-        self._commit(entry.as_commit)
+        self._on_commit(entry.as_commit)
 
-    def _commit(self, entry: Committed) -> None:
+    def _on_commit(self, entry: Committed) -> None:
         rows = [(key, run) for kind, key, run in entry.rows if kind == "run"]
         if not rows:
             return
@@ -52,7 +52,7 @@ class Order(Checker):
                 self._tokens[entry.store, key] = run.token
         for run in placed:
             for key in before.keys() & waiting.keys():
-                if not run.is_replayed and _passes(run, waiting[key]):
+                if not run.is_replayed and _overtakes(run, waiting[key]):
                     text = (
                         f"{run.key} was placed on {run.node} before {key}, which has higher "
                         "priority"
@@ -60,7 +60,7 @@ class Order(Checker):
                     self.fail("I11", entry.at_ms, text)
 
 
-def _passes(run: RegionRun, other: RegionRun) -> bool:
+def _overtakes(run: RegionRun, other: RegionRun) -> bool:
     """Return whether `run` took resources that `other`, with higher priority, could have used."""
     if other.priority >= run.priority or run.node in other.excluded:
         return False
@@ -71,6 +71,12 @@ def _passes(run: RegionRun, other: RegionRun) -> bool:
     # `other` may be limited by its project's share.
     if not other.native and other.project != run.project:
         return False
-    wants, got = other.resources, run.resources
-    is_smaller = wants.cpu <= got.cpu and wants.memory <= got.memory and wants.disk <= got.disk
-    return is_smaller and got == changed(wants, cpu=got.cpu, memory=got.memory, disk=got.disk)
+    needed, allocated = other.resources, run.resources
+    is_smaller = (
+        needed.cpu <= allocated.cpu
+        and needed.memory <= allocated.memory
+        and needed.disk <= allocated.disk
+    )
+    return is_smaller and allocated == changed(
+        needed, cpu=allocated.cpu, memory=allocated.memory, disk=allocated.disk
+    )

@@ -12,59 +12,59 @@ from intertie.model.spec import Residency, TaskSpec
 from intertie.model.task import Task
 from intertie.residency.paths import allowed
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Committed, Joined, Lived, Sent
+from intertie.twin.engine.history import Committed, MessageSent, NodeJoined, ProcessEvent
 
 
-class Places(Checker):
+class ResidencyChecker(Checker):
     """Checks start commands and started processes against the task's residency constraints."""
 
     invariants = ("I7",)
-    of_rows = frozenset({TaskSpec, Task})
+    row_types = frozenset({TaskSpec, Task})
 
     def __init__(self) -> None:
         super().__init__()
         self._sites: dict[str, str] = {}
-        self._bound: dict[str, Residency] = {}
-        self._shared: dict[str, TaskSpec] = {}
+        self._residencies: dict[str, Residency] = {}
+        self._specs: dict[str, TaskSpec] = {}
         self._refs: dict[str, str] = {}
 
     @property
-    def watches(self) -> Mapping[type, Callable[[Any], None]]:
+    def handlers(self) -> Mapping[type, Callable[[Any], None]]:
         return {
-            Joined: self._joined,
-            Committed: self._commit,
-            StartRun: self._ordered,
-            Lived: self._lived,
+            NodeJoined: self._on_node_joined,
+            Committed: self._on_commit,
+            StartRun: self._on_start_command,
+            ProcessEvent: self._on_process,
         }
 
-    def _joined(self, entry: Joined) -> None:
+    def _on_node_joined(self, entry: NodeJoined) -> None:
         self._sites[entry.node] = entry.site
 
-    def _commit(self, entry: Committed) -> None:
+    def _on_commit(self, entry: Committed) -> None:
         for kind, key, value in entry.rows:
             if isinstance(value, TaskSpec):
-                self._shared[key] = value
+                self._specs[key] = value
             elif kind == "task" and isinstance(value, Task):
                 if value.spec is not None:
-                    self._bound[str(value.name)] = value.spec.residency
+                    self._residencies[str(value.name)] = value.spec.residency
                 else:
                     self._refs[str(value.name)] = value.spec_ref
 
-    def _lived(self, entry: Lived) -> None:
-        if entry.what == "start":
-            self._reached(entry.at_ms, entry.task, entry.node)
+    def _on_process(self, entry: ProcessEvent) -> None:
+        if entry.kind == "start":
+            self._check(entry.at_ms, entry.task, entry.node)
 
-    def _ordered(self, entry: Sent) -> None:
+    def _on_start_command(self, entry: MessageSent) -> None:
         assert isinstance(entry.message, StartRun), "registered for StartRun only"
-        self._reached(entry.at_ms, entry.message.task, entry.target)
+        self._check(entry.at_ms, entry.message.task, entry.target)
 
-    def _reached(self, at_ms: int, task: str, node: str) -> None:
-        bound = self._bound.get(task)
-        if bound is None and task in self._refs:
-            bound = self._shared[self._refs[task]].residency
-        if bound is None:
+    def _check(self, at_ms: int, task: str, node: str) -> None:
+        residency = self._residencies.get(task)
+        if residency is None and task in self._refs:
+            residency = self._specs[self._refs[task]].residency
+        if residency is None:
             return  # Native tasks have no residency constraints.
         site = self._sites[node]
-        if not allowed(site, bound.within, bound.not_within).allowed:
-            text = f"{task} is restricted to {bound.within}, excluding {bound.not_within},"
+        if not allowed(site, residency.within, residency.not_within).allowed:
+            text = f"{task} is restricted to {residency.within}, excluding {residency.not_within},"
             self.fail("I7", at_ms, f"{text} but reached {site}")

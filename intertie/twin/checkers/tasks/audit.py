@@ -6,42 +6,42 @@ from typing import Any
 from intertie.model.states import RunState, TaskState
 from intertie.model.task import Task, TaskEvent
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Committed, PutBack
+from intertie.twin.engine.history import Committed, StoreRestored
 from regional.domain.runs.run import RegionRun
 
 
-class Audit(Checker):
+class AuditChecker(Checker):
     """Compares the state of each committed task and run with its audit events."""
 
     invariants = ("I14",)
 
     def __init__(self) -> None:
         super().__init__()
-        self._told: dict[str, TaskState] = {}
+        self._audited_states: dict[str, TaskState] = {}
         self._runs: dict[tuple[str, str], RunState] = {}
 
     @property
-    def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        return {Committed: self._commit, PutBack: self._put_back}
+    def handlers(self) -> Mapping[type, Callable[[Any], None]]:
+        return {Committed: self._on_commit, StoreRestored: self._on_restore}
 
-    def _put_back(self, entry: PutBack) -> None:
-        self._told.update((str(task.name), task.state) for task in entry.tasks)
+    def _on_restore(self, entry: StoreRestored) -> None:
+        self._audited_states.update((str(task.name), task.state) for task in entry.tasks)
         for kind, key, run in entry.rows:
             if kind == "run" and isinstance(run, RegionRun):
                 self._runs[entry.host, key] = run.state
 
-    def _commit(self, entry: Committed) -> None:
+    def _on_commit(self, entry: Committed) -> None:
         facts: set[tuple[str, str]] = set()
         for event in entry.events:
             if isinstance(event, TaskEvent):
-                self._event(entry.at_ms, event)
+                self._check_event(entry.at_ms, event)
             elif isinstance(event, dict) and "state" in event:
                 facts.add((event["task"], event["state"]))
         for kind, key, value in entry.rows:
             if isinstance(value, Task) and kind in ("task", "done"):
-                told = self._told.get(str(value.name))
-                if told is not value.state:
-                    text = f"{value.name} is {value.state}, but its last event has state {told}"
+                audited = self._audited_states.get(str(value.name))
+                if audited is not value.state:
+                    text = f"{value.name} is {value.state}, but its last event has state {audited}"
                     self.fail("I14", entry.at_ms, text)
             elif isinstance(value, RegionRun) and kind == "run":
                 before = self._runs.get((entry.store, key))
@@ -52,11 +52,11 @@ class Audit(Checker):
                     )
                     self.fail("I14", entry.at_ms, text)
 
-    def _event(self, at_ms: int, event: TaskEvent) -> None:
-        before = self._told.get(event.task)
+    def _check_event(self, at_ms: int, event: TaskEvent) -> None:
+        before = self._audited_states.get(event.task)
         if before is not event.before:
             text = (
                 f"{event.task}: event starts at {event.before}, the previous one ended at {before}"
             )
             self.fail("I14", at_ms, text)
-        self._told[event.task] = event.after
+        self._audited_states[event.task] = event.after

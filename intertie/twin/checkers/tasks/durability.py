@@ -16,12 +16,12 @@ from intertie.model.states import RunState
 from intertie.model.task import Task
 from intertie.model.token import Epoch
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Committed, PutBack, Sent
-from intertie.twin.services.messages import Handed
+from intertie.twin.engine.history import Committed, MessageSent, StoreRestored
+from intertie.twin.services.messages import VerifiedAssignment
 from regional.domain.runs.run import RegionRun, key_of
 
 
-class Durable(Checker):
+class DurabilityChecker(Checker):
     """Checks each sent message against the contents of the sender's store."""
 
     invariants = ("I13",)
@@ -31,101 +31,103 @@ class Durable(Checker):
         self._federation = federation
         self._rows: dict[tuple[str, str, str], object] = {}
         self._ends: set[tuple[str, str]] = set()
-        self._rests_on: Mapping[type, Callable[[Sent, Any], str]] = {
-            Handed: self._handed,
-            RunClosed: self._closed,
-            LeaseGrant: self._granted,
-            AssignAck: self._accepted,
-            RunUpdate: self._updated,
-            StartRun: self._placed,
-            AckUsage: self._acked,
-            AckRun: self._acked,
-            CheckpointVerdict: self._acked,
-            UsageSample: self._sampled,
-            AgentRunUpdate: self._ended,
+        self._checks: Mapping[type, Callable[[MessageSent, Any], str]] = {
+            VerifiedAssignment: self._check_assignment,
+            RunClosed: self._check_close,
+            LeaseGrant: self._check_grant,
+            AssignAck: self._check_acceptance,
+            RunUpdate: self._check_update,
+            StartRun: self._check_start,
+            AckUsage: self._check_ack,
+            AckRun: self._check_ack,
+            CheckpointVerdict: self._check_ack,
+            UsageSample: self._check_sample,
+            AgentRunUpdate: self._check_end,
         }
         """Check for each message type. It describes the state that is missing from the sender's
         store, or returns "" if nothing is missing.
         """
 
     @property
-    def watches(self) -> Mapping[type, Callable[[Any], None]]:
+    def handlers(self) -> Mapping[type, Callable[[Any], None]]:
         return {
-            Committed: self._commit,
-            PutBack: lambda entry: self._commit(entry.as_commit),
-            **dict.fromkeys(self._rests_on, self._sent),
+            Committed: self._on_commit,
+            StoreRestored: lambda entry: self._on_commit(entry.as_commit),
+            **dict.fromkeys(self._checks, self._on_message),
         }
 
-    def _commit(self, entry: Committed) -> None:
+    def _on_commit(self, entry: Committed) -> None:
         for kind, key, value in entry.rows:
             self._rows[entry.store, kind, key] = value
             if kind == "run" and (value is None or getattr(value, "end", None) is not None):
                 self._ends.add((entry.store, key))
 
-    def _sent(self, entry: Sent) -> None:
-        missing = self._rests_on[type(entry.message)](entry, entry.message)
+    def _on_message(self, entry: MessageSent) -> None:
+        missing = self._checks[type(entry.message)](entry, entry.message)
         if missing:
-            what = f"{entry.source} sent {type(entry.message).__name__}"
-            self.fail("I13", entry.at_ms, f"{what} before it committed {missing}")
+            prefix = f"{entry.source} sent {type(entry.message).__name__}"
+            self.fail("I13", entry.at_ms, f"{prefix} before it committed {missing}")
 
     # --- Messages from the federation ---
 
-    def _handed(self, _: Sent, message: Handed) -> str:
+    def _check_assignment(self, _: MessageSent, message: VerifiedAssignment) -> str:
         assignment = message.assignment
         task = self._task(assignment.task)
-        is_there = task is not None and task.epoch >= assignment.epoch
+        is_committed = task is not None and task.epoch >= assignment.epoch
         return (
-            "" if is_there else f"the assignment of {assignment.task} at epoch {assignment.epoch}"
+            ""
+            if is_committed
+            else f"the assignment of {assignment.task} at epoch {assignment.epoch}"
         )
 
-    def _closed(self, _: Sent, message: RunClosed) -> str:
+    def _check_close(self, _: MessageSent, message: RunClosed) -> str:
         task = self._task(message.task)
         live = (task.run, task.duplicate_run) if task is not None else ()
         epochs = [r.token.epoch for r in live if r and r.state is not RunState.ENDED]
         return f"the end of {message.task}" if message.token.epoch in epochs else ""
 
-    def _granted(self, entry: Sent, message: LeaseGrant) -> str:
+    def _check_grant(self, entry: MessageSent, message: LeaseGrant) -> str:
         record = self._rows.get((self._federation, "region", entry.target))
-        is_there = getattr(record, "lease_ms", 0) >= message.lease_ms
-        return "" if is_there else f"the lease of {message.lease_ms} ms for {entry.target}"
+        is_committed = getattr(record, "lease_ms", 0) >= message.lease_ms
+        return "" if is_committed else f"the lease of {message.lease_ms} ms for {entry.target}"
 
     # --- Messages from a region ---
 
-    def _accepted(self, entry: Sent, message: AssignAck) -> str:
-        is_there = self._run(entry.source, f"{message.task}@{message.epoch}") is not None
-        return "" if is_there or not message.accepted else f"the acceptance of {message.task}"
+    def _check_acceptance(self, entry: MessageSent, message: AssignAck) -> str:
+        is_committed = self._run(entry.source, f"{message.task}@{message.epoch}") is not None
+        return "" if is_committed or not message.accepted else f"the acceptance of {message.task}"
 
-    def _updated(self, entry: Sent, message: RunUpdate) -> str:
+    def _check_update(self, entry: MessageSent, message: RunUpdate) -> str:
         ranks = self._ranks(entry.source, message.task, message.token.epoch)
-        is_there = sum(run.revision for run in ranks) >= message.revision
-        return "" if is_there else f"revision {message.revision} of {message.task}"
+        is_committed = sum(run.revision for run in ranks) >= message.revision
+        return "" if is_committed else f"revision {message.revision} of {message.task}"
 
-    def _placed(self, entry: Sent, message: StartRun) -> str:
+    def _check_start(self, entry: MessageSent, message: StartRun) -> str:
         run = self._run(entry.source, key_of(message.task, message.token.epoch, message.rank))
-        is_there = run is not None and run.token >= message.token
-        return "" if is_there else f"the placement of {message.task} with token {message.token}"
+        is_committed = run is not None and run.token >= message.token
+        return "" if is_committed else f"the placement of {message.task} with token {message.token}"
 
-    def _acked(self, entry: Sent, message: AckUsage | AckRun | CheckpointVerdict) -> str:
+    def _check_ack(self, entry: MessageSent, message: AckUsage | AckRun | CheckpointVerdict) -> str:
         if isinstance(message, CheckpointVerdict) and not message.committed:
             return ""
         for run in self._ranks(entry.source, message.task, message.token.epoch):
-            holds = run.node == entry.target and run.is_live
-            if holds and run.token == message.token:
-                return _not_taken(run, message)
+            is_on_node = run.node == entry.target and run.is_live
+            if is_on_node and run.token == message.token:
+                return _missing_from_row(run, message)
         return ""
 
     # --- Messages from an agent ---
 
-    def _sampled(self, entry: Sent, message: UsageSample) -> str:
+    def _check_sample(self, entry: MessageSent, message: UsageSample) -> str:
         key = f"{message.task}@{message.token}/{message.interval:08d}"
-        is_there = not message.boot_ms or (entry.source, "sample", key) in self._rows
-        return "" if is_there else f"sample {key}"
+        is_committed = not message.boot_ms or (entry.source, "sample", key) in self._rows
+        return "" if is_committed else f"sample {key}"
 
-    def _ended(self, entry: Sent, message: AgentRunUpdate) -> str:
+    def _check_end(self, entry: MessageSent, message: AgentRunUpdate) -> str:
         if message.state is not RunState.ENDED or not message.started_ms:
             return ""
-        is_there = (entry.source, f"{message.task}@{message.token}") in self._ends
-        return "" if is_there else f"the end of {message.task}"
+        is_committed = (entry.source, f"{message.task}@{message.token}") in self._ends
+        return "" if is_committed else f"the end of {message.task}"
 
     # --- Store lookups ---
 
@@ -146,7 +148,7 @@ class Durable(Checker):
         return row if isinstance(row, RegionRun) else None
 
 
-def _not_taken(run: RegionRun, ack: AckUsage | AckRun | CheckpointVerdict) -> str:
+def _missing_from_row(run: RegionRun, ack: AckUsage | AckRun | CheckpointVerdict) -> str:
     """Describe the acknowledged state that is missing from an active run's row, or return ""."""
     match ack:
         case AckUsage(interval=interval):

@@ -11,15 +11,15 @@ from typing import Any
 from intertie.model.task import CheckpointRef, Task
 from intertie.model.token import Epoch, Token
 from intertie.twin.checkers.base import Checker
-from intertie.twin.engine.history import Committed, Lived, PutBack
+from intertie.twin.engine.history import Committed, ProcessEvent, StoreRestored
 from regional.domain.runs.run import RegionRun
 
 
-class Tokens(Checker):
+class TokenChecker(Checker):
     """Checks that epochs, tokens and checkpoints never go back."""
 
     invariants = ("I4", "I5")
-    of_rows = frozenset({Task, RegionRun})
+    row_types = frozenset({Task, RegionRun})
 
     def __init__(self, federation: str) -> None:
         super().__init__()
@@ -31,10 +31,14 @@ class Tokens(Checker):
         self._started: dict[tuple[str, str], Token] = {}
 
     @property
-    def watches(self) -> Mapping[type, Callable[[Any], None]]:
-        return {Committed: self._commit, Lived: self._lived, PutBack: self._put_back}
+    def handlers(self) -> Mapping[type, Callable[[Any], None]]:
+        return {
+            Committed: self._on_commit,
+            ProcessEvent: self._on_process,
+            StoreRestored: self._on_restore,
+        }
 
-    def _put_back(self, entry: PutBack) -> None:
+    def _on_restore(self, entry: StoreRestored) -> None:
         """Reset to the backup, but keep the region of each epoch: an epoch must not be reused."""
         for task in entry.tasks:
             self._epochs[str(task.name)] = task.epoch
@@ -43,38 +47,42 @@ class Tokens(Checker):
             self._placed.pop((entry.host, key), None)
             self._checkpoints.pop((entry.host, key), None)
 
-    def _commit(self, entry: Committed) -> None:
+    def _on_commit(self, entry: Committed) -> None:
         for kind, key, value in entry.rows:
             if isinstance(value, Task) and kind in ("task", "done"):
-                self._task(entry.at_ms, value)
+                self._check_task(entry.at_ms, value)
             elif isinstance(value, RegionRun) and kind == "run":
-                self._run(entry.at_ms, entry.store, key, value)
+                self._check_run(entry.at_ms, entry.store, key, value)
 
-    def _task(self, at_ms: int, task: Task) -> None:
+    def _check_task(self, at_ms: int, task: Task) -> None:
         name = str(task.name)
         before = self._epochs.get(name)
         if before is not None and task.epoch < before:
             self.fail("I5", at_ms, f"{name}: epoch {task.epoch} after {before}")
         self._epochs[name] = task.epoch
         if task.run is not None and task.region:
-            self._one_region(at_ms, name, task.run.token.epoch, task.region)
-        self._checkpoint(at_ms, self._federation, name, task.checkpoint)
+            self._check_single_region(at_ms, name, task.run.token.epoch, task.region)
+        self._check_checkpoint(at_ms, self._federation, name, task.checkpoint)
 
-    def _run(self, at_ms: int, region: str, key: str, run: RegionRun) -> None:
+    def _check_run(self, at_ms: int, region: str, key: str, run: RegionRun) -> None:
         before = self._placed.get((region, key))
         if before is not None and run.token < before:
             self.fail("I4", at_ms, f"{region}: {key} has token {run.token} after {before}")
         self._placed[region, key] = run.token
         if not run.native:
-            self._one_region(at_ms, run.task, run.token.epoch, region)
-        self._checkpoint(at_ms, region, run.key, run.checkpoint)
+            self._check_single_region(at_ms, run.task, run.token.epoch, region)
+        self._check_checkpoint(at_ms, region, run.key, run.checkpoint)
 
-    def _one_region(self, at_ms: int, task: str, epoch: Epoch, region: str) -> None:
-        at = self._regions.setdefault((task, epoch), region)
-        if at != region:
-            self.fail("I5", at_ms, f"{task} at epoch {epoch} is in both {at} and {region}")
+    def _check_single_region(self, at_ms: int, task: str, epoch: Epoch, region: str) -> None:
+        first_region = self._regions.setdefault((task, epoch), region)
+        if first_region != region:
+            self.fail(
+                "I5", at_ms, f"{task} at epoch {epoch} is in both {first_region} and {region}"
+            )
 
-    def _checkpoint(self, at_ms: int, store: str, key: str, ref: CheckpointRef | None) -> None:
+    def _check_checkpoint(
+        self, at_ms: int, store: str, key: str, ref: CheckpointRef | None
+    ) -> None:
         before = self._checkpoints.get((store, key))
         if ref is None:
             if before is not None:
@@ -85,8 +93,8 @@ class Tokens(Checker):
             self.fail("I4", at_ms, text)
         self._checkpoints[store, key] = ref
 
-    def _lived(self, entry: Lived) -> None:
-        if entry.what != "start":
+    def _on_process(self, entry: ProcessEvent) -> None:
+        if entry.kind != "start":
             return
         before = self._started.get((entry.node, entry.task))
         if before is not None and entry.token <= before:

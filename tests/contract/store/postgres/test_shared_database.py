@@ -104,13 +104,13 @@ class _Simulated:
 
     async def lose_answer(self) -> None:
         database = self._shared.database
-        database.state.unknown = 1.0
+        database.state.unknown_rate = 1.0
         await self._shared.paced.until(lambda: not database.is_committing)
-        database.state.unknown = 0.0
+        database.state.unknown_rate = 0.0
 
     def crash(self) -> None:
-        self._shared.database.fail_over()
-        self._shared.database.take_over()
+        self._shared.database.crash_primary()
+        self._shared.database.promote_standby()
 
     async def close(self) -> None:
         """It is only memory."""

@@ -32,8 +32,8 @@ from intertie.sdk.client import Client
 from intertie.sdk.connection import Patience
 from intertie.sdk.pool import PoolClient
 from intertie.twin.checkers.all import all_checkers
-from intertie.twin.checkers.base import Judge, Violation
-from intertie.twin.engine.history import Entry, Healed, Joined, Promised
+from intertie.twin.checkers.base import CheckerSet, Violation
+from intertie.twin.engine.history import ClusterHealed, Entry, NodeJoined, TaskAcknowledged
 from regional.adapters.rows import DECODERS as REGION_ROWS
 from tests.support.chaos.guarantees import check_promises
 from tests.support.commit_log.history import Bodies, in_order, lived, read_commits
@@ -236,7 +236,7 @@ class Work:
             request = f"00000000-0000-4000-8000-{self.rng.getrandbits(48):012x}"
             task = await self._submit(spec, request)
             self.acked.append(task)
-            self.promised.append((boot_ns(), Promised(0, str(task.name), request)))
+            self.promised.append((boot_ns(), TaskAcknowledged(0, str(task.name), request)))
             if self.rng.random() < 0.1:
                 await self._cancel(str(self.rng.choice(self.acked).name))
             await let_pass(self.rng.uniform(0.2, 0.8), "tasks come one after the other")
@@ -273,8 +273,8 @@ class Judged:
         """Everything that was recorded, in order; times count from the beginning."""
         shown = self.town.cluster.description
         region_of = {node: shown.region_of(node).id for node in shown.agents}
-        joined = [Joined(0, region_of[n], n, "CN/CN-JS/park", NODE) for n in shown.agents]
-        healed = Healed(0, frozenset(shown.regions), frozenset(shown.agents))
+        joined = [NodeJoined(0, region_of[n], n, "CN/CN-JS/park", NODE) for n in shown.agents]
+        healed = ClusterHealed(0, frozenset(shown.regions), frozenset(shown.agents))
         every: list[tuple[int, Entry]] = [*promised, *read_commits(self.town.history, bodies)]
         for life in read_lives(self.lives)[0]:
             begin, end = lived(life, region_of, CPU, MEMORY)
@@ -284,13 +284,13 @@ class Judged:
 
     def broken(self, promised: list[tuple[int, Entry]]) -> list[Violation]:
         """What does not hold."""
-        judge = Judge(all_checkers("federation", kill_ms=2_000))
+        judge = CheckerSet(all_checkers("federation", kill_ms=2_000))
         history = self.history(promised)
         print("judged:", dict(Counter(type(entry).__name__ for entry in history)))
         for entry in history:
-            judge.see(entry)
+            judge.observe(entry)
         judge.finish(history[-1].at_ms)
-        return judge.found
+        return judge.sorted_violations
 
 
 def event_of(body: bytes) -> object:
