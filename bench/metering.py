@@ -28,12 +28,12 @@ import uvloop
 
 from bench.harness import Figure, Report, report
 from federation.adapters.mirror.log import PAGE
-from federation.adapters.mirror.reader import Reads
+from federation.adapters.mirror.reader import MirrorReader
 from federation.adapters.mirror.rows import SHARD as SHARD_OF_LOGS
 from federation.adapters.mirror.rows import put_entry
 from federation.domain.core import GRANT
 from federation.domain.tasks.ledger import SETTLEMENT, Reservation
-from federation.server.metering.logs import MeteringLogs, Origins
+from federation.server.metering.logs import LogDirectory, MeteringLogs
 from federation.server.metering.statements import Statements
 from intertie.billing.prices import PriceList
 from intertie.clock import SystemClock, SystemIds
@@ -161,10 +161,10 @@ async def append(into: Report) -> None:
             log,
             clock,
             SystemIds(),
-            group_ms=0,
-            records=GROUP,
+            batch_delay_ms=0,
+            batch_size=GROUP,
             heartbeat_ms=3_600_000,
-            appended=states.append,
+            on_append=states.append,
             alarm=alarms.append,
         )
         signing = DurableSigner(log, signer)
@@ -246,7 +246,7 @@ class MirroredLog:
     """A published log in a store, as statements read it; cosigning is measured elsewhere."""
 
     def __init__(self, store: Store, size: int) -> None:
-        self._reads = Reads(store)
+        self._reads = MirrorReader(store)
         self._size = size
 
     async def proven(self, origin: str) -> AsyncIterator[Sequence[bytes]]:
@@ -308,9 +308,11 @@ async def statement(into: Report, count: int) -> None:
         store = open_store(f"sqlite:///{Path(name) / 'store.sqlite'}")
         await mirrored(store, count)
         logs = cast("MeteringLogs", MirroredLog(store, count))
-        statements = Statements(logs, cast("Origins", OneOrigin()), store, prices, SystemClock())
+        statements = Statements(
+            logs, cast("LogDirectory", OneOrigin()), store, prices, SystemClock()
+        )
         before, started = _most_memory(), time.perf_counter()
-        made = await statements.make("vision", 0, 0)
+        made = await statements.build("vision", 0, 0)
         took = time.perf_counter() - started
         body = json.loads(made)
         assert body["unpriced_records"] == 0, body["refused_records"]

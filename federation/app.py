@@ -8,21 +8,21 @@ import random
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 
-from federation.adapters.assignments import SpecForms
-from federation.adapters.dispatcher import Release
-from federation.adapters.enrollment import Opened, open_enrollment
-from federation.adapters.etcd import seek_session
-from federation.adapters.grant_reader import GrantReads
+from federation.adapters.assignments import SpecCache
+from federation.adapters.dispatcher import EffectDispatcher
+from federation.adapters.enrollment import EnrollmentBackend, open_enrollment
+from federation.adapters.etcd import start_etcd_session
+from federation.adapters.grant_reader import GrantReader
 from federation.adapters.keys import Keys, load_keys
 from federation.adapters.latencies import read_latencies
-from federation.adapters.leadership import ended, extend_leases
+from federation.adapters.leadership import extend_leases, wait_stopped
 from federation.adapters.membership import RegionMembership
 from federation.adapters.mirror import Mirror
-from federation.adapters.prices import adopt_prices, read_prices
+from federation.adapters.prices import read_prices, register_prices
 from federation.adapters.relay import Relay
 from federation.adapters.replica_locations import read_locations
-from federation.adapters.restore.etcd_monitor import EtcdEvidence
-from federation.adapters.retention import sweepers
+from federation.adapters.restore.etcd_monitor import EtcdMonitor
+from federation.adapters.retention import make_sweepers
 from federation.config import Config
 from federation.domain.core import (
     DONE,
@@ -40,23 +40,23 @@ from federation.domain.routing.latency import UNMEASURED
 from federation.domain.routing.prices import Prices
 from federation.domain.tasks.blobs import BLOB
 from federation.domain.tasks.ledger import RESERVATION, SETTLEMENT, SPENT
-from federation.server.blob_access import Rights
-from federation.server.enrollment.context import Access, Office
-from federation.server.enrollment.issuer import Signer
-from federation.server.metering.logs import Origins
+from federation.server.blob_access import BlobAccess
+from federation.server.enrollment.context import EnrollmentContext, FederationAccess
+from federation.server.enrollment.issuer import CertificateIssuer
+from federation.server.metering.logs import LogDirectory
 from federation.server.policy.egress import Egress
 from federation.server.policy.ingress import Ingress
-from federation.server.policy.store import PolicyBook
-from federation.server.region.bans import BanNews
-from federation.server.region.latency import FIT_EVERY_S, Distances
-from federation.server.region.sessions import Links
+from federation.server.policy.store import PolicyStore
+from federation.server.region.bans import BanPublisher
+from federation.server.region.latency import FIT_INTERVAL_S, LatencyTracker
+from federation.server.region.sessions import RegionSessions
 from federation.server.region.validation import POLICY
 from federation.server.rows import DECODERS
-from federation.server.services import Needs, add_enrollment, add_services, open_server
+from federation.server.services import ServiceDeps, add_enrollment, add_services, open_server
 from federation.server.status import add_status
-from federation.server.task.event_feed import Changes
+from federation.server.task.event_feed import EventFeed
 from federation.server.task.lists import decode_event
-from federation.server.task.reader import Tasks
+from federation.server.task.reader import TaskReader
 from intertie.audit.wiring import Auditing
 from intertie.billing.prices import SignedPrices
 from intertie.blobs.store import BlobStore
@@ -90,7 +90,7 @@ from intertie.wire.tokens import Tokens
 
 STOP_GRACE_S = 2.0
 FLUSH_S = 1.0
-UNSEEN = frozenset({DONE, GRANT, BLOB, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT})
+UNCACHED_KINDS = frozenset({DONE, GRANT, BLOB, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT})
 """Row kinds that are written to the store but not cached in memory."""
 
 _log = logger(__name__)
@@ -109,58 +109,58 @@ class Application(BaseApplication):
         clock: Clock | None = None,
         ids: IdSource | None = None,
         bans: Bans | None = None,
-        beside: Sequence[Source] = (),
+        replica_conditions: Sequence[Source] = (),
     ) -> None:
         super().__init__(config.listen, clock, ids, bans)
         self.config = config
-        self._beside = beside
+        self._replica_conditions = replica_conditions
         self._store: Store | None = None
-        self._pump: CommitLoop | None = None
+        self._commit_loop: CommitLoop | None = None
         self._server: Server | None = None
-        self._door: JoinListener | None = None
+        self._join_listener: JoinListener | None = None
         self._telemetry: TelemetryServer | None = None
-        self._membership: Session | None = None
+        self._etcd_session: Session | None = None
         self._region_membership: RegionMembership | None = None
-        self._grant_reads: GrantReads | None = None
-        self._enrollment: Opened | None = None
-        self._book: PolicyBook | None = None
+        self._grant_reader: GrantReader | None = None
+        self._enrollment_backend: EnrollmentBackend | None = None
+        self._policies: PolicyStore | None = None
         self._renewal: Renewal | None = None
         self._sweepers: tuple[Sweeper | Auditing, ...] = ()
-        self._ban_news: BanNews | None = None
-        self._evidence = EtcdEvidence(config.replica)
-        self._links = Links(self._alarm)
+        self._ban_publisher: BanPublisher | None = None
+        self._etcd_monitor = EtcdMonitor(config.replica)
+        self._sessions = RegionSessions(self._alarm)
         self._prices = Prices()
-        self._distances = Distances(self._clock, UNMEASURED, config.timing.rtt_max_age)
-        self._specs = SpecForms()
+        self._latencies = LatencyTracker(self._clock, UNMEASURED, config.timing.rtt_max_age)
+        self._specs = SpecCache()
 
     @property
     def join_address(self) -> str:
         """The address of the enrollment listener as host:port, or empty if it is disabled."""
-        return self._door.address if self._door is not None else ""
+        return self._join_listener.address if self._join_listener is not None else ""
 
     async def ended(self) -> None:
         """Wait until the commit loop stops or leadership is lost, and raise the cause."""
-        assert self._pump is not None, "not started"
-        patience_s = self.config.replicas.store_away / 1000 if self.config.is_shared else None
-        await ended(self._pump, patience_s)
+        assert self._commit_loop is not None, "not started"
+        store_timeout_s = self.config.replicas.store_away / 1000 if self.config.is_shared else None
+        await wait_stopped(self._commit_loop, store_timeout_s)
 
     async def stop(self) -> None:
         """Stop serving, finish the current commit and close the store. Idempotent."""
         stopping = error(Reason.SHUTTING_DOWN, "The replica is stopping.")
-        if self._pump is not None and len(self._links):
-            await extend_leases(self._pump)
-            await self._links.flushed(FLUSH_S)
-        if self._membership is not None:
-            await self._membership.stop()
-            self._membership = None
-        self._links.close_all(stopping)
+        if self._commit_loop is not None and len(self._sessions):
+            await extend_leases(self._commit_loop)
+            await self._sessions.flush(FLUSH_S)
+        if self._etcd_session is not None:
+            await self._etcd_session.stop()
+            self._etcd_session = None
+        self._sessions.close_all(stopping)
         if self._server is not None:
             await self._server.stop(STOP_GRACE_S)
         for part in (
-            self._door,
+            self._join_listener,
             self._telemetry,
-            self._ban_news,
-            self._evidence,
+            self._ban_publisher,
+            self._etcd_monitor,
             self._region_membership,
             self._renewal,
         ):
@@ -168,21 +168,23 @@ class Application(BaseApplication):
                 await part.stop()
         for sweeper in self._sweepers:
             await sweeper.stop()
-        if self._book is not None:
-            await self._book.close()
-            self._book = None
-        if self._enrollment is not None:
-            await self._enrollment.close()
-            self._enrollment = None
-        if self._grant_reads is not None:
-            await self._grant_reads.stop()
-        if self._pump is not None:
-            await self._pump.stop()
+        if self._policies is not None:
+            await self._policies.close()
+            self._policies = None
+        if self._enrollment_backend is not None:
+            await self._enrollment_backend.close()
+            self._enrollment_backend = None
+        if self._grant_reader is not None:
+            await self._grant_reader.stop()
+        if self._commit_loop is not None:
+            await self._commit_loop.stop()
         if self._store is not None:
             await self._store.close()
-        self._server = self._door = self._telemetry = self._pump = self._store = None
-        self._ban_news = None
-        self._grant_reads = None
+        self._server = self._join_listener = self._telemetry = self._commit_loop = self._store = (
+            None
+        )
+        self._ban_publisher = None
+        self._grant_reader = None
         self._sweepers = ()
 
     async def _start(self) -> None:
@@ -192,133 +194,147 @@ class Application(BaseApplication):
         auditing = Auditing(self._store, self._clock, lambda: range(SHARDS), config.audit)
         self._prices = read_prices(config.prices_file, config.region_prices)
         declared = read_latencies(config.latencies_file)
-        self._distances = Distances(self._clock, declared, config.timing.rtt_max_age)
-        prices = await adopt_prices(self._store, self._prices, keys.statements)
-        pump = self._pump = self._make_pump(self._store, keys)
-        opened = self._enrollment = await open_enrollment(config, self._store, self.bans)
-        self._book = PolicyBook(self._store, opened.ledger, self._clock, self._policy_changed)
-        await asyncio.gather(
-            pump.start(), self._evidence.start(opened.ledger, keys.tokens, pump.post)
+        self._latencies = LatencyTracker(self._clock, declared, config.timing.rtt_max_age)
+        prices = await register_prices(self._store, self._prices, keys.statements)
+        commit_loop = self._commit_loop = self._make_commit_loop(self._store, keys)
+        backend = self._enrollment_backend = await open_enrollment(config, self._store, self.bans)
+        self._policies = PolicyStore(
+            self._store, backend.ledger, self._clock, self._on_policy_change
         )
-        await self._book.open()
-        if isinstance(opened.ledger, EtcdClient):
-            self._book.follow(opened.ledger)
-            self._publish_membership(opened.ledger)
-        origins = Origins(self._regions, config.trust_domain)
+        await asyncio.gather(
+            commit_loop.start(),
+            self._etcd_monitor.start(backend.ledger, keys.tokens, commit_loop.post),
+        )
+        await self._policies.open()
+        if isinstance(backend.ledger, EtcdClient):
+            self._policies.watch(backend.ledger)
+            self._publish_membership(backend.ledger)
+        origins = LogDirectory(self._regions, config.trust_domain)
         mirror = Mirror(
             self._store,
             self._clock,
             keys.witness,
             origins.keys,
-            forked=lambda: self._alarm("log_fork"),
-            changed=lambda: self._alarm("log_changed"),
-            ahead=config.mirror.ahead,
+            on_fork=lambda: self._alarm("log_fork"),
+            on_corruption=lambda: self._alarm("log_changed"),
+            max_uncosigned=config.mirror.ahead,
         )
         await mirror.start()
-        tasks = Tasks(pump, self._clock)
+        tasks = TaskReader(commit_loop, self._clock)
         blobs = BlobStore(config.blobs_url, limits=config.blob.as_limits())
         egress = self._egress()
-        rights = Rights(pump, tasks, blobs, self._clock, config.blob.keep, egress.may_send)
-        await rights.adopt()
-        open_one = partial(
+        blob_access = BlobAccess(
+            commit_loop, tasks, blobs, self._clock, config.blob.keep, egress.may_send
+        )
+        await blob_access.adopt()
+        new_server = partial(
             open_server, config, self.bans, self._clock, self._ids, self.metrics, auditing.trail
         )
-        self._server = open_one()
-        door = self._door = JoinListener(open_one(), config.enrollment.listen, config.replica)
-        needs = self._needs(pump, tasks, blobs, rights, keys, mirror, origins, prices, egress)
-        add_services(self._server, needs)
+        self._server = new_server()
+        join_listener = self._join_listener = JoinListener(
+            new_server(), config.enrollment.listen, config.replica
+        )
+        deps = self._make_deps(
+            commit_loop, tasks, blobs, blob_access, keys, mirror, origins, prices, egress
+        )
+        add_services(self._server, deps)
         add_status(
             self._server,
-            needs,
+            deps,
             state=config.state_dir,
             etcd=config.etcd,
             metrics=self.metrics,
-            beside=[
-                *(self._beside or [session(config.replica, lambda: self._membership)]),
-                door.conditions,
+            extra_sources=[
+                *(
+                    self._replica_conditions
+                    or [session(config.replica, lambda: self._etcd_session)]
+                ),
+                join_listener.conditions,
             ],
         )
         auditing.add_to(self._server, Tokens(keys.tokens), "federation", config.trust_domain)
         self.port = self._server.listen(config.listen)
-        await self._open_to_joiners(pump, keys, door)
+        await self._add_enrollment(commit_loop, keys, join_listener)
         await self._server.start()
-        await door.start()
-        self._telemetry = TelemetryServer(self.metrics.registry, lambda: pump.is_loaded)
+        await join_listener.start()
+        self._telemetry = TelemetryServer(self.metrics.registry, lambda: commit_loop.is_loaded)
         self.metrics_port = await self._telemetry.start(config.metrics_port)
-        self._measure(pump)
-        self._sweep(pump, blobs, rights, auditing)
-        self._join()
+        self._register_metrics(commit_loop)
+        self._start_sweepers(commit_loop, blobs, blob_access, auditing)
+        self._start_etcd_session()
         _log.info("serving", address=self.address, metrics_port=self.metrics_port)
 
     def _publish_membership(self, etcd: EtcdClient) -> None:
         ttl_s = self.config.etcd.ttl_seconds
-        self._region_membership = RegionMembership(etcd, self._links.incarnations, ttl_s)
+        self._region_membership = RegionMembership(etcd, self._sessions.incarnations, ttl_s)
         self._region_membership.start()
 
-    def _sweep(
-        self, pump: CommitLoop, blobs: BlobStore, rights: Rights, auditing: Auditing
+    def _start_sweepers(
+        self, commit_loop: CommitLoop, blobs: BlobStore, blob_access: BlobAccess, auditing: Auditing
     ) -> None:
         self._sweepers = (
-            *sweepers(self.config, pump, blobs, rights.let_go, self._clock),
-            Sweeper("coordinates", self._distances.refit, FIT_EVERY_S),
+            *make_sweepers(self.config, commit_loop, blobs, blob_access.let_go, self._clock),
+            Sweeper("coordinates", self._latencies.refit, FIT_INTERVAL_S),
             auditing,
         )
         for sweeper in self._sweepers:
-            sweeper.start(self._clock_holds)
+            sweeper.start(self._is_clock_trusted)
 
-    def _clock_holds(self) -> bool:
+    def _is_clock_trusted(self) -> bool:
         return self._server is not None and self._server.clock_holds()
 
-    def _measure(self, pump: CommitLoop) -> None:
+    def _register_metrics(self, commit_loop: CommitLoop) -> None:
         self.metrics.gauge(BUILD, software(), "federation").set(1)
         tasks, regions = self.metrics.gauge(LIVE_TASKS), self.metrics.gauge(ATTACHED_REGIONS)
-        tasks.set_function(lambda: pump.runtime.view.count(LIVE))
-        regions.set_function(lambda: len(self._links))
+        tasks.set_function(lambda: commit_loop.runtime.view.count(LIVE))
+        regions.set_function(lambda: len(self._sessions))
 
-    async def _open_to_joiners(self, pump: CommitLoop, keys: Keys, door: JoinListener) -> None:
+    async def _add_enrollment(
+        self, commit_loop: CommitLoop, keys: Keys, join_listener: JoinListener
+    ) -> None:
         """Add EnrollmentService and RegionService, and start renewing this replica's certificate."""
-        opened = self._enrollment
-        assert opened is not None, "enrollment backend is not open"
+        backend = self._enrollment_backend
+        assert backend is not None, "enrollment backend is not open"
         signer = None
-        if opened.authority is not None:
-            signer = Signer(opened.authority, self._clock)
+        if backend.authority is not None:
+            signer = CertificateIssuer(backend.authority, self._clock)
             self._renewal = self_renewal(
                 IdentityDirectory(self.config.identity_path, self.config.trust_domain),
-                opened.authority,
+                backend.authority,
                 self._clock,
                 random.Random(self._ids.token_hex(16)),
-                self._clock_holds,
+                self._is_clock_trusted,
             )
             self._renewal.start()
-        office = Office(
-            registry=Registry(opened.ledger, self._clock, self.bans),
-            bans=opened.bans,
+        enrollment = EnrollmentContext(
+            registry=Registry(backend.ledger, self._clock, self.bans),
+            bans=backend.bans,
             access=self._access(keys),
             clock=self._clock,
             ids=self._ids,
             record_of=self._record_of,
-            signing=signer,
+            ca=signer,
         )
 
-        async def admit(asked: JoinRequest, actor: str) -> None:
-            def make(correlation_id: int) -> AdmitRegion:
+        async def admit(request: JoinRequest, actor: str) -> None:
+            def make_event(correlation_id: int) -> AdmitRegion:
                 return AdmitRegion(
                     correlation_id=correlation_id,
-                    region=asked.region,
-                    jurisdiction=asked.jurisdiction,
+                    region=request.region,
+                    jurisdiction=request.jurisdiction,
                     actor=actor,
                 )
 
-            await pump.call(make)
+            await commit_loop.call(make_event)
 
         assert self._server is not None, "server is not created"
-        tasks, tokens = Tasks(pump, self._clock), Tokens(keys.tokens)
-        servers = (self._server, door.server)
-        add_enrollment(servers, pump, tasks, tokens, office, admit, self._distances)
+        tasks, tokens = TaskReader(commit_loop, self._clock), Tokens(keys.tokens)
+        servers = (self._server, join_listener.server)
+        add_enrollment(servers, commit_loop, tasks, tokens, enrollment, admit, self._latencies)
 
-    def _access(self, keys: Keys) -> Access:
+    def _access(self, keys: Keys) -> FederationAccess:
         enrollment = self.config.enrollment
-        return Access(
+        return FederationAccess(
             trust_domain=self.config.trust_domain,
             endpoints=enrollment.endpoints or (self.address,),
             join_endpoints=enrollment.join_endpoints or (self.join_address,),
@@ -328,162 +344,164 @@ class Application(BaseApplication):
         )
 
     def _record_of(self, region: str) -> RegionRecord | None:
-        assert self._pump is not None, "not started"
-        record = self._pump.runtime.view.get(REGION, region)
+        assert self._commit_loop is not None, "not started"
+        record = self._commit_loop.runtime.view.get(REGION, region)
         return record if isinstance(record, RegionRecord) else None
 
-    def _policy_changed(self, policy: Policy) -> None:
-        assert self._book is not None, "policy store is not open"
-        assert self._pump is not None, "not started"
-        self._pump.post(PolicyChanged(policy=policy))
-        self._links.tell_all(POLICY, self._book.update())
+    def _on_policy_change(self, policy: Policy) -> None:
+        assert self._policies is not None, "policy store is not open"
+        assert self._commit_loop is not None, "not started"
+        self._commit_loop.post(PolicyChanged(policy=policy))
+        self._sessions.broadcast(POLICY, self._policies.update_message())
 
-    def _place_of(self, region: str) -> str:
+    def _jurisdiction_of(self, region: str) -> str:
         record = self._record_of(region)
         return record.jurisdiction if record is not None else ""
 
-    def _join(self) -> None:
+    def _start_etcd_session(self) -> None:
         """Register this replica in etcd in the background, if etcd is configured."""
         if not self.config.etcd.endpoints or self.config.is_shared:
             return  # `Replica` owns the etcd session, because a standby needs it too.
         incarnation = self._ids.uuid7()
-        self._membership = seek_session(
+        self._etcd_session = start_etcd_session(
             self.config,
             self._clock,
             self.bans,
             incarnation,
             earlier=remember_incarnation(self.config.state_dir, incarnation),
-            taken=lambda: self._alarm("replica_session_taken"),
+            on_taken=lambda: self._alarm("replica_session_taken"),
         )
 
-    def _make_pump(self, store: Store, keys: Keys) -> CommitLoop:
-        reads = self._grant_reads = GrantReads(store, lambda read: pump.post(read))
-        reads.start()
-        release = Release(
-            self._links.send,
-            reads.ask,
+    def _make_commit_loop(self, store: Store, keys: Keys) -> CommitLoop:
+        reader = self._grant_reader = GrantReader(store, lambda read: commit_loop.post(read))
+        reader.start()
+        dispatch = EffectDispatcher(
+            self._sessions.send,
+            reader.enqueue,
             keys.statements,
             self._specs,
-            lambda effect: self._links.close(effect.region, effect.error),
+            lambda effect: self._sessions.close(effect.region, effect.error),
             self.metrics,
-            self._evidence.keep,
+            self._etcd_monitor.save_mark,
         )
-        self._changes = Changes(store, lambda: pump.heads, decode_event)
+        self._event_feed = EventFeed(store, lambda: commit_loop.heads, decode_event)
 
-        def released(effects: Sequence[object], logged: Sequence[LogEntry]) -> None:
-            self._changes.committed(logged)
-            release(effects)
+        def on_commit(effects: Sequence[object], logged: Sequence[LogEntry]) -> None:
+            self._event_feed.on_commit(logged)
+            dispatch(effects)
 
-        pump = CommitLoop(
-            Runtime(partial(self._make_core, keys.tokens), encode_body, hidden_kinds=UNSEEN),
+        commit_loop = CommitLoop(
+            Runtime(
+                partial(self._make_core, keys.tokens), encode_body, hidden_kinds=UNCACHED_KINDS
+            ),
             store,
             self._clock,
             shards=range(SHARDS),
             decoders=DECODERS,
-            release=released,
-            before_load=self._begin_anew,
-            on_reload=self._changes.wake,
+            release=on_commit,
+            before_load=self._on_reload,
+            on_reload=self._event_feed.wake,
             yields_to_leader=self.config.is_shared,
         )
-        return pump
+        return commit_loop
 
-    def _begin_anew(self) -> None:
+    def _on_reload(self) -> None:
         """Make all regions reconnect, because a reloaded core has no sessions."""
-        self._links.close_all(commit_unconfirmed_error())
-        self._evidence.tell_again()
+        self._sessions.close_all(commit_unconfirmed_error())
+        self._etcd_monitor.resend()
 
     def _make_core(self, key: bytes, loaded: Iterable[LoadedRow], now: Now) -> FederationCore:
-        assert self._pump is not None, "not started"
+        assert self._commit_loop is not None, "not started"
         return FederationCore(
             loaded,
             now,
             rng=random.Random(self._ids.token_hex(16)),
-            timing=self.config.timing.as_values(),
+            timing=self.config.timing.as_timing(),
             price_version=self._prices.common.version,
             prices=self._prices,
-            latencies=self._distances,
+            latencies=self._latencies,
             spec_digest=self._specs.digest,
-            policy=self._book.policy if self._book is not None else NONE,
+            policy=self._policies.policy if self._policies is not None else NONE,
             max_open=self.config.limits.open_tasks_per_project,
             replica=self.config.replica,
-            shard_epochs={head.shard: head.epoch for head in self._pump.heads.values()},
+            shard_epochs={head.shard: head.epoch for head in self._commit_loop.heads.values()},
             place=self.config.jurisdiction,
             is_shared=self.config.is_shared,
             mark_key=key,
-            clock_holds=self._clock_holds,
+            clock_holds=self._is_clock_trusted,
         )
 
     def _regions(self) -> Iterator[RegionRecord]:
-        assert self._pump is not None, "not started"
-        values = self._pump.runtime.view.values(REGION)
+        assert self._commit_loop is not None, "not started"
+        values = self._commit_loop.runtime.view.values(REGION)
         return (value for value in values if isinstance(value, RegionRecord))
 
     def _egress(self) -> Egress:
-        book = self._book
-        assert book is not None, "policy store is not open"
+        policies = self._policies
+        assert policies is not None, "policy store is not open"
         config = self.config
         return Egress(
             relay=config.jurisdiction,
             readers=config.readers,
-            policy=lambda: book.policy,
-            place_of=self._place_of,
+            policy=lambda: policies.policy,
+            jurisdiction_of=self._jurisdiction_of,
             clock=self._clock,
-            link_passed_by=self._links.passed_by,
+            session_forwarded_by=self._sessions.forwarded_by,
         )
 
-    def _needs(
+    def _make_deps(
         self,
-        pump: CommitLoop,
-        tasks: Tasks,
+        commit_loop: CommitLoop,
+        tasks: TaskReader,
         blobs: BlobStore,
-        rights: Rights,
+        blob_access: BlobAccess,
         keys: Keys,
         mirror: Mirror,
-        origins: Origins,
+        origins: LogDirectory,
         prices: Mapping[str, SignedPrices],
         egress: Egress,
-    ) -> Needs:
-        relay, book = Relay(self._links.send), self._book
+    ) -> ServiceDeps:
+        relay, policies = Relay(self._sessions.send), self._policies
         in_etcd = bool(self.config.etcd.endpoints)
-        self._ban_news = BanNews(
+        self._ban_publisher = BanPublisher(
             self.bans,
-            self._links,
+            self._sessions,
             self.config.trust_domain,
-            is_known=lambda: not in_etcd or self.bans.knows(ETCD),
+            is_loaded=lambda: not in_etcd or self.bans.knows(ETCD),
         )
-        assert book is not None, "policy store is not open"
-        return Needs(
-            pump=pump,
+        assert policies is not None, "policy store is not open"
+        return ServiceDeps(
+            commit_loop=commit_loop,
             tasks=tasks,
             clock=self._clock,
             ids=self._ids,
-            changes=self._changes,
-            links=self._links,
+            event_feed=self._event_feed,
+            sessions=self._sessions,
             relay=relay,
-            answered=relay.answered,
+            on_chunk=relay.on_response,
             blobs=blobs,
-            rights=rights,
+            blob_access=blob_access,
             tokens=Tokens(keys.tokens),
             principal_of=lambda identity: keys.principal_of(str(identity)),
             logs=mirror,
             origins=origins,
             prices=prices,
-            held_prices=self._prices,
+            current_prices=self._prices,
             signer=keys.statements,
             witness=keys.witness.key,
             replica=self.config.replica,
             generation=FIRST_EPOCH.generation,
-            book=book,
+            policies=policies,
             egress=egress,
             ingress=Ingress(
-                replicas=partial(read_locations, pump.store, self.config),
+                replicas=partial(read_locations, commit_loop.store, self.config),
                 submitters=self.config.readers,
                 regions=lambda: tasks.core.router.places,
-                policy=lambda: book.policy,
+                policy=lambda: policies.policy,
                 clock=self._clock,
             ),
             trust_domain=self.config.trust_domain,
-            silence_s=self.config.timing.unknown_after / 1000,
-            distances=self._distances,
-            bans=self._ban_news,
+            idle_timeout_s=self.config.timing.unknown_after / 1000,
+            latencies=self._latencies,
+            bans=self._ban_publisher,
         )

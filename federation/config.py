@@ -23,7 +23,7 @@ from intertie.model.jurisdiction import path_fault
 from intertie.model.names import REGION
 from intertie.store.request_ids import KEEP_MS
 
-_LEAST_KEEP_MS = 600_000
+_MIN_BLOB_RETENTION_MS = 600_000
 _ANY_HOST = ("0.0.0.0:", "[::]:")
 MAX_PUSH = 10_000
 """Maximum number of log entries in one push. The mirror must be able to accept a full push."""
@@ -78,7 +78,7 @@ class TimingSection(Section):
     )
 
     @model_validator(mode="after")
-    def _fit_together(self) -> "TimingSection":
+    def _check_consistency(self) -> "TimingSection":
         if self.lease < RENEWALS * self.heartbeat:
             raise ValueError(
                 f"lease must be at least {RENEWALS} heartbeats, because a region renews it "
@@ -101,7 +101,7 @@ class TimingSection(Section):
             )
         return self
 
-    def as_values(self) -> Timing:
+    def as_timing(self) -> Timing:
         """Convert to the domain's timing parameters."""
         return Timing(
             lease_ms=self.lease,
@@ -159,12 +159,12 @@ class BlobSection(Section):
     )
 
     @model_validator(mode="after")
-    def _fit_together(self) -> "BlobSection":
+    def _check_consistency(self) -> "BlobSection":
         if self.unfinished_size < self.max_size:
             raise ValueError(
                 "max_pending_size must be at least max_size, or the largest blob cannot be uploaded"
             )
-        if self.keep < _LEAST_KEEP_MS:
+        if self.keep < _MIN_BLOB_RETENTION_MS:
             raise ValueError(
                 "retention must be at least 10 minutes, so that a blob lasts until its task is "
                 "submitted"
@@ -190,7 +190,7 @@ class RetentionSection(Section):
     )
 
     @model_validator(mode="after")
-    def _fit_together(self) -> "RetentionSection":
+    def _check_consistency(self) -> "RetentionSection":
         if self.tasks < KEEP_MS:
             raise ValueError(
                 "tasks must be at least 8 days, so that a retried request still finds its task"
@@ -298,7 +298,7 @@ class Config(ServiceSettings):
     replicas: ReplicasSection = ReplicasSection()
 
     @model_validator(mode="after")
-    def _replicas_share(self) -> "Config":
+    def _check_shared_settings(self) -> "Config":
         if not self.replicas.address:
             return self
         given = {
@@ -316,16 +316,16 @@ class Config(ServiceSettings):
         return self
 
     @model_validator(mode="after")
-    def _places_are_paths(self) -> "Config":
-        places = {"jurisdiction": self.jurisdiction}
-        places |= {f"readers.{name}": path for name, path in self.readers.items()}
-        for name, path in places.items():
-            if path and (fault := path_fault(path)):
-                raise ValueError(f"{name}: {fault}")
+    def _check_jurisdictions(self) -> "Config":
+        paths = {"jurisdiction": self.jurisdiction}
+        paths |= {f"readers.{name}": path for name, path in self.readers.items()}
+        for name, path in paths.items():
+            if path and (problem := path_fault(path)):
+                raise ValueError(f"{name}: {problem}")
         return self
 
     @model_validator(mode="after")
-    def _every_region_has_a_price(self) -> "Config":
+    def _check_prices(self) -> "Config":
         for region in self.region_prices:
             if REGION.fullmatch(region) is None:
                 raise ValueError(f"region_prices: {region[:40]!r} is not a region id")
@@ -336,13 +336,13 @@ class Config(ServiceSettings):
         return self
 
     @model_validator(mode="after")
-    def _joiners_can_dial(self) -> "Config":
+    def _check_advertised_addresses(self) -> "Config":
         enrollment = self.enrollment
-        dialled = {
+        advertised = {
             "enrollment.endpoints": enrollment.endpoints or (self.listen,),
             "enrollment.join_endpoints": enrollment.join_endpoints or (enrollment.listen,),
         }
-        for name, targets in dialled.items():
+        for name, targets in advertised.items():
             if enrollment.listen and any(target.startswith(_ANY_HOST) for target in targets):
                 raise ValueError(
                     f"{name}: clients cannot connect to {', '.join(targets)}; set a host name"

@@ -15,9 +15,9 @@ import asyncio
 import random
 from collections.abc import Sequence
 
-from federation.adapters.election import Ownership
+from federation.adapters.election import LeaderElector
 from federation.adapters.enrollment import read_authority
-from federation.adapters.etcd import connect_etcd, seek_session
+from federation.adapters.etcd import connect_etcd, start_etcd_session
 from federation.adapters.keys import load_keys
 from federation.adapters.replica_locations import register_location
 from federation.app import Application
@@ -34,8 +34,8 @@ from federation.domain.election import (
     StoreUnavailable,
 )
 from federation.server.services import open_server
-from federation.server.standby.forwarding import Forwarding
-from federation.server.standby.replicas import replicas, session_body
+from federation.server.standby.forwarding import Forwarder
+from federation.server.standby.replicas import replica_conditions, session_body
 from intertie.audit.log import AuditLog
 from intertie.audit.trail import Trail
 from intertie.clock import SystemClock, SystemIds
@@ -84,7 +84,7 @@ class Replica:
         self._store: Store | None = None
         self._session: Session | None = None
         self._client: EtcdClient | None = None
-        self._ownership: Ownership | None = None
+        self._elector: LeaderElector | None = None
         self._standby: _Standby | None = None
         self._task: asyncio.Task[None] | None = None
 
@@ -97,9 +97,9 @@ class Replica:
         """Start as a standby. If a component fails, stop those that have started."""
         try:
             self._lock = await asyncio.to_thread(StateDirLock, self.config.state_dir)
-            await self._look_at_store()
-            self._seek()
-            await self._stand_by()
+            await self._check_store()
+            self._connect_etcd()
+            await self._start_standby()
         except BaseException:
             await self.stop()
             raise
@@ -114,10 +114,10 @@ class Replica:
         """Give up leadership and stop. Idempotent."""
         await cancel_and_wait(self._task)
         self._task = None
-        await self._end_application()
-        if self._ownership is not None:
-            await self._ownership.release()
-            self._ownership = None
+        await self._stop_application()
+        if self._elector is not None:
+            await self._elector.release()
+            self._elector = None
         if self._standby is not None:
             await self._standby.stop()
             self._standby = None
@@ -134,7 +134,7 @@ class Replica:
             self._lock.release()
             self._lock = None
 
-    async def _look_at_store(self) -> None:
+    async def _check_store(self) -> None:
         """Check the store and the keys now, so that errors do not first appear at a failover.
 
         The store stays open, because a standby writes rejected calls to the audit log.
@@ -143,21 +143,21 @@ class Replica:
         load_keys(self.config.keys, self.config.trust_domain, self._ids)
         await register_location(self._store, self.config)
 
-    def _seek(self) -> None:
+    def _connect_etcd(self) -> None:
         config, etcd = self.config, self.config.etcd
         incarnation = self._ids.uuid7()
         earlier = remember_incarnation(config.state_dir, incarnation)
-        self._session = seek_session(
+        self._session = start_etcd_session(
             config,
             self._clock,
             self.bans,
             incarnation,
             earlier=earlier,
-            taken=self._session_taken,
+            on_taken=self._on_session_taken,
             body=session_body(config.replicas.address, software()),
         )
         self._client = connect_etcd(config)
-        self._ownership = Ownership(
+        self._elector = LeaderElector(
             self._client,
             self._clock,
             config.replicas.address,
@@ -167,50 +167,53 @@ class Replica:
         )
 
     async def _run(self) -> None:
-        ownership = self._ownership
-        assert ownership is not None, "not started"
+        elector = self._elector
+        assert elector is not None, "not started"
         event: Event = Ready()
         while True:
-            event = await self._carry_out(ownership.election.handle(event), ownership)
+            event = await self._execute(elector.election.handle(event), elector)
 
-    async def _carry_out(self, step: Step, ownership: Ownership) -> Event:
+    async def _execute(self, step: Step, elector: LeaderElector) -> Event:
         match step:
             case ReadKey() | Campaign():
-                return await ownership.carry_out(step)
+                return await elector.execute(step)
             case Serve():
                 since_ns = self._clock.now().boot_ns
                 try:
-                    await self._own(ownership)
-                except (FencedError, StoreUnavailableError, InfrastructureError) as fault:
-                    if isinstance(fault, InfrastructureError) and fault.reason is Reason.INTERNAL:
+                    await self._lead(elector)
+                except (FencedError, StoreUnavailableError, InfrastructureError) as exc:
+                    if isinstance(exc, InfrastructureError) and exc.reason is Reason.INTERNAL:
                         raise
-                    _log.warning("lost leadership", fault=str(fault))
-                    if not isinstance(fault, FencedError):
+                    _log.warning("lost leadership", error=str(exc))
+                    if not isinstance(exc, FencedError):
                         return StoreUnavailable()
                 return Deposed((self._clock.now().boot_ns - since_ns) // 1_000_000)
             case StandBy():
                 # Run both concurrently: stopping may wait for an unresponsive store, and that must
                 # not delay the next leader.
-                await asyncio.gather(ownership.release(), self._end_application())
-                await self._stand_by()
+                await asyncio.gather(elector.release(), self._stop_application())
+                await self._start_standby()
                 return Ready()
 
-    async def _own(self, ownership: Ownership) -> None:
+    async def _lead(self, elector: LeaderElector) -> None:
         """Serve as the leader until leadership is lost."""
         if self._standby is not None:
             await self._standby.stop()
             self._standby = None
-        fixed = {"listen": self._ports["address"], "metrics_port": self._ports["metrics_port"]}
+        bound_ports = {
+            "listen": self._ports["address"],
+            "metrics_port": self._ports["metrics_port"],
+        }
         application = Application(
-            self.config.model_copy(update=fixed),
+            self.config.model_copy(update=bound_ports),
             clock=self._clock,
             ids=self._ids,
             bans=self.bans,
-            beside=self._told_beside(),
+            replica_conditions=self._replica_conditions(),
         )
         self.application = application
         # Watch the leader key during startup too: a superseded startup would fence the new leader.
-        await wait_first(self._serve(application), ownership.lost())
+        await wait_first(self._serve(application), elector.wait_lost())
 
     async def _serve(self, application: Application) -> None:
         await application.start()
@@ -218,32 +221,35 @@ class Replica:
         _log.info("became leader", replica=self.config.replica)
         await application.ended()
 
-    def _told_beside(self) -> Sequence[Source]:
+    def _replica_conditions(self) -> Sequence[Source]:
         assert self._client is not None, "not started"
         id_ = self.config.replica
-        others = replicas(id_, self._client, self.config.replicas.address)
+        others = replica_conditions(id_, self._client, self.config.replicas.address)
         return (session(id_, lambda: self._session), others)
 
-    def _session_taken(self) -> None:
+    def _on_session_taken(self) -> None:
         serving = self.application or self._standby
         if serving is not None:
             serving.metrics.counter(ALARMS, "replica_session_taken").inc()
 
-    async def _end_application(self) -> None:
+    async def _stop_application(self) -> None:
         application, self.application = self.application, None
         if application is not None:
             await application.stop()
 
-    async def _stand_by(self) -> None:
-        assert self._ownership is not None, "not started"
+    async def _start_standby(self) -> None:
+        assert self._elector is not None, "not started"
         assert self._store is not None, "not started"
         config = self.config
         if self._ports:
-            fixed = {"listen": self._ports["address"], "metrics_port": self._ports["metrics_port"]}
-            config = config.model_copy(update=fixed)
+            bound_ports = {
+                "listen": self._ports["address"],
+                "metrics_port": self._ports["metrics_port"],
+            }
+            config = config.model_copy(update=bound_ports)
         authority = await asyncio.to_thread(read_authority, config)
         self._standby = _Standby(
-            config, self.bans, self._ownership, self._clock, self._ids, authority, self._store
+            config, self.bans, self._elector, self._clock, self._ids, authority, self._store
         )
         self._ports = await self._standby.start()
         _log.info("became standby", replica=self.config.replica, **self._ports)
@@ -256,7 +262,7 @@ class _Standby:
         self,
         config: Config,
         bans: Bans,
-        ownership: Ownership,
+        elector: LeaderElector,
         clock: Clock,
         ids: IdSource,
         authority: Authority | None,
@@ -270,8 +276,8 @@ class _Standby:
         self._trail = Trail(AuditLog(store), clock, passes_on=True)
         self._server = open_server(config, bans, clock, ids, self.metrics, self._trail)
         name = federation_dns_name(config.trust_domain)
-        self._forwarding = Forwarding(
-            self._channels, name, lambda: ownership.election.leader, clock, config.jurisdiction
+        self._forwarding = Forwarder(
+            self._channels, name, lambda: elector.election.leader, clock, config.jurisdiction
         )
         self._forwarding.add_to(self._server)
         self._telemetry = TelemetryServer(self.metrics.registry, lambda: True)
@@ -295,7 +301,7 @@ class _Standby:
 
     async def stop(self) -> None:
         """Cancel forwarded calls and stop. Idempotent."""
-        self._forwarding.end()
+        self._forwarding.stop()
         if self._renewal is not None:
             await self._renewal.stop()
         await self._server.stop(STOP_GRACE_S)

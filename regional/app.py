@@ -39,42 +39,42 @@ from intertie.transport.channels import Channels
 from intertie.transport.server import Server
 from intertie.transport.versions import software
 from intertie.wire.tokens import Tokens
-from regional.adapters.assignments import Assignments
-from regional.adapters.audit import exchange, noted
+from regional.adapters.assignments import AssignmentVerifier
+from regional.adapters.audit import audited_ban_handler, head_exchanger
 from regional.adapters.bans import FederationBans
-from regional.adapters.beacon.monitor import Ranging
+from regional.adapters.beacon.monitor import NetworkMonitor
 from regional.adapters.blob_source import BlobSource, CheckpointRelay
 from regional.adapters.checkpoints import CheckpointIndex
-from regional.adapters.coalesce import newest_only
+from regional.adapters.coalesce import coalesce_run_updates
 from regional.adapters.egress import Egress
 from regional.adapters.enrollment import SHARD as ENROLLMENT_SHARD
 from regional.adapters.enrollment import open_authority
-from regional.adapters.federation_client import FederationLink, Peers
+from regional.adapters.federation_client import ClientDeps, FederationClient
 from regional.adapters.hello import region_hello
 from regional.adapters.keys import Keys, load_keys
-from regional.adapters.retention import sweepers
-from regional.adapters.rows import DECODERS, UNSEEN
+from regional.adapters.retention import make_sweepers
+from regional.adapters.rows import DECODERS, UNCACHED_KINDS
 from regional.adapters.run_reader import RunReader
 from regional.adapters.stubs import FederationStubs
 from regional.config import Config
 from regional.domain import events
 from regional.domain.core import RUN, SHARD, RegionCore
 from regional.metering.publisher import Publisher
-from regional.metering.replay import Relearner
+from regional.metering.replay import LogReplayer
 from regional.metering.sequencer import Sequencer
 from regional.metering.signing import DurableSigner
 from regional.metering.store import LOG_SHARD, LogStore
 from regional.metering.witness import WitnessClient
 from regional.server.agent.session_service import AgentSessionServicer
-from regional.server.agent.sessions import NodeLinks
-from regional.server.enrollment import Desk, Site, add_enrollment
+from regional.server.agent.sessions import AgentSessions
+from regional.server.enrollment import NodeEnrollment, Site, add_enrollment
 from regional.server.pool.service import PoolServicer
 from regional.server.services import REGION_METHODS, add_services
-from regional.server.status import Upward, add_status
+from regional.server.status import FederationState, add_status
 
 STOP_GRACE_S = 2.0
 SHARDS = (SHARD, LOG_SHARD)
-SILENT_HEARTBEATS = 3
+TAKEOVER_HEARTBEATS = 3
 """Number of heartbeats that a node must miss before another process can use its ID."""
 
 _log = logger(__name__)
@@ -97,7 +97,7 @@ class Application(BaseApplication):
         self._rng = random.Random(self._ids.token_hex(16))
         self.incarnation = self._ids.uuid7()
         self._store: Store | None = None
-        self._pump: CommitLoop | None = None
+        self._commit_loop: CommitLoop | None = None
         self._server: Server | None = None
         self._telemetry: TelemetryServer | None = None
         self._channels: Channels | None = None
@@ -105,14 +105,14 @@ class Application(BaseApplication):
         self._sweepers: tuple[Sweeper | Auditing, ...] = ()
         self._renewal: Renewal | None = None
         self._federation_bans = FederationBans(config.state_dir, self.bans)
-        self._ranging = Ranging(config.beacon, self._clock, self._ids, self._rng)
+        self._network = NetworkMonitor(config.beacon, self._clock, self._ids, self._rng)
         self._sequencer: Sequencer | None = None
         self.publisher: Publisher | None = None
-        self._federation: list[FederationLink] = []
-        self.nodes = NodeLinks(
+        self._clients: list[FederationClient] = []
+        self.nodes = AgentSessions(
             self._clock,
-            silence_ms=SILENT_HEARTBEATS * config.timing.heartbeat,
-            most=config.max_nodes,
+            takeover_after_ms=TAKEOVER_HEARTBEATS * config.timing.heartbeat,
+            max_nodes=config.max_nodes,
             alarm=self._alarm,
         )
 
@@ -124,18 +124,18 @@ class Application(BaseApplication):
 
     async def ended(self) -> None:
         """Wait until the commit loop stops, and raise the cause."""
-        assert self._pump is not None, "not started"
-        await self._pump.wait_stopped()
+        assert self._commit_loop is not None, "not started"
+        await self._commit_loop.wait_stopped()
 
     async def stop(self) -> None:
         """Stop serving, finish the current commit and close the store. Idempotent."""
         self.nodes.close_all(error(Reason.SHUTTING_DOWN, "The scheduler is stopping."))
         if self._server is not None:
             await self._server.stop(STOP_GRACE_S)
-        for link in self._federation:
-            await link.stop()
+        for session in self._clients:
+            await session.stop()
         for part in (
-            self._ranging,
+            self._network,
             self.publisher,
             self._sequencer,
             self._renewal,
@@ -144,13 +144,13 @@ class Application(BaseApplication):
         ):
             if part is not None:
                 await part.stop()
-        if self._pump is not None:
-            await self._pump.stop()
+        if self._commit_loop is not None:
+            await self._commit_loop.stop()
         for closing in (self._source, self._channels, self._store):
             if closing is not None:
                 await closing.close()
-        self._federation = []
-        self._server = self._pump = self._store = self._channels = self._source = None
+        self._clients = []
+        self._server = self._commit_loop = self._store = self._channels = self._source = None
         self.publisher = self._sequencer = self._telemetry = None
         self._sweepers = ()
 
@@ -163,35 +163,35 @@ class Application(BaseApplication):
         identity = IdentityDirectory(config.identity_path, config.trust_domain)
         channels = self._channels = Channels(identity, self._clock, self.metrics)
         channels.start()
-        pump = self._pump = self._make_pump(store)
-        log = LogStore(store, lambda: pump.heads, config.origin, config.region)
+        commit_loop = self._commit_loop = self._make_commit_loop(store)
+        log = LogStore(store, lambda: commit_loop.heads, config.origin, config.region)
         has_log = await log.has_head()
         keys = load_keys(config.state_dir / "keys", config.origin, self._ids, has_log=has_log)
         stubs = FederationStubs(channels, config.federation.targets, self._federation_name)
         auditing = Auditing(
-            store, self._clock, lambda: SHARDS, config.audit, exchange(stubs, self._clock)
+            store, self._clock, lambda: SHARDS, config.audit, head_exchanger(stubs, self._clock)
         )
-        relearner = self._make_log(pump, log, keys, stubs)
-        await pump.start()
+        replayer = self._make_log(commit_loop, log, keys, stubs)
+        await commit_loop.start()
         # This must follow the commit loop's start, which acquires the epoch of the log's shard.
-        await relearner.begin(is_alone=self.publisher is None)
+        await replayer.start(is_standalone=self.publisher is None)
         blobs = BlobStore(config.blobs_url)
-        relay = CheckpointRelay(blobs, stubs.tasks, lambda: pump.runtime.view.values(RUN))
+        relay = CheckpointRelay(blobs, stubs.tasks, lambda: commit_loop.runtime.view.values(RUN))
         self._source = BlobSource(
-            blobs, stubs.blobs, self._clock, config.peer_blobs, self._ranging.arrived, relay
+            blobs, stubs.blobs, self._clock, config.peer_blobs, self._network.on_transfer, relay
         )
-        self._serve(pump, store, log, keys, blobs, identity, auditing)
+        self._serve(commit_loop, store, log, keys, blobs, identity, auditing)
         assert self._server is not None, "server is not created"
         self.port = self._server.listen(config.listen)
-        await self._open_to_nodes(store, keys, identity)
+        await self._add_enrollment(store, keys, identity)
         await self._server.start()
-        await self._ranging.start(lambda: self._federation)
-        self._make_links(pump, store, blobs, keys, channels, auditing.trail)
-        if not relearner.waits:  # A restored region connects after it has replayed its log.
-            self._dial()
+        await self._network.start(lambda: self._clients)
+        self._make_clients(commit_loop, store, blobs, keys, channels, auditing.trail)
+        if not replayer.is_pending:  # A restored region connects after it has replayed its log.
+            self._connect()
         if self.publisher is not None:
             self.publisher.start()
-        self._sweepers = (*sweepers(config, pump, blobs, self._clock), auditing)
+        self._sweepers = (*make_sweepers(config, commit_loop, blobs, self._clock), auditing)
         for sweeper in self._sweepers:
             sweeper.start(self._server.clock_holds)
         self._telemetry = TelemetryServer(self.metrics.registry, self._is_healthy)
@@ -199,23 +199,23 @@ class Application(BaseApplication):
         self.metrics.gauge(BUILD, software(), "regional").set(1)
         _log.info("serving", address=self.address, metrics_port=self.metrics_port)
 
-    def _make_pump(self, store: Store) -> CommitLoop:
+    def _make_commit_loop(self, store: Store) -> CommitLoop:
         return CommitLoop(
-            Runtime(self._make_core, encode_body, hidden_kinds=UNSEEN),
+            Runtime(self._make_core, encode_body, hidden_kinds=UNCACHED_KINDS),
             store,
             self._clock,
             shards=SHARDS,
             decoders=DECODERS,
-            release=self._release,
-            before_load=self._begin_anew,
+            release=self._dispatch,
+            before_load=self._on_reload,
         )
 
-    def _begin_anew(self) -> None:
+    def _on_reload(self) -> None:
         """Make all peers reconnect, because a reloaded core has no sessions."""
-        again = error(Reason.STORE_UNAVAILABLE, "The scheduler reloaded its state.")
-        self.nodes.close_all(again)
-        for link in self._federation:
-            link.hang_up(again)
+        reloaded = error(Reason.STORE_UNAVAILABLE, "The scheduler reloaded its state.")
+        self.nodes.close_all(reloaded)
+        for session in self._clients:
+            session.disconnect(reloaded)
 
     def _make_core(self, loaded: Iterable[LoadedRow], now: Now) -> RegionCore:
         config = self.config
@@ -223,22 +223,22 @@ class Application(BaseApplication):
         return RegionCore(loaded, now, site=site, timing=config.as_timing())
 
     def _make_log(
-        self, pump: CommitLoop, log: LogStore, keys: Keys, stubs: FederationStubs
-    ) -> Relearner:
+        self, commit_loop: CommitLoop, log: LogStore, keys: Keys, stubs: FederationStubs
+    ) -> LogReplayer:
         config = self.config
         self._sequencer = sequencer = Sequencer(
             log,
             self._clock,
             self._ids,
-            group_ms=config.log.group,
-            records=config.log.records,
+            batch_delay_ms=config.log.group,
+            batch_size=config.log.records,
             heartbeat_ms=config.log.heartbeat,
-            appended=self._appended,
+            on_append=self._on_append,
             alarm=self._alarm,
         )
-        relearner = Relearner(pump, log, config.state_dir, (sequencer.begin, self._dial))
+        replayer = LogReplayer(commit_loop, log, config.state_dir, (sequencer.start, self._connect))
         if not config.federation.endpoints:
-            return relearner  # A standalone region has no witness, so it signs no checkpoints.
+            return replayer  # A standalone region has no witness, so it signs no checkpoints.
         client = WitnessClient(
             stubs.metering,
             self._clock,
@@ -252,16 +252,16 @@ class Application(BaseApplication):
             DurableSigner(log, keys.log),
             self._clock,
             self._rng,
-            behind=relearner.behind,
-            ready=relearner.ready,
-            cosigned=self._cosigned,
-            forked=self._forked,
+            on_behind=replayer.on_behind,
+            on_ready=replayer.on_ready,
+            on_cosigned=self._on_cosigned,
+            on_fork=self._on_fork,
         )
-        return relearner
+        return replayer
 
     def _serve(
         self,
-        pump: CommitLoop,
+        commit_loop: CommitLoop,
         store: Store,
         log: LogStore,
         keys: Keys,
@@ -282,14 +282,14 @@ class Application(BaseApplication):
             trail=auditing.trail,
         )
         agents = AgentSessionServicer(
-            pump,
+            commit_loop,
             self.nodes,
             jurisdiction=config.jurisdiction,
-            hello_s=config.timing.hello / 1000,
-            silence_s=config.timing.unknown_after / 1000,
+            hello_timeout_s=config.timing.hello / 1000,
+            idle_timeout_s=config.timing.unknown_after / 1000,
         )
         pool = PoolServicer(
-            pump,
+            commit_loop,
             store,
             blobs,
             log,
@@ -301,39 +301,41 @@ class Application(BaseApplication):
         served = BlobServicer(blobs, SharedBlobs(blobs, self._clock), self._source.fetch)
         add_services(self._server, agents, served, pool)
         auditing.add_to(self._server, Tokens(keys.tokens), "regional", config.region)
-        add_status(self._server, config, pump, self._clock, self.metrics, self._upward)
+        add_status(
+            self._server, config, commit_loop, self._clock, self.metrics, self._federation_state
+        )
 
-    async def _open_to_nodes(self, store: Store, keys: Keys, identity: IdentityDirectory) -> None:
+    async def _add_enrollment(self, store: Store, keys: Keys, identity: IdentityDirectory) -> None:
         """Add EnrollmentService and its listener, and start renewing the server's certificate."""
-        config, given = self.config, self.config.enrollment
+        config, settings = self.config, self.config.enrollment
         assert self._server is not None, "server is not created"
         authority = None
-        if given.ca_dir is not None:
+        if settings.ca_dir is not None:
             authority = await asyncio.to_thread(
-                open_authority, given.ca_dir, identity, config.region
+                open_authority, settings.ca_dir, identity, config.region
             )
             self._renewal = self_renewal(
                 identity, authority, self._clock, self._rng, self._server.clock_holds
             )
             self._renewal.start()
-        if given.listen:
-            self.join_port = self._server.listen(given.listen, anonymous=True)
+        if settings.listen:
+            self.join_port = self._server.listen(settings.listen, anonymous=True)
         ledger = StoreLedger(store, ENROLLMENT_SHARD)
-        banned = BanList(ledger, self.bans)
-        await banned.load()
-        office = Desk(
+        ban_list = BanList(ledger, self.bans)
+        await ban_list.load()
+        enrollment = NodeEnrollment(
             registry=Registry(ledger, self._clock, self.bans),
-            bans=banned,
+            bans=ban_list,
             site=Site.of(config, self.address, self.join_address),
             clock=self._clock,
             ids=self._ids,
-            signing=authority,
+            ca=authority,
         )
-        add_enrollment(self._server, office, Tokens(keys.tokens))
+        add_enrollment(self._server, enrollment, Tokens(keys.tokens))
 
-    def _make_links(
+    def _make_clients(
         self,
-        pump: CommitLoop,
+        commit_loop: CommitLoop,
         store: Store,
         blobs: BlobStore,
         keys: Keys,
@@ -343,35 +345,35 @@ class Application(BaseApplication):
         config = self.config
 
         def hello() -> RegionHello:
-            return region_hello(config, self.incarnation, keys, self._ranging.address, pump)
+            return region_hello(config, self.incarnation, keys, self._network.address, commit_loop)
 
-        peers = Peers(
-            core=pump,
+        deps = ClientDeps(
+            core=commit_loop,
             store=store,
             reader=RunReader(
                 store,
                 blobs,
                 self.nodes.read,
-                Egress(pump, config.jurisdiction, self._clock),
+                Egress(commit_loop, config.jurisdiction, self._clock),
                 CheckpointIndex(blobs, self._clock),
             ),
-            assignments=Assignments(config.region, config.statement_keys),
+            assignments=AssignmentVerifier(config.region, config.statement_keys),
             hello=hello,
             channels=channels,
             clock=self._clock,
             rng=self._rng,
-            beacons=self._ranging.heard,
-            banned=noted(self._federation_bans, trail, self._clock),
+            on_beacons=self._network.set_beacons,
+            on_bans=audited_ban_handler(self._federation_bans, trail, self._clock),
         )
-        hello_s = config.timing.hello / 1000
-        self._federation = [
-            FederationLink(target, self._federation_name, peers, hello_s=hello_s)
+        hello_timeout_s = config.timing.hello / 1000
+        self._clients = [
+            FederationClient(target, self._federation_name, deps, hello_timeout_s=hello_timeout_s)
             for target in config.federation.targets
         ]
 
-    def _dial(self) -> None:
-        for link in self._federation:
-            link.start()
+    def _connect(self) -> None:
+        for session in self._clients:
+            session.start()
 
     # --- callbacks -------------------------------------------------------------------------------
 
@@ -379,21 +381,23 @@ class Application(BaseApplication):
     def _federation_name(self) -> str:
         return federation_dns_name(self.config.trust_domain)
 
-    def _release(self, effects: Sequence[object], logged: Sequence[LogEntry]) -> None:
+    def _dispatch(self, effects: Sequence[object], logged: Sequence[LogEntry]) -> None:
         """Dispatch the core's external effects, in order, after their commit."""
         del logged
-        for effect in newest_only(effects):
+        for effect in coalesce_run_updates(effects):
             match effect:
                 case events.ToNode():
                     self.nodes.send(effect.node, effect.session_id, effect.message)
                 case events.RejectNode():
-                    self.nodes.turn_away(effect.node, effect.session_id, effect.run)
+                    self.nodes.reject(effect.node, effect.session_id, effect.run)
                 case events.ToFederation():
-                    for link in self._federation:
-                        link.send(effect.session_id, effect.message)
+                    for session in self._clients:
+                        session.send(effect.session_id, effect.message)
                 case events.CloseFederationSession():
-                    for link in self._federation:
-                        link.hang_up(error(Reason.NOT_LEADER, effect.reason), effect.session_id)
+                    for session in self._clients:
+                        session.disconnect(
+                            error(Reason.NOT_LEADER, effect.reason), effect.session_id
+                        )
                 case events.ReconnectNodes():
                     self.nodes.close_all(error(Reason.STORE_UNAVAILABLE, effect.reason))
                 case events.UsagePending():
@@ -406,31 +410,31 @@ class Application(BaseApplication):
                     self._alarm(kind)
                 case _:
                     raise AssertionError(f"unknown effect {type(effect).__name__}")
-        self._count()
+        self._update_gauges()
 
-    def _count(self) -> None:
-        core = self._pump.runtime.core if self._pump is not None else None
+    def _update_gauges(self) -> None:
+        core = self._commit_loop.runtime.core if self._commit_loop is not None else None
         if isinstance(core, RegionCore):
             self.metrics.gauge(REGION_NODES).set(len(self.nodes))
             self.metrics.gauge(REGION_RUNS, "queued").set(core.scheduling.queued)
             self.metrics.gauge(REGION_RUNS, "placed").set(core.running)
 
-    def _appended(self, state: LogState) -> None:
+    def _on_append(self, state: LogState) -> None:
         self.metrics.gauge(LOG_SIZE, "sequenced").set(state.size)
         if self.publisher is not None:
-            self.publisher.appended(state)
+            self.publisher.on_append(state)
 
-    def _cosigned(self, size: int) -> None:
+    def _on_cosigned(self, size: int) -> None:
         self.metrics.gauge(LOG_SIZE, "cosigned").set(size)
 
-    def _forked(self) -> None:
+    def _on_fork(self) -> None:
         self._alarm("log_fork")
         if self._sequencer is not None:
-            self._sequencer.hold()
-        self._dial()
+            self._sequencer.halt_after_fork()
+        self._connect()
 
-    def _upward(self) -> Upward:
-        return Upward(self._federation, self.publisher)
+    def _federation_state(self) -> FederationState:
+        return FederationState(self._clients, self.publisher)
 
     def _is_healthy(self) -> bool:
-        return self._pump is not None and self._pump.is_loaded
+        return self._commit_loop is not None and self._commit_loop.is_loaded

@@ -45,9 +45,9 @@ def _coordinates(text: str) -> str:
 
 
 def _jurisdiction(text: str) -> str:
-    fault = path_fault(text)
-    if fault:
-        raise ValueError(fault)
+    problem = path_fault(text)
+    if problem:
+        raise ValueError(problem)
     return text
 
 
@@ -58,9 +58,9 @@ def _declared(tags: dict[str, str]) -> dict[str, str]:
             how = "it is derived from other tags" if name in TAGS else "there is no such tag"
             message = f"{name} cannot be declared ({how}); allowed tags: {', '.join(sorted(known))}"
             raise ValueError(message)
-        fault = requirement_fault(f"{name}=={value}")
-        if fault:
-            raise ValueError(fault)
+        problem = requirement_fault(f"{name}=={value}")
+        if problem:
+            raise ValueError(problem)
     return tags
 
 
@@ -83,8 +83,8 @@ def _decode_key(text: str) -> bytes:
 def _witness_vkey(text: str) -> str:
     try:
         key = Key.parse(text)
-    except IntertieError as fault:
-        raise ValueError(fault.message) from None
+    except IntertieError as problem:
+        raise ValueError(problem.message) from None
     if key.kind != ED25519_COSIGNATURE:
         message = f"{key.name} is not a witness key (type 0x04)"
         raise ValueError(message)
@@ -109,7 +109,7 @@ def _is_ipv4(endpoint: str) -> bool:
         return False
 
 
-class Federation(Section):
+class FederationSection(Section):
     """The federation that the region belongs to."""
 
     endpoints: Annotated[tuple[str, ...], AfterValidator(_addresses)] = Field(
@@ -136,7 +136,7 @@ class Federation(Section):
         return ("ipv4:" + ",".join(self.endpoints),)
 
 
-class Timings(Section):
+class TimingSection(Section):
     """Leases, timeouts and intervals. See docs/safety.md."""
 
     agent_lease: Millis = Field(
@@ -184,7 +184,7 @@ class Timings(Section):
     )
 
 
-class Log(Section):
+class LogSection(Section):
     """The metering log."""
 
     group: Millis = Field(
@@ -202,7 +202,7 @@ class Log(Section):
     )
 
 
-class Blob(Section):
+class BlobSection(Section):
     """Retention of blobs that nodes and operators upload."""
 
     give_up_after: Millis = Field(
@@ -238,7 +238,7 @@ class RetentionSection(Section):
     )
 
 
-class Beacon(Section):
+class BeaconSection(Section):
     """Latency measurement between regions by UDP probes (docs/latency.md)."""
 
     listen: str = Field(
@@ -279,10 +279,10 @@ class Beacon(Section):
     )
 
     @model_validator(mode="after")
-    def _are_addresses(self) -> Self:
-        found = {"listen": self.listen, "advertise": self.advertise}
-        found |= {f"via.{region}": address for region, address in self.via.items()}
-        for name, address in found.items():
+    def _check_addresses(self) -> Self:
+        addresses = {"listen": self.listen, "advertise": self.advertise}
+        addresses |= {f"via.{region}": address for region, address in self.via.items()}
+        for name, address in addresses.items():
             host, _, port = address.rpartition(":")
             if address and not (host and port.isascii() and port.isdigit() and int(port) < 65_536):
                 message = f"{name}: {address[:80]!r} is not host:port"
@@ -334,12 +334,12 @@ class Config(ServiceSettings):
             'for example {"sovereign": "true"}. They stay marked as declared.'
         ),
     )
-    federation: Federation = Federation()
-    timing: Timings = Timings()
-    log: Log = Log()
+    federation: FederationSection = FederationSection()
+    timing: TimingSection = TimingSection()
+    log: LogSection = LogSection()
     retention: RetentionSection = RetentionSection()
-    blob: Blob = Blob()
-    beacon: Beacon = Beacon()
+    blob: BlobSection = BlobSection()
+    beacon: BeaconSection = BeaconSection()
 
     def as_site(self, incarnation: str, software: str) -> Site:
         """Describe this region and process for the domain."""

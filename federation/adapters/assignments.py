@@ -16,10 +16,10 @@ from intertie.model.spec import TaskSpec
 from intertie.model.task import Run, Task
 from intertie.wire.canonical import encode_spec
 
-MAX_FORMS = 1_024
+MAX_CACHED_SPECS = 1_024
 
 
-class SpecForms:
+class SpecCache:
     """Caches the canonical bytes and the digest of recently used spec objects.
 
     A task needs the digest when it is granted and the bytes right afterwards, when it is sent. The
@@ -27,37 +27,40 @@ class SpecForms:
     """
 
     def __init__(self) -> None:
-        self._forms: OrderedDict[int, tuple[TaskSpec, bytes, str]] = OrderedDict()
+        self._entries: OrderedDict[int, tuple[TaskSpec, bytes, str]] = OrderedDict()
 
     def bytes_of(self, spec: TaskSpec) -> bytes:
         """Return the canonical bytes of a spec."""
-        return self._form(spec)[1]
+        return self._entry(spec)[1]
 
     def digest(self, spec: TaskSpec) -> str:
         """Return the SHA-256 of the canonical bytes, in hex."""
-        return self._form(spec)[2]
+        return self._entry(spec)[2]
 
-    def _form(self, spec: TaskSpec) -> tuple[TaskSpec, bytes, str]:
-        known = self._forms.get(id(spec))
-        if known is not None:  # The entry references its spec, so the id cannot be reused.
-            assert known[0] is spec, "object id was reused"
-            return known
+    def _entry(self, spec: TaskSpec) -> tuple[TaskSpec, bytes, str]:
+        cached = self._entries.get(id(spec))
+        if cached is not None:  # The entry references its spec, so the id cannot be reused.
+            assert cached[0] is spec, "object id was reused"
+            return cached
         data = encode_spec(spec)
-        made = self._forms[id(spec)] = (spec, data, sha256(data).hexdigest())
-        if len(self._forms) > MAX_FORMS:
-            self._forms.popitem(last=False)
-        return made
+        entry = self._entries[id(spec)] = (spec, data, sha256(data).hexdigest())
+        if len(self._entries) > MAX_CACHED_SPECS:
+            self._entries.popitem(last=False)
+        return entry
 
 
-def assign_all(
-    effects: Sequence[SendAssignment], signer: StatementSigner, specs: SpecForms
+def build_assignments(
+    effects: Sequence[SendAssignment], signer: StatementSigner, specs: SpecCache
 ) -> list[Assign]:
     """Sign all grants together and return one message per effect, in order."""
     signed = sign_grants([effect.grant for effect in effects], signer)
-    return [_assign(effect, grant, specs) for effect, grant in zip(effects, signed, strict=True)]
+    return [
+        _build_assignment(effect, grant, specs)
+        for effect, grant in zip(effects, signed, strict=True)
+    ]
 
 
-def _assign(effect: SendAssignment, signed: SignedGrant, specs: SpecForms) -> Assign:
+def _build_assignment(effect: SendAssignment, signed: SignedGrant, specs: SpecCache) -> Assign:
     task, run = effect.task, effect.task.run
     assert run is not None, "an assigned task has a run"
     assert task.spec is not None, "a live task holds its spec"
@@ -74,7 +77,7 @@ def _assign(effect: SendAssignment, signed: SignedGrant, specs: SpecForms) -> As
         spec=specs.bytes_of(task.spec),
         principal=task.principal,
         payer=task.project,
-        excluded=_excluded(task, run),
+        excluded=_excluded_nodes(task, run),
         checkpoint=task.checkpoint,
         places=effect.places,
         relays=task.relays,
@@ -90,7 +93,7 @@ def _assign(effect: SendAssignment, signed: SignedGrant, specs: SpecForms) -> As
     )
 
 
-def _excluded(task: Task, run: Run) -> tuple[str, ...]:
+def _excluded_nodes(task: Task, run: Run) -> tuple[str, ...]:
     """Return the nodes of the run's region that earlier runs excluded (docs/safety.md, I10)."""
     earlier = (r for r in task.runs if r.region == run.region)
     return tuple(sorted({node for r in earlier for node in r.excluded}))

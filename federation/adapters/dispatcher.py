@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 
-from federation.adapters.assignments import SpecForms, assign_all
+from federation.adapters.assignments import SpecCache, build_assignments
 from federation.domain.events import ReadGrant, Send, SendAssignment
 from federation.domain.regions.states import CloseSession
 from federation.domain.restore.generation import FederationAlarm, PublishMark
@@ -23,7 +23,7 @@ ended. The next run inventory repairs lost messages.
 _log = logger(__name__)
 
 
-class Release:
+class EffectDispatcher:
     """Routes each effect to the adapter that performs it.
 
     Args:
@@ -41,23 +41,23 @@ class Release:
         send: SendTo,
         read_grant: Callable[[ReadGrant], None],
         signer: StatementSigner,
-        specs: SpecForms,
-        hang_up: Callable[[CloseSession], None],
+        specs: SpecCache,
+        disconnect: Callable[[CloseSession], None],
         metrics: Metrics,
-        keep_mark: Callable[[HighWater], None],
+        save_mark: Callable[[HighWater], None],
     ) -> None:
         self._send = send
         self._read_grant = read_grant
         self._signer = signer
         self._specs = specs
-        self._hang_up = hang_up
+        self._disconnect = disconnect
         self._metrics = metrics
-        self._keep_mark = keep_mark
+        self._save_mark = save_mark
 
     def __call__(self, effects: Sequence[object]) -> None:
         """Dispatch the effects of one commit. Its assignments share one signature."""
         assignments = [effect for effect in effects if isinstance(effect, SendAssignment)]
-        signed = iter(assign_all(assignments, self._signer, self._specs))
+        signed = iter(build_assignments(assignments, self._signer, self._specs))
         for effect in effects:
             match effect:
                 case Send():
@@ -67,12 +67,12 @@ class Release:
                 case ReadGrant():
                     self._read_grant(effect)
                 case CloseSession():
-                    self._hang_up(effect)
+                    self._disconnect(effect)
                 case FederationAlarm(kind=kind, message=message, region=region):
                     self._metrics.counter(ALARMS, kind).inc()
                     _log.error(f"ALARM: {kind}", problem=message, region=region)
                 case PublishMark(mark=mark):
-                    self._keep_mark(mark)
+                    self._save_mark(mark)
                 case CircuitBreakerChanged():
                     report_circuit_breaker(self._metrics, effect)
                 case _:

@@ -24,7 +24,7 @@ from intertie.telemetry.logs import logger
 _log = logger(__name__)
 
 
-class Ownership:
+class LeaderElector:
     """Executes the etcd steps of the election state machine.
 
     Args:
@@ -56,14 +56,14 @@ class Ownership:
         self._registration: Registration | None = None
         self._taken = asyncio.Event()
 
-    async def carry_out(self, step: ReadKey | Campaign) -> Event:
+    async def execute(self, step: ReadKey | Campaign) -> Event:
         """Read or acquire the key, and return the result as an election event."""
         if isinstance(step, ReadKey):
             await asyncio.sleep(step.after_ms / 1000)
-            return await self._look()
-        return await self._seek()
+            return await self._read_key()
+        return await self._acquire_key()
 
-    async def lost(self) -> None:
+    async def wait_lost(self) -> None:
         """Wait until another live replica holds the key."""
         await self._taken.wait()
 
@@ -73,15 +73,15 @@ class Ownership:
         if registration is not None:
             await registration.close()
 
-    async def _look(self) -> Event:
+    async def _read_key(self) -> Event:
         try:
             holder = await self._client.get(KEY)
-        except InfrastructureError as fault:
-            _log.warning("could not read the leader key from etcd", fault=str(fault))
+        except InfrastructureError as exc:
+            _log.warning("could not read the leader key from etcd", error=str(exc))
             return EtcdUnreachable()
         return KeyRead(body_of(holder.value).decode() if holder is not None else "")
 
-    async def _seek(self) -> Event:
+    async def _acquire_key(self) -> Event:
         self._taken.clear()
         self._registration = registration = Registration(
             self._client,
@@ -91,7 +91,7 @@ class Ownership:
             body=self._address.encode(),
             supersedes=self._earlier,
             ttl_s=self._ttl_s,
-            on_change=self._changed,
+            on_change=self._on_change,
         )
         registration.start()
         try:
@@ -104,6 +104,6 @@ class Ownership:
             raise
         return Won()
 
-    def _changed(self, standing: Standing) -> None:
-        if standing is Standing.TAKEN:
+    def _on_change(self, state: Standing) -> None:
+        if state is Standing.TAKEN:
             self._taken.set()

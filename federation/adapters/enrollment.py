@@ -22,7 +22,7 @@ SHARD = 80
 
 
 @dataclass(frozen=True, slots=True)
-class Opened:
+class EnrollmentBackend:
     """The ledger, the ban list and the optional CA. `close` releases the ledger."""
 
     ledger: Ledger
@@ -31,7 +31,7 @@ class Opened:
     close: Callable[[], Awaitable[None]]
 
 
-async def open_enrollment(config: Config, store: Store, bans: Bans) -> Opened:
+async def open_enrollment(config: Config, store: Store, bans: Bans) -> EnrollmentBackend:
     """Open the ledger in etcd if it is configured, otherwise in the store.
 
     Raises:
@@ -41,11 +41,11 @@ async def open_enrollment(config: Config, store: Store, bans: Bans) -> Opened:
     etcd = config.etcd
     if not etcd.endpoints:
         ledger = StoreLedger(store, SHARD)
-        banned = BanList(ledger, bans)
-        await banned.load()
-        return Opened(ledger, banned, authority, _nothing)
+        ban_list = BanList(ledger, bans)
+        await ban_list.load()
+        return EnrollmentBackend(ledger, ban_list, authority, _close_nothing)
     client = connect_etcd(config)
-    return Opened(client, BanList(client, bans), authority, client.close)
+    return EnrollmentBackend(client, BanList(client, bans), authority, client.close)
 
 
 def read_authority(config: Config) -> Authority | None:
@@ -68,5 +68,5 @@ def read_authority(config: Config) -> Authority | None:
     return authority
 
 
-async def _nothing() -> None:
+async def _close_nothing() -> None:
     """Do nothing: the caller of `open_enrollment` closes the store."""

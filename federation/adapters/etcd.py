@@ -79,25 +79,25 @@ class _ReloadingClient(EtcdClient):
         while True:
             await asyncio.sleep(RELOAD_S)
             try:
-                found = read_tls(etcd.ca, etcd.cert, etcd.key)
+                latest = read_tls(etcd.ca, etcd.cert, etcd.key)
             except IntertieError as problem:
                 _log.warning("etcd certificate not reloaded", problem=str(problem))
                 continue
             # Key and certificate are replaced one after the other: wait for two equal reads.
-            if found is not None and found == previous and found != current:
-                current = found
-                await self.replace_tls(found)
-            previous = found
+            if latest is not None and latest == previous and latest != current:
+                current = latest
+                await self.replace_tls(latest)
+            previous = latest
 
 
-def seek_session(
+def start_etcd_session(
     config: Config,
     clock: Clock,
     bans: Bans,
     incarnation: str,
     *,
     earlier: tuple[str, ...],
-    taken: Callable[[], None],
+    on_taken: Callable[[], None],
     body: bytes = b"",
 ) -> Session:
     """Register this replica in etcd and watch the ban list. See `Session` for the arguments."""
@@ -110,7 +110,7 @@ def seek_session(
         bans=bans,
         earlier=earlier,
         ttl_s=etcd.ttl_seconds,
-        taken=taken,
+        taken=on_taken,
         body=body,
     )
     # A replica that remembers no earlier incarnation may have been restored from a backup.

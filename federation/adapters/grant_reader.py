@@ -12,7 +12,7 @@ from intertie.telemetry.logs import logger
 _log = logger(__name__)
 
 
-class GrantReads:
+class GrantReader:
     """Reads grants one at a time in the background.
 
     A failed read is dropped, because the next run inventory requests it again.
@@ -22,10 +22,10 @@ class GrantReads:
         on_read: Receives each grant as an event for the core.
     """
 
-    def __init__(self, store: Store, tell: Callable[[GrantRead], None]) -> None:
+    def __init__(self, store: Store, on_read: Callable[[GrantRead], None]) -> None:
         self._store = store
-        self._tell = tell
-        self._asked: asyncio.Queue[ReadGrant] = asyncio.Queue()
+        self._on_read = on_read
+        self._queue: asyncio.Queue[ReadGrant] = asyncio.Queue()
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -38,19 +38,21 @@ class GrantReads:
         await cancel_and_wait(self._task)
         self._task = None
 
-    def ask(self, asked: ReadGrant) -> None:
+    def enqueue(self, request: ReadGrant) -> None:
         """Queue a read."""
-        self._asked.put_nowait(asked)
+        self._queue.put_nowait(request)
 
     async def _run(self) -> None:
         while True:
-            asked = await self._asked.get()
+            request = await self._queue.get()
             try:
-                grant = await self._store.get(asked.shard, GRANT, asked.sha256)
-            except StoreUnavailableError as fault:
-                _log.warning("could not read grant", task=asked.task, fault=str(fault))
+                grant = await self._store.get(request.shard, GRANT, request.sha256)
+            except StoreUnavailableError as exc:
+                _log.warning("could not read grant", task=request.task, error=str(exc))
                 continue
             if grant is None:
-                _log.error("grant is missing from the store", task=asked.task, sha256=asked.sha256)
+                _log.error(
+                    "grant is missing from the store", task=request.task, sha256=request.sha256
+                )
                 continue
-            self._tell(GrantRead(task=asked.task, epoch=asked.epoch, grant=grant))
+            self._on_read(GrantRead(task=request.task, epoch=request.epoch, grant=grant))

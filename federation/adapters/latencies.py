@@ -30,58 +30,58 @@ def read_latencies(file: Path | None) -> KnownLatencies:
         if not isinstance(declared, dict) or declared.get("type") != TYPE:
             message = f"type: must be {TYPE!r}"
             raise ValueError(message)
-        bandwidths = _bandwidths(declared.get("bandwidths", []))
-        return KnownLatencies(_pairs(declared.get("pairs", [])), bandwidths)
-    except (OSError, ValueError) as fault:
+        bandwidths = _parse_bandwidths(declared.get("bandwidths", []))
+        return KnownLatencies(_parse_pairs(declared.get("pairs", [])), bandwidths)
+    except (OSError, ValueError) as exc:
         raise error(
             Reason.CONFIG_INVALID,
-            f"latencies_file: {file}: {fault}",
+            f"latencies_file: {file}: {exc}",
             remedy="See docs/latency.md for the file format.",
         ) from None
 
 
-def _pairs(rows: object) -> dict[tuple[str, str], Estimated]:
+def _parse_pairs(rows: object) -> dict[tuple[str, str], Estimated]:
     if not isinstance(rows, list) or len(rows) > MAX_PAIRS:
         message = f"pairs: must be a list of at most {MAX_PAIRS} entries"
         raise ValueError(message)
-    found: dict[tuple[str, str], Estimated] = {}
+    result: dict[tuple[str, str], Estimated] = {}
     for number, row in enumerate(rows):
         try:
-            pair, known = _pair(row)
-        except ValueError as fault:
-            message = f"pairs[{number}]: {fault}"
+            pair, estimate = _parse_pair(row)
+        except ValueError as exc:
+            message = f"pairs[{number}]: {exc}"
             raise ValueError(message) from None
-        if pair in found:
+        if pair in result:
             message = f"pairs[{number}]: {' to '.join(pair)} is declared twice"
             raise ValueError(message)
-        found[pair] = known
-    return found
+        result[pair] = estimate
+    return result
 
 
-def _bandwidths(rows: object) -> dict[str, float]:
+def _parse_bandwidths(rows: object) -> dict[str, float]:
     """Return the bandwidth from the federation to each region, in bytes per second."""
     if not isinstance(rows, list) or len(rows) > MAX_PAIRS:
         message = f"bandwidths: must be a list of at most {MAX_PAIRS} entries"
         raise ValueError(message)
-    found: dict[str, float] = {}
+    result: dict[str, float] = {}
     for number, row in enumerate(rows):
         where = f"bandwidths[{number}]"
         if not isinstance(row, dict) or set(row) != {"region", "mbit_per_s"}:
             message = f"{where}: needs region and mbit_per_s, and nothing else"
             raise ValueError(message)
         region, value = row["region"], row["mbit_per_s"]
-        if not isinstance(region, str) or REGION.fullmatch(region) is None or region in found:
+        if not isinstance(region, str) or REGION.fullmatch(region) is None or region in result:
             message = f"{where}: region: {region!r} is not a region id, or is listed twice"
             raise ValueError(message)
         is_number = isinstance(value, (int, float)) and not isinstance(value, bool)
         if not is_number or not 0 < value <= MAX_MBIT:
             message = f"{where}: mbit_per_s: {value!r} must be above 0 and at most {MAX_MBIT:g}"
             raise ValueError(message)
-        found[region] = value * 1e6 / 8
-    return found
+        result[region] = value * 1e6 / 8
+    return result
 
 
-def _pair(row: object) -> tuple[tuple[str, str], Estimated]:
+def _parse_pair(row: object) -> tuple[tuple[str, str], Estimated]:
     if not isinstance(row, dict) or set(row) != {"from", "to", "p95_ms"}:
         message = "needs from, to and p95_ms, and nothing else"
         raise ValueError(message)

@@ -16,14 +16,14 @@ from intertie.telemetry.logs import logger
 
 _log = logger(__name__)
 
-EVERY_S = 1.0
-EXTEND_S = 2.0
+POLL_INTERVAL_S = 1.0
+EXTEND_TIMEOUT_S = 2.0
 """How long a planned stop waits for the extended leases to be committed."""
-_FIRST = 0
+_FIRST_SHARD = 0
 """The shard that a new leader acquires first."""
 
 
-async def ended(pump: CommitLoop, patience_s: float | None) -> None:
+async def wait_stopped(commit_loop: CommitLoop, store_timeout_s: float | None) -> None:
     """Wait until the commit loop stops or leadership is lost, and raise the cause.
 
     Args:
@@ -31,47 +31,47 @@ async def ended(pump: CommitLoop, patience_s: float | None) -> None:
         store_timeout_s: Time without a response from the store after which the leader steps down.
             None for a single replica.
     """
-    if patience_s is None:
-        await pump.wait_stopped()
+    if store_timeout_s is None:
+        await commit_loop.wait_stopped()
     else:
-        await wait_first(pump.wait_stopped(), _until_lost(pump, patience_s))
+        await wait_first(commit_loop.wait_stopped(), _poll_store(commit_loop, store_timeout_s))
 
 
-async def extend_leases(pump: CommitLoop) -> None:
+async def extend_leases(commit_loop: CommitLoop) -> None:
     """Extend the regions' leases so that `move` runs survive a planned stop. Only logs errors."""
     try:
-        async with asyncio.timeout(EXTEND_S):
-            extended = await pump.call(
+        async with asyncio.timeout(EXTEND_TIMEOUT_S):
+            extended = await commit_loop.call(
                 lambda correlation_id: PlannedStop(correlation_id=correlation_id)
             )
     except (TimeoutError, IntertieError) as problem:
-        _log.warning("leases not extended", why=str(problem))
+        _log.warning("leases not extended", error=str(problem))
     else:
         _log.info("leases extended", regions=extended)
 
 
-async def _until_lost(pump: CommitLoop, patience_s: float) -> None:
+async def _poll_store(commit_loop: CommitLoop, store_timeout_s: float) -> None:
     """Poll the store. Raise when this replica is fenced or the store times out."""
     loop = asyncio.get_running_loop()
     try:
-        async with asyncio.timeout(patience_s) as patience:
+        async with asyncio.timeout(store_timeout_s) as timeout:
             while True:
-                await asyncio.sleep(EVERY_S)
+                await asyncio.sleep(POLL_INTERVAL_S)
                 with suppress(StoreUnavailableError):
-                    await pump.store.last_seq(_FIRST)
-                    patience.reschedule(loop.time() + patience_s)
-                    await _check_owner(pump)
-    except TimeoutError as silence:
-        raise StoreUnavailableError(f"no response from the store for {patience_s} s") from silence
+                    await commit_loop.store.last_seq(_FIRST_SHARD)
+                    timeout.reschedule(loop.time() + store_timeout_s)
+                    await _check_epoch(commit_loop)
+    except TimeoutError as exc:
+        raise StoreUnavailableError(f"no response from the store for {store_timeout_s} s") from exc
 
 
-async def _check_owner(pump: CommitLoop) -> None:
-    head = pump.heads.get(_FIRST)
-    if head is None or not pump.is_loaded:
+async def _check_epoch(commit_loop: CommitLoop) -> None:
+    head = commit_loop.heads.get(_FIRST_SHARD)
+    if head is None or not commit_loop.is_loaded:
         return  # The commit loop detects fencing when it reacquires its shards.
     try:
-        await pump.store.commit([ShardCommit(_FIRST, head.epoch, 0)])
+        await commit_loop.store.commit([ShardCommit(_FIRST_SHARD, head.epoch, 0)])
     except FencedError:
         # Ignore the error if the commit loop itself has just reacquired the shard.
-        if pump.is_loaded and pump.heads[_FIRST].epoch == head.epoch:
+        if commit_loop.is_loaded and commit_loop.heads[_FIRST_SHARD].epoch == head.epoch:
             raise

@@ -18,27 +18,27 @@ from intertie.metering.dsse import StatementSigner, open_envelope
 from intertie.ports import Put, ShardCommit, Store
 
 PRICES = "prices"
-COMMON = "prices_file"
+DEFAULT_SETTING = "prices_file"
 
 
 def read_prices(file: Path | None, by_region: Mapping[str, Path]) -> Prices:
     """Read the configured lists. Raises CONFIG_INVALID naming the setting and the file."""
-    common = _read(COMMON, file) if file is not None else NO_PRICES
-    found = {region: _read(_setting(region), path) for region, path in by_region.items()}
-    for region, own in found.items():
+    common = _read(DEFAULT_SETTING, file) if file is not None else NO_PRICES
+    regional = {region: _read(_setting(region), path) for region, path in by_region.items()}
+    for region, own in regional.items():
         if own.currency != common.currency:
             raise error(
                 Reason.CONFIG_INVALID,
                 (
-                    f"{_setting(region)}: is in {own.currency}, but {COMMON} is in {common.currency}. "
+                    f"{_setting(region)}: is in {own.currency}, but {DEFAULT_SETTING} is in {common.currency}. "
                     "Routing compares prices and does not convert currencies."
                 ),
                 remedy=f"Give the region's prices in {common.currency}.",
             )
-    return Prices(common, found)
+    return Prices(common, regional)
 
 
-async def adopt_prices(
+async def register_prices(
     store: Store, current: Prices, signer: StatementSigner
 ) -> Mapping[str, SignedPrices]:
     """Sign and store any new lists in `current`, and return all stored lists by version.
@@ -50,16 +50,16 @@ async def adopt_prices(
     async for row in store.scan(SHARD, PRICES):
         payload = open_envelope(row.body, PAYLOAD_TYPE, [signer.key])
         lists[row.key] = SignedPrices(PriceList.from_fields(canonical.parse(payload)), row.body)
-    named = [(COMMON, current.common)]
-    named += [(_setting(region), own) for region, own in sorted(current.by_region.items())]
+    configured = [(DEFAULT_SETTING, current.common)]
+    configured += [(_setting(region), own) for region, own in sorted(current.by_region.items())]
     puts: list[Put] = []
-    for setting, prices in named:
-        known = lists.get(prices.version)
-        if known is None:
+    for setting, prices in configured:
+        stored = lists.get(prices.version)
+        if stored is None:
             envelope = signer.sign(PAYLOAD_TYPE, canonical.encode(prices.to_fields()))
             lists[prices.version] = SignedPrices(prices, envelope)
             puts.append(Put(PRICES, prices.version, envelope))
-        elif known.prices != prices:
+        elif stored.prices != prices:
             raise error(
                 Reason.CONFIG_INVALID,
                 f"{setting}: version {prices.version} is already stored with different prices.",
@@ -78,9 +78,9 @@ def _setting(region: str) -> str:
 def _read(setting: str, file: Path) -> PriceList:
     try:
         return PriceList.from_fields(json.loads(file.read_text(encoding="utf-8")))
-    except (OSError, ValueError, IntertieError) as fault:
+    except (OSError, ValueError, IntertieError) as exc:
         raise error(
             Reason.CONFIG_INVALID,
-            f"{setting}: {file}: {fault}",
+            f"{setting}: {file}: {exc}",
             remedy="See the schema of price lists (intertie schema prices).",
         ) from None

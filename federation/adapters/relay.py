@@ -7,8 +7,8 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import ByteChunk, FromFederation, ReadBytes
 from intertie.values import changed
 
-ANSWER_WITHIN_S = 10.0
-MAX_OPEN = 2_000
+RESPONSE_TIMEOUT_S = 10.0
+MAX_PENDING = 2_000
 
 
 class Relay:
@@ -20,48 +20,48 @@ class Relay:
     """
 
     def __init__(
-        self, send: Callable[[str, FromFederation], bool], within_s: float = ANSWER_WITHIN_S
+        self, send: Callable[[str, FromFederation], bool], timeout_s: float = RESPONSE_TIMEOUT_S
     ) -> None:
         self._send = send
-        self._within_s = within_s
-        self._open: dict[int, tuple[str, asyncio.Future[ByteChunk]]] = {}
+        self._timeout_s = timeout_s
+        self._pending: dict[int, tuple[str, asyncio.Future[ByteChunk]]] = {}
         self._count = 0
 
-    async def read(self, region: str, question: ReadBytes) -> ByteChunk:
+    async def read(self, region: str, request: ReadBytes) -> ByteChunk:
         """Request one chunk from a region and wait for the response.
 
         Raises:
             IntertieError: REGION_UNREACHABLE, RATE_LIMITED, or the error that the region returned.
         """
-        if len(self._open) >= MAX_OPEN:
+        if len(self._pending) >= MAX_PENDING:
             raise error(
                 Reason.RATE_LIMITED,
-                f"{MAX_OPEN} reads are already waiting for regions.",
+                f"{MAX_PENDING} reads are already waiting for regions.",
                 remedy="Read fewer logs at once.",
                 retry_after_ms=1_000,
             )
         self._count += 1
         number = self._count
         future: asyncio.Future[ByteChunk] = asyncio.get_running_loop().create_future()
-        self._open[number] = (region, future)
+        self._pending[number] = (region, future)
         try:
-            if not self._send(region, changed(question, id=number)):
+            if not self._send(region, changed(request, id=number)):
                 raise _unreachable(region)
-            async with asyncio.timeout(self._within_s + question.wait_ms / 1000):
-                answer = await future
+            async with asyncio.timeout(self._timeout_s + request.wait_ms / 1000):
+                response = await future
         except TimeoutError:
             raise _unreachable(region) from None
         finally:
-            del self._open[number]
-        if answer.error:
-            raise _told(answer)
-        return answer
+            del self._pending[number]
+        if response.error:
+            raise _region_error(response)
+        return response
 
-    def answered(self, region: str, chunk: ByteChunk) -> None:
+    def on_response(self, region: str, chunk: ByteChunk) -> None:
         """Deliver a response, unless the request has timed out or was sent to another region."""
-        asked = self._open.get(chunk.id)
-        if asked is not None and asked[0] == region and not asked[1].done():
-            asked[1].set_result(chunk)
+        pending = self._pending.get(chunk.id)
+        if pending is not None and pending[0] == region and not pending[1].done():
+            pending[1].set_result(chunk)
 
 
 def _unreachable(region: str) -> IntertieError:
@@ -74,7 +74,7 @@ def _unreachable(region: str) -> IntertieError:
     )
 
 
-def _told(answer: ByteChunk) -> IntertieError:
-    known = answer.error in Reason.__members__
-    reason = Reason(answer.error) if known else Reason.INTERNAL
-    return error(reason, answer.error_message or answer.error)
+def _region_error(response: ByteChunk) -> IntertieError:
+    is_known = response.error in Reason.__members__
+    reason = Reason(response.error) if is_known else Reason.INTERNAL
+    return error(reason, response.error_message or response.error)

@@ -19,7 +19,7 @@ from intertie.store.codec import decoder
 from intertie.store.request_ids import Retention
 from intertie.store.sweeper import Sweeper
 
-STEP = 500
+BATCH_SIZE = 500
 """Maximum rows per commit, so that purging delays other work by at most one batch."""
 PAUSE_S = 0.05
 
@@ -34,85 +34,89 @@ class TaskRetention:
     purged one sweep after its last task, so that a concurrent reader of that task still finds it.
     """
 
-    def __init__(self, pump: CommitLoop, clock: Clock, keep_ms: int) -> None:
-        assert keep_ms > 0, "retention must be positive"
-        self._pump = pump
+    def __init__(self, commit_loop: CommitLoop, clock: Clock, retention_ms: int) -> None:
+        assert retention_ms > 0, "retention must be positive"
+        self._commit_loop = commit_loop
         self._clock = clock
-        self._keep_ms = keep_ms
+        self._retention_ms = retention_ms
 
     async def sweep(self) -> int:
         """Purge all expired rows and return their number."""
         now_ms = self._clock.now().utc_ms
-        shards = sorted(self._pump.heads)
-        gone = sum([await self._shard(shard, now_ms - self._keep_ms) for shard in shards])
-        return gone + sum([await self._decisions(shard, now_ms - KEEP_MS) for shard in shards])
+        shards = sorted(self._commit_loop.heads)
+        purged = sum(
+            [await self._sweep_tasks(shard, now_ms - self._retention_ms) for shard in shards]
+        )
+        return purged + sum(
+            [await self._sweep_decisions(shard, now_ms - KEEP_MS) for shard in shards]
+        )
 
-    async def _decisions(self, shard: int, before_ms: int) -> int:
+    async def _sweep_decisions(self, shard: int, before_ms: int) -> int:
         """Purge decisions made before the cutoff. A decision is never older than its task."""
-        async with aclosing(self._made_before(shard, DECISION, before_ms)) as rows:
-            kept = [(row.key, _decode_decision(row.body).at_ms) async for row in rows]
-        due = [key for key, at_ms in kept if at_ms < before_ms]
-        return sum([await self._forget_decisions(shard, step) for step in _steps(due)])
+        async with aclosing(self._created_before(shard, DECISION, before_ms)) as rows:
+            decisions = [(row.key, _decode_decision(row.body).at_ms) async for row in rows]
+        expired = [key for key, at_ms in decisions if at_ms < before_ms]
+        return sum([await self._purge_decisions(shard, batch) for batch in _batches(expired)])
 
-    async def _forget_decisions(self, shard: int, keys: tuple[str, ...]) -> int:
-        return await self._ask(
+    async def _purge_decisions(self, shard: int, keys: tuple[str, ...]) -> int:
+        return await self._submit(
             lambda correlation_id: PurgeDecisions(
                 correlation_id=correlation_id, shard=shard, decisions=keys
             )
         )
 
-    async def _shard(self, shard: int, before_ms: int) -> int:
-        due: list[str] = []
+    async def _sweep_tasks(self, shard: int, before_ms: int) -> int:
+        expired: list[str] = []
         shared: set[str] = set()
-        async with aclosing(self._made_before(shard, DONE, before_ms)) as rows:
+        async with aclosing(self._created_before(shard, DONE, before_ms)) as rows:
             async for row in rows:
                 task = _decode(row.body)
                 shared.add(task.spec_ref)
                 if task.ended_ms < before_ms:
-                    due.append(task.id)
-        async with aclosing(self._made_before(shard, SPEC, before_ms)) as rows:
+                    expired.append(task.id)
+        async with aclosing(self._created_before(shard, SPEC, before_ms)) as rows:
             specs = [row.key async for row in rows if row.key not in shared]
-        gone = 0
-        for step in _steps(specs):
-            gone += await self._forget(shard, specs=step)
-        for step in _steps(due):
-            gone += await self._forget(shard, tasks=step)
-        return gone
+        purged = 0
+        for batch in _batches(specs):
+            purged += await self._purge(shard, specs=batch)
+        for batch in _batches(expired):
+            purged += await self._purge(shard, tasks=batch)
+        return purged
 
-    async def _made_before(
+    async def _created_before(
         self, shard: int, kind: str, before_ms: int
     ) -> AsyncGenerator[Row, None]:
-        async for row in self._pump.store.scan(shard, kind):
+        async for row in self._commit_loop.store.scan(shard, kind):
             if created_ms_of(row.key) >= before_ms:
                 return
             yield row
 
-    async def _forget(
+    async def _purge(
         self, shard: int, *, tasks: tuple[str, ...] = (), specs: tuple[str, ...] = ()
     ) -> int:
-        return await self._ask(
+        return await self._submit(
             lambda correlation_id: PurgeTasks(
                 correlation_id=correlation_id, shard=shard, tasks=tasks, specs=specs
             )
         )
 
-    async def _ask(self, make: Callable[[int], PurgeTasks | PurgeDecisions]) -> int:
-        gone = await self._pump.call(make)
-        assert isinstance(gone, int), "expected a row count"
+    async def _submit(self, make_event: Callable[[int], PurgeTasks | PurgeDecisions]) -> int:
+        purged = await self._commit_loop.call(make_event)
+        assert isinstance(purged, int), "expected a row count"
         await asyncio.sleep(PAUSE_S)
-        return gone
+        return purged
 
 
-def _steps(keys: Iterable[str]) -> list[tuple[str, ...]]:
+def _batches(keys: Iterable[str]) -> list[tuple[str, ...]]:
     rest = iter(keys)
-    steps = []
-    while step := tuple(islice(rest, STEP)):
-        steps.append(step)
-    return steps
+    batches = []
+    while batch := tuple(islice(rest, BATCH_SIZE)):
+        batches.append(batch)
+    return batches
 
 
-def sweepers(
-    config: Config, pump: CommitLoop, blobs: BlobStore, let_go: LetGo, clock: Clock
+def make_sweepers(
+    config: Config, commit_loop: CommitLoop, blobs: BlobStore, let_go: LetGo, clock: Clock
 ) -> tuple[Sweeper, ...]:
     """Create the sweepers, without starting them. `let_go` decides if a blob can be deleted."""
     collector = BlobCollector(
@@ -123,7 +127,7 @@ def sweepers(
         let_go=let_go,
     )
     return (
-        Sweeper("request ids", Retention(pump.store, clock, REQUESTS).sweep),
+        Sweeper("request ids", Retention(commit_loop.store, clock, REQUESTS).sweep),
         Sweeper("blobs", collector.sweep, config.blob.collect_every / 1000),
-        Sweeper("finished tasks", TaskRetention(pump, clock, config.retention.tasks).sweep),
+        Sweeper("finished tasks", TaskRetention(commit_loop, clock, config.retention.tasks).sweep),
     )

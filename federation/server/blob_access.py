@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from federation.domain.events import AdoptBlobs, PurgeBlob, RetainBlob
 from federation.domain.tasks.blobs import ADOPTED, BLOB, BlobOwner, blob_key, blob_shard
-from federation.server.task.reader import Tasks
+from federation.server.task.reader import TaskReader
 from intertie.blobs.store import BlobStore
 from intertie.model.task import Task
 from intertie.pki.identity import Identity
@@ -21,9 +21,9 @@ from intertie.ports import Clock
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.store.codec import decoder
 
-MAX_REMEMBERED = 200_000
+MAX_CACHED = 200_000
 """Maximum number of cached last-use times."""
-FRESH_PARTS = 8
+RENEWALS_PER_PERIOD = 8
 """A row's last-use time is rewritten at most this many times per retention period."""
 _PAGE = 1_000
 
@@ -34,7 +34,7 @@ MaySend = Callable[[Task, str, str], bool]
 """Takes a live task, a blob digest and a region."""
 
 
-class Rights:
+class BlobAccess:
     """Decides which blobs a caller can access, and which blobs can be deleted.
 
     Args:
@@ -48,25 +48,25 @@ class Rights:
 
     def __init__(
         self,
-        pump: CommitLoop,
-        tasks: Tasks,
+        commit_loop: CommitLoop,
+        tasks: TaskReader,
         blobs: BlobStore,
         clock: Clock,
-        keep_ms: int,
+        retention_ms: int,
         may_send: MaySend,
     ) -> None:
-        assert keep_ms > 0, "retention must be positive"
-        self._pump = pump
+        assert retention_ms > 0, "retention must be positive"
+        self._commit_loop = commit_loop
         self._tasks = tasks
         self._blobs = blobs
         self._clock = clock
         self._may_send = may_send
-        self._fresh_ms = keep_ms // FRESH_PARTS
+        self._fresh_ms = retention_ms // RENEWALS_PER_PERIOD
         self._used_ms: OrderedDict[tuple[str, str], int] = OrderedDict()
 
     async def adopt(self) -> None:
         """Create ownership rows for live tasks, once, in a store that predates such rows."""
-        await self._pump.call(
+        await self._commit_loop.call(
             lambda correlation_id: AdoptBlobs(correlation_id=correlation_id), ADOPTED
         )
 
@@ -96,7 +96,7 @@ class Rights:
     async def uploaded(self, who: Identity, sha256: str, size: int) -> None:
         """Record that a project uploaded a blob. The caller must hold the blob's lock."""
         assert who.project is not None, "only projects may upload"
-        await self._keep(who.project, sha256, size)
+        await self._renew(who.project, sha256, size)
 
     async def missing(self, project: str, digests: Iterable[str]) -> frozenset[str]:
         """Return the digests that a project has not uploaded or that expired. Renew the others."""
@@ -109,26 +109,26 @@ class Rights:
     async def _has(self, project: str, sha256: str) -> bool:
         async with self._blobs.hold(sha256):
             key = blob_key(sha256, project)
-            body = await self._pump.store.get(blob_shard(sha256), BLOB, key)
+            body = await self._commit_loop.store.get(blob_shard(sha256), BLOB, key)
             if body is None:
                 return False
             (stat,) = await self._blobs.stat([sha256])
             if not stat.exists:
                 return False
-            self._remember(_decode(body))
+            self._cache(_decode(body))
             if not self._is_fresh(project, sha256, self._clock.now().utc_ms):
-                await self._keep(project, sha256, stat.size)
+                await self._renew(project, sha256, stat.size)
         return True
 
-    async def _keep(self, project: str, sha256: str, size: int) -> None:
-        def make(correlation_id: int) -> RetainBlob:
+    async def _renew(self, project: str, sha256: str, size: int) -> None:
+        def make_event(correlation_id: int) -> RetainBlob:
             return RetainBlob(
                 correlation_id=correlation_id, project=project, sha256=sha256, size=size
             )
 
-        owner = await self._pump.call(make)
+        owner = await self._commit_loop.call(make_event)
         assert isinstance(owner, BlobOwner), "expected a BlobOwner"
-        self._remember(owner)
+        self._cache(owner)
 
     # --- garbage collection ----------------------------------------------------------------------
 
@@ -142,7 +142,7 @@ class Rights:
         old = tuple(row.project for row in rows if row.used_ms < before_utc_ms)
         if rows and not old:
             return False
-        is_free = await self._pump.call(
+        is_free = await self._commit_loop.call(
             lambda correlation_id: PurgeBlob(
                 correlation_id=correlation_id, sha256=sha256, projects=old
             )
@@ -156,7 +156,7 @@ class Rights:
         owners: list[BlobOwner] = []
         after = ""
         while True:
-            rows = await self._pump.store.list_rows(BLOB, sha256, after=after, limit=_PAGE)
+            rows = await self._commit_loop.store.list_rows(BLOB, sha256, after=after, limit=_PAGE)
             owners += [_decode(row.body) for row in rows]
             if len(rows) < _PAGE:
                 return owners
@@ -168,7 +168,7 @@ class Rights:
         used_ms = self._used_ms.get((sha256, project))
         return used_ms is not None and now_ms - used_ms < self._fresh_ms
 
-    def _remember(self, owner: BlobOwner) -> None:
+    def _cache(self, owner: BlobOwner) -> None:
         self._used_ms[owner.sha256, owner.project] = owner.used_ms
-        if len(self._used_ms) > MAX_REMEMBERED:
+        if len(self._used_ms) > MAX_CACHED:
             self._used_ms.popitem(last=False)

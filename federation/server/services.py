@@ -6,34 +6,34 @@ from functools import partial
 
 from federation.config import Config
 from federation.domain.routing.prices import Prices
-from federation.server.blob_access import Rights
+from federation.server.blob_access import BlobAccess
 from federation.server.enrollment.approvals import Admit, Approvals
-from federation.server.enrollment.context import Office
-from federation.server.enrollment.join import Joining
+from federation.server.enrollment.context import EnrollmentContext
+from federation.server.enrollment.join import JoinHandler
 from federation.server.enrollment.service import EnrollmentServicer
 from federation.server.metering.grants import Grants
-from federation.server.metering.logs import MeteringLogs, Origins
+from federation.server.metering.logs import LogDirectory, MeteringLogs
 from federation.server.metering.price_lists import PriceLists
 from federation.server.metering.service import MeteringServicer
 from federation.server.metering.statements import Statements
 from federation.server.policy.egress import Egress
 from federation.server.policy.ingress import Ingress
 from federation.server.policy.service import PolicyServicer
-from federation.server.policy.store import PolicyBook
+from federation.server.policy.store import PolicyStore
 from federation.server.region.admin_service import RegionAdminServicer
-from federation.server.region.bans import BanNews
-from federation.server.region.latency import Distances
+from federation.server.region.bans import BanPublisher
+from federation.server.region.latency import LatencyTracker
 from federation.server.region.session_service import FederationSessionServicer
-from federation.server.region.sessions import Links
+from federation.server.region.sessions import RegionSessions
 from federation.server.task.checkpoints import Checkpoints
-from federation.server.task.event_feed import Changes
-from federation.server.task.files import Files, Relay
-from federation.server.task.lists import Lists
-from federation.server.task.reader import Tasks
-from federation.server.task.recovery import AfterFailure
+from federation.server.task.event_feed import EventFeed
+from federation.server.task.files import FileReader, Relay
+from federation.server.task.lists import TaskLister
+from federation.server.task.reader import TaskReader
+from federation.server.task.recovery import ManualRecovery
 from federation.server.task.service import TaskServicer
 from federation.server.task.submit import Submissions
-from federation.server.task.watch import Watches
+from federation.server.task.watch import TaskWatcher
 from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
 from intertie.api.federation.v1.enrollment_service_pb2_grpc import (
     add_EnrollmentServiceServicer_to_server,
@@ -67,102 +67,110 @@ from intertie.wire.tokens import Tokens
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Needs:
+class ServiceDeps:
     """The dependencies of the services.
 
     `on_chunk` receives the regions' responses to reads. `principal_of` returns a caller's
     pseudonym.
     """
 
-    pump: CommitLoop
-    tasks: Tasks
+    commit_loop: CommitLoop
+    tasks: TaskReader
     clock: Clock
     ids: IdSource
-    changes: Changes
-    links: Links
+    event_feed: EventFeed
+    sessions: RegionSessions
     relay: Relay
-    answered: Callable[[str, ByteChunk], None]
+    on_chunk: Callable[[str, ByteChunk], None]
     blobs: BlobStore
-    rights: Rights
+    blob_access: BlobAccess
     tokens: Tokens
     principal_of: Callable[[Identity], str]
     logs: MeteringLogs
-    origins: Origins
+    origins: LogDirectory
     prices: Mapping[str, SignedPrices]
-    held_prices: Prices
+    current_prices: Prices
     signer: StatementSigner
     witness: Key
     replica: str
     generation: int
     trust_domain: str
-    book: PolicyBook
+    policies: PolicyStore
     egress: Egress
     ingress: Ingress
-    silence_s: float
-    distances: Distances
-    bans: BanNews
+    idle_timeout_s: float
+    latencies: LatencyTracker
+    bans: BanPublisher
 
 
-def add_services(server: Server, needs: Needs) -> None:
+def add_services(server: Server, deps: ServiceDeps) -> None:
     """Add the task, metering, blob, policy and session services to a server before it starts."""
-    tasks = needs.tasks
-    add_TaskServiceServicer_to_server(_tasks(needs, tasks), server)
-    add_MeteringServiceServicer_to_server(_metering(needs), server)
-    add_BlobServiceServicer_to_server(BlobServicer(needs.blobs, needs.rights), server)
-    here = needs.egress.relay
-    policies = PolicyServicer(needs.book, needs.pump, needs.tokens, needs.clock, here)
-    add_PolicyServiceServicer_to_server(policies, server)
+    tasks = deps.tasks
+    add_TaskServiceServicer_to_server(_task_servicer(deps, tasks), server)
+    add_MeteringServiceServicer_to_server(_metering_servicer(deps), server)
+    add_BlobServiceServicer_to_server(BlobServicer(deps.blobs, deps.blob_access), server)
+    jurisdiction = deps.egress.relay
+    policy_servicer = PolicyServicer(
+        deps.policies, deps.commit_loop, deps.tokens, deps.clock, jurisdiction
+    )
+    add_PolicyServiceServicer_to_server(policy_servicer, server)
     add_FederationSessionServiceServicer_to_server(
         FederationSessionServicer(
-            needs.pump,
-            needs.links,
-            needs.answered,
-            replica=needs.replica,
-            generation=needs.generation,
-            trust_domain=needs.trust_domain,
-            policy=needs.book.update,
-            distances=needs.distances,
-            bans=needs.bans,
-            silence_s=needs.silence_s,
-            grant_key=needs.signer.key,
+            deps.commit_loop,
+            deps.sessions,
+            deps.on_chunk,
+            replica=deps.replica,
+            generation=deps.generation,
+            trust_domain=deps.trust_domain,
+            policy=deps.policies.update_message,
+            latencies=deps.latencies,
+            bans=deps.bans,
+            idle_timeout_s=deps.idle_timeout_s,
+            grant_key=deps.signer.key,
         ),
         server,
     )
 
 
-def _metering(needs: Needs) -> MeteringServicer:
-    lists = {version: signed.prices for version, signed in needs.prices.items()}
-    statements = Statements(needs.logs, needs.origins, needs.pump.store, lists, needs.clock)
-    grants = Grants(needs.pump.store, needs.signer, needs.clock)
-    prices = PriceLists(needs.prices, needs.held_prices)
+def _metering_servicer(deps: ServiceDeps) -> MeteringServicer:
+    lists = {version: signed.prices for version, signed in deps.prices.items()}
+    statements = Statements(deps.logs, deps.origins, deps.commit_loop.store, lists, deps.clock)
+    grants = Grants(deps.commit_loop.store, deps.signer, deps.clock)
+    prices = PriceLists(deps.prices, deps.current_prices)
     return MeteringServicer(
-        needs.logs,
-        needs.origins,
+        deps.logs,
+        deps.origins,
         statements,
         grants,
         prices,
-        needs.signer,
-        needs.witness,
-        partial(needs.tasks.check_project, what="payer"),
+        deps.signer,
+        deps.witness,
+        partial(deps.tasks.check_project, what="payer"),
     )
 
 
-def _tasks(needs: Needs, tasks: Tasks) -> TaskServicer:
-    checkpoints = Checkpoints(tasks, needs.relay, needs.egress)
+def _task_servicer(deps: ServiceDeps, tasks: TaskReader) -> TaskServicer:
+    checkpoints = Checkpoints(tasks, deps.relay, deps.egress)
     return TaskServicer(
-        needs.pump,
-        needs.clock,
+        deps.commit_loop,
+        deps.clock,
         tasks=tasks,
         submissions=Submissions(
-            needs.pump, tasks, needs.rights, checkpoints, needs.clock, needs.ids, needs.ingress
+            deps.commit_loop,
+            tasks,
+            deps.blob_access,
+            checkpoints,
+            deps.clock,
+            deps.ids,
+            deps.ingress,
         ),
-        ingress=needs.ingress,
-        after_failure=AfterFailure(needs.pump, tasks, needs.rights, checkpoints),
+        ingress=deps.ingress,
+        recovery=ManualRecovery(deps.commit_loop, tasks, deps.blob_access, checkpoints),
         checkpoints=checkpoints,
-        lists=Lists(tasks, needs.pump.store, needs.tokens),
-        watches=Watches(needs.changes, tasks, needs.tokens, needs.clock),
-        files=Files(tasks, needs.changes, needs.relay, needs.egress),
-        principal_of=needs.principal_of,
+        lists=TaskLister(tasks, deps.commit_loop.store, deps.tokens),
+        watches=TaskWatcher(deps.event_feed, tasks, deps.tokens, deps.clock),
+        files=FileReader(tasks, deps.event_feed, deps.relay, deps.egress),
+        principal_of=deps.principal_of,
     )
 
 
@@ -184,17 +192,19 @@ def open_server(
 
 def add_enrollment(
     servers: Sequence[Server],
-    pump: CommitLoop,
-    tasks: Tasks,
+    commit_loop: CommitLoop,
+    tasks: TaskReader,
     tokens: Tokens,
-    office: Office,
+    office: EnrollmentContext,
     admit: Admit,
-    distances: Distances,
+    latencies: LatencyTracker,
 ) -> None:
     """Add EnrollmentService and RegionService to servers that have not started yet."""
     approvals = Approvals(office, admit)
-    regions = RegionAdminServicer(pump, tasks, tokens, office.clock, distances, office, approvals)
-    enrollment = EnrollmentServicer(office, Joining(office, approvals), tokens)
+    regions = RegionAdminServicer(
+        commit_loop, tasks, tokens, office.clock, latencies, office, approvals
+    )
+    enrollment = EnrollmentServicer(office, JoinHandler(office, approvals), tokens)
     for server in servers:
         add_RegionServiceServicer_to_server(regions, server)
         add_EnrollmentServiceServicer_to_server(enrollment, server)

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from federation.server.region.conditions import RegionConditions
-from federation.server.services import Needs
+from federation.server.services import ServiceDeps
 from intertie.api.federation.v1.status_service_pb2_grpc import add_StatusServiceServicer_to_server
 from intertie.model.condition import Condition
 from intertie.model.names import SHARDS
@@ -19,12 +19,12 @@ from intertie.transport.server import Server
 
 def add_status(
     server: Server,
-    needs: Needs,
+    deps: ServiceDeps,
     *,
     state: Path,
     etcd: Where,
     metrics: Metrics,
-    beside: Sequence[Source],
+    extra_sources: Sequence[Source],
 ) -> None:
     """Add StatusService to a server before it starts.
 
@@ -36,36 +36,36 @@ def add_status(
         metrics: Provides the alarm counters.
         extra_sources: Conditions of the etcd session, other replicas and the enrollment listener.
     """
-    id_ = needs.replica
+    id_ = deps.replica
     sources: Sequence[Source] = (
-        common.store(id_, needs.pump),
-        _shards(id_, needs.pump),
-        *beside,
+        common.store(id_, deps.commit_loop),
+        _shards(id_, deps.commit_loop),
+        *extra_sources,
         members(id_, etcd),
         common.certificate(id_, server.identity),
         common.clock(id_, server.agreement),
-        common.backup(id_, state, needs.pump.store),
-        common.guard(id_, lambda: needs.tasks.core.recovery.guard.status()),
+        common.backup(id_, state, deps.commit_loop.store),
+        common.guard(id_, lambda: deps.tasks.core.recovery.guard.status()),
         common.alarms(id_, metrics),
-        RegionConditions(needs.pump, needs.tasks, needs.links, needs.logs, needs.trust_domain),
+        RegionConditions(deps.commit_loop, deps.tasks, deps.sessions, deps.logs, deps.trust_domain),
     )
-    servicer = StatusServicer("federation", id_, needs.clock, sources)
+    servicer = StatusServicer("federation", id_, deps.clock, sources)
     add_StatusServiceServicer_to_server(servicer, server)
 
 
-def _shards(id_: str, pump: CommitLoop) -> Source:
-    async def ask(_: Now) -> Iterable[Condition]:
-        epochs = {head.epoch for head in pump.heads.values()}
+def _shards(id_: str, commit_loop: CommitLoop) -> Source:
+    async def check(_: Now) -> Iterable[Condition]:
+        epochs = {head.epoch for head in commit_loop.heads.values()}
         taken = f", acquired {max(epochs)} times" if epochs else ""
         return [
             Condition(
                 subject=id_,
                 name="shards",
                 need="all are owned",
-                have=f"{len(pump.heads)} of {SHARDS}{taken}",
-                passed=pump.is_loaded and len(pump.heads) == SHARDS,
+                have=f"{len(commit_loop.heads)} of {SHARDS}{taken}",
+                passed=commit_loop.is_loaded and len(commit_loop.heads) == SHARDS,
                 runbook="Store unavailable",
             )
         ]
 
-    return ask
+    return check

@@ -22,29 +22,29 @@ from regional.domain.events import Assigned, AssignRefused
 MAX_RETRIES = 1_000
 
 
-class Assignments:
+class AssignmentVerifier:
     """Verifies the assignments for one region against the federation's public `keys`."""
 
     def __init__(self, region: str, keys: Sequence[StatementKey]) -> None:
         self._region = region
         self._keys = tuple(keys)
 
-    def read(self, link: int, assign: Assign, utc_ms: int) -> Assigned | AssignRefused:
+    def read(self, session: int, assign: Assign, utc_ms: int) -> Assigned | AssignRefused:
         """Return the event for the core: the verified assignment, or why it is rejected."""
         assignment = assign.assignment
         try:
             name = TaskName.parse(assignment.task, "assign.task")
             grant = self._grant(assign, name, utc_ms)
             spec = _spec(assignment)
-        except IntertieError as fault:
+        except IntertieError as exc:
             return AssignRefused(
-                session_id=link,
+                session_id=session,
                 assignment=assignment,
-                reason=fault.reason.value,
-                message=fault.message,
+                reason=exc.reason.value,
+                message=exc.message,
             )
         return Assigned(
-            session_id=link,
+            session_id=session,
             assignment=assignment,
             spec=spec,
             budget_ms=grant.budget_ms,
@@ -63,9 +63,9 @@ class Assignments:
             "payer": (grant.payer, assignment.payer),
             "spec_sha256": (grant.spec_sha256, sha256(assignment.spec).hexdigest()),
         }
-        for field, (granted, meant) in pairs.items():
-            if granted != meant:
-                raise _invalid(f"grant.{field}: is for {granted!r}, not {meant!r}")
+        for field, (granted, expected) in pairs.items():
+            if granted != expected:
+                raise _invalid(f"grant.{field}: is for {granted!r}, not {expected!r}")
         if self._region in (grant.payer, grant.project):  # The usage would count as native work.
             raise _invalid(f"grant.payer: {self._region} is this region, which cannot be a payer")
         was_accepted = assignment.last_seen is not None and assignment.last_seen.accepted
@@ -89,9 +89,9 @@ def _spec(assignment: Assignment) -> TaskSpec:
         raise _invalid(f"assign.local_retries: is not between 0 and {MAX_RETRIES}")
     if not 0 <= assignment.deadline_ms <= limits.MAX_DURATION_MS:
         raise _invalid(f"assign.deadline_ms: {assignment.deadline_ms} is out of range")
-    heard = assignment.last_seen
-    if heard is not None and heard.token.epoch != assignment.epoch:
-        raise _invalid(f"assign.last_heard: {heard.token} belongs to another run")
+    last_seen = assignment.last_seen
+    if last_seen is not None and last_seen.token.epoch != assignment.epoch:
+        raise _invalid(f"assign.last_heard: {last_seen.token} belongs to another run")
     return spec
 
 

@@ -23,32 +23,34 @@ from intertie.wire.audit import HEAD
 from regional.adapters.bans import FederationBans
 from regional.adapters.stubs import FederationStubs
 
-CALL_S = 20.0
+CALL_TIMEOUT_S = 20.0
 
 
-def exchange(stubs: FederationStubs, clock: Clock) -> Callable[[AuditLog], Awaitable[None]]:
+def head_exchanger(stubs: FederationStubs, clock: Clock) -> Callable[[AuditLog], Awaitable[None]]:
     """Return a function that exchanges audit log heads with the federation."""
 
-    async def tell(log: AuditLog) -> None:
+    async def exchange_heads(log: AuditLog) -> None:
         own = await heads_of(log.store, (AUDIT,))
         if not own or not stubs.has_any:
             return
         request = pb.ExchangeHeadsRequest(head=HEAD.to_pb(own[0]))
         try:
-            answer = await stubs.audit().ExchangeHeads(request, timeout=CALL_S)
+            response = await stubs.audit().ExchangeHeads(request, timeout=CALL_TIMEOUT_S)
         except grpc.aio.AioRpcError as failure:
             raise error_from_rpc(failure) from failure
-        head = HEAD.from_pb(answer.head, "head")
+        head = HEAD.from_pb(response.head, "head")
         await log.append(told("federation", "federation", head, clock.now().utc_ms))
 
-    return tell
+    return exchange_heads
 
 
-def noted(bans: FederationBans, trail: Trail, clock: Clock) -> Callable[[BanList], None]:
+def audited_ban_handler(
+    bans: FederationBans, trail: Trail, clock: Clock
+) -> Callable[[BanList], None]:
     """Return a handler that applies the federation's ban list and audits each change."""
 
-    def heard(message: BanList) -> None:
-        if bans.heard(message):
+    def on_bans(message: BanList) -> None:
+        if bans.update(message):
             entry = AuditEntry(
                 kind=Kind.ACT,
                 at_ms=clock.now().utc_ms,
@@ -59,4 +61,4 @@ def noted(bans: FederationBans, trail: Trail, clock: Clock) -> Callable[[BanList
             )
             trail.note(entry)
 
-    return heard
+    return on_bans

@@ -26,18 +26,18 @@ class FederationBans:
     def load(self) -> None:
         """Apply the list that an earlier process saved."""
         if self._path.exists():
-            kept = json.loads(read_private(self._path))
-            self._take(BanList(ids=tuple(kept["ids"]), serials=tuple(kept["serials"])))
+            stored = json.loads(read_private(self._path))
+            self._apply(BanList(ids=tuple(stored["ids"]), serials=tuple(stored["serials"])))
 
-    def heard(self, message: BanList) -> bool:
+    def update(self, message: BanList) -> bool:
         """Apply a list immediately, then save it. Return whether it changed."""
         if message == self._last:
             return False
-        self._take(message)
-        kept = {"ids": message.ids, "serials": message.serials}
-        write_private(self._path, json.dumps(kept).encode())
+        self._apply(message)
+        stored = {"ids": message.ids, "serials": message.serials}
+        write_private(self._path, json.dumps(stored).encode())
         return True
 
-    def _take(self, message: BanList) -> None:
+    def _apply(self, message: BanList) -> None:
         self._last = message
         self._bans.replace(message.serials, message.ids, LINK)

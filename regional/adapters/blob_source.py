@@ -25,7 +25,7 @@ from intertie.transport.client import clock_metadata
 from intertie.transport.rpc_errors import error_from_rpc
 from regional.domain.runs.run import RegionRun
 
-FETCH_S = 3_600.0
+FETCH_TIMEOUT_S = 3_600.0
 """Timeout for fetching one blob."""
 PEER_CHUNK = 256 << 10
 _UNOBTAINABLE = {Reason.NOT_FOUND, Reason.REGION_UNREACHABLE, Reason.RESIDENCY_VIOLATION}
@@ -65,7 +65,7 @@ class CheckpointRelay:
                 problem = error_from_rpc(failure)
                 if problem.reason not in _UNOBTAINABLE:
                     raise problem from None
-                _log.info("checkpoint blob not relayed", task=task, why=problem.message)
+                _log.info("checkpoint blob not relayed", task=task, error=problem.message)
             else:
                 return True
         return False
@@ -74,11 +74,11 @@ class CheckpointRelay:
         read = self._stub().ReadTaskCheckpoint
         # The position of the last byte gives the size.
         request, size = ReadTaskCheckpointRequest(name=task, sha256=sha256, offset=-1), 0
-        async for chunk in read(request, timeout=FETCH_S):
+        async for chunk in read(request, timeout=FETCH_TIMEOUT_S):
             size = chunk.offset + len(chunk.data)
         upload = await self._blobs.begin(sha256, size, owner="relay")
         request.offset = upload.offset
-        async for chunk in read(request, timeout=FETCH_S):
+        async for chunk in read(request, timeout=FETCH_TIMEOUT_S):
             await upload.append(chunk.offset, chunk.data)
         await upload.finish()
 
@@ -101,14 +101,14 @@ class BlobSource:
         stubs: Stubs,
         clock: Clock,
         peers: Mapping[str, str] | None = None,
-        arrived: Callable[[int, int], None] | None = None,
+        on_transfer: Callable[[int, int], None] | None = None,
         relay: CheckpointRelay | None = None,
     ) -> None:
         self._blobs = blobs
         self._stubs = stubs
         self._clock = clock
         self._peers = dict(peers or {})
-        self._arrived = arrived
+        self._on_transfer = on_transfer
         self._relay = relay
         self._fetching: dict[str, asyncio.Task[None]] = {}
 
@@ -142,12 +142,12 @@ class BlobSource:
                 await self._copy(stub, sha256)
             except grpc.aio.AioRpcError as failure:
                 problem = error_from_rpc(failure)
-            except IntertieError as fault:
-                problem = fault
+            except IntertieError as exc:
+                problem = exc
             else:
                 return
         for peer, url in self._peers.items():
-            if await self._copy_of_peer(peer, url, sha256):
+            if await self._copy_from_peer(peer, url, sha256):
                 return
         if self._relay is None or not await self._relay.fetch(sha256):
             raise problem
@@ -159,19 +159,21 @@ class BlobSource:
             raise _missing(sha256)
         upload = await self._blobs.begin(sha256, stat.size_bytes, owner="federation")
         if upload.offset < upload.size:
-            begun, begun_ns = upload.offset, self._clock.now().boot_ns
+            start_offset, start_ns = upload.offset, self._clock.now().boot_ns
             call = stub.ReadBlob(
                 pb.ReadBlobRequest(sha256=sha256, offset=upload.offset),
-                timeout=FETCH_S,
+                timeout=FETCH_TIMEOUT_S,
                 metadata=clock_metadata(self._clock),
             )
             async for chunk in call:
                 await upload.append(chunk.offset, chunk.data)
-            if self._arrived is not None:
-                self._arrived(upload.offset - begun, self._clock.now().boot_ns - begun_ns)
+            if self._on_transfer is not None:
+                self._on_transfer(
+                    upload.offset - start_offset, self._clock.now().boot_ns - start_ns
+                )
         await upload.finish()
 
-    async def _copy_of_peer(self, peer: str, url: str, sha256: str) -> bool:
+    async def _copy_from_peer(self, peer: str, url: str, sha256: str) -> bool:
         """Copy a blob from a peer's blob root, and return whether it was there.
 
         Raises:
@@ -188,8 +190,8 @@ class BlobSource:
                 await _append_all(upload, file)
             finally:
                 await asyncio.to_thread(file.close)
-        except OSError as refusal:
-            raise StoreUnavailableError(f"blob root of {peer}: {refusal}") from refusal
+        except OSError as exc:
+            raise StoreUnavailableError(f"blob root of {peer}: {exc}") from exc
         await upload.finish()
         _log.info("copied blob from peer", peer=peer, sha256=sha256, size=size)
         return True

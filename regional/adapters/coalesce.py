@@ -11,19 +11,19 @@ from intertie.model.federation_session import RunUpdate
 from intertie.model.states import RunState
 from regional.domain.events import ToFederation
 
-_ALWAYS_TOLD = frozenset({RunState.RUNNING, RunState.STOPPING, RunState.ENDED})
+_ALWAYS_SENT = frozenset({RunState.RUNNING, RunState.STOPPING, RunState.ENDED})
 
 
-def newest_only(effects: Sequence[object]) -> Sequence[object]:
+def coalesce_run_updates(effects: Sequence[object]) -> Sequence[object]:
     """Return the effects of one commit, in order, without superseded run updates."""
-    kept: list[object] = []
+    result: list[object] = []
     later: set[tuple[str, int]] = set()
     for effect in reversed(effects):
         if isinstance(effect, ToFederation) and isinstance(effect.message, RunUpdate):
             run = (effect.message.task, effect.session_id)
-            if run in later and effect.message.state not in _ALWAYS_TOLD:
+            if run in later and effect.message.state not in _ALWAYS_SENT:
                 continue
             later.add(run)
-        kept.append(effect)
-    kept.reverse()
-    return kept
+        result.append(effect)
+    result.reverse()
+    return result

@@ -26,8 +26,8 @@ class Egress:
         clock: For transfer rules that expire.
     """
 
-    def __init__(self, pump: CommitLoop, jurisdiction: str, clock: Clock) -> None:
-        self._pump = pump
+    def __init__(self, commit_loop: CommitLoop, jurisdiction: str, clock: Clock) -> None:
+        self._commit_loop = commit_loop
         self._jurisdiction = jurisdiction
         self._clock = clock
 
@@ -47,11 +47,11 @@ class Egress:
         )
 
     def _policy(self) -> Policy:
-        row = self._pump.runtime.view.get(POLICY, ONLY)
+        row = self._commit_loop.runtime.view.get(POLICY, ONLY)
         return decode_policy(row.body) if isinstance(row, KnownPolicy) else NONE
 
 
-def policy_heard(update: PolicyUpdate) -> PolicyReceived:
+def decode_policy_update(update: PolicyUpdate) -> PolicyReceived:
     """Verify and decode a policy update, and return the event for the core."""
     digest = sha256(update.body).hexdigest()
     if digest != update.sha256 or update.revision < 0:

@@ -44,9 +44,9 @@ from intertie.transport.rpc_errors import error_of_call, told_why
 from intertie.transport.session_stream import MAX_BACKLOG, EventSink
 from intertie.transport.versions import agree
 from intertie.wire.federation_session import federation_message_from_pb, region_message_to_pb
-from regional.adapters.assignments import Assignments
-from regional.adapters.egress import policy_heard
-from regional.adapters.resync import recall
+from regional.adapters.assignments import AssignmentVerifier
+from regional.adapters.egress import decode_policy_update
+from regional.adapters.resync import resync_page
 from regional.domain.events import (
     FederationConnected,
     FederationDisconnected,
@@ -54,7 +54,7 @@ from regional.domain.events import (
     RenewalSent,
 )
 
-FIRST_BACKOFF_S, MOST_BACKOFF_S = 0.2, 1.0
+MIN_BACKOFF_S, MAX_BACKOFF_S = 0.2, 1.0
 FIRST_RENEWAL_S = 1.0
 RENEWALS = 6
 """Number of renewals per lease period (docs/safety.md)."""
@@ -72,19 +72,19 @@ class Reader(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Peers:
+class ClientDeps:
     """The parts of the region that the client depends on."""
 
     core: EventSink
     store: Store
     reader: Reader
-    assignments: Assignments
+    assignments: AssignmentVerifier
     hello: Callable[[], RegionHello]
     channels: Channels
     clock: Clock
     rng: random.Random
-    beacons: Callable[[Beacons], None]
-    banned: Callable[[BanList], None]
+    on_beacons: Callable[[Beacons], None]
+    on_bans: Callable[[BanList], None]
 
 
 def jittered_s(backoff_s: float, rng: random.Random) -> float:
@@ -92,7 +92,7 @@ def jittered_s(backoff_s: float, rng: random.Random) -> float:
     return rng.uniform(backoff_s / 2, backoff_s)
 
 
-class FederationLink:
+class FederationClient:
     """Keeps one session to the federation open.
 
     Args:
@@ -102,19 +102,21 @@ class FederationLink:
         hello_timeout_s: Timeout for the replica's hello.
     """
 
-    def __init__(self, target: str, server_name: str, peers: Peers, *, hello_s: float) -> None:
+    def __init__(
+        self, target: str, server_name: str, deps: ClientDeps, *, hello_timeout_s: float
+    ) -> None:
         self._target = target
         self._server_name = server_name
-        self._peers = peers
-        self._hello_s = hello_s
+        self._deps = deps
+        self._hello_timeout_s = hello_timeout_s
         self._number = 0
         self._outbox: Outbox[session_pb2.RegionMessage] | None = None
-        self._has_told = asyncio.Event()
+        self._summary_sent = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._renew_s = FIRST_RENEWAL_S
         self._seq = 0
         self._features: tuple[str, ...] = ()
-        self._said = (0, "")
+        self._last_logged = (0, "")
 
     @property
     def number(self) -> int:
@@ -137,70 +139,70 @@ class FederationLink:
         if self._outbox is not None and self._number == number:
             self._outbox.put(region_message_to_pb(message))
             if isinstance(message, Summary):
-                self._has_told.set()
+                self._summary_sent.set()
 
-    def tell(self, feature: str, message: FromRegion) -> None:
+    def send_if_supported(self, feature: str, message: FromRegion) -> None:
         """Queue a message on the current session, if the replica supports the feature."""
         if self._outbox is not None and feature in self._features:
             self._outbox.put(region_message_to_pb(message))
 
-    def hang_up(self, why: IntertieError, number: int = 0) -> None:
+    def disconnect(self, reason: IntertieError, number: int = 0) -> None:
         """Close the session with this number (0 for the current one). The client reconnects."""
         if self._outbox is not None and number in (0, self._number):
-            self._outbox.close(why)
+            self._outbox.close(reason)
 
     # --- connection loop -------------------------------------------------------------------------
 
     async def _run(self) -> None:
-        backoff_s = FIRST_BACKOFF_S
+        backoff_s = MIN_BACKOFF_S
         # Do not rely on cancellation alone: a TaskGroup drops it if a child fails simultaneously.
         while self._task is asyncio.current_task():
-            attached_ns = self._peers.clock.now().boot_ns
+            attached_ns = self._deps.clock.now().boot_ns
             try:
                 await self._attach()
             except IntertieError as problem:
-                self._say(problem)
+                self._log_end(problem)
             except asyncio.CancelledError:
                 # grpc.aio also raises this when the channel is closed during a call.
                 task = asyncio.current_task()
                 if task is None or task.cancelling():
                     raise
-            lived_s = (self._peers.clock.now().boot_ns - attached_ns) / 1e9
-            backoff_s = FIRST_BACKOFF_S if lived_s > MOST_BACKOFF_S else backoff_s * 2
-            backoff_s = min(backoff_s, MOST_BACKOFF_S)
-            await asyncio.sleep(jittered_s(backoff_s, self._peers.rng))
+            duration_s = (self._deps.clock.now().boot_ns - attached_ns) / 1e9
+            backoff_s = MIN_BACKOFF_S if duration_s > MAX_BACKOFF_S else backoff_s * 2
+            backoff_s = min(backoff_s, MAX_BACKOFF_S)
+            await asyncio.sleep(jittered_s(backoff_s, self._deps.rng))
 
-    def _say(self, problem: IntertieError) -> None:
+    def _log_end(self, problem: IntertieError) -> None:
         """Log why a session ended. The same error on consecutive attempts is logged once."""
         ending = (self._number, str(problem))
-        if ending != self._said:
+        if ending != self._last_logged:
             log = _log.error if problem.reason is Reason.SESSION_TAKEN else _log.warning
             log("federation session ended", target=self._target, problem=str(problem))
-        self._said = ending
+        self._last_logged = ending
 
     async def _attach(self) -> None:
         """Run one session. Raises the error that ended it, if there is one."""
-        channel = self._peers.channels.get(self._target, self._server_name)
-        metadata = clock_metadata(self._peers.clock)
+        channel = self._deps.channels.get(self._target, self._server_name)
+        metadata = clock_metadata(self._deps.clock)
         call = told_why(FederationSessionServiceStub(channel).Attach(metadata=metadata))
         try:
-            await call.write(pb.AttachRequest(messages=[region_message_to_pb(self._peers.hello())]))
-            async with asyncio.timeout(self._hello_s):
+            await call.write(pb.AttachRequest(messages=[region_message_to_pb(self._deps.hello())]))
+            async with asyncio.timeout(self._hello_timeout_s):
                 first = await _read(call)
-            await self._exchange(call, self._hello(first), first)
+            await self._exchange(call, self._check_hello(first), first)
         except grpc.aio.AioRpcError as failure:
-            raise self._peers.channels.told(failure) from failure
+            raise self._deps.channels.told(failure) from failure
         except TimeoutError:
             raise error(
                 Reason.UNREACHABLE, f"{self._target} did not respond to the hello."
             ) from None
         except asyncio.InvalidStateError:  # The stream had already ended when it was written to.
-            if (told := await error_of_call(call)) is not None:
-                raise told from None
+            if (status_error := await error_of_call(call)) is not None:
+                raise status_error from None
         finally:
             call.cancel()
 
-    def _hello(self, first: pb.AttachResponse) -> FederationHello:
+    def _check_hello(self, first: pb.AttachResponse) -> FederationHello:
         hello = federation_message_from_pb(first.messages[0]) if first.messages else None
         if not isinstance(hello, FederationHello):
             raise error(Reason.VERSION_UNSUPPORTED, f"{self._target} did not send a hello.")
@@ -218,8 +220,8 @@ class FederationLink:
         self._number = number = next(_numbers)
         outbox: Outbox[session_pb2.RegionMessage] = Outbox()
         self._outbox = outbox
-        self._has_told = asyncio.Event()
-        core = self._peers.core
+        self._summary_sent = asyncio.Event()
+        core = self._deps.core
         core.post(
             FederationConnected(
                 session_id=number,
@@ -235,12 +237,12 @@ class FederationLink:
                     group.create_task(self._write(call, outbox)),
                     group.create_task(self._renew(outbox)),
                 ]
-                await self._hear(call, first, number, group)
+                await self._receive(call, first, number, group)
                 outbox.close()
                 for task in tasks:
                     task.cancel()
         except BaseExceptionGroup as several:
-            raise _first_of(several) from None
+            raise _best_error(several) from None
         finally:
             outbox.close()
             self._outbox = None
@@ -262,15 +264,15 @@ class FederationLink:
         That order lets the federation stop reassigned runs before it grants a lease. Otherwise a
         `move` run that waits for a lease could start in parallel with its replacement.
         """
-        await self._has_told.wait()
+        await self._summary_sent.wait()
         while not outbox.is_closed:
             self._seq += 1
-            sent_ns = self._peers.clock.now().boot_ns
-            self._peers.core.post(RenewalSent(seq=self._seq, sent_ns=sent_ns))
+            sent_ns = self._deps.clock.now().boot_ns
+            self._deps.core.post(RenewalSent(seq=self._seq, sent_ns=sent_ns))
             outbox.put(region_message_to_pb(LeaseRenew(seq=self._seq)))
             await asyncio.sleep(self._renew_s)
 
-    async def _hear(
+    async def _receive(
         self,
         call: grpc.aio.StreamStreamCall[pb.AttachRequest, pb.AttachResponse],
         first: pb.AttachResponse,
@@ -282,40 +284,40 @@ class FederationLink:
             for envelope in response.messages[start:]:
                 message = federation_message_from_pb(envelope)
                 if isinstance(message, ReadBytes):
-                    group.create_task(self._answer(message, number))
+                    group.create_task(self._serve_read(message, number))
                 elif isinstance(message, ResyncRequest):
-                    group.create_task(self._recall(message, number))
+                    group.create_task(self._serve_resync(message, number))
                 else:
                     self._dispatch(number, message)
             start = 0
-            await self._peers.core.wait_for_backlog(MAX_BACKLOG)
+            await self._deps.core.wait_for_backlog(MAX_BACKLOG)
 
     def _dispatch(self, number: int, message: FromFederation) -> None:
-        peers = self._peers
+        deps = self._deps
         match message:
             case Assign():
-                utc_ms = peers.clock.now().utc_ms
-                peers.core.post(peers.assignments.read(number, message, utc_ms))
+                utc_ms = deps.clock.now().utc_ms
+                deps.core.post(deps.assignments.read(number, message, utc_ms))
             case Beacons():
-                peers.beacons(message)
+                deps.on_beacons(message)
             case BanList():
-                peers.banned(message)
+                deps.on_bans(message)
             case PolicyUpdate():
-                peers.core.post(policy_heard(message))
+                deps.core.post(decode_policy_update(message))
             case FederationHello():
                 raise error(Reason.INVALID_FIELD, f"{self._target} sent a second hello.")
             case _:
                 if isinstance(message, LeaseGrant) and message.lease_ms > 0:
                     self._renew_s = max(0.1, message.lease_ms / 1000 / RENEWALS)
-                peers.core.post(FederationMessage(session_id=number, message=message))
+                deps.core.post(FederationMessage(session_id=number, message=message))
 
-    async def _answer(self, request: ReadBytes, number: int) -> None:
-        self.send(number, await self._peers.reader.read(request))
+    async def _serve_read(self, request: ReadBytes, number: int) -> None:
+        self.send(number, await self._deps.reader.read(request))
 
-    async def _recall(self, asked: ResyncRequest, number: int) -> None:
+    async def _serve_resync(self, request: ResyncRequest, number: int) -> None:
         # The federation asks again at the next run inventory.
         with suppress(StoreUnavailableError):
-            self.send(number, await recall(self._peers.store, asked))
+            self.send(number, await resync_page(self._deps.store, request))
 
 
 async def _read(
@@ -338,18 +340,18 @@ async def _responses(
             yield await _read(call)
 
 
-def _first_of(several: BaseExceptionGroup[BaseException]) -> BaseException:
+def _best_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
     """Return the most informative error, preferring a status to a failed write after it."""
-    found = list(_leaves(several))
-    named = [fault for fault in found if not isinstance(fault, asyncio.InvalidStateError)]
-    return (named or found)[0]
+    errors = list(_leaves(group))
+    informative = [exc for exc in errors if not isinstance(exc, asyncio.InvalidStateError)]
+    return (informative or errors)[0]
 
 
-def _leaves(several: BaseExceptionGroup[BaseException]) -> list[BaseException]:
+def _leaves(group: BaseExceptionGroup[BaseException]) -> list[BaseException]:
     leaves: list[BaseException] = []
-    for fault in several.exceptions:
-        if isinstance(fault, BaseExceptionGroup):
-            leaves += _leaves(fault)
+    for exc in group.exceptions:
+        if isinstance(exc, BaseExceptionGroup):
+            leaves += _leaves(exc)
         else:
-            leaves.append(fault)
+            leaves.append(exc)
     return leaves

@@ -13,7 +13,7 @@ FEATURES = ("read_bytes", "digest", "policy", BEACONS, BANS, RESTORES)
 
 
 def region_hello(
-    config: Config, incarnation: str, keys: Keys, beacon: str, pump: CommitLoop
+    config: Config, incarnation: str, keys: Keys, beacon: str, commit_loop: CommitLoop
 ) -> RegionHello:
     """Return the region's hello. `beacon` is the beacon's address, or empty if it is disabled."""
     return RegionHello(
@@ -26,6 +26,6 @@ def region_hello(
         features=FEATURES,
         log_vkey=keys.log.key.vkey,
         beacon=beacon,
-        high_water=high_water(pump),
+        high_water=high_water(commit_loop),
         coordinates=config.coordinates,
     )

@@ -20,23 +20,27 @@ _run, _grant = decoder(RegionRun), decoder(SignedGrant)
 _NO_GRANT = SignedGrant(b"", 0, (), b"")
 
 
-async def recall(store: Store, asked: ResyncRequest) -> ResyncPage:
+async def resync_page(store: Store, request: ResyncRequest) -> ResyncPage:
     """Return one page of runs. Raises StoreUnavailableError."""
-    named, _, after = asked.page.partition("/")
+    named, _, after = request.page.partition("/")
     kind = DONE if named == DONE else RUN
     runs: list[ResyncRun] = []
     size, next_ = 0, f"{DONE}/" if kind == RUN else ""
     for row in await store.list_rows(kind, LISTED, after=after, limit=PAGE_ROWS):
         run = _run(row.body)
-        if not run.native and not run.rank and (told := await _told(store, run)) is not None:
-            runs.append(told)
+        if (
+            not run.native
+            and not run.rank
+            and (entry := await _describe_run(store, run)) is not None
+        ):
+            runs.append(entry)
         size, next_ = size + len(row.body), f"{kind}/{row.ord}"
         if size >= PAGE_BYTES:
             break
-    return ResyncPage(page=asked.page, runs=tuple(runs), next=next_)
+    return ResyncPage(page=request.page, runs=tuple(runs), next=next_)
 
 
-async def _told(store: Store, head: RegionRun) -> ResyncRun | None:
+async def _describe_run(store: Store, head: RegionRun) -> ResyncRun | None:
     """Describe a run, given its rank 0. Return None if the run is being purged."""
     ranks = [head]
     for rank in range(1, head.resources.nodes):
@@ -45,8 +49,8 @@ async def _told(store: Store, head: RegionRun) -> ResyncRun | None:
         if body is None:
             return None
         ranks.append(_run(body))
-    kept = await store.get(SHARD, GRANT, head.key)
-    signed = _grant(kept) if kept is not None else _NO_GRANT
+    stored = await store.get(SHARD, GRANT, head.key)
+    signed = _grant(stored) if stored is not None else _NO_GRANT
     return ResyncRun(
         update=build_update(ranks),
         variant=head.variant,

@@ -23,7 +23,7 @@ from regional.domain.runs.run import RegionRun
 _UNREADABLE = {Reason.NOT_FOUND, Reason.TOO_LARGE, Reason.INVALID_FIELD}
 """Errors that mean a manifest is not stored here or is unusable, so it references no files."""
 
-STEP = 500
+BATCH_SIZE = 500
 """Maximum rows per commit, so that purging delays other work by at most one batch."""
 PAUSE_S = 0.05
 
@@ -36,37 +36,37 @@ class RunRetention:
     Rows are scanned in order of task creation, up to the cutoff. Usage stays in the metering log.
     """
 
-    def __init__(self, pump: CommitLoop, clock: Clock, keep_ms: int) -> None:
-        assert keep_ms > 0, "retention must be positive"
-        self._pump = pump
+    def __init__(self, commit_loop: CommitLoop, clock: Clock, retention_ms: int) -> None:
+        assert retention_ms > 0, "retention must be positive"
+        self._commit_loop = commit_loop
         self._clock = clock
-        self._keep_ms = keep_ms
+        self._retention_ms = retention_ms
 
     async def sweep(self) -> int:
         """Purge all expired runs and return their number."""
-        before_ms = self._clock.now().utc_ms - self._keep_ms
-        after, gone = "", 0
+        before_ms = self._clock.now().utc_ms - self._retention_ms
+        after, purged = "", 0
         while True:
-            rows = await self._pump.store.list_rows(
-                DONE, LISTED, after=after, before=order_at_ms(before_ms), limit=STEP
+            rows = await self._commit_loop.store.list_rows(
+                DONE, LISTED, after=after, before=order_at_ms(before_ms), limit=BATCH_SIZE
             )
             runs = [_decode(row.body) for row in rows]
-            due = tuple(run.key for run in runs if run.ended_ms < before_ms)
-            if due:
-                await self._forget(due)
-                gone += len(due)
-            if len(rows) < STEP:
-                return gone
+            expired = tuple(run.key for run in runs if run.ended_ms < before_ms)
+            if expired:
+                await self._purge(expired)
+                purged += len(expired)
+            if len(rows) < BATCH_SIZE:
+                return purged
             after = rows[-1].ord
             await asyncio.sleep(PAUSE_S)
 
-    async def _forget(self, due: tuple[str, ...]) -> None:
-        await self._pump.call(
-            lambda correlation_id: PurgeRuns(correlation_id=correlation_id, runs=due)
+    async def _purge(self, expired: tuple[str, ...]) -> None:
+        await self._commit_loop.call(
+            lambda correlation_id: PurgeRuns(correlation_id=correlation_id, runs=expired)
         )
 
 
-class BlobNeeds:
+class BlobReferences:
     """Decides which blobs can be deleted.
 
     A live run needs its files, data and checkpoint. A finished run needs its logs, its outputs and
@@ -79,14 +79,14 @@ class BlobNeeds:
     def __init__(self, store: Store, blobs: BlobStore) -> None:
         self._store = store
         self._blobs = blobs
-        self._read_for_ms = -1
+        self._scanned_cutoff_ms = -1
         self._needed: frozenset[bytes] = frozenset()
 
     async def let_go(self, sha256: str, before_utc_ms: int) -> bool:
         """Return whether a blob is unneeded and unused since the cutoff. Hold the blob's lock."""
-        if before_utc_ms != self._read_for_ms:
+        if before_utc_ms != self._scanned_cutoff_ms:
             self._needed = await self._all_needed()
-            self._read_for_ms = before_utc_ms
+            self._scanned_cutoff_ms = before_utc_ms
         if bytes.fromhex(sha256) in self._needed:
             return False
         return await self._blobs.is_aged(sha256, before_utc_ms)
@@ -97,7 +97,7 @@ class BlobNeeds:
         for kind in (RUN, DONE, UNFENCED):
             async for row in self._store.scan(SHARD, kind):
                 run = _decode(row.body)
-                needed.update(_own(run))
+                needed.update(_direct_references(run))
                 if run.checkpoint is not None:
                     manifests.update(*(s.manifests for s in run.checkpoint.snapshots))
         for manifest in manifests:
@@ -107,14 +107,14 @@ class BlobNeeds:
     async def _files_of(self, manifest: str) -> list[str]:
         try:
             files = decode_manifest(await self._blobs.get(manifest, MAX_BYTES)).files
-        except IntertieError as fault:
-            if fault.reason not in _UNREADABLE:
+        except IntertieError as exc:
+            if exc.reason not in _UNREADABLE:
                 raise
             return []
         return [ref.sha256 for ref in files]
 
 
-def _own(run: RegionRun) -> Iterator[str]:
+def _direct_references(run: RegionRun) -> Iterator[str]:
     """Yield the digests that a run references directly."""
     for file in (*run.logs, *run.outputs):
         yield file.sha256
@@ -124,8 +124,8 @@ def _own(run: RegionRun) -> Iterator[str]:
             yield run.spec.run.function
 
 
-def sweepers(
-    config: Config, pump: CommitLoop, blobs: BlobStore, clock: Clock
+def make_sweepers(
+    config: Config, commit_loop: CommitLoop, blobs: BlobStore, clock: Clock
 ) -> tuple[Sweeper, ...]:
     """Create the sweepers of a region, without starting them."""
     collector = BlobCollector(
@@ -133,10 +133,10 @@ def sweepers(
         clock,
         upload_ms=config.blob.give_up_after,
         keep_ms=config.blob.keep,
-        let_go=BlobNeeds(pump.store, blobs).let_go,
+        let_go=BlobReferences(commit_loop.store, blobs).let_go,
     )
     return (
-        Sweeper("request ids", Retention(pump.store, clock, REQUESTS).sweep),
-        Sweeper("ended runs", RunRetention(pump, clock, config.retention.runs).sweep),
+        Sweeper("request ids", Retention(commit_loop.store, clock, REQUESTS).sweep),
+        Sweeper("ended runs", RunRetention(commit_loop, clock, config.retention.runs).sweep),
         Sweeper("blobs", collector.sweep, config.blob.collect_every / 1000),
     )

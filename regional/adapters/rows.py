@@ -20,7 +20,7 @@ from regional.domain.restore.reconciler import RESTORED, RestoreMarker
 from regional.domain.runs.run import RegionRun
 from regional.domain.session import HIGH_WATER
 
-UNSEEN = frozenset({DONE, PENDING, GRANT})
+UNCACHED_KINDS = frozenset({DONE, PENDING, GRANT})
 """Row kinds that are written to the store but not cached in memory."""
 DECODERS: Mapping[str, Callable[[bytes], object]] = {
     RUN: decoder(RegionRun),
@@ -40,7 +40,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
 }
 
 
-def high_water(pump: CommitLoop) -> HighWater | None:
+def high_water(commit_loop: CommitLoop) -> HighWater | None:
     """Return the latest high-water mark received from the federation, if the core is loaded."""
-    core = pump.runtime.core
+    core = commit_loop.runtime.core
     return core.session.high_water if isinstance(core, RegionCore) else None

@@ -32,7 +32,7 @@ MAX_READS = 512
 STREAMS = ("stdout", "stderr")
 _ON_NODE = frozenset({RunState.STARTING, RunState.RUNNING, RunState.STOPPING, RunState.STAGING})
 
-AskNode = Callable[[str, AgentRead], Awaitable[AgentByteChunk]]
+ReadFromNode = Callable[[str, AgentRead], Awaitable[AgentByteChunk]]
 
 _decode = decoder(RegionRun)
 
@@ -52,55 +52,59 @@ class RunReader:
         self,
         store: Store,
         blobs: BlobStore,
-        ask_node: AskNode,
+        read_from_node: ReadFromNode,
         egress: Egress,
         checkpoints: CheckpointIndex,
     ) -> None:
         self._store = store
         self._blobs = blobs
-        self._ask_node = ask_node
+        self._read_from_node = read_from_node
         self._egress = egress
         self._checkpoints = checkpoints
-        self._reading = 0
+        self._active_reads = 0
 
     async def read(self, request: ReadBytes) -> ByteChunk:
         """Return the requested chunk. Errors are returned in the message, not raised."""
-        self._reading += 1
+        self._active_reads += 1
         try:
-            if self._reading > MAX_READS:
+            if self._active_reads > MAX_READS:
                 raise error(Reason.RATE_LIMITED, f"{MAX_READS} reads are already in progress.")
             return await self._read(request)
-        except IntertieError as fault:
-            return _refused(request, fault.reason, fault.message)
+        except IntertieError as exc:
+            return _error_chunk(request, exc.reason, exc.message)
         except StoreUnavailableError:
-            return _refused(request, Reason.STORE_UNAVAILABLE, "The region's store is unavailable.")
+            return _error_chunk(
+                request, Reason.STORE_UNAVAILABLE, "The region's store is unavailable."
+            )
         finally:
-            self._reading -= 1
+            self._active_reads -= 1
 
     async def _read(self, request: ReadBytes) -> ByteChunk:
         if request.checkpoint_blob:
-            return await self._checkpoint(request)
+            return await self._read_checkpoint(request)
         if request.limit < 1:
             raise invalid("limit", "must be at least 1")
         if not request.path and request.stream not in STREAMS:
             raise invalid("stream", f"{request.stream[:40]!r} is not one of {', '.join(STREAMS)}")
-        run = await self._run(request)
+        run = await self._find_run(request)
         self._egress.check(run, request)
         if request.path:
-            return await self._output(run, request)
+            return await self._read_output(run, request)
         if run.state in _ON_NODE:
-            answer = await self._live(run, request)
-            if answer.error != Reason.NOT_FOUND:
-                return answer
-            run = await self._run(request)  # The node has purged the run, or not received it yet.
+            response = await self._read_live(run, request)
+            if response.error != Reason.NOT_FOUND:
+                return response
+            run = await self._find_run(
+                request
+            )  # The node has purged the run, or not received it yet.
             if run.state in _ON_NODE and run.has_started:
-                return answer
+                return response
         if run.state is RunState.ENDED:
-            return await self._kept(_pieces(run.logs, request.stream), request)
+            return await self._read_stored(_segments(run.logs, request.stream), request)
         await asyncio.sleep(min(request.wait_ms, MAX_WAIT_MS) / 1000)
         return _chunk(request, b"", max(request.offset, 0), final=False)
 
-    async def _run(self, request: ReadBytes) -> RegionRun:
+    async def _find_run(self, request: ReadBytes) -> RegionRun:
         """Return the committed state of the requested run and rank, live or finished."""
         id_ = order_of_id(TaskName.parse(request.task, "task").id)
         for kind in (RUN, DONE):
@@ -109,8 +113,8 @@ class RunReader:
             )
             for row in rows:
                 run = _decode(row.body)
-                is_asked = (run.token.epoch.n, run.rank) == (request.run, request.rank)
-                if run.task == request.task and is_asked:
+                is_match = (run.token.epoch.n, run.rank) == (request.run, request.rank)
+                if run.task == request.task and is_match:
                     return run
         rank = f"rank {request.rank} of " if request.rank else ""
         raise error(
@@ -119,12 +123,13 @@ class RunReader:
             remedy="List the runs of the task.",
         )
 
-    async def _checkpoint(self, request: ReadBytes) -> ByteChunk:
-        run, digest = await self._run(request), request.checkpoint_blob
+    async def _read_checkpoint(self, request: ReadBytes) -> ByteChunk:
+        run, digest = await self._find_run(request), request.checkpoint_blob
         size = self._checkpoints.cached_size(run.task, digest)
         if size is None or request.limit < 1:
             others = [
-                await self._run(changed(request, rank=n)) for n in range(1, run.resources.nodes)
+                await self._find_run(changed(request, rank=n))
+                for n in range(1, run.resources.nodes)
             ]
             sizes = await self._checkpoints.load(run.task, newest_checkpoint([run, *others]))
             size = sizes.get(digest)
@@ -133,10 +138,10 @@ class RunReader:
         self._egress.check(run, request)
         if size is None:
             raise error(Reason.NOT_FOUND, f"The checkpoint of {run.task} has no blob {digest}.")
-        return await self._kept([StoredFile(path="", sha256=digest, size=size)], request)
+        return await self._read_stored([StoredFile(path="", sha256=digest, size=size)], request)
 
-    async def _live(self, run: RegionRun, request: ReadBytes) -> ByteChunk:
-        answer = await self._ask_node(
+    async def _read_live(self, run: RegionRun, request: ReadBytes) -> ByteChunk:
+        response = await self._read_from_node(
             run.node,
             AgentRead(
                 id=0,
@@ -148,53 +153,53 @@ class RunReader:
                 wait_ms=min(request.wait_ms, MAX_WAIT_MS),
             ),
         )
-        if answer.error:
-            return _refused(request, _reason(answer.error), answer.error_message)
+        if response.error:
+            return _error_chunk(request, _reason(response.error), response.error_message)
         return ByteChunk(
             id=request.id,
-            data=answer.data,
-            offset=answer.offset,
-            next_offset=answer.next_offset,
+            data=response.data,
+            offset=response.offset,
+            next_offset=response.next_offset,
             final=False,  # The log is complete only when the run has ended.
         )
 
-    async def _output(self, run: RegionRun, request: ReadBytes) -> ByteChunk:
+    async def _read_output(self, run: RegionRun, request: ReadBytes) -> ByteChunk:
         if run.state is not RunState.ENDED:
             raise error(
                 Reason.WRONG_STATE,
                 f"Run {request.run} of {request.task} has not ended, so it has no outputs yet.",
                 remedy="Wait until the run has ended.",
             )
-        files = _pieces(run.outputs, request.path)
+        files = _segments(run.outputs, request.path)
         if not files:
             raise error(
                 Reason.NOT_FOUND,
                 f"Run {request.run} of {request.task} has no output {request.path[:200]!r}.",
                 remedy="List its outputs.",
             )
-        return await self._kept(files, request)
+        return await self._read_stored(files, request)
 
-    async def _kept(self, pieces: Sequence[StoredFile], request: ReadBytes) -> ByteChunk:
+    async def _read_stored(self, segments: Sequence[StoredFile], request: ReadBytes) -> ByteChunk:
         """Read from the first segment that extends beyond the offset, skipping any gap."""
-        end = _end(pieces[-1]) if pieces else 0
-        wanted = request.offset if request.offset >= 0 else max(0, end + request.offset)
-        piece = next((piece for piece in pieces if wanted < _end(piece)), None)
-        if piece is None:
-            return _chunk(request, b"", min(wanted, end), final=True)
-        offset = max(wanted, piece.start)
-        limit = min(request.limit, MAX_CHUNK, _end(piece) - offset)
-        read = self._blobs.read(piece.sha256, offset - piece.start, limit)
+        end = _end(segments[-1]) if segments else 0
+        start = request.offset if request.offset >= 0 else max(0, end + request.offset)
+        segment = next((segment for segment in segments if start < _end(segment)), None)
+        if segment is None:
+            return _chunk(request, b"", min(start, end), final=True)
+        offset = max(start, segment.start)
+        limit = min(request.limit, MAX_CHUNK, _end(segment) - offset)
+        read = self._blobs.read(segment.sha256, offset - segment.start, limit)
         data = b"".join([part async for part in read])
         return _chunk(request, data, offset, final=offset + len(data) >= end)
 
 
-def _pieces(files: tuple[StoredFile, ...], path: str) -> list[StoredFile]:
+def _segments(files: tuple[StoredFile, ...], path: str) -> list[StoredFile]:
     """Return the stored segments of a path in order. A truncated log has a head and a tail."""
     return sorted((f for f in files if f.path == path and f.size), key=lambda f: f.start)
 
 
-def _end(piece: StoredFile) -> int:
-    return piece.start + piece.size
+def _end(segment: StoredFile) -> int:
+    return segment.start + segment.size
 
 
 def _chunk(request: ReadBytes, data: bytes, offset: int, *, final: bool) -> ByteChunk:
@@ -203,7 +208,7 @@ def _chunk(request: ReadBytes, data: bytes, offset: int, *, final: bool) -> Byte
     )
 
 
-def _refused(request: ReadBytes, reason: Reason, message: str) -> ByteChunk:
+def _error_chunk(request: ReadBytes, reason: Reason, message: str) -> ByteChunk:
     return ByteChunk(
         id=request.id,
         data=b"",

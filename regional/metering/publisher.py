@@ -22,9 +22,9 @@ from intertie.telemetry.logs import logger
 from regional.metering.recovery import recover
 from regional.metering.signing import DurableSigner
 from regional.metering.store import LogStore
-from regional.metering.witness import Answer, WitnessClient
+from regional.metering.witness import CosignResponse, WitnessClient
 
-FIRST_BACKOFF_S, MOST_BACKOFF_S = 0.2, 5.0
+MIN_BACKOFF_S, MAX_BACKOFF_S = 0.2, 5.0
 MAX_PUSH_BYTES = 1 << 20
 OK, CONFLICT, BAD_PROOF = 200, 409, 422
 MAX_ROUNDS = 5
@@ -56,20 +56,20 @@ class Publisher:
         clock: Clock,
         rng: random.Random,
         *,
-        behind: Callable[[int], Awaitable[None]],
-        ready: Callable[[], Awaitable[None]],
-        cosigned: Callable[[int], None],
-        forked: Callable[[], None],
+        on_behind: Callable[[int], Awaitable[None]],
+        on_ready: Callable[[], Awaitable[None]],
+        on_cosigned: Callable[[int], None],
+        on_fork: Callable[[], None],
     ) -> None:
         self._log = log
         self._client = client
         self._signer = signer
         self._clock = clock
         self._rng = rng
-        self._behind = behind
-        self._ready = ready
-        self._tell_cosigned = cosigned
-        self._forked = forked
+        self._on_behind = on_behind
+        self._on_ready = on_ready
+        self._on_cosigned = on_cosigned
+        self._on_fork = on_fork
         self._target: LogState | None = None
         self._grown = asyncio.Event()
         self._witnessed = 0
@@ -93,34 +93,34 @@ class Publisher:
         await cancel_and_wait(self._task)
         self._task = None
 
-    def appended(self, state: LogState) -> None:
+    def on_append(self, state: LogState) -> None:
         """Schedule publication of a newly committed state."""
         self._target = state
         self._grown.set()
 
     async def _run(self) -> None:
-        backoff_s = FIRST_BACKOFF_S
+        backoff_s = MIN_BACKOFF_S
         while not self.is_forked:
             try:
                 await self._handshake()
-                backoff_s = FIRST_BACKOFF_S
+                backoff_s = MIN_BACKOFF_S
                 while True:
                     await self._grown.wait()
                     self._grown.clear()
                     await self._publish()
-            except (IntertieError, StoreUnavailableError, FencedError) as fault:
-                if isinstance(fault, IntertieError) and fault.reason is Reason.LOG_FORK:
-                    self._alarm(fault)
+            except (IntertieError, StoreUnavailableError, FencedError) as exc:
+                if isinstance(exc, IntertieError) and exc.reason is Reason.LOG_FORK:
+                    self._alarm(exc)
                     return
-                _log.warning("could not publish the metering log; retrying", problem=str(fault))
+                _log.warning("could not publish the metering log; retrying", problem=str(exc))
             self._grown.set()  # Retry the unpublished state.
             await asyncio.sleep(backoff_s * (0.5 + self._rng.random() / 2))
-            backoff_s = min(backoff_s * 2, MOST_BACKOFF_S)
+            backoff_s = min(backoff_s * 2, MAX_BACKOFF_S)
 
-    def _alarm(self, fault: IntertieError) -> None:
+    def _alarm(self, exc: IntertieError) -> None:
         self.is_forked = True
-        _log.error("ALARM: metering log fork; signing has stopped", problem=str(fault))
-        self._forked()
+        _log.error("ALARM: metering log fork; signing has stopped", problem=str(exc))
+        self._on_fork()
 
     # --- handshake -------------------------------------------------------------------------------
 
@@ -131,32 +131,32 @@ class Publisher:
         head = witnessed.head
         if head is not None and head.size > state.size:
             if self._is_open:
-                raise _fork(head, "this process never signed that many records")
-            await self._behind(state.size)
+                raise _fork_error(head, "this process never signed that many records")
+            await self._on_behind(state.size)
             await recover(self._log, self._client.pull, head, self._clock)
             state = await self._log.load()
         checked = await self._log.range_at(head.size if head is not None else 0)
         if head is not None and checked.root() != head.root:
-            raise _fork(head, f"the log on disk has root {checked.root().hex()} at that size")
-        self._signer.begin(checked)
+            raise _fork_error(head, f"the log on disk has root {checked.root().hex()} at that size")
+        self._signer.resume_from(checked)
         self._witnessed = self.cosigned_size = checked.size
         self._mirrored = min(witnessed.mirrored, state.size)
-        await self._remind()
+        await self._resend_checkpoint()
         if not self._is_open:
-            await self._ready()
+            await self._on_ready()
             self._is_open = True
 
-    async def _remind(self) -> None:
+    async def _resend_checkpoint(self) -> None:
         """Resend the stored cosigned checkpoint to a witness that was restored from a backup."""
         note = await self._log.cosigned()
         if not note or not self._client.is_cosigned(note):
             return
         head = Checkpoint.parse(Note.parse(note).text)
         if head.size > self._witnessed:
-            await self._mirror_while_taken(head.size)
-            answer = await self._client.cosign(build_request(head.size, [], note))
-            if answer.status == OK:
-                self._signer.begin(await self._log.range_at(head.size))
+            await self._mirror_up_to_limit(head.size)
+            response = await self._client.cosign(build_request(head.size, [], note))
+            if response.status == OK:
+                self._signer.resume_from(await self._log.range_at(head.size))
                 self._witnessed = self.cosigned_size = head.size
 
     # --- one checkpoint --------------------------------------------------------------------------
@@ -168,27 +168,27 @@ class Publisher:
             return
         if state.size > self.cosigned_size:
             signed = await self._signer.sign(state)
-            await self._mirror_while_taken(state.size)
-            await self._have_cosigned(state, signed)
+            await self._mirror_up_to_limit(state.size)
+            await self._cosign(state, signed)
         await self._mirror(state.size)
 
-    async def _have_cosigned(self, state: LogState, signed: bytes) -> None:
+    async def _cosign(self, state: LogState, signed: bytes) -> None:
         for _ in range(MAX_ROUNDS):
             proof = await self._log.proof(self._witnessed, state.size)
             body = build_request(self._witnessed, proof, signed)
-            answer = await self._client.cosign(body)
-            if answer.status == OK:
-                await self._cosigned(state, signed, answer)
+            response = await self._client.cosign(body)
+            if response.status == OK:
+                await self._store_cosignature(state, signed, response)
                 return
-            self._witnessed = self._other_size(answer, state)
+            self._witnessed = self._conflict_size(response, state)
         raise error(Reason.UNREACHABLE, f"The witness changed its size {MAX_ROUNDS} times.")
 
-    async def _mirror_while_taken(self, end: int) -> None:
+    async def _mirror_up_to_limit(self, end: int) -> None:
         """Push entries up to the mirror's limit. The rest follow after the next checkpoint."""
         try:
             await self._mirror(end)
-        except IntertieError as fault:
-            if fault.reason is not Reason.RATE_LIMITED:
+        except IntertieError as exc:
+            if exc.reason is not Reason.RATE_LIMITED:
                 raise
             _log.info(
                 "mirror needs a checkpoint before more entries", mirrored=self._mirrored, size=end
@@ -197,8 +197,8 @@ class Publisher:
     async def _mirror(self, end: int) -> None:
         entries: list[bytes] = []
         size = 0
-        async for piece in self._log.leaves(self._mirrored, end):
-            for leaf in piece:
+        async for page in self._log.leaves(self._mirrored, end):
+            for leaf in page:
                 entries.append(leaf)
                 size += len(leaf)
                 if size >= MAX_PUSH_BYTES:
@@ -210,38 +210,40 @@ class Publisher:
         if entries:
             self._mirrored = await self._client.push(self._mirrored, entries)
 
-    async def _cosigned(self, state: LogState, signed: bytes, answer: Answer) -> None:
+    async def _store_cosignature(
+        self, state: LogState, signed: bytes, response: CosignResponse
+    ) -> None:
         try:
-            note = add_lines(signed, answer.body)
-        except MeteringError as fault:
-            raise _disbelieved(state.origin, fault.message) from fault
+            note = add_lines(signed, response.body)
+        except MeteringError as exc:
+            raise _bad_cosignature(state.origin, exc.message) from exc
         if not self._client.is_cosigned(note):
-            raise _disbelieved(state.origin, "it is not signed by a trusted witness")
-        await self._log.keep_cosigned(note)
+            raise _bad_cosignature(state.origin, "it is not signed by a trusted witness")
+        await self._log.save_cosigned(note)
         self._witnessed = self.cosigned_size = state.size
-        self._tell_cosigned(state.size)
+        self._on_cosigned(state.size)
 
-    def _other_size(self, answer: Answer, state: LogState) -> int:
+    def _conflict_size(self, response: CosignResponse, state: LogState) -> int:
         """Return the size in the witness's conflict response. Raise for any other rejection."""
-        text = answer.body.decode(errors="replace").strip()
-        if answer.status == BAD_PROOF or (
-            answer.status == CONFLICT and answer.content_type != SIZE_TYPE
+        text = response.body.decode(errors="replace").strip()
+        if response.status == BAD_PROOF or (
+            response.status == CONFLICT and response.content_type != SIZE_TYPE
         ):
             raise error(
                 Reason.LOG_FORK,
                 (
                     f"{state.origin}: the witness rejected size {state.size} with status "
-                    f"{answer.status}: {text[:200]}."
+                    f"{response.status}: {text[:200]}."
                 ),
                 remedy="Do not sign. Compare the log with the federation's mirror.",
-                metadata={"origin": state.origin, "status": str(answer.status)},
+                metadata={"origin": state.origin, "status": str(response.status)},
             )
-        if answer.status != CONFLICT:
+        if response.status != CONFLICT:
             raise error(
                 Reason.NOT_COSIGNED,
-                f"The witness returned status {answer.status}: {text[:200]}.",
+                f"The witness returned status {response.status}: {text[:200]}.",
                 remedy="Ask the federation's operator to register this region's log key.",
-                metadata={"status": str(answer.status)},
+                metadata={"status": str(response.status)},
             )
         size = strict.size(text, "the witness's size")
         if size > state.size:
@@ -254,7 +256,7 @@ class Publisher:
         return size
 
 
-def _fork(head: Checkpoint, what: str) -> IntertieError:
+def _fork_error(head: Checkpoint, what: str) -> IntertieError:
     return error(
         Reason.LOG_FORK,
         f"{head.origin}: the witness has size {head.size} root {head.root.hex()}, but {what}.",
@@ -263,7 +265,7 @@ def _fork(head: Checkpoint, what: str) -> IntertieError:
     )
 
 
-def _disbelieved(origin: str, what: str) -> IntertieError:
+def _bad_cosignature(origin: str, what: str) -> IntertieError:
     return error(
         Reason.NOT_COSIGNED,
         f"{origin}: the witness's response is not a valid cosignature: {what}.",

@@ -34,32 +34,32 @@ async def recover(log: LogStore, pull: Pull, head: Checkpoint, clock: Clock) -> 
         "the witness is ahead; recovering the metering log", have=state.size, want=head.size
     )
     edge, seen = state.edge.range, []
-    async for piece in pull(state.size, head.size):
-        edge = edge.absorb(piece)
-        seen.append(_digest(piece))
+    async for page in pull(state.size, head.size):
+        edge = edge.absorb(page)
+        seen.append(_digest(page))
     if (edge.size, edge.root()) != (head.size, head.root):
-        raise _fork(head, f"its entries give root {edge.root().hex()}")
+        raise _fork_error(head, f"its entries give root {edge.root().hex()}")
     index = 0
     spans = await log.spans()
-    async for piece in pull(state.size, head.size):
-        if index >= len(seen) or _digest(piece) != seen[index]:
-            raise _fork(head, "it returned different entries on the second read")
+    async for page in pull(state.size, head.size):
+        if index >= len(seen) or _digest(page) != seen[index]:
+            raise _fork_error(head, "it returned different entries on the second read")
         index += 1
-        state = await _append(log, state, piece, spans, clock.now().utc_ms)
+        state = await _append(log, state, page, spans, clock.now().utc_ms)
     _log.info("metering log recovered", size=state.size)
 
 
 async def _append(
     log: LogStore,
     state: LogState,
-    piece: Sequence[bytes],
+    page: Sequence[bytes],
     spans: dict[str, tuple[int, int]],
     utc_ms: int,
 ) -> LogState:
     leaves: list[Leaf] = []
     changed: dict[str, tuple[int, int] | None] = {}
     counts = {"heartbeat": state.heartbeats, "key_rotation": state.key_rotations}
-    for seq, data in enumerate(piece, state.size):
+    for seq, data in enumerate(page, state.size):
         record = records.parse_record(data)
         kind, rid = str(record["kind"]), str(record["rid"])
         leaves.append(Leaf(-1, seq, rid, records.body_digest(record), data, leaf_hash(data)))
@@ -85,11 +85,11 @@ async def _append(
     return after
 
 
-def _digest(piece: Sequence[bytes]) -> bytes:
-    return sha256(b"".join(leaf_hash(data) for data in piece)).digest()
+def _digest(page: Sequence[bytes]) -> bytes:
+    return sha256(b"".join(leaf_hash(data) for data in page)).digest()
 
 
-def _fork(head: Checkpoint, what: str) -> Exception:
+def _fork_error(head: Checkpoint, what: str) -> Exception:
     return error(
         Reason.LOG_FORK,
         f"{head.origin}: the mirror does not lead to size {head.size} root {head.root.hex()}: "

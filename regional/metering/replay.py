@@ -15,11 +15,11 @@ from regional.domain.events import LogReplayed, NoFederation, RestoreDetected
 from regional.domain.restore.replay import LogReplay
 from regional.metering.store import LogStore
 
-_NO_FEWER = -1
+_SIZE_UNKNOWN = -1
 """The size that is reported when the log is not known to be behind the witness."""
 
 
-class Relearner:
+class LogReplayer:
     """Reports a restore to the core and replays the recovered records.
 
     Args:
@@ -30,67 +30,71 @@ class Relearner:
     """
 
     def __init__(
-        self, pump: CommitLoop, log: LogStore, state: Path, then: Sequence[Callable[[], None]]
+        self,
+        commit_loop: CommitLoop,
+        log: LogStore,
+        state: Path,
+        on_done: Sequence[Callable[[], None]],
     ) -> None:
-        self._pump = pump
+        self._commit_loop = commit_loop
         self._log = log
         self._mark = state / RESTORED
-        self._then = then
+        self._on_done = on_done
 
     @property
-    def waits(self) -> bool:
+    def is_pending(self) -> bool:
         """Whether the store was restored and the log has not been replayed yet."""
         copy = self._core().restore.marker
         return copy is not None and not copy.is_replayed
 
-    async def begin(self, *, is_alone: bool) -> None:
+    async def start(self, *, is_standalone: bool) -> None:
         """Check for the restore marker. Call this before any node can connect.
 
         A standalone region has no witness to wait for, so it continues immediately.
         """
         if self._mark.exists():
-            await self.behind(_NO_FEWER)
+            await self.on_behind(_SIZE_UNKNOWN)
             self._mark.unlink()
-        if is_alone:
-            self._pump.post(NoFederation())
-            self._go_on()
+        if is_standalone:
+            self._commit_loop.post(NoFederation())
+            self._finish()
 
-    async def behind(self, size: int) -> None:
+    async def on_behind(self, size: int) -> None:
         """Commit that the log has only `size` records. Call this before recovering the rest."""
-        await self._pump.call(
+        await self._commit_loop.call(
             lambda correlation_id: RestoreDetected(correlation_id=correlation_id, size=size)
         )
 
-    async def ready(self) -> None:
+    async def on_ready(self) -> None:
         """Replay the log if needed, now that it matches the witness, then call `on_done`."""
-        if self.waits:
-            found = await self._read()
-            since, others = found.known_runs(), found.unknown_runs()
-            await self._pump.call(
+        if self.is_pending:
+            replay = await self._read()
+            since, others = replay.known_runs(), replay.unknown_runs()
+            await self._commit_loop.call(
                 lambda correlation_id: LogReplayed(
                     correlation_id=correlation_id, known_runs=since, unknown_runs=others
                 )
             )
-        self._go_on()
+        self._finish()
 
-    def _go_on(self) -> None:
-        for step in self._then:
+    def _finish(self) -> None:
+        for step in self._on_done:
             step()
 
     async def _read(self) -> LogReplay:
         core = self._core()
         copy = core.restore.marker
         assert copy is not None, "the store was not restored"
-        found = LogReplay(core.runs.values())
+        replay = LogReplay(core.runs.values())
         if copy.size < 0:
-            return found  # The backup already had every cosigned record.
-        async for piece in self._log.leaves(copy.size, (await self._log.load()).size):
-            for leaf in piece:
-                found.add(canonical.parse(leaf))
-        return found
+            return replay  # The backup already had every cosigned record.
+        async for page in self._log.leaves(copy.size, (await self._log.load()).size):
+            for leaf in page:
+                replay.add(canonical.parse(leaf))
+        return replay
 
     def _core(self) -> RegionCore:
-        core = self._pump.runtime.core
+        core = self._commit_loop.runtime.core
         if core is None:
             raise commit_unconfirmed_error()
         assert isinstance(core, RegionCore), "expected a RegionCore"

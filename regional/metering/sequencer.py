@@ -45,19 +45,19 @@ class Sequencer:
         clock: Clock,
         ids: IdSource,
         *,
-        group_ms: int,
-        records: int,
+        batch_delay_ms: int,
+        batch_size: int,
         heartbeat_ms: int,
-        appended: Callable[[LogState], None],
+        on_append: Callable[[LogState], None],
         alarm: Callable[[str], None],
     ) -> None:
         self._log = log
         self._clock = clock
         self._ids = ids
-        self._group_s = group_ms / 1000
-        self._records = records
+        self._batch_delay_s = batch_delay_ms / 1000
+        self._batch_size = batch_size
         self._heartbeat_ns = heartbeat_ms * 1_000_000
-        self._appended = appended
+        self._on_append = on_append
         self._alarm = alarm
         self._wake = asyncio.Event()
         self._state: LogState | None = None
@@ -65,15 +65,15 @@ class Sequencer:
         self._written_ns = 0
         # Normally no pending row is in the log, because one transaction moves it there, and the
         # unique rids catch exceptions. Duplicates are looked up only after a start or an error.
-        self._looks = True
+        self._check_duplicates = True
         self._task: asyncio.Task[None] | None = None
 
-    def begin(self) -> None:
+    def start(self) -> None:
         """Start sequencing. The log must already match the witness. Idempotent."""
         if self._task is None:
             self._task = asyncio.create_task(self._run(), name="sequencer")
 
-    def hold(self) -> None:
+    def halt_after_fork(self) -> None:
         """Stop appending until the process restarts, because the log has forked."""
         if self._task is not None:
             self._task.cancel()
@@ -94,17 +94,17 @@ class Sequencer:
                 full = await self.step()
             except ConflictError as conflict:
                 # Some records are already in the log. Look them up before retrying.
-                self._state, self._looks = None, True
+                self._state, self._check_duplicates = None, True
                 _log.warning("usage is already in the log", rid=conflict.claim.name)
                 continue
-            except (FencedError, StoreUnavailableError) as fault:
+            except (FencedError, StoreUnavailableError) as exc:
                 # The outcome of the commit is unknown, so reload the log before retrying.
-                self._state, self._looks = None, True
-                _log.warning("could not write the metering log; retrying", fault=str(fault))
+                self._state, self._check_duplicates = None, True
+                _log.warning("could not write the metering log; retrying", error=str(exc))
                 await asyncio.sleep(RETRY_S)
                 continue
             if not full:
-                await self._gather()
+                await self._wait_for_batch()
 
     async def step(self) -> bool:
         """Append one batch of pending usage. Return True if more may be pending."""
@@ -112,16 +112,16 @@ class Sequencer:
             self._state = await self._log.load()
             self._spans = await self._log.spans()
             self._written_ns = self._clock.now().boot_ns
-            self._appended(self._state)
+            self._on_append(self._state)
         self._wake.clear()
-        taken = await self._log.pending(self._records)
+        taken = await self._log.pending(self._batch_size)
         bodies = [row.body for row in taken]
         if not bodies:
             if self._clock.now().boot_ns - self._written_ns < self._heartbeat_ns:
                 return False
             bodies = [next_heartbeat(self._state)]
         await self._append(self._state, bodies, taken)
-        return len(taken) == self._records
+        return len(taken) == self._batch_size
 
     async def _append(
         self, state: LogState, bodies: Sequence[bytes], taken: Sequence[Pending]
@@ -132,20 +132,22 @@ class Sequencer:
             bodies,
             recorded_ms=now.utc_ms,
             salts=self._salts(len(bodies)),
-            known=await self._log.known([row.key for row in taken]) if self._looks else {},
+            known=await self._log.logged_digests([row.key for row in taken])
+            if self._check_duplicates
+            else {},
             spans=self._spans,
         )
         changed = self._changed_spans(batch, taken)
         await self._log.append(batch, taken, spans=changed, utc_ms=now.utc_ms)
-        self._tell_refusals(batch)
+        self._report_rejections(batch)
         for run, span in changed.items():
             if span is None:
                 self._spans.pop(run, None)
             else:
                 self._spans[run] = span
         self._state, self._written_ns = batch.state, now.boot_ns
-        self._looks = False
-        self._appended(batch.state)
+        self._check_duplicates = False
+        self._on_append(batch.state)
 
     def _salts(self, count: int) -> Sequence[str]:
         """Generate all salts in one call, because each call costs as much as building a leaf."""
@@ -171,7 +173,7 @@ class Sequencer:
                 changed[run] = None
         return changed
 
-    def _tell_refusals(self, batch: Batch) -> None:
+    def _report_rejections(self, batch: Batch) -> None:
         for kind, refusals in (("conflict", batch.conflicts), ("poison", batch.poison)):
             for refusal in refusals:
                 self._alarm(f"usage_{kind}")
@@ -182,10 +184,10 @@ class Sequencer:
                     problem=refusal.message,
                 )
 
-    async def _gather(self) -> None:
+    async def _wait_for_batch(self) -> None:
         """Wait for pending usage or the next heartbeat. Usage starts a fixed batching delay."""
         due_s = (self._written_ns + self._heartbeat_ns - self._clock.now().boot_ns) / 1e9
         with suppress(TimeoutError):
             async with asyncio.timeout(max(0.0, due_s)):
                 await self._wake.wait()
-            await asyncio.sleep(self._group_s)
+            await asyncio.sleep(self._batch_delay_s)

@@ -17,7 +17,7 @@ class DurableSigner:
         self._signer = signer
         self._checked = CompactRange()
 
-    def begin(self, checked: CompactRange) -> None:
+    def resume_from(self, checked: CompactRange) -> None:
         """Continue from a prefix that is already verified because a witness cosigned it."""
         self._checked = checked
 
@@ -28,8 +28,8 @@ class DurableSigner:
             IntertieError: DIGEST_MISMATCH if the stored leaves differ from the sequenced ones.
         """
         before, last = self._checked, list[bytes]()
-        async for piece in self._log.leaves(before.size, state.size):
-            before, last = before.absorb(last), piece
+        async for page in self._log.leaves(before.size, state.size):
+            before, last = before.absorb(last), page
         signed = sign_durable(before, last, state, self._signer)
         self._checked = state.edge.range
         return signed

@@ -35,7 +35,14 @@ from intertie.ports import Change, Claim, Delete, FencedError, Put, ShardCommit,
 from regional.domain.core import PENDING, SHARD
 
 LOG_SHARD = 1
-LEAVES, TILE, HEAD, SPAN, COSIGNED, APART = "leaves", "tile", "head", "span", "cosigned", "rejected"
+LEAVES, TILE, HEAD, SPAN, COSIGNED, REJECTED = (
+    "leaves",
+    "tile",
+    "head",
+    "span",
+    "cosigned",
+    "rejected",
+)
 RID = "rid"
 
 T = TypeVar("T")
@@ -121,50 +128,50 @@ class LogStore:
             )
             rest = await self._store.list_rows(LEAVES, "", after=_order(at), limit=_ROWS)
             for row in (*first, *rest):
-                begin, found = int(row.key), parse_bundle(row.body)
+                begin, leaves = int(row.key), parse_bundle(row.body)
                 if at >= end or begin > at:
                     break
-                piece = found[at - begin : end - begin]
-                at += len(piece)
-                if piece:
-                    yield piece
+                page = leaves[at - begin : end - begin]
+                at += len(page)
+                if page:
+                    yield page
 
     async def leaf(self, seq: int) -> bytes | None:
         """Return one leaf, or None if it is beyond the end of the log."""
-        async for piece in self.leaves(seq, seq + 1):
-            return piece[0]
+        async for page in self.leaves(seq, seq + 1):
+            return page[0]
         return None
 
     async def is_taken(self, rid: str) -> bool:
         """Return whether a record with this ID is in the log or pending."""
-        waits = await self._store.get(SHARD, PENDING, rid) is not None
-        return waits or bool(await self.known([rid]))
+        is_pending = await self._store.get(SHARD, PENDING, rid) is not None
+        return is_pending or bool(await self.logged_digests([rid]))
 
     async def cosigned(self) -> bytes:
         """Return the latest cosigned checkpoint, or empty bytes if there is none."""
         return await self._store.get(LOG_SHARD, COSIGNED, COSIGNED) or b""
 
-    async def pending(self, most: int) -> list[Pending]:
+    async def pending(self, limit: int) -> list[Pending]:
         """Return up to `limit` rows of pending usage, sorted by rid."""
-        found: list[Pending] = []
+        rows: list[Pending] = []
         async for row in self._store.scan(SHARD, PENDING):
-            found.append(Pending(row.key, row.body))
-            if len(found) == most:
+            rows.append(Pending(row.key, row.body))
+            if len(rows) == limit:
                 break
-        return found
+        return rows
 
-    async def known(self, rids: Sequence[str]) -> dict[str, str]:
+    async def logged_digests(self, rids: Sequence[str]) -> dict[str, str]:
         """Return the digests of those records that are already in the log, by uniqueness key."""
         claims = await self._store.claims([(RID, stands_once(rid)) for rid in rids])
         return {name: claim.digest for (_, name), claim in claims.items()}
 
     async def spans(self) -> dict[str, tuple[int, int]]:
         """Return the first and last seq of each run that has usage but no run_end in the log."""
-        found: dict[str, tuple[int, int]] = {}
+        spans: dict[str, tuple[int, int]] = {}
         async for row in self._store.scan(LOG_SHARD, SPAN):
             first, last = json.loads(row.body)
-            found[row.key] = (first, last)
-        return found
+            spans[row.key] = (first, last)
+        return spans
 
     # --- writing ---------------------------------------------------------------------------------
 
@@ -189,9 +196,9 @@ class LogStore:
         """
         changes: list[Change] = []
         for start in range(0, len(batch.leaves), WIDTH):
-            piece = batch.leaves[start : start + WIDTH]
-            key = _order(piece[0].seq)
-            changes.append(Put(LEAVES, key, bundle(leaf.data for leaf in piece), "", key))
+            page = batch.leaves[start : start + WIDTH]
+            key = _order(page[0].seq)
+            changes.append(Put(LEAVES, key, bundle(leaf.data for leaf in page), "", key))
         changes += [
             Claim(RID, stands_once(leaf.rid), leaf.digest, str(leaf.seq), utc_ms)
             for leaf in batch.leaves
@@ -203,7 +210,9 @@ class LogStore:
         ]
         changes += [
             Put(
-                APART, taken[refusal.position].key, _apart(taken[refusal.position], refusal.message)
+                REJECTED,
+                taken[refusal.position].key,
+                _rejected_row(taken[refusal.position], refusal.message),
             )
             for refusal in (*batch.conflicts, *batch.poison)
             if refusal.position < len(taken)
@@ -217,7 +226,7 @@ class LogStore:
             raise FencedError("another process has appended to the log")
         await self._store.commit(commits)
 
-    async def keep_cosigned(self, note: bytes) -> None:
+    async def save_cosigned(self, note: bytes) -> None:
         """Store the latest cosigned checkpoint."""
         await self._store.commit([self._commit(LOG_SHARD, [Put(COSIGNED, COSIGNED, note)])])
 
@@ -244,5 +253,5 @@ def _head(state: LogState) -> bytes:
     return json.dumps(head).encode()
 
 
-def _apart(row: Pending, reason: str) -> bytes:
+def _rejected_row(row: Pending, reason: str) -> bytes:
     return json.dumps({"reason": reason, "body": row.body.decode(errors="replace")}).encode()

@@ -15,8 +15,8 @@ from intertie.ports import Clock
 from intertie.transport.client import clock_metadata
 from intertie.transport.rpc_errors import error_from_rpc
 
-PULL_S = 600.0
-CALL_S = 20.0
+PULL_TIMEOUT_S = 600.0
+CALL_TIMEOUT_S = 20.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +28,7 @@ class Witnessed:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class CosignResponse:
     """A response to add-checkpoint (C2SP tlog-witness)."""
 
     status: int
@@ -69,7 +69,7 @@ class WitnessClient:
         """
         try:
             response = await self._stub().GetWitnessed(
-                pb.GetWitnessedRequest(origin=self._origin), timeout=CALL_S
+                pb.GetWitnessedRequest(origin=self._origin), timeout=CALL_TIMEOUT_S
             )
         except grpc.aio.AioRpcError as failure:
             raise error_from_rpc(failure) from failure
@@ -82,10 +82,12 @@ class WitnessClient:
             note = Note.parse(signed)
             head = Checkpoint.parse(note.text)
             good = note.verified([self._log_key]) and note.verified(self._witnesses)
-        except MeteringError as fault:
-            raise _not_ours(self._origin, fault.message) from fault
+        except MeteringError as exc:
+            raise _mismatch_error(self._origin, exc.message) from exc
         if not good or head.origin != self._origin:
-            raise _not_ours(self._origin, "it lacks the signature of the region or of the witness")
+            raise _mismatch_error(
+                self._origin, "it lacks the signature of the region or of the witness"
+            )
         return head
 
     def is_cosigned(self, signed: bytes) -> bool:
@@ -100,20 +102,20 @@ class WitnessClient:
         """Push entries to the mirror and return its size."""
         request = pb.PushEntriesRequest(origin=self._origin, start=start, entries=entries)
         try:
-            response = await self._stub().PushEntries(request, timeout=CALL_S)
+            response = await self._stub().PushEntries(request, timeout=CALL_TIMEOUT_S)
         except grpc.aio.AioRpcError as failure:
             raise error_from_rpc(failure) from failure
         return int(response.mirrored_size)
 
-    async def cosign(self, body: bytes) -> Answer:
+    async def cosign(self, body: bytes) -> CosignResponse:
         """Send an add-checkpoint request."""
         try:
             response = await self._stub().AddLogCheckpoint(
-                pb.AddLogCheckpointRequest(body=body), timeout=CALL_S
+                pb.AddLogCheckpointRequest(body=body), timeout=CALL_TIMEOUT_S
             )
         except grpc.aio.AioRpcError as failure:
             raise error_from_rpc(failure) from failure
-        return Answer(response.status, response.content_type, response.body)
+        return CosignResponse(response.status, response.content_type, response.body)
 
     async def pull(self, start: int, end: int) -> AsyncIterator[list[bytes]]:
         """Yield this log's entries [start, end) from the mirror, in pages.
@@ -123,14 +125,14 @@ class WitnessClient:
         """
         call = self._stub().PullEntries(
             pb.PullEntriesRequest(origin=self._origin, start=start, end=end),
-            timeout=PULL_S,
+            timeout=PULL_TIMEOUT_S,
             metadata=clock_metadata(self._clock),
         )
         at = start
         try:
             async for response in call:
                 if response.start != at or not response.entries:
-                    raise _not_ours(self._origin, f"the mirror has no entry {at}")
+                    raise _mismatch_error(self._origin, f"the mirror has no entry {at}")
                 at += len(response.entries)
                 yield list(response.entries)
         except grpc.aio.AioRpcError as failure:
@@ -143,7 +145,7 @@ class WitnessClient:
             )
 
 
-def _not_ours(origin: str, what: str) -> Exception:
+def _mismatch_error(origin: str, what: str) -> Exception:
     return error(
         Reason.LOG_FORK,
         f"{origin}: the federation's copy does not match this region's log: {what}.",

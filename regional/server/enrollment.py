@@ -73,22 +73,22 @@ class Site:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Desk(BaseEnrollment):
-    """Enrollment state of a region. A region without a CA has no `signing`."""
+class NodeEnrollment(BaseEnrollment):
+    """Enrollment state of a region. A region without a CA has no `ca`."""
 
     site: Site
-    signing: Authority | None = None
+    ca: Authority | None = None
 
     @property
     def authority(self) -> Authority:
         """The region's CA. Raises CONFIG_INVALID if none is configured."""
-        if self.signing is None:
+        if self.ca is None:
             raise error(
                 Reason.CONFIG_INVALID,
                 "This scheduler has no CA key, so it cannot issue certificates.",
                 remedy="Set enrollment.ca_dir and enrollment.listen in its configuration.",
             )
-        return self.signing
+        return self.ca
 
     @property
     def pin(self) -> str:
@@ -105,7 +105,7 @@ class Desk(BaseEnrollment):
         domain = f"{self.site.region}.{self.site.trust_domain}"
         return parse(f"spiffe://{domain}/node/{id_}", self.site.trust_domain)
 
-    def own(self, name: str) -> str:
+    def resolve_member(self, name: str) -> str:
         """Resolve `nodes/ID` or a SPIFFE ID to a node or operator of this region.
 
         Raises:
@@ -113,16 +113,18 @@ class Desk(BaseEnrollment):
         """
         if name.startswith("nodes/"):
             return str(self.node(name.removeprefix("nodes/")))
-        found = parse(name, self.site.trust_domain)
-        if found.region != self.site.region or found.role not in (Role.NODE, Role.OPERATOR):
+        spiffe_id = parse(name, self.site.trust_domain)
+        if spiffe_id.region != self.site.region or spiffe_id.role not in (Role.NODE, Role.OPERATOR):
             raise invalid(
                 "subject",
-                f"{found} is not a node or operator of {self.site.region}.",
+                f"{spiffe_id} is not a node or operator of {self.site.region}.",
                 remedy="Ask a federation administrator to ban other identities.",
             )
-        return str(found)
+        return str(spiffe_id)
 
-    def leaf(self, subject: str, key: ec.EllipticCurvePublicKey, token_id: str = "") -> Issuance:
+    def issue_leaf_for(
+        self, subject: str, key: ec.EllipticCurvePublicKey, token_id: str = ""
+    ) -> Issuance:
         """Issue a leaf certificate to a node or an operator."""
         return issue_leaf(self.authority, subject, key, self.clock.now(), token_id)
 
@@ -130,8 +132,8 @@ class Desk(BaseEnrollment):
 class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
     """Implements EnrollmentService. See docs/protocol.md for the methods."""
 
-    def __init__(self, desk: Desk, tokens: Tokens) -> None:
-        self._desk = desk
+    def __init__(self, enrollment: NodeEnrollment, tokens: Tokens) -> None:
+        self._enrollment = enrollment
         self._tokens = tokens
 
     # --- tokens ----------------------------------------------------------------------------------
@@ -139,17 +141,19 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
     async def CreateNodeToken(
         self, request: pb.CreateNodeTokenRequest, context: Context
     ) -> join_pb2.JoinToken:
-        desk, who = self._desk, str(caller())
-        asked = f"{who}\n{request.request_id}" if request.request_id else ""
-        region = desk.site.region
-        made = new_join_string(Purpose.NODE, desk.pin, desk.ids, region=region, request=asked)
-        now_ms = desk.clock.now().utc_ms
-        token = await desk.registry.create_token(
+        enrollment, who = self._enrollment, str(caller())
+        request_key = f"{who}\n{request.request_id}" if request.request_id else ""
+        region = enrollment.site.region
+        join_string = new_join_string(
+            Purpose.NODE, enrollment.pin, enrollment.ids, region=region, request=request_key
+        )
+        now_ms = enrollment.clock.now().utc_ms
+        token = await enrollment.registry.create_token(
             Token(
-                id=made.token_id,
+                id=join_string.token_id,
                 purpose=Purpose.NODE,
-                secret_sha256=hash_secret(made.secret),
-                subject=str(desk.node(request.node)) if request.node else "",
+                secret_sha256=hash_secret(join_string.secret),
+                subject=str(enrollment.node(request.node)) if request.node else "",
                 creator=who,
                 created_ms=now_ms,
                 expires_ms=now_ms + token_ttl_ms(request.ttl, HOUR_MS),
@@ -159,14 +163,14 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
             )
         )
         _log.info("node token created", token=token.id, uses=token.max_uses, by=who)
-        message = token_to_pb(token, revealed=made.reveal())
-        message.endpoints.extend(desk.site.join_endpoints)
+        message = token_to_pb(token, revealed=join_string.reveal())
+        message.endpoints.extend(enrollment.site.join_endpoints)
         return message
 
     async def ListNodeTokens(
         self, request: pb.ListNodeTokensRequest, context: Context
     ) -> pb.ListNodeTokensResponse:
-        size, tokens = page_size(request.page_size), list(await self._desk.registry.tokens())
+        size, tokens = page_size(request.page_size), list(await self._enrollment.registry.tokens())
         page, next_token = self._tokens.paginate("nodetokens", (), request.page_token, tokens, size)
         return pb.ListNodeTokensResponse(tokens=map(token_to_pb, page), next_page_token=next_token)
 
@@ -176,48 +180,52 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
         collection, _, id_ = request.name.partition("/")
         if collection != "joinTokens" or not id_:
             raise invalid("name", f"{request.name[:120]!r} is not joinTokens/ID.")
-        token = await self._desk.registry.change_token(id_, lambda t: replace(t, revoked=True))
+        token = await self._enrollment.registry.change_token(
+            id_, lambda t: replace(t, revoked=True)
+        )
         _log.info("node token revoked", token=id_, by=str(caller()), reason=request.reason[:500])
         return token_to_pb(token)
 
     # --- nodes -----------------------------------------------------------------------------------
 
     async def Enroll(self, request: pb.EnrollRequest, context: Context) -> pb.Enrollment:
-        address, desk = peer_address(context), self._desk
-        desk.throttle.check(address, desk.clock.now())
-        shown = parse_join_string(request.token)
-        with desk.counting_bad_tokens(shown.token_id, address):
-            return await self._enroll(request, shown, address)
+        address, enrollment = peer_address(context), self._enrollment
+        enrollment.throttle.check(address, enrollment.clock.now())
+        presented = parse_join_string(request.token)
+        with enrollment.counting_bad_tokens(presented.token_id, address):
+            return await self._enroll(request, presented, address)
 
     async def _enroll(
-        self, request: pb.EnrollRequest, shown: JoinString, address: str
+        self, request: pb.EnrollRequest, presented: JoinString, address: str
     ) -> pb.Enrollment:
-        desk = self._desk
-        if shown.purpose is not Purpose.NODE or shown.region != desk.site.region:
-            meant = f"nodes of {shown.region}" if shown.region else f"a {shown.purpose}"
-            raise refused("server", f"This token is for {meant}, not for nodes of this region.")
-        await desk.registry.token(shown)
+        enrollment = self._enrollment
+        if presented.purpose is not Purpose.NODE or presented.region != enrollment.site.region:
+            intended = (
+                f"nodes of {presented.region}" if presented.region else f"a {presented.purpose}"
+            )
+            raise refused("server", f"This token is for {intended}, not for nodes of this region.")
+        await enrollment.registry.token(presented)
         agree("the node", request.protocol_min, request.protocol_max)
         if len(request.software) > MAX_TEXT:
             raise invalid("software", f"has over {MAX_TEXT} characters.")
-        subject = str(desk.node(request.node))
+        subject = str(enrollment.node(request.node))
         if request.validate_only:
-            given = key_digest(public_key_of_csr(request.csr_pem)) if request.csr_pem else ""
-            bearer = Bearer(subject=subject, key_sha256=given, address=address)
-            await desk.registry.check(shown, bearer)
-            return self._answer(subject, None)
+            key_sha256 = key_digest(public_key_of_csr(request.csr_pem)) if request.csr_pem else ""
+            bearer = Bearer(subject=subject, key_sha256=key_sha256, address=address)
+            await enrollment.registry.check(presented, bearer)
+            return self._build_response(subject, None)
         key = public_key_of_csr(request.csr_pem)
         bearer = Bearer(subject=subject, key_sha256=key_digest(key), address=address)
 
-        def make(used: Token) -> tuple[Issuance, JoinRequest | None]:
-            return desk.leaf(subject, key, used.id), None
+        def issue(used: Token) -> tuple[Issuance, JoinRequest | None]:
+            return enrollment.issue_leaf_for(subject, key, used.id), None
 
-        redeemed = await desk.registry.redeem(shown, bearer, make)
-        _log.info("node enrolled", node=request.node, token=shown.token_id, address=address)
-        return self._answer(subject, redeemed.issuance)
+        redeemed = await enrollment.registry.redeem(presented, bearer, issue)
+        _log.info("node enrolled", node=request.node, token=presented.token_id, address=address)
+        return self._build_response(subject, redeemed.issuance)
 
-    def _answer(self, subject: str, issuance: Issuance | None) -> pb.Enrollment:
-        site = self._desk.site
+    def _build_response(self, subject: str, issuance: Issuance | None) -> pb.Enrollment:
+        site = self._enrollment.site
         message = pb.Enrollment(
             subject=subject,
             region=site.region,
@@ -226,31 +234,33 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
             endpoints=site.endpoints,
         )
         if issuance is not None:
-            message.credentials.CopyFrom(self._desk.credentials(issuance))
+            message.credentials.CopyFrom(self._enrollment.credentials(issuance))
         return message
 
     async def Renew(self, request: pb.RenewRequest, context: Context) -> join_pb2.Credentials:
-        desk = self._desk
-        return desk.credentials(await desk.renew(caller(), request.csr_pem, desk.leaf))
+        enrollment = self._enrollment
+        return enrollment.credentials(
+            await enrollment.renew(caller(), request.csr_pem, enrollment.issue_leaf_for)
+        )
 
     # --- bans ------------------------------------------------------------------------------------
 
     async def RevokeIdentity(
         self, request: pb.RevokeIdentityRequest, context: Context
     ) -> enrollment_pb.Ban:
-        desk = self._desk
+        enrollment = self._enrollment
         check_reason(request.reason)
         if bool(request.subject) == bool(request.serial):
             raise invalid("subject", "or serial must be set, but not both.")
-        subject = desk.own(request.subject) if request.subject else ""
-        return ban_to_pb(await desk.ban(caller(), subject, request.serial, request.reason))
+        subject = enrollment.resolve_member(request.subject) if request.subject else ""
+        return ban_to_pb(await enrollment.ban(caller(), subject, request.serial, request.reason))
 
     async def ListBans(self, request: pb.ListBansRequest, context: Context) -> pb.ListBansResponse:
-        size, bans = page_size(request.page_size), list(await self._desk.bans.all())
+        size, bans = page_size(request.page_size), list(await self._enrollment.bans.all())
         page, next_token = self._tokens.paginate("bans", (), request.page_token, bans, size)
         return pb.ListBansResponse(bans=map(ban_to_pb, page), next_page_token=next_token)
 
 
-def add_enrollment(server: Server, desk: Desk, tokens: Tokens) -> None:
+def add_enrollment(server: Server, enrollment: NodeEnrollment, tokens: Tokens) -> None:
     """Add EnrollmentService to a server before it starts."""
-    add_EnrollmentServiceServicer_to_server(EnrollmentServicer(desk, tokens), server)
+    add_EnrollmentServiceServicer_to_server(EnrollmentServicer(enrollment, tokens), server)

@@ -19,11 +19,11 @@ from regional.domain.nodes.monitor import missing_nodes
 from regional.domain.nodes.pool import Node
 from regional.domain.restore.reconciler import RestoreMarker
 
-_NAMED = 10
+_MAX_LISTED = 10
 """Maximum number of nodes listed in one line."""
 
 
-class FederationLink(Protocol):
+class FederationClient(Protocol):
     """See `regional.adapters.federation_client`."""
 
     @property
@@ -51,52 +51,54 @@ class Publisher(Protocol):
         ...
 
 
-class Upward(NamedTuple):
+class FederationState(NamedTuple):
     """The components that connect the region to the federation. A standalone region has none."""
 
-    links: Sequence[FederationLink]
+    sessions: Sequence[FederationClient]
     publisher: Publisher | None
 
 
 def add_status(
     server: Server,
     config: Config,
-    pump: CommitLoop,
+    commit_loop: CommitLoop,
     clock: Clock,
     metrics: Metrics,
-    upward: Callable[[], Upward],
+    federation_state: Callable[[], FederationState],
 ) -> None:
     """Add StatusService to a server before it starts."""
     id_ = config.region
 
     def core() -> RegionCore:
-        found = pump.runtime.core
-        if found is None:
+        loaded = commit_loop.runtime.core
+        if loaded is None:
             raise commit_unconfirmed_error()
-        assert isinstance(found, RegionCore), "expected a RegionCore"
-        return found
+        assert isinstance(loaded, RegionCore), "expected a RegionCore"
+        return loaded
 
-    async def way(_: Now) -> Iterable[Condition]:
-        found = upward()
-        return [*_links(id_, found.links), *_log(id_, found.publisher)]
+    async def federation(_: Now) -> Iterable[Condition]:
+        state = federation_state()
+        return [*_sessions(id_, state.sessions), *_log(id_, state.publisher)]
 
     async def restored(_: Now) -> Iterable[Condition]:
         awaited = sorted(core().doubts.awaited)
-        return [_restored(id_, core().restore.marker, awaited)] if upward().links else []
+        return (
+            [_restored(id_, core().restore.marker, awaited)] if federation_state().sessions else []
+        )
 
     async def nodes(now: Now) -> Iterable[Condition]:
-        found = sorted(core().nodes.values(), key=lambda node: node.id)
-        return [*(_node(node, now) for node in found), *map(_missing, missing_nodes(core()))]
+        all_nodes = sorted(core().nodes.values(), key=lambda node: node.id)
+        return [*(_node(node, now) for node in all_nodes), *map(_missing, missing_nodes(core()))]
 
     sources: Sequence[Callable[[Now], Awaitable[Iterable[Condition]]]] = (
-        common.store(id_, pump),
+        common.store(id_, commit_loop),
         common.certificate(id_, server.identity),
         common.clock(id_, server.agreement),
-        common.backup(id_, config.state_dir, pump.store),
+        common.backup(id_, config.state_dir, commit_loop.store),
         common.guard(id_, lambda: core().breaker.status()),
         common.alarms(id_, metrics),
         restored,
-        way,
+        federation,
         nodes,
     )
     servicer = StatusServicer("regional", id_, clock, sources)
@@ -106,7 +108,7 @@ def add_status(
 def _restored(id_: str, copy: RestoreMarker | None, nodes: Sequence[str]) -> Condition:
     awaited = "the federation" if copy is not None and copy.is_replayed else "the metering log"
     if copy is None:
-        awaited = ", ".join(nodes[:_NAMED]) + (" and more" if nodes[_NAMED:] else "")
+        awaited = ", ".join(nodes[:_MAX_LISTED]) + (" and more" if nodes[_MAX_LISTED:] else "")
     return Condition(
         subject=id_,
         name="runs",
@@ -128,16 +130,16 @@ def _missing(node: str) -> Condition:
     )
 
 
-def _links(id_: str, links: Sequence[FederationLink]) -> Iterable[Condition]:
-    if not links:
+def _sessions(id_: str, sessions: Sequence[FederationClient]) -> Iterable[Condition]:
+    if not sessions:
         return  # A standalone region.
-    stand = sum(bool(link.number) for link in links)
+    connected = sum(bool(session.number) for session in sessions)
     yield Condition(
         subject=id_,
         name="federation",
         need="a session with a replica",
-        have=f"{stand} of {len(links)} connected",
-        passed=stand > 0,
+        have=f"{connected} of {len(sessions)} connected",
+        passed=connected > 0,
         runbook="A region is unreachable",
     )
 
@@ -158,14 +160,14 @@ def _log(id_: str, publisher: Publisher | None) -> Iterable[Condition]:
 
 
 def _node(node: Node, now: Now) -> Condition:
-    reach, heard_ms = node.reachability, (now.boot_ns - node.last_seen_ns) // NS_PER_MS
-    aside = ", quarantined" if node.quarantined else ""
-    owes = f", {len(node.owes)} unfenced" if node.owes else ""
+    reach, idle_ms = node.reachability, (now.boot_ns - node.last_seen_ns) // NS_PER_MS
+    quarantined = ", quarantined" if node.quarantined else ""
+    unfenced = f", {len(node.owes)} unfenced" if node.owes else ""
     return Condition(
         subject=f"nodes/{node.id}",
         name="node",
         need="REACHABLE and schedulable",
-        have=f"{reach.value}{aside}{owes}, last seen {common.ago(heard_ms)} ago",
+        have=f"{reach.value}{quarantined}{unfenced}, last seen {common.ago(idle_ms)} ago",
         passed=reach is Reachability.REACHABLE and node.is_schedulable,
         runbook=_node_runbook(node),
     )

@@ -6,11 +6,11 @@ MAX_PAGE, PAGE = 1_000, 100
 MAX_REASON = 1_000
 
 
-def page_size(asked: int) -> int:
+def page_size(requested: int) -> int:
     """Return the page size to use. Raises INVALID_FIELD if it is out of range."""
-    if not 0 <= asked <= MAX_PAGE:
-        raise invalid("page_size", f"{asked} is not between 0 and {MAX_PAGE}")
-    return asked or PAGE
+    if not 0 <= requested <= MAX_PAGE:
+        raise invalid("page_size", f"{requested} is not between 0 and {MAX_PAGE}")
+    return requested or PAGE
 
 
 def check_reason(reason: str) -> None:

@@ -14,8 +14,8 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 
-from federation.adapters.mirror.reader import Reads
-from federation.adapters.mirror.rows import HEAD, SHARD, LogHead, drop_entry, put_entry, put_tile
+from federation.adapters.mirror.reader import MirrorReader
+from federation.adapters.mirror.rows import HEAD, SHARD, LogHead, delete_entry, put_entry, put_tile
 from intertie.errors import IntertieError, Reason, error
 from intertie.metering.cursor import Cursor
 from intertie.metering.faults import MeteringError
@@ -38,7 +38,7 @@ from intertie.store.codec import decoder, encode
 from intertie.telemetry.logs import logger
 
 PAGE = 500
-AHEAD = 100_000
+MAX_UNCOSIGNED = 100_000
 """Default limit on entries beyond the last cosigned checkpoint."""
 RETRY_MS = 1_000
 BAD_PROOF = 422
@@ -77,19 +77,19 @@ class Mirror:
         witness: Signer,
         log_keys: Callable[[str], Sequence[Key]],
         *,
-        forked: Callable[[], None],
-        changed: Callable[[], None],
-        ahead: int = AHEAD,
+        on_fork: Callable[[], None],
+        on_corruption: Callable[[], None],
+        max_uncosigned: int = MAX_UNCOSIGNED,
     ) -> None:
-        assert ahead > 0, "the limit must be positive"
+        assert max_uncosigned > 0, "the limit must be positive"
         self._store = store
-        self._reads = Reads(store)
-        self._ahead = ahead
+        self._reader = MirrorReader(store)
+        self._max_uncosigned = max_uncosigned
         self._clock = clock
         self._witness = witness
         self._log_keys = log_keys
-        self._forked = forked
-        self._changed = changed
+        self._on_fork = on_fork
+        self._on_corruption = on_corruption
         self._logs: dict[str, _Log] = {}
         self._epoch = 0
 
@@ -122,10 +122,10 @@ class Mirror:
                     metadata={"expected_offset": str(head.mirrored)},
                 )
             base = await self._first_new(log, head, start, entries)
-            fresh = entries[base - start :]
-            if fresh:
-                self._check_ahead(origin, base + len(fresh) - head.witnessed_size)
-                await self._append(log, head, base, fresh)
+            new_entries = entries[base - start :]
+            if new_entries:
+                self._check_uncosigned(origin, base + len(new_entries) - head.witnessed_size)
+                await self._append(log, head, base, new_entries)
             return (await self._load(log)).mirrored
 
     async def add_checkpoint(self, body: bytes) -> Decision:
@@ -138,20 +138,20 @@ class Mirror:
             head = await self._load(log)
             decision = self._decide(origin, head, body)
             if decision.state != head.witness:
-                await self._witnessed(log, head, decision)
+                await self._store_checkpoint(log, head, decision)
             return decision
 
     async def entries(
         self, origin: str, start: int, end: int
     ) -> AsyncIterator[tuple[int, Sequence[bytes]]]:
         """Yield the published entries [start, end) in pages, each with its first index."""
-        with self._believed(origin):
+        with self._reporting_corruption(origin):
             while start < end:
-                found = await self._reads.entries(origin, start, min(end, start + PAGE))
-                yield start, found
-                start += len(found)
+                page = await self._reader.entries(origin, start, min(end, start + PAGE))
+                yield start, page
+                start += len(page)
 
-    async def proven(self, origin: str) -> AsyncIterator[Sequence[bytes]]:
+    async def verified_entries(self, origin: str) -> AsyncIterator[Sequence[bytes]]:
         """Yield all published entries in pages. They are verified only when iteration completes.
 
         Raises:
@@ -160,7 +160,7 @@ class Mirror:
         head = await self.head(origin)
         if not head.published:
             return
-        with self._believed(origin):
+        with self._reporting_corruption(origin):
             opened = open_checkpoint(head.published, self._trust(origin))
             tree = CompactRange()
             async for _, leaves in self.entries(origin, 0, opened.checkpoint.size):
@@ -178,9 +178,9 @@ class Mirror:
                 remedy="Try again in a few seconds.",
                 metadata={"published_size": str(head.published_size)},
             )
-        with self._believed(origin):
-            proof = await self._reads.proof(origin, seq, head.published_size)
-            (record,) = await self._reads.entries(origin, seq, seq + 1)
+        with self._reporting_corruption(origin):
+            proof = await self._reader.proof(origin, seq, head.published_size)
+            (record,) = await self._reader.entries(origin, seq, seq + 1)
             receipt = Receipt(seq, tuple(proof), head.published, record)
             check_receipt(receipt.encode(), self._trust(origin))
             return receipt
@@ -190,34 +190,34 @@ class Mirror:
         return Trust(logs=tuple(self._log_keys(origin)))
 
     @contextmanager
-    def _believed(self, origin: str) -> Iterator[None]:
+    def _reporting_corruption(self, origin: str) -> Iterator[None]:
         """Report a verification failure as corruption of the mirror, not as a caller error."""
         try:
             yield
-        except MeteringError as fault:
-            _log.error("ALARM: a mirrored log was changed", origin=origin, problem=fault.message)
-            self._changed()
+        except MeteringError as exc:
+            _log.error("ALARM: a mirrored log was changed", origin=origin, problem=exc.message)
+            self._on_corruption()
             raise error(
                 Reason.LOG_CHANGED,
                 (
                     f"{origin}: the federation's copy does not match the cosigned checkpoint: "
-                    f"{fault.message}."
+                    f"{exc.message}."
                 ),
                 remedy=(
                     "Ask the federation's operator to follow 'A mirrored log was changed' in "
                     "docs/operations.md."
                 ),
-                metadata={"origin": origin, "fault": fault.fault.value},
-            ) from fault
+                metadata={"origin": origin, "fault": exc.fault.value},
+            ) from exc
 
-    def _check_ahead(self, origin: str, ahead: int) -> None:
-        if ahead > self._ahead:
+    def _check_uncosigned(self, origin: str, uncosigned: int) -> None:
+        if uncosigned > self._max_uncosigned:
             raise error(
                 Reason.RATE_LIMITED,
-                f"entries: {origin} would have {ahead} entries that no log checkpoint covers; the "
-                f"limit is {self._ahead}.",
+                f"entries: {origin} would have {uncosigned} entries that no log checkpoint covers; the "
+                f"limit is {self._max_uncosigned}.",
                 remedy="Get a log checkpoint cosigned, then push the remaining entries.",
-                metadata={"limit": str(self._ahead)},
+                metadata={"limit": str(self._max_uncosigned)},
                 retry_after_ms=RETRY_MS,
             )
 
@@ -230,34 +230,38 @@ class Mirror:
         end = min(head.mirrored, start + len(entries))
         at = start
         while at < end:
-            known = await self._reads.entries(log.origin, at, min(end, at + PAGE))
-            for leaf in known:
+            stored = await self._reader.entries(log.origin, at, min(end, at + PAGE))
+            for leaf in stored:
                 if leaf != entries[at - start]:
                     if at < head.witnessed_size:
-                        raise self._fork(log.origin, f"entry {at} differs from the cosigned entry")
+                        raise self._fork_error(
+                            log.origin, f"entry {at} differs from the cosigned entry"
+                        )
                     return at
                 at += 1
         return end
 
-    async def _append(self, log: _Log, head: LogHead, base: int, fresh: Sequence[bytes]) -> None:
+    async def _append(
+        self, log: _Log, head: LogHead, base: int, new_entries: Sequence[bytes]
+    ) -> None:
         edge = log.edge
         if base != head.mirrored:
-            edge = await self._reads.edge_at(log.origin, base)
-        hashes = [leaf_hash(leaf) for leaf in fresh]
-        after = base + len(fresh)
+            edge = await self._reader.edge_at(log.origin, base)
+        hashes = [leaf_hash(leaf) for leaf in new_entries]
+        after = base + len(new_entries)
         new_head = replace(head, mirrored=after)
         if base < head.witnessed_size <= after:
             reached = edge.range.extend(hashes[: head.witnessed_size - base])
             if reached.root() != head.witnessed_root:
-                raise self._fork(
+                raise self._fork_error(
                     log.origin, f"entries up to {after} do not hash to the cosigned root"
                 )
             new_head = _publish(new_head)
         edge, tiles = tiles_after_append(edge, hashes)
         changes: list[Change] = [
-            put_entry(log.origin, seq, leaf) for seq, leaf in enumerate(fresh, base)
+            put_entry(log.origin, seq, leaf) for seq, leaf in enumerate(new_entries, base)
         ]
-        changes += [drop_entry(log.origin, seq) for seq in range(after, head.mirrored)]
+        changes += [delete_entry(log.origin, seq) for seq in range(after, head.mirrored)]
         changes += [put_tile(log.origin, write) for write in tiles]
         await self._commit(log, new_head, edge, changes)
 
@@ -278,7 +282,7 @@ class Mirror:
             self._alarm(origin, "the new checkpoint does not extend the cosigned one")
         return decision
 
-    def _fork(self, origin: str, what: str) -> IntertieError:
+    def _fork_error(self, origin: str, what: str) -> IntertieError:
         self._alarm(origin, what)
         return error(
             Reason.LOG_FORK,
@@ -289,9 +293,9 @@ class Mirror:
 
     def _alarm(self, origin: str, what: str) -> None:
         _log.error("ALARM: metering log fork", origin=origin, problem=what)
-        self._forked()
+        self._on_fork()
 
-    async def _witnessed(self, log: _Log, head: LogHead, decision: Decision) -> None:
+    async def _store_checkpoint(self, log: _Log, head: LogHead, decision: Decision) -> None:
         state, edge = decision.state, log.edge
         after = replace(
             head,
@@ -301,13 +305,13 @@ class Mirror:
         )
         changes: list[Change] = []
         if head.mirrored >= state.size:
-            if await self._reads.root_at(log.origin, state.size) == state.root:
+            if await self._reader.root_at(log.origin, state.size) == state.root:
                 after = _publish(after)
             # The entries pushed earlier do not match. Drop them, and the region pushes again.
             else:
                 base = min(head.mirrored, head.witnessed_size)
-                changes = [drop_entry(log.origin, seq) for seq in range(base, head.mirrored)]
-                edge = await self._reads.edge_at(log.origin, base)
+                changes = [delete_entry(log.origin, seq) for seq in range(base, head.mirrored)]
+                edge = await self._reader.edge_at(log.origin, base)
                 after = replace(after, mirrored=base)
         await self._commit(log, after, edge, changes)
 
@@ -332,7 +336,7 @@ class Mirror:
         if log.head is None:
             body = await self._store.get(SHARD, HEAD, log.origin)
             head = _decode_head(body) if body is not None else LogHead()
-            log.edge = await self._reads.edge_at(log.origin, head.mirrored)
+            log.edge = await self._reader.edge_at(log.origin, head.mirrored)
             log.head = head
         return log.head
 

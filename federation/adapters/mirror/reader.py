@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from federation.adapters.mirror.rows import ENTRY, SHARD, TILE, order, tile_key
+from federation.adapters.mirror.rows import ENTRY, SHARD, TILE, sort_key, tile_key
 from intertie.metering.faults import Fault, MeteringError
 from intertie.metering.log.merkle import CompactRange, inclusion_proof
 from intertie.metering.log.tiles import (
@@ -19,7 +19,7 @@ from intertie.ports import Store
 T = TypeVar("T")
 
 
-class Reads:
+class MirrorReader:
     """Read-only access to mirrored logs, by origin."""
 
     def __init__(self, store: Store) -> None:
@@ -30,8 +30,8 @@ class Reads:
         rows = await self._store.list_rows(
             ENTRY,
             origin,
-            after=order(start - 1) if start else "",
-            before=order(end),
+            after=sort_key(start - 1) if start else "",
+            before=sort_key(end),
             limit=end - start,
         )
         if len(rows) != end - start:

@@ -36,19 +36,19 @@ class LogHead:
         return WitnessState(self.witnessed_size, self.witnessed_root, self.witnessed)
 
 
-def order(seq: int) -> str:
+def sort_key(seq: int) -> str:
     """Return the sort key of an entry."""
     return f"{seq:016d}"
 
 
 def put_entry(origin: str, seq: int, leaf: bytes) -> Change:
     """Return the change that stores an entry."""
-    return Put(ENTRY, f"{origin}/{order(seq)}", leaf, origin, order(seq))
+    return Put(ENTRY, f"{origin}/{sort_key(seq)}", leaf, origin, sort_key(seq))
 
 
-def drop_entry(origin: str, seq: int) -> Change:
+def delete_entry(origin: str, seq: int) -> Change:
     """Return the change that deletes an entry that is not cosigned."""
-    return Delete(ENTRY, f"{origin}/{order(seq)}")
+    return Delete(ENTRY, f"{origin}/{sort_key(seq)}")
 
 
 def put_tile(origin: str, write: TileWrite) -> Change:

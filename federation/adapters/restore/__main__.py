@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from federation.adapters.etcd import connect_etcd
-from federation.adapters.restore.etcd_monitor import KEY, mark_of
+from federation.adapters.restore.etcd_monitor import KEY, decode_mark
 from federation.config import Config
 from federation.domain.core import REGION
 from federation.domain.regions.registry import RegionRecord
@@ -39,12 +39,12 @@ from intertie.values import changed
 _decode, _record = decoder(Generation), decoder(RegionRecord)
 
 
-async def begin_generation(
+async def start_generation(
     store: Store,
     clock: Clock,
     by: str,
     reason: str,
-    kept: HighWater | None = None,
+    high_water: HighWater | None = None,
     joined: Sequence[JoinRequest] = (),
 ) -> Generation:
     """Commit the next generation. This fences the current owner of shard 0.
@@ -62,7 +62,7 @@ async def begin_generation(
     head = await store.acquire(0)
     body = await store.get(0, GENERATION, GENERATION_KEY)
     before = _decode(body) if body is not None else None
-    after = next_generation(before, clock.now().utc_ms, by, reason, kept)
+    after = next_generation(before, clock.now().utc_ms, by, reason, high_water)
     puts = [Put(GENERATION, GENERATION_KEY, encode(after))]
     newest = {each.region: each for each in sorted(joined, key=lambda each: each.decided_ms)}
     for region, request in newest.items():
@@ -97,23 +97,25 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     try:
         config = load(Config, file=options.config, flags=[])
-        made = asyncio.run(restore(config, options.reason))
+        generation = asyncio.run(restore(config, options.reason))
     except IntertieError as problem:
         sys.stderr.write(f"{problem}\n")
         return problem.entry.exit
-    sys.stdout.write(f"The store is at generation {made.number} now. Start the federation.\n")
+    sys.stdout.write(f"The store is at generation {generation.number} now. Start the federation.\n")
     return 0
 
 
-async def _in_etcd(config: Config, clock: Clock) -> tuple[HighWater | None, list[JoinRequest]]:
+async def _read_etcd(config: Config, clock: Clock) -> tuple[HighWater | None, list[JoinRequest]]:
     """Return the high-water mark and the approved joins. Raises if etcd is unreachable."""
     etcd = config.etcd
     if not etcd.endpoints:
         return None, []
     client = connect_etcd(config)
     try:
-        asked = await Registry(client, clock).requests()
-        return mark_of(await client.get(KEY)), [a for a in asked if a.state is JoinState.APPROVED]
+        requests = await Registry(client, clock).requests()
+        return decode_mark(await client.get(KEY)), [
+            a for a in requests if a.state is JoinState.APPROVED
+        ]
     finally:
         await client.close()
 
@@ -126,18 +128,18 @@ async def restore(config: Config, reason: str) -> Generation:
         kind=Kind.ACT, at_ms=clock.now().utc_ms, actor=by, act="federation restore", reason=reason
     )
     try:
-        kept, joined = await _in_etcd(config, clock)
+        high_water, joined = await _read_etcd(config, clock)
         number = await log.append(act)
-        made = await begin_generation(store, clock, by, reason, kept, joined)
+        generation = await start_generation(store, clock, by, reason, high_water, joined)
         outcome = AuditEntry(
             kind=Kind.OUTCOME,
             at_ms=clock.now().utc_ms,
             of=number,
             outcome="OK",
-            subject=f"generations/{made.number}",
+            subject=f"generations/{generation.number}",
         )
         await log.append(outcome)
-        return made
+        return generation
     finally:
         await store.close()
 

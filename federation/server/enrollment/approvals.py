@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 
-from federation.server.enrollment.context import Office
+from federation.server.enrollment.context import EnrollmentContext
 from intertie.enrollment.requests import JoinRequest, JoinState
 from intertie.telemetry.logs import logger
 
@@ -15,8 +15,8 @@ _log = logger(__name__)
 class Approvals:
     """Decides join requests, for an administrator or a pre-approved token."""
 
-    def __init__(self, office: Office, admit: Admit) -> None:
-        self._office = office
+    def __init__(self, enrollment: EnrollmentContext, admit: Admit) -> None:
+        self._enrollment = enrollment
         self._admit = admit
 
     async def approve(self, id_: str, decider: str, reason: str) -> JoinRequest:
@@ -26,20 +26,20 @@ class Approvals:
             IntertieError: NOT_FOUND; WRONG_STATE if the request was rejected; PERMISSION_DENIED if
                 the region has been removed.
         """
-        signer = self._office.signer
-        asked = await self._office.registry.request(id_)
-        if asked is not None and asked.state is not JoinState.REJECTED:
-            self._office.check_region(asked.region)
-            await self._admit(asked, decider)
-        approved = await self._office.registry.decide(
-            id_, JoinState.APPROVED, decider=decider, reason=reason, make=signer.region
+        issuer = self._enrollment.issuer
+        join_request = await self._enrollment.registry.request(id_)
+        if join_request is not None and join_request.state is not JoinState.REJECTED:
+            self._enrollment.check_region(join_request.region)
+            await self._admit(join_request, decider)
+        approved = await self._enrollment.registry.decide(
+            id_, JoinState.APPROVED, decider=decider, reason=reason, make=issuer.issue_region_ca
         )
         _log.info("region approved", region=approved.region, by=decider, reason=reason)
         return approved
 
     async def reject(self, id_: str, decider: str, reason: str) -> JoinRequest:
         """Reject a request, which frees the region's name."""
-        rejected = await self._office.registry.decide(
+        rejected = await self._enrollment.registry.decide(
             id_, JoinState.REJECTED, decider=decider, reason=reason
         )
         _log.info("region rejected", region=rejected.region, by=decider, reason=reason)

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from federation.domain.regions.registry import RegionRecord
-from federation.server.enrollment.issuer import Signer
+from federation.server.enrollment.issuer import CertificateIssuer
 from intertie.api.federation.v1 import join_pb2 as pb
 from intertie.enrollment.issuing import BaseEnrollment
 from intertie.errors import Reason, error
@@ -12,7 +12,7 @@ from intertie.model.states import RegionState
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Access:
+class FederationAccess:
     """The addresses and public keys that a new member needs.
 
     `price_version` returns the version of a region's price list.
@@ -37,27 +37,27 @@ class Access:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Office(BaseEnrollment):
+class EnrollmentContext(BaseEnrollment):
     """State shared by the enrollment handlers.
 
     `record_of` returns a region's committed record, or None. A replica without a CA has no
-    `signing`; it still serves WhoAmI and bans.
+    `ca`; it still serves WhoAmI and bans.
     """
 
-    access: Access
+    access: FederationAccess
     record_of: Callable[[str], RegionRecord | None]
-    signing: Signer | None = None
+    ca: CertificateIssuer | None = None
 
     @property
-    def signer(self) -> Signer:
+    def issuer(self) -> CertificateIssuer:
         """The certificate issuer. Raises CONFIG_INVALID if no CA is configured."""
-        if self.signing is None:
+        if self.ca is None:
             raise error(
                 Reason.CONFIG_INVALID,
                 "This replica has no CA key, so it cannot issue certificates.",
                 remedy="Set enrollment.ca_dir and enrollment.listen in its configuration.",
             )
-        return self.signing
+        return self.ca
 
     def check_region(self, region: str) -> None:
         """Raise PERMISSION_DENIED if the region was removed. Removal is permanent."""

@@ -13,7 +13,7 @@ from intertie.pki.spiffe import parse
 from intertie.ports import Clock
 
 
-class Signer:
+class CertificateIssuer:
     """Signs certificates. The caller is responsible for authorization.
 
     Args:
@@ -33,7 +33,7 @@ class Signer:
             for cert in region_issuer(authority).chain
         )
 
-    def region(self, request: JoinRequest) -> Issuance:
+    def issue_region_ca(self, request: JoinRequest) -> Issuance:
         """Issue a region's CA certificate, constrained to the region's own names."""
         now = self._clock.now()
         key = key_from_text(request.key_pem)
@@ -49,7 +49,9 @@ class Signer:
             token_id=request.id,
         )
 
-    def leaf(self, subject: str, key: ec.EllipticCurvePublicKey, token_id: str = "") -> Issuance:
+    def issue_leaf_for(
+        self, subject: str, key: ec.EllipticCurvePublicKey, token_id: str = ""
+    ) -> Issuance:
         """Issue a leaf certificate to a user or a program."""
         if parse(subject, self.trust_domain).region is not None:
             raise invalid("subject", f"{subject} is issued by its region.")

@@ -7,8 +7,8 @@ else. Regions must wait for approval. Users and billing systems get a certificat
 import hmac
 
 from federation.server.enrollment.approvals import Approvals
-from federation.server.enrollment.context import Office
-from federation.server.enrollment.rejoin import Rejoining
+from federation.server.enrollment.context import EnrollmentContext
+from federation.server.enrollment.rejoin import RejoinHandler
 from intertie.api.federation.v1 import enrollment_service_pb2 as pb
 from intertie.api.federation.v1 import join_pb2
 from intertie.enrollment.hosts import check_hosts
@@ -32,68 +32,72 @@ MAX_TEXT = 256
 _log = logger(__name__)
 
 
-class Joining:
+class JoinHandler:
     """Redeems join tokens and reports the state of join requests."""
 
-    def __init__(self, office: Office, approvals: Approvals) -> None:
-        self._office = office
+    def __init__(self, enrollment: EnrollmentContext, approvals: Approvals) -> None:
+        self._enrollment = enrollment
         self._approvals = approvals
-        self._rejoining = Rejoining(office)
+        self._rejoins = RejoinHandler(enrollment)
 
     async def request(self, request: pb.RequestJoinRequest, address: str) -> join_pb2.Join:
         """Redeem a token, or only validate it. `address` is the caller's IP address."""
-        office = self._office
-        office.throttle.check(address, office.clock.now())
+        enrollment = self._enrollment
+        enrollment.throttle.check(address, enrollment.clock.now())
         if not request.token and request.HasField("log_key_proof"):
-            return await self._rejoining.request(request, address)
-        shown = parse_join_string(request.token)
-        with office.counting_bad_tokens(shown.token_id, address):
-            token = await self._known(shown)
-            self._check(request, token)
+            return await self._rejoins.request(request, address)
+        presented = parse_join_string(request.token)
+        with enrollment.counting_bad_tokens(presented.token_id, address):
+            token = await self._verify_token(presented)
+            self._validate(request, token)
             if request.validate_only:
-                return await self._checked(request, shown, token, address)
-            return await self._redeem(request, shown, token, address)
+                return await self._validate_only(request, presented, token, address)
+            return await self._redeem(request, presented, token, address)
 
-    async def _known(self, shown: JoinString) -> Token:
+    async def _verify_token(self, presented: JoinString) -> Token:
         """Verify the secret and return the stored token."""
-        if shown.purpose is Purpose.NODE:
+        if presented.purpose is Purpose.NODE:
             raise refused(
                 "server",
-                (f"This token is for a node of region {shown.region}; use that region's endpoint."),
+                (
+                    f"This token is for a node of region {presented.region}; use that region's endpoint."
+                ),
             )
-        return await self._office.registry.token(shown)
+        return await self._enrollment.registry.token(presented)
 
-    async def _checked(
-        self, request: pb.RequestJoinRequest, shown: JoinString, token: Token, address: str
+    async def _validate_only(
+        self, request: pb.RequestJoinRequest, presented: JoinString, token: Token, address: str
     ) -> join_pb2.Join:
         """Handle `validate_only`. Without a CSR, the subject must not be registered yet."""
         key = key_digest(public_key_of_csr(request.csr_pem)) if request.csr_pem else ""
         bearer = Bearer(subject=token.subject, key_sha256=key, address=address)
-        await self._office.registry.check(shown, bearer)
+        await self._enrollment.registry.check(presented, bearer)
         return join_pb2.Join(
             purpose=purpose_to_pb(token.purpose), subject=token.subject, inviter=token.creator
         )
 
     async def _redeem(
-        self, request: pb.RequestJoinRequest, shown: JoinString, token: Token, address: str
+        self, request: pb.RequestJoinRequest, presented: JoinString, token: Token, address: str
     ) -> join_pb2.Join:
         key = public_key_of_csr(request.csr_pem)
         bearer = Bearer(subject=token.subject, key_sha256=key_digest(key), address=address)
-        signer = self._office.signer
+        issuer = self._enrollment.issuer
 
-        def make(used: Token) -> tuple[Issuance, JoinRequest | None]:
+        def issue(used: Token) -> tuple[Issuance, JoinRequest | None]:
             if used.purpose is not Purpose.REGION:
-                return signer.leaf(used.subject, key, used.id), None
-            asked = self._asked(request, shown, used, bearer, key_to_text(key))
+                return issuer.issue_leaf_for(used.subject, key, used.id), None
+            join_request = self._new_join_request(
+                request, presented, used, bearer, key_to_text(key)
+            )
             waiting = Issuance(subject=used.subject, key_sha256=bearer.key_sha256, token_id=used.id)
-            return waiting, asked
+            return waiting, join_request
 
-        redeemed = await self._office.registry.redeem(shown, bearer, make)
+        redeemed = await self._enrollment.registry.redeem(presented, bearer, issue)
         _log.info("token redeemed", token=token.id, subject=token.subject, address=address)
-        return await self._answer(redeemed)
+        return await self._build_response(redeemed)
 
-    async def _answer(self, redeemed: Redeemed) -> join_pb2.Join:
-        token, asked = redeemed.token, redeemed.request
+    async def _build_response(self, redeemed: Redeemed) -> join_pb2.Join:
+        token, join_request = redeemed.token, redeemed.request
         if token.purpose is not Purpose.REGION:
             return join_pb2.Join(
                 name=f"joins/{token.id}",
@@ -102,60 +106,64 @@ class Joining:
                 subject=token.subject,
                 key_sha256=redeemed.issuance.key_sha256,
                 inviter=token.creator,
-                credentials=credentials_to_pb(redeemed.issuance, self._office.signer.trust_pem),
-                federation=self._office.access.to_pb(),
+                credentials=credentials_to_pb(redeemed.issuance, self._enrollment.issuer.trust_pem),
+                federation=self._enrollment.access.to_pb(),
             )
-        assert asked is not None, "a region's token creates a join request"
-        if token.pre_approved and asked.state is JoinState.REQUESTED:
-            asked = await self._approvals.approve(asked.id, token.creator, "pre-approved")
-        return await self._shown(asked)
+        assert join_request is not None, "a region's token creates a join request"
+        if token.pre_approved and join_request.state is JoinState.REQUESTED:
+            join_request = await self._approvals.approve(
+                join_request.id, token.creator, "pre-approved"
+            )
+        return await self._join_to_pb(join_request)
 
     async def get(self, request: pb.GetJoinRequest, address: str) -> join_pb2.Join:
         """Return a join request to the holder of its token, with the certificate if approved."""
-        office = self._office
-        office.throttle.check(address, office.clock.now())
-        shown = parse_join_string(request.token)
-        asked = await office.registry.request(shown.token_id)
-        wanted = hash_secret(shown.secret)
-        if asked is None or not hmac.compare_digest(asked.secret_sha256, wanted):
-            office.throttle.wrong(address, office.clock.now())
+        enrollment = self._enrollment
+        enrollment.throttle.check(address, enrollment.clock.now())
+        presented = parse_join_string(request.token)
+        join_request = await enrollment.registry.request(presented.token_id)
+        expected = hash_secret(presented.secret)
+        if join_request is None or not hmac.compare_digest(join_request.secret_sha256, expected):
+            enrollment.throttle.wrong(address, enrollment.clock.now())
             raise refused("unknown", "There is no join request for this token.")
-        if request.name != f"joins/{asked.id}":
-            raise invalid("name", f"must be joins/{asked.id} for this token.")
-        return await self._shown(asked)
+        if request.name != f"joins/{join_request.id}":
+            raise invalid("name", f"must be joins/{join_request.id} for this token.")
+        return await self._join_to_pb(join_request)
 
-    async def _shown(self, asked: JoinRequest) -> join_pb2.Join:
-        message = request_to_pb(asked)
-        if asked.state is JoinState.APPROVED:
-            self._office.check_region(asked.region)
-            issuance = await self._office.registry.issuance(asked.subject)
-            if issuance is None or issuance.key_sha256 != asked.key_sha256:
+    async def _join_to_pb(self, join_request: JoinRequest) -> join_pb2.Join:
+        message = request_to_pb(join_request)
+        if join_request.state is JoinState.APPROVED:
+            self._enrollment.check_region(join_request.region)
+            issuance = await self._enrollment.registry.issuance(join_request.subject)
+            if issuance is None or issuance.key_sha256 != join_request.key_sha256:
                 raise refused("used", "The region has since joined again with another key.")
-            message.credentials.CopyFrom(credentials_to_pb(issuance, self._office.signer.trust_pem))
-            message.federation.CopyFrom(self._office.access.to_pb(asked.region))
+            message.credentials.CopyFrom(
+                credentials_to_pb(issuance, self._enrollment.issuer.trust_pem)
+            )
+            message.federation.CopyFrom(self._enrollment.access.to_pb(join_request.region))
         return message
 
-    def _check(self, request: pb.RequestJoinRequest, token: Token) -> None:
+    def _validate(self, request: pb.RequestJoinRequest, token: Token) -> None:
         agree("the joining client", request.protocol_min, request.protocol_max)
         if len(request.software) > MAX_TEXT:
             raise invalid("software", f"has over {MAX_TEXT} characters.")
         if token.purpose is not Purpose.REGION:
             return
-        fault = code_fault(Jurisdiction.parse(request.jurisdiction))
-        if fault:  # No task could name this jurisdiction.
-            raise invalid("jurisdiction", fault)
-        check_hosts(request.hosts, self._office.access.trust_domain)
-        self._office.check_region(self._region(token.subject))
+        problem = code_fault(Jurisdiction.parse(request.jurisdiction))
+        if problem:  # No task could name this jurisdiction.
+            raise invalid("jurisdiction", problem)
+        check_hosts(request.hosts, self._enrollment.access.trust_domain)
+        self._enrollment.check_region(self._region(token.subject))
 
     def _region(self, subject: str) -> str:
-        region = parse(subject, self._office.access.trust_domain).region
+        region = parse(subject, self._enrollment.access.trust_domain).region
         assert region is not None, "a region's token has a scheduler as its subject"
         return region
 
-    def _asked(
+    def _new_join_request(
         self,
         request: pb.RequestJoinRequest,
-        shown: JoinString,
+        presented: JoinString,
         token: Token,
         bearer: Bearer,
         key_pem: str,
@@ -166,11 +174,11 @@ class Joining:
             subject=token.subject,
             key_sha256=bearer.key_sha256,
             key_pem=key_pem,
-            secret_sha256=hash_secret(shown.secret),
+            secret_sha256=hash_secret(presented.secret),
             jurisdiction=request.jurisdiction,
             hosts=tuple(request.hosts),
             software=request.software,
             address=bearer.address,
             inviter=token.creator,
-            created_ms=self._office.clock.now().utc_ms,
+            created_ms=self._enrollment.clock.now().utc_ms,
         )

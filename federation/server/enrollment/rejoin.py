@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from federation.domain.regions.registry import RegionRecord
 from federation.domain.regions.states import membership_error
-from federation.server.enrollment.context import Office
+from federation.server.enrollment.context import EnrollmentContext
 from intertie.api.federation.v1 import enrollment_service_pb2 as pb
 from intertie.api.federation.v1 import join_pb2
 from intertie.enrollment.hosts import check_hosts
@@ -28,15 +28,15 @@ from intertie.wire.join import credentials_to_pb, request_to_pb
 _log = logger(__name__)
 
 
-class Rejoining:
+class RejoinHandler:
     """Handles RequestJoin calls that carry a log key proof instead of a token."""
 
-    def __init__(self, office: Office) -> None:
-        self._office = office
+    def __init__(self, enrollment: EnrollmentContext) -> None:
+        self._enrollment = enrollment
 
     async def request(self, request: pb.RequestJoinRequest, address: str) -> join_pb2.Join:
         """Issue a CA certificate for the CSR's key, if the proof covers that key."""
-        office, proof = self._office, request.log_key_proof
+        enrollment, proof = self._enrollment, request.log_key_proof
         agree("the region", request.protocol_min, request.protocol_max)
         record = self._record(proof.region)
         key = public_key_of_csr(request.csr_pem)
@@ -48,34 +48,36 @@ class Rejoining:
                 region=record.id,
                 key_sha256=key_sha256,
                 signed_ms=proof.signed_ms,
-                now_ms=office.clock.now().utc_ms,
+                now_ms=enrollment.clock.now().utc_ms,
             )
         except IntertieError as problem:
-            office.throttle.wrong(address, office.clock.now())
-            _log.warning("rejoin refused", region=record.id, address=address, why=str(problem))
+            enrollment.throttle.wrong(address, enrollment.clock.now())
+            _log.warning("rejoin refused", region=record.id, address=address, error=str(problem))
             raise
         await self._check_hosts(record.id, request.hosts)
-        asked = self._asked(request, record, key_to_text(key), key_sha256, address)
-        issuance = await office.registry.rebind(office.signer.region(asked))
+        join_request = self._new_join_request(
+            request, record, key_to_text(key), key_sha256, address
+        )
+        issuance = await enrollment.registry.rebind(enrollment.issuer.issue_region_ca(join_request))
         _log.warning("region rejoined", region=record.id, address=address, key=key_sha256)
-        message = request_to_pb(asked)
-        message.credentials.CopyFrom(credentials_to_pb(issuance, office.signer.trust_pem))
-        message.federation.CopyFrom(office.access.to_pb(record.id))
+        message = request_to_pb(join_request)
+        message.credentials.CopyFrom(credentials_to_pb(issuance, enrollment.issuer.trust_pem))
+        message.federation.CopyFrom(enrollment.access.to_pb(record.id))
         return message
 
     async def _check_hosts(self, region: str, hosts: Sequence[str]) -> None:
         """Reject host names that were not in the region's latest approved request."""
-        check_hosts(hosts, self._office.access.trust_domain)
-        requests = await self._office.registry.requests()  # Newest first.
+        check_hosts(hosts, self._enrollment.access.trust_domain)
+        requests = await self._enrollment.registry.requests()  # Newest first.
         approved = next(
             (r.hosts for r in requests if r.region == region and r.state is JoinState.APPROVED), ()
         )
-        foreign = sorted(set(hosts) - set(approved))
-        if foreign:
+        unapproved = sorted(set(hosts) - set(approved))
+        if unapproved:
             raise error(
                 Reason.PERMISSION_DENIED,
                 (
-                    f"{region} was not approved for {', '.join(foreign)}; approved hosts: "
+                    f"{region} was not approved for {', '.join(unapproved)}; approved hosts: "
                     f"{', '.join(approved) or 'none'}."
                 ),
                 remedy="Rejoin with approved hosts (--host), or join with a new token.",
@@ -84,17 +86,17 @@ class Rejoining:
 
     def _record(self, region: str) -> RegionRecord:
         """Return the region's record if it may rejoin. All unknown names get the same error."""
-        record = self._office.record_of(region) if names.REGION.fullmatch(region) else None
+        record = self._enrollment.record_of(region) if names.REGION.fullmatch(region) else None
         if record is None or not record.log_vkeys:
             raise error(
                 Reason.PERMISSION_DENIED,
                 f"No region {region[:40]!r} with a metering log is registered.",
                 remedy="Join with a token (intertie token create --role region).",
             )
-        refused = membership_error(record)
-        if refused is not None:
-            raise refused
-        if self._office.bans.covers(self._subject(region), ""):
+        rejection = membership_error(record)
+        if rejection is not None:
+            raise rejection
+        if self._enrollment.bans.covers(self._subject(region), ""):
             raise error(
                 Reason.BANNED,
                 f"Region {region} is banned.",
@@ -103,10 +105,10 @@ class Rejoining:
         return record
 
     def _subject(self, region: str) -> str:
-        domain = region_trust_domain(region, self._office.access.trust_domain)
+        domain = region_trust_domain(region, self._enrollment.access.trust_domain)
         return f"spiffe://{domain}/scheduler"
 
-    def _asked(
+    def _new_join_request(
         self,
         request: pb.RequestJoinRequest,
         record: RegionRecord,
@@ -114,7 +116,7 @@ class Rejoining:
         key_sha256: str,
         address: str,
     ) -> JoinRequest:
-        now_ms = self._office.clock.now().utc_ms
+        now_ms = self._enrollment.clock.now().utc_ms
         return JoinRequest(
             id=f"rejoin-{record.id}",
             region=record.id,

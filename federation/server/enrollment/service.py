@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from federation.server.enrollment.context import Office
-from federation.server.enrollment.join import Joining
+from federation.server.enrollment.context import EnrollmentContext
+from federation.server.enrollment.join import JoinHandler
 from federation.server.task.lists import page_size
 from intertie.api.federation.v1 import enrollment_service_pb2 as pb
 from intertie.api.federation.v1 import enrollment_service_pb2_grpc as pb_grpc
@@ -29,9 +29,9 @@ _log = logger(__name__)
 class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
     """Implements EnrollmentService. See docs/protocol.md for the methods."""
 
-    def __init__(self, office: Office, joining: Joining, tokens: Tokens) -> None:
-        self._office = office
-        self._joining = joining
+    def __init__(self, enrollment: EnrollmentContext, joins: JoinHandler, tokens: Tokens) -> None:
+        self._enrollment = enrollment
+        self._joins = joins
         self._tokens = tokens
 
     # --- joining ---------------------------------------------------------------------------------
@@ -39,20 +39,20 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
     async def CreateJoinToken(
         self, request: pb.CreateJoinTokenRequest, context: Context
     ) -> join_pb2.JoinToken:
-        office, who = self._office, str(caller())
-        signer = office.signer
+        enrollment, who = self._enrollment, str(caller())
+        issuer = enrollment.issuer
         purpose = purpose_from_pb(request.purpose)
-        subject = _subject(purpose, request, signer.trust_domain)
+        subject = _subject(purpose, request, issuer.trust_domain)
         if purpose is Purpose.REGION:
-            office.check_region(request.region)
-        asked = f"{who}\n{request.request_id}" if request.request_id else ""
-        made = new_join_string(purpose, signer.pin, office.ids, request=asked)
-        now_ms = office.clock.now().utc_ms
-        token = await office.registry.create_token(
+            enrollment.check_region(request.region)
+        request_key = f"{who}\n{request.request_id}" if request.request_id else ""
+        join_string = new_join_string(purpose, issuer.pin, enrollment.ids, request=request_key)
+        now_ms = enrollment.clock.now().utc_ms
+        token = await enrollment.registry.create_token(
             Token(
-                id=made.token_id,
+                id=join_string.token_id,
                 purpose=purpose,
-                secret_sha256=hash_secret(made.secret),
+                secret_sha256=hash_secret(join_string.secret),
                 subject=subject,
                 creator=who,
                 created_ms=now_ms,
@@ -61,32 +61,32 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
             )
         )
         _log.info("join token created", token=token.id, subject=subject, by=who)
-        message = token_to_pb(token, revealed=made.reveal())
-        message.endpoints.extend(office.access.join_endpoints)
+        message = token_to_pb(token, revealed=join_string.reveal())
+        message.endpoints.extend(enrollment.access.join_endpoints)
         return message
 
     async def RequestJoin(self, request: pb.RequestJoinRequest, context: Context) -> join_pb2.Join:
-        return await self._joining.request(request, peer_address(context))
+        return await self._joins.request(request, peer_address(context))
 
     async def GetJoin(self, request: pb.GetJoinRequest, context: Context) -> join_pb2.Join:
-        return await self._joining.get(request, peer_address(context))
+        return await self._joins.get(request, peer_address(context))
 
     # --- identities ------------------------------------------------------------------------------
 
     async def RenewCertificate(
         self, request: pb.RenewCertificateRequest, context: Context
     ) -> join_pb2.Credentials:
-        signer = self._office.signer
-        issuance = await self._office.renew(caller(), request.csr_pem, signer.leaf)
-        return credentials_to_pb(issuance, signer.trust_pem)
+        issuer = self._enrollment.issuer
+        issuance = await self._enrollment.renew(caller(), request.csr_pem, issuer.issue_leaf_for)
+        return credentials_to_pb(issuance, issuer.trust_pem)
 
     async def RevokeIdentity(self, request: pb.RevokeIdentityRequest, context: Context) -> pb.Ban:
         if bool(request.subject) == bool(request.serial):
             raise invalid("subject", "or serial must be set, but not both.")
         if request.subject:
-            parse(request.subject, self._office.access.trust_domain)
+            parse(request.subject, self._enrollment.access.trust_domain)
         reason = check_reason(request.reason)
-        ban = await self._office.ban(caller(), request.subject, request.serial, reason)
+        ban = await self._enrollment.ban(caller(), request.subject, request.serial, reason)
         return ban_to_pb(ban)
 
     async def ListIdentities(
@@ -94,11 +94,15 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
     ) -> pb.ListIdentitiesResponse:
         size = page_size(request.page_size, 100)
         after = self._tokens.open_page("identities", (), request.page_token)
-        known = [found for found in await self._office.registry.identities() if found.serial]
-        left = sorted((f for f in known if f.subject > after), key=lambda found: found.subject)
-        more = left[size - 1].subject if len(left) > size else ""
+        known = [
+            issuance for issuance in await self._enrollment.registry.identities() if issuance.serial
+        ]
+        remaining = sorted(
+            (f for f in known if f.subject > after), key=lambda issuance: issuance.subject
+        )
+        more = remaining[size - 1].subject if len(remaining) > size else ""
         return pb.ListIdentitiesResponse(
-            identities=self._shown(left[:size]),
+            identities=self._identities_to_pb(remaining[:size]),
             next_page_token=self._tokens.seal_page("identities", (), more),
         )
 
@@ -114,19 +118,19 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
         fill_timestamp(who.not_after_ms, message.expire_time)
         return message
 
-    def _shown(self, identities: Sequence[Issuance]) -> list[pb.IssuedIdentity]:
-        shown = []
-        for found in identities:
+    def _identities_to_pb(self, identities: Sequence[Issuance]) -> list[pb.IssuedIdentity]:
+        messages = []
+        for issuance in identities:
             message = pb.IssuedIdentity(
-                subject=found.subject,
-                key_sha256=found.key_sha256,
-                serial=found.serial,
-                banned=self._office.bans.covers(found.subject, found.serial),
+                subject=issuance.subject,
+                key_sha256=issuance.key_sha256,
+                serial=issuance.serial,
+                banned=self._enrollment.bans.covers(issuance.subject, issuance.serial),
             )
-            fill_timestamp(found.issued_ms, message.issue_time)
-            fill_timestamp(found.expires_ms, message.expire_time)
-            shown.append(message)
-        return shown
+            fill_timestamp(issuance.issued_ms, message.issue_time)
+            fill_timestamp(issuance.expires_ms, message.expire_time)
+            messages.append(message)
+        return messages
 
 
 def check_reason(reason: str) -> str:

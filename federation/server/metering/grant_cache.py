@@ -8,7 +8,7 @@ from intertie.model.names import shard_of_id
 from intertie.ports import Clock, Store
 from intertie.store.codec import decoder
 
-REMEMBERED = 4_096
+MAX_CACHED = 4_096
 """The records of one run are adjacent in a log, so a small cache is enough."""
 _decode = decoder(Reservation)
 
@@ -25,7 +25,7 @@ async def observe(store: Store, clock: Clock, grant: Grant, sha256: str) -> Obse
     return None
 
 
-class CitedGrants:
+class GrantCache:
     """Caches grants by digest. Validation results are not cached: each record is checked again.
 
     Args:
@@ -36,7 +36,7 @@ class CitedGrants:
     def __init__(self, store: Store, clock: Clock) -> None:
         self._clock = clock
         self._store = store
-        self._known: dict[tuple[int, str], Observation | None] = {}
+        self._cache: dict[tuple[int, str], Observation | None] = {}
 
     async def find(self, task: str, sha256: str) -> Observation | None:
         """Return the grant with its observation, or None if the task has no such grant."""
@@ -46,14 +46,14 @@ class CitedGrants:
             key = (shard_of_id(task), sha256)
         except ValueError:  # Not a task ID of this federation.
             return None
-        if key in self._known:
-            return self._known[key]
+        if key in self._cache:
+            return self._cache[key]
         body = await self._store.get(key[0], GRANT, sha256)
         grant = None
         if body is not None:
             assert grant_sha256(body) == sha256, "grant does not match its digest"
             grant = await observe(self._store, self._clock, parse_grant(body), sha256)
-        if len(self._known) >= REMEMBERED:
-            del self._known[next(iter(self._known))]
-        self._known[key] = grant
+        if len(self._cache) >= MAX_CACHED:
+            del self._cache[next(iter(self._cache))]
+        self._cache[key] = grant
         return grant

@@ -68,7 +68,7 @@ class MeteringLogs(Protocol):
         """Yield published entries in pages."""
         ...
 
-    def proven(self, origin: str) -> AsyncIterator[Sequence[bytes]]:
+    def verified_entries(self, origin: str) -> AsyncIterator[Sequence[bytes]]:
         """Yield all published entries. Raises at the end if they do not match the cosigned root."""
         ...
 
@@ -77,7 +77,7 @@ class MeteringLogs(Protocol):
         ...
 
 
-class Origins:
+class LogDirectory:
     """Lists the metering logs by origin (log name) and checks access to them.
 
     Args:
@@ -101,7 +101,7 @@ class Origins:
                 return tuple(Key.parse(vkey) for vkey in record.log_vkeys)
         return ()
 
-    def known(self) -> list[str]:
+    def all_origins(self) -> list[str]:
         """Return the origins of all logs, sorted."""
         return sorted(
             origin_of(self.trust_domain, record.id)
@@ -114,7 +114,7 @@ class Origins:
         if origin:
             self.check_may_read(origin, who)
             return [origin]
-        return [known for known in self.known() if _may_read(known, who)]
+        return [each for each in self.all_origins() if _may_read(each, who)]
 
     def check_may_read(self, origin: str, who: Identity) -> None:
         """Raise PERMISSION_DENIED for another region's log, and NOT_FOUND for an unknown log."""
@@ -128,24 +128,24 @@ class Origins:
                 metadata={"resource": origin[:200]},
             )
 
-    def own(self, who: Identity) -> str:
+    def own_origin(self, who: Identity) -> str:
         """Return the origin of the calling region's log."""
         assert who.region is not None, "only regions may call this method"
         return origin_of(self.trust_domain, who.region)
 
     def check_own(self, origin: str, who: Identity) -> None:
         """Raise PERMISSION_DENIED unless the log belongs to the calling region."""
-        if origin != self.own(who):
+        if origin != self.own_origin(who):
             raise _denied(who, origin)
 
 
-def visible(leaf: bytes, who: Identity) -> bool:
+def is_visible(leaf: bytes, who: Identity) -> bool:
     """Return whether a caller may read the content of an entry, not only its hash."""
     if who.role in _SEES_ALL or who.role in _OF_ONE_REGION:  # Access to the log is already checked.
         return True
     if who.role is not Role.PROJECT:
         return False
-    record = parsed(leaf)
+    record = parse_entry(leaf)
     if record is None:
         return False
     payer = record.get("payer")
@@ -154,7 +154,7 @@ def visible(leaf: bytes, who: Identity) -> bool:
     return payer is None or who.project in (payer, record.get("project"))
 
 
-def parsed(leaf: bytes) -> dict[str, Any] | None:
+def parse_entry(leaf: bytes) -> dict[str, Any] | None:
     """Parse an entry, or return None if it is malformed."""
     try:
         return dict(canonical.parse(leaf))

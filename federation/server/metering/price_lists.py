@@ -17,32 +17,32 @@ class PriceLists:
         current: The lists that apply now.
     """
 
-    def __init__(self, known: Mapping[str, SignedPrices], held: Prices) -> None:
-        self._known = known
-        self._held = held
+    def __init__(self, all_versions: Mapping[str, SignedPrices], current: Prices) -> None:
+        self._cache = all_versions
+        self._current = current
         self._regions: dict[str, list[str]] = defaultdict(list)
-        for region, own in sorted(held.by_region.items()):
+        for region, own in sorted(current.by_region.items()):
             self._regions[own.version].append(region)
 
-    def shown(self, version: str) -> list[pb.SignedPriceList]:
+    def to_pb(self, version: str) -> list[pb.SignedPriceList]:
         """Return one list or, if `version` is empty, all current lists with the default first.
 
         Raises:
             IntertieError: NOT_FOUND for an unknown version.
         """
-        if version and version not in self._known:
+        if version and version not in self._cache:
             raise error(
                 Reason.NOT_FOUND,
                 f"There is no price list {version[:80]!r}.",
                 remedy="Omit the version to see the current lists.",
             )
-        common = self._held.common.version
-        wanted = [version] if version else [common, *sorted(self._regions.keys() - {common})]
+        common = self._current.common.version
+        versions = [version] if version else [common, *sorted(self._regions.keys() - {common})]
         return [
             pb.SignedPriceList(
-                envelope=self._known[each].envelope,
+                envelope=self._cache[each].envelope,
                 common=each == common,
                 regions=self._regions.get(each, ()),
             )
-            for each in wanted
+            for each in versions
         ]

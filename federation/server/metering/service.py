@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 
 from federation.domain.payers import project_name_error
 from federation.server.metering.grants import Grants
-from federation.server.metering.logs import MeteringLogs, Origins, visible
+from federation.server.metering.logs import LogDirectory, MeteringLogs, is_visible
 from federation.server.metering.price_lists import PriceLists
 from federation.server.metering.statement_json import PAYLOAD_TYPE
 from federation.server.metering.statements import Statements
@@ -48,7 +48,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
     def __init__(
         self,
         logs: MeteringLogs,
-        origins: Origins,
+        origins: LogDirectory,
         statements: Statements,
         grants: Grants,
         prices: PriceLists,
@@ -94,7 +94,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         self._origins.check_may_read(request.origin, who)
         receipt = await self._logs.receipt(request.origin, request.seq)
         assert receipt.record is not None, "the mirror's receipts include the record"
-        if not visible(receipt.record, who):
+        if not is_visible(receipt.record, who):
             raise error(
                 Reason.PERMISSION_DENIED,
                 f"Record {request.seq} of {request.origin} belongs to another payer.",
@@ -105,7 +105,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
     async def GetTrustFile(
         self, request: pb.GetTrustFileRequest, context: Context
     ) -> pb.GetTrustFileResponse:
-        logs = [key for origin in self._origins.known() for key in self._origins.keys(origin)]
+        logs = [key for origin in self._origins.all_origins() for key in self._origins.keys(origin)]
         trust = Trust(logs=tuple(logs), witnesses={WITNESS: self._witness}, quorum=WITNESS)
         return pb.GetTrustFileResponse(
             trust=print_trust(trust, fingerprints=True).encode(),
@@ -132,7 +132,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
     async def GetPriceLists(
         self, request: pb.GetPriceListsRequest, context: Context
     ) -> pb.GetPriceListsResponse:
-        return pb.GetPriceListsResponse(lists=self._prices.shown(request.version))
+        return pb.GetPriceListsResponse(lists=self._prices.to_pb(request.version))
 
     async def GetStatement(
         self, request: pb.GetStatementRequest, context: Context
@@ -142,7 +142,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
             raise invalid("start_ms" if request.start_ms < 0 else "end_ms", "is negative")
         if 0 < request.end_ms <= request.start_ms:
             raise invalid("end_ms", "must be after start_ms")
-        statement = await self._statements.make(payer, request.start_ms, request.end_ms)
+        statement = await self._statements.build(payer, request.start_ms, request.end_ms)
         # Look for usage first: after a restore, the store may lack a project that has usage.
         if payer not in self._origins.regions and not json.loads(statement)["lines"]:
             self._check_payer(payer, caller())
@@ -186,20 +186,20 @@ def _responses(
     origin: str, start: int, leaves: Sequence[bytes], who: Identity
 ) -> list[pb.PullEntriesResponse]:
     """Split a page into messages, replacing entries the caller may not see with hashes."""
-    made: list[pb.PullEntriesResponse] = []
+    responses: list[pb.PullEntriesResponse] = []
     size = MAX_MESSAGE_BYTES + 1
     for seq, leaf in enumerate(leaves, start):
         if size + len(leaf) > MAX_MESSAGE_BYTES:
-            made.append(pb.PullEntriesResponse(origin=origin, start=seq))
+            responses.append(pb.PullEntriesResponse(origin=origin, start=seq))
             size = 0
         size += len(leaf)
-        shown = visible(leaf, who)
-        made[-1].entries.append(leaf if shown else b"")
-        made[-1].hashes.append(b"" if shown else leaf_hash(leaf))
-    return made
+        may_see = is_visible(leaf, who)
+        responses[-1].entries.append(leaf if may_see else b"")
+        responses[-1].hashes.append(b"" if may_see else leaf_hash(leaf))
+    return responses
 
 
-def _payer(named: str, who: Identity, origins: Origins) -> str:
+def _payer(named: str, who: Identity, origins: LogDirectory) -> str:
     if who.role is Role.PROJECT:
         assert who.project is not None, "a project identity names its project"
         if named and named != who.project:
@@ -208,9 +208,9 @@ def _payer(named: str, who: Identity, origins: Origins) -> str:
                 f"{who} may not read the statement of {named[:80]}.",
                 remedy="Omit the payer.",
             )
-        confused = project_name_error(who.project, origins.regions)
-        if confused is not None:
-            raise confused
+        name_clash = project_name_error(who.project, origins.regions)
+        if name_clash is not None:
+            raise name_clash
         return who.project
     if not PROJECT.fullmatch(named):
         raise invalid("payer", f"unknown payer {named[:80]!r}" if named else "must be given")

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from federation.server.metering.grant_cache import CitedGrants
-from federation.server.metering.logs import MeteringLogs, Origins
+from federation.server.metering.grant_cache import GrantCache
+from federation.server.metering.logs import LogDirectory, MeteringLogs
 from federation.server.metering.statement_json import encode
 from intertie.billing.prices import PriceList
 from intertie.billing.statement import Account
@@ -27,12 +27,12 @@ _METERED = ("usage", "adjustment", "void")
 
 
 @dataclass(slots=True)
-class _Reading:
+class _Totals:
     """The running totals of one statement."""
 
     payer: str
     account: Account
-    grants: CitedGrants
+    grants: GrantCache
     reader: RecordReader = field(default_factory=RecordReader)
     refused: Counter[str] = field(default_factory=Counter)
     unreadable: Counter[str] = field(default_factory=Counter)
@@ -52,7 +52,7 @@ class Statements:
     def __init__(
         self,
         logs: MeteringLogs,
-        origins: Origins,
+        origins: LogDirectory,
         store: Store,
         prices: Mapping[str, PriceList],
         clock: Clock,
@@ -63,65 +63,67 @@ class Statements:
         self._store = store
         self._prices = prices
 
-    async def make(self, payer: str, start_ms: int, end_ms: int) -> bytes:
+    async def build(self, payer: str, start_ms: int, end_ms: int) -> bytes:
         """Return a payer's statement for [start_ms, end_ms) as JSON. An `end_ms` of 0 is open."""
         account = Account(payer, start_ms, end_ms or FOREVER_MS)
-        reading = _Reading(payer, account, CitedGrants(self._store, self._clock))
+        totals = _Totals(payer, account, GrantCache(self._store, self._clock))
         sizes: dict[str, int] = {}
-        for origin in self._origins.known():
-            sizes[origin] = await self._read(origin, reading)
+        for origin in self._origins.all_origins():
+            sizes[origin] = await self._read(origin, totals)
         return encode(
             account.statement(self._prices),
             sizes=sizes,
-            refused=reading.refused,
-            unreadable=reading.unreadable,
+            refused=totals.refused,
+            unreadable=totals.unreadable,
         )
 
-    async def _read(self, origin: str, into: _Reading) -> int:
+    async def _read(self, origin: str, totals: _Totals) -> int:
         """Add the payer's records from one log, and return the number of entries in the log."""
         size = 0
-        mark = f'"payer":"{into.payer}"'.encode()  # Canonical JSON has only this spelling.
+        mark = f'"payer":"{totals.payer}"'.encode()  # Canonical JSON has only this spelling.
         region = region_of(origin)
-        async for leaves in self._logs.proven(origin):
+        async for leaves in self._logs.verified_entries(origin):
             size += len(leaves)
             for leaf in leaves:
                 if mark not in leaf:
                     continue
                 try:
-                    record = into.reader.read(leaf)
+                    record = totals.reader.read(leaf)
                 except MeteringError:
-                    into.unreadable[origin] += 1
+                    totals.unreadable[origin] += 1
                     continue
-                if record.get("payer") == into.payer:
-                    await _book(record, region, into)
+                if record.get("payer") == totals.payer:
+                    await _add_record(record, region, totals)
         return size
 
 
-async def _book(record: Mapping[str, Any], region: str | None, into: _Reading) -> None:
+async def _add_record(record: Mapping[str, Any], region: str | None, totals: _Totals) -> None:
     metered = record["kind"] in _METERED
-    if record["region"] == into.payer or (metered and not METERS[record["meter"]].billable):
+    if record["region"] == totals.payer or (metered and not METERS[record["meter"]].billable):
         return  # Native work and informational meters are not billed.
     if metered or record["kind"] == "run_end":
-        why = await _judge(record, region, into)
-        if why is not None:
-            into.refused[why.value] += 1
+        reason = await _bill_record(record, region, totals)
+        if reason is not None:
+            totals.refused[reason.value] += 1
 
 
-async def _judge(record: Mapping[str, Any], region: str | None, into: _Reading) -> Refusal | None:
+async def _bill_record(
+    record: Mapping[str, Any], region: str | None, totals: _Totals
+) -> Refusal | None:
     """Add a record to the account, or return why it is rejected."""
     if record["region"] != region:
         return Refusal.OTHER_LOG
     if record["kind"] == "run_end":
         # It cites no grant, and each invented project would add a row to the statement.
-        if record["project"] != into.payer:
+        if record["project"] != totals.payer:
             return Refusal.OTHER_PROJECT
-        into.account.end(record)
+        totals.account.end(record)
         return None
     cited = record.get("grant_sha256")
-    observed = await into.grants.find(record["task"], cited) if cited is not None else None
+    observed = await totals.grants.find(record["task"], cited) if cited is not None else None
     if observed is None:
         return Refusal.NO_GRANT
-    why = refusal(observed.grant, record)
-    if why is None:
-        into.account.book(record, observed.grant.price_version, observed.limit(record["meter"]))
-    return why
+    reason = refusal(observed.grant, record)
+    if reason is None:
+        totals.account.book(record, observed.grant.price_version, observed.limit(record["meter"]))
+    return reason

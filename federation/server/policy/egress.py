@@ -34,34 +34,34 @@ class Egress:
     relay: str
     readers: Mapping[str, str]
     policy: Callable[[], Policy]
-    place_of: Callable[[str], str]
+    jurisdiction_of: Callable[[str], str]
     clock: Clock
-    link_passed_by: Callable[[str], str | None] = lambda _: None
+    session_forwarded_by: Callable[[str], str | None] = lambda _: None
 
     def reader(self, who: Identity) -> str:
         """Return the caller's jurisdiction, or empty if undeclared."""
         if who.role is Role.SCHEDULER:
-            return self.place_of(who.region or "")
+            return self.jurisdiction_of(who.region or "")
         if who.role is Role.ADMIN:
             return self.readers.get(f"admin/{who.name}", "")
         return self.readers.get(who.project or "", "")
 
     def relays(self) -> tuple[Stop, ...]:
         """Return the replicas on the path of the current call: this one and any forwarder."""
-        passing = passed_by()
-        ours = Stop("relay", self.relay)
-        return (ours,) if passing is None else (ours, Stop("relay", passing))
+        forwarder = passed_by()
+        local = Stop("relay", self.relay)
+        return (local,) if forwarder is None else (local, Stop("relay", forwarder))
 
     def check(self, task: Task, region: str, who: Identity) -> None:
         """Raise RESIDENCY_VIOLATION unless the caller may read the task's logs and outputs."""
         spec = task.spec
         if spec is None:
             return  # The region has the spec and does the check.
-        passing = self.link_passed_by(region)
-        way = () if passing is None else (Stop("relay", passing),)
-        stops = (*way, *self.relays(), Stop("reader", self.reader(who)))
+        forwarder = self.session_forwarded_by(region)
+        session_hops = () if forwarder is None else (Stop("relay", forwarder),)
+        stops = (*session_hops, *self.relays(), Stop("reader", self.reader(who)))
         day = day_of(self.clock.now().utc_ms)
-        ruling = may_leave(self.policy(), want_of(spec), self.place_of(region), stops, day)
+        ruling = may_leave(self.policy(), want_of(spec), self.jurisdiction_of(region), stops, day)
         if ruling.allowed:
             return
         raise error(
@@ -82,7 +82,7 @@ class Egress:
         assert spec is not None, "a live task holds its spec"
         basis, day = want_of(spec).basis, day_of(self.clock.now().utc_ms)
         relays = () if spec.residency.allow_relay else self.relays()[1:]
-        stops = (*relays, Stop("region", self.place_of(region)))
+        stops = (*relays, Stop("region", self.jurisdiction_of(region)))
         named = [item for _, item in items_of(spec) if digest_of(item) == sha256]
         wants = [Want(data_class=class_of(spec, item), basis=basis) for item in named]
         return all(may_leave(self.policy(), want, self.relay, stops, day).allowed for want in wants)

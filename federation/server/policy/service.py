@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from federation.domain.core import LIVE, REGION
 from federation.domain.regions.registry import RegionRecord
-from federation.server.policy.store import PolicyBook, Version
+from federation.server.policy.store import PolicyStore, Version
 from intertie.api.federation.v1 import policy_service_pb2 as pb
 from intertie.api.federation.v1 import policy_service_pb2_grpc as pb_grpc
 from intertie.errors import Reason, error, invalid
@@ -28,27 +28,32 @@ class PolicyServicer(pb_grpc.PolicyServiceServicer):
     """Implements PolicyService. See docs/protocol.md for the methods."""
 
     def __init__(
-        self, book: PolicyBook, pump: CommitLoop, tokens: Tokens, clock: Clock, here: str = ""
+        self,
+        policies: PolicyStore,
+        commit_loop: CommitLoop,
+        tokens: Tokens,
+        clock: Clock,
+        jurisdiction: str = "",
     ) -> None:
-        self._here = {FEDERATION: here} if here else {}
-        self._book = book
-        self._pump = pump
+        self._own_location = {FEDERATION: jurisdiction} if jurisdiction else {}
+        self._policies = policies
+        self._commit_loop = commit_loop
         self._tokens = tokens
         self._clock = clock
 
     async def GetPolicy(self, request: pb.GetPolicyRequest, context: Context) -> pb.Policy:
         if not request.name:
-            return _shown(self._book.version, self._book.policy)
+            return _policy_to_pb(self._policies.version, self._policies.policy)
         if not request.name.startswith(_COLLECTION):
             raise invalid("name", f"{request.name[:80]!r} is not policies/SHA256")
-        found = await self._book.get(request.name.removeprefix(_COLLECTION))
-        if found is None:
+        stored = await self._policies.get(request.name.removeprefix(_COLLECTION))
+        if stored is None:
             raise error(
                 Reason.NOT_FOUND,
                 f"There is no {request.name[:80]}.",
                 remedy="List the versions (intertie policy history).",
             )
-        return _shown(*found)
+        return _policy_to_pb(*stored)
 
     async def SetPolicy(self, request: pb.SetPolicyRequest, context: Context) -> pb.Policy:
         policy = decode_policy(request.body)
@@ -57,32 +62,32 @@ class PolicyServicer(pb_grpc.PolicyServiceServicer):
         if not 1 <= len(request.reason) <= MAX_REASON:
             raise invalid("reason", f"must have 1 to {MAX_REASON} characters")
         if request.validate_only:
-            return _shown(Version(sha256=policy.sha256), policy)
-        version = await self._book.set(
+            return _policy_to_pb(Version(sha256=policy.sha256), policy)
+        version = await self._policies.set(
             policy,
             etag=request.etag,
             setter=str(caller()),
             reason=request.reason,
             request_id=request.request_id,
         )
-        return _shown(version, policy)
+        return _policy_to_pb(version, policy)
 
     async def ListPolicyVersions(
         self, request: pb.ListPolicyVersionsRequest, context: Context
     ) -> pb.ListPolicyVersionsResponse:
         size = _size("page_size", request.page_size)
         before = int(self._tokens.open_page("policies", (), request.page_token) or 0)
-        found = await self._book.versions(size + 1, before)
-        more = str(found[size - 1].revision) if len(found) > size else ""
+        versions = await self._policies.versions(size + 1, before)
+        more = str(versions[size - 1].revision) if len(versions) > size else ""
         token = self._tokens.seal_page("policies", (), more)
-        shown = [_shown(version, None) for version in found[:size]]
-        return pb.ListPolicyVersionsResponse(policies=shown, next_page_token=token)
+        messages = [_policy_to_pb(version, None) for version in versions[:size]]
+        return pb.ListPolicyVersionsResponse(policies=messages, next_page_token=token)
 
     async def RehearsePolicy(
         self, request: pb.RehearsePolicyRequest, context: Context
     ) -> pb.RehearsePolicyResponse:
         policy, limit = decode_policy(request.body), _size("limit", request.limit)
-        tasks = [t for t in self._pump.runtime.view.values(LIVE) if isinstance(t, Task)]
+        tasks = [t for t in self._commit_loop.runtime.view.values(LIVE) if isinstance(t, Task)]
         response = pb.RehearsePolicyResponse(tasks=len(tasks))
         for task in tasks:
             for change in self._changes(task, policy):
@@ -93,13 +98,15 @@ class PolicyServicer(pb_grpc.PolicyServiceServicer):
 
     def _changes(self, task: Task, policy: Policy) -> Iterator[pb.PolicyChange]:
         assert task.spec is not None, "a live task holds its spec"
-        records = [r for r in self._pump.runtime.view.values(REGION) if isinstance(r, RegionRecord)]
+        records = [
+            r for r in self._commit_loop.runtime.view.values(REGION) if isinstance(r, RegionRecord)
+        ]
         places = {record.id: record.jurisdiction for record in records}
-        asked = want_of(task.spec, places | self._here)
+        requirements = want_of(task.spec, places | self._own_location)
         today = day_of(self._clock.now().utc_ms)
         for record in sorted(records, key=lambda record: record.id):
-            now = decide(self._book.policy, asked, record.jurisdiction, today)
-            then = decide(policy, asked, record.jurisdiction, today)
+            now = decide(self._policies.policy, requirements, record.jurisdiction, today)
+            then = decide(policy, requirements, record.jurisdiction, today)
             if now.allowed != then.allowed:
                 yield pb.PolicyChange(
                     task=str(task.name),
@@ -118,7 +125,7 @@ def _size(field: str, given: int) -> int:
     return given or PAGE
 
 
-def _shown(version: Version, policy: Policy | None) -> pb.Policy:
+def _policy_to_pb(version: Version, policy: Policy | None) -> pb.Policy:
     """Convert a version to a message. Lists pass None to omit the body."""
     message = pb.Policy(
         name=f"{_COLLECTION}{version.sha256}",

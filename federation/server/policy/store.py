@@ -36,8 +36,8 @@ SHARD = 81
 BODY, VERSION = "policy_body", "policy_version"
 PREFIX = "policy/"
 POINTER = "policy/current"
-AGAIN_S = 1.0
-POINTER_WITHIN_S = 3.0
+RETRY_S = 1.0
+POINTER_TIMEOUT_S = 3.0
 """Timeout for reading the pointer, so that an etcd outage does not block startup."""
 
 _log = logger(__name__)
@@ -63,7 +63,7 @@ class Version:
 _version = decoder(Version)
 
 
-class PolicyBook:
+class PolicyStore:
     """Holds the current residency policy and its history.
 
     Args:
@@ -78,38 +78,38 @@ class PolicyBook:
         store: Store,
         ledger: Ledger,
         clock: Clock,
-        changed: Callable[[Policy], None],
+        on_change: Callable[[Policy], None],
     ) -> None:
         self._store = store
         self._ledger = ledger
         self._clock = clock
-        self._changed = changed
-        self._watching: asyncio.Task[None] | None = None
+        self._on_change = on_change
+        self._watch_task: asyncio.Task[None] | None = None
         self._lock = asyncio.Lock()
         self.version = Version()
         self.policy: Policy = NONE
 
     async def open(self) -> None:
         """Load the newest version from the store, then from the ledger if it is reachable."""
-        known = await self.versions(1)
-        if known:
-            await self._take(known[0])
+        stored = await self.versions(1)
+        if stored:
+            await self._apply(stored[0])
         try:
-            async with asyncio.timeout(POINTER_WITHIN_S):
+            async with asyncio.timeout(POINTER_TIMEOUT_S):
                 await self._read_pointer()
         except (IntertieError, TimeoutError) as problem:
             _log.warning(
-                "could not read the policy pointer; using the last known policy", why=str(problem)
+                "could not read the policy pointer; using the last known policy", error=str(problem)
             )
 
-    def follow(self, etcd: Membership) -> None:
+    def watch(self, etcd: Membership) -> None:
         """Apply versions that other replicas set, in the background."""
-        self._watching = asyncio.create_task(self._watch(etcd), name="policy pointer")
+        self._watch_task = asyncio.create_task(self._watch(etcd), name="policy pointer")
 
     async def close(self) -> None:
         """Stop watching etcd. Idempotent."""
-        await cancel_and_wait(self._watching)
-        self._watching = None
+        await cancel_and_wait(self._watch_task)
+        self._watch_task = None
 
     async def set(
         self, policy: Policy, *, etag: str, setter: str, reason: str, request_id: str
@@ -121,31 +121,33 @@ class PolicyBook:
         """
         async with self._lock:
             try:
-                async with asyncio.timeout(POINTER_WITHIN_S):
+                async with asyncio.timeout(POINTER_TIMEOUT_S):
                     entry = await self._ledger.get(POINTER)
             except TimeoutError:
-                raise _away() from None
-            standing = self._newest(entry)
-            if standing.request_id == request_id and standing.sha256 == policy.sha256:
-                await self._take(standing)
-                return standing
-            if etag and etag != standing.etag:
-                raise _replaced(standing)
-            made = Version(
-                revision=standing.revision + 1,
+                raise _etcd_unreachable() from None
+            current = self._newest(entry)
+            if current.request_id == request_id and current.sha256 == policy.sha256:
+                await self._apply(current)
+                return current
+            if etag and etag != current.etag:
+                raise _etag_mismatch(current)
+            version = Version(
+                revision=current.revision + 1,
                 sha256=policy.sha256,
                 set_ms=self._clock.now().utc_ms,
                 setter=setter,
                 reason=reason,
                 request_id=request_id,
             )
-            await self._commit([Put(BODY, made.sha256, policy.canonical if policy.is_set else b"")])
-            if not await self._point(entry, made):
-                raise _replaced(standing)
-            await self._take(made)
-            return made
+            await self._commit(
+                [Put(BODY, version.sha256, policy.canonical if policy.is_set else b"")]
+            )
+            if not await self._swap_pointer(entry, version):
+                raise _etag_mismatch(current)
+            await self._apply(version)
+            return version
 
-    def update(self) -> PolicyUpdate:
+    def update_message(self) -> PolicyUpdate:
         """Return the message that sends the current version to a region."""
         body = self.policy.canonical if self.policy.is_set else b""
         return PolicyUpdate(revision=self.version.revision, sha256=self.version.sha256, body=body)
@@ -169,14 +171,12 @@ class PolicyBook:
     async def _read_pointer(self) -> None:
         """Apply the version in the ledger. Rewrite the pointer if it is missing or stale."""
         entry = await self._ledger.get(POINTER)
-        standing = self._newest(entry)
-        if entry is None or _version(entry.value).revision < standing.revision:
-            if standing.revision and await self._point(entry, standing):
-                _log.warning(
-                    "rewrote a missing or stale policy pointer", revision=standing.revision
-                )
+        current = self._newest(entry)
+        if entry is None or _version(entry.value).revision < current.revision:
+            if current.revision and await self._swap_pointer(entry, current):
+                _log.warning("rewrote a missing or stale policy pointer", revision=current.revision)
             return
-        await self._take(standing)
+        await self._apply(current)
 
     def _newest(self, entry: Entry | None) -> Version:
         """Return the newer of the ledger's version and the local one.
@@ -186,13 +186,13 @@ class PolicyBook:
         named = _version(entry.value) if entry is not None else Version()
         return named if named.revision >= self.version.revision else self.version
 
-    async def _point(self, entry: Entry | None, version: Version) -> bool:
+    async def _swap_pointer(self, entry: Entry | None, version: Version) -> bool:
         """Compare-and-swap the pointer. Return False if it changed after `entry` was read."""
-        guard = Absent(POINTER) if entry is None else Unchanged(POINTER, entry.mod_revision)
-        done = await self._ledger.txn((guard,), (Write(POINTER, encode(version)),))
+        condition = Absent(POINTER) if entry is None else Unchanged(POINTER, entry.mod_revision)
+        done = await self._ledger.txn((condition,), (Write(POINTER, encode(version)),))
         return done.succeeded
 
-    async def _take(self, version: Version) -> None:
+    async def _apply(self, version: Version) -> None:
         """Make a version current, unless it is older than the current one."""
         if version.revision <= self.version.revision:
             return
@@ -201,7 +201,7 @@ class PolicyBook:
         await self._commit([Put(VERSION, order, encode(version), VERSION, order)])
         self.version, self.policy = version, policy
         _log.info("residency policy applied", revision=version.revision, sha256=version.sha256)
-        self._changed(policy)
+        self._on_change(policy)
 
     async def _body(self, sha256: str) -> Policy:
         body = await self._store.get(SHARD, BODY, sha256)
@@ -222,16 +222,16 @@ class PolicyBook:
         async with aclosing(etcd.watch(PREFIX)) as changes:
             async for change in changes:
                 for value in _values(change):
-                    await self._take_at_last(_version(value))
+                    await self._apply_with_retry(_version(value))
 
-    async def _take_at_last(self, version: Version) -> None:
+    async def _apply_with_retry(self, version: Version) -> None:
         while True:
             try:
                 async with self._lock:
-                    return await self._take(version)
+                    return await self._apply(version)
             except (IntertieError, StoreUnavailableError) as problem:
-                _log.warning("could not apply the policy; retrying", why=str(problem))
-                await asyncio.sleep(AGAIN_S)
+                _log.warning("could not apply the policy; retrying", error=str(problem))
+                await asyncio.sleep(RETRY_S)
 
 
 def _values(change: WatchEvent) -> list[bytes]:
@@ -248,7 +248,7 @@ def _order(revision: int) -> str:
     return f"{revision:012d}"
 
 
-def _away() -> IntertieError:
+def _etcd_unreachable() -> IntertieError:
     return error(
         Reason.UNREACHABLE,
         "The current policy version cannot be read because etcd is unreachable.",
@@ -256,11 +256,11 @@ def _away() -> IntertieError:
     )
 
 
-def _replaced(standing: Version) -> IntertieError:
-    who = f" by {standing.setter}" if standing.setter else ""
+def _etag_mismatch(current: Version) -> IntertieError:
+    who = f" by {current.setter}" if current.setter else ""
     return error(
         Reason.ETAG_MISMATCH,
-        f"The policy was changed{who} and is now at revision {standing.revision}.",
+        f"The policy was changed{who} and is now at revision {current.revision}.",
         remedy="Read it again (intertie policy get), then retry with the new etag.",
-        metadata={"etag": standing.etag},
+        metadata={"etag": current.etag},
     )

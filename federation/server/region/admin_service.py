@@ -16,12 +16,12 @@ from federation.domain.regions.drains import (
 from federation.domain.regions.registry import RegionRecord, region_not_found
 from federation.domain.regions.states import ChangeRegion
 from federation.server.enrollment.approvals import Approvals
-from federation.server.enrollment.context import Office
+from federation.server.enrollment.context import EnrollmentContext
 from federation.server.enrollment.service import check_reason
-from federation.server.region.latency import Distances
+from federation.server.region.latency import LatencyTracker
 from federation.server.region.service import RegionServicer
 from federation.server.task.lists import page_size
-from federation.server.task.reader import Tasks
+from federation.server.task.reader import TaskReader
 from intertie.api.federation.v1 import join_pb2
 from intertie.api.federation.v1 import region_service_pb2 as pb
 from intertie.enrollment.requests import JoinState
@@ -47,28 +47,28 @@ class RegionAdminServicer(RegionServicer):
 
     def __init__(
         self,
-        pump: CommitLoop,
-        tasks: Tasks,
+        commit_loop: CommitLoop,
+        tasks: TaskReader,
         tokens: Tokens,
         clock: Clock,
-        distances: Distances,
-        office: Office,
+        latencies: LatencyTracker,
+        enrollment: EnrollmentContext,
         approvals: Approvals,
     ) -> None:
-        super().__init__(pump, tasks, tokens, clock, distances)
-        self._office = office
+        super().__init__(commit_loop, tasks, tokens, clock, latencies)
+        self._enrollment = enrollment
         self._approvals = approvals
 
     async def ListJoinRequests(
         self, request: pb.ListJoinRequestsRequest, context: Context
     ) -> pb.ListJoinRequestsResponse:
         size, bound = page_size(request.page_size, 100), (str(request.show_decided),)
-        found = [
-            asked
-            for asked in await self._office.registry.requests()
-            if request.show_decided or asked.state is JoinState.REQUESTED
+        joins = [
+            join
+            for join in await self._enrollment.registry.requests()
+            if request.show_decided or join.state is JoinState.REQUESTED
         ]
-        page, next_token = self._tokens.paginate("joins", bound, request.page_token, found, size)
+        page, next_token = self._tokens.paginate("joins", bound, request.page_token, joins, size)
         return pb.ListJoinRequestsResponse(
             joins=map(request_to_pb, page), next_page_token=next_token
         )
@@ -90,15 +90,15 @@ class RegionAdminServicer(RegionServicer):
 
     async def CordonRegion(self, request: pb.CordonRegionRequest, context: Context) -> pb.Region:
         for_ms = _millis("until", request.until)
-        return await self._decide(request.name, RegionState.CORDONED, request.reason, for_ms)
+        return await self._change_state(request.name, RegionState.CORDONED, request.reason, for_ms)
 
     async def UncordonRegion(
         self, request: pb.UncordonRegionRequest, context: Context
     ) -> pb.Region:
-        return await self._decide(request.name, RegionState.ACTIVE, request.reason)
+        return await self._change_state(request.name, RegionState.ACTIVE, request.reason)
 
     async def RemoveRegion(self, request: pb.RemoveRegionRequest, context: Context) -> pb.Region:
-        return await self._decide(request.name, RegionState.REMOVED, request.reason)
+        return await self._change_state(request.name, RegionState.REMOVED, request.reason)
 
     # --- drains ----------------------------------------------------------------------------------
 
@@ -107,7 +107,7 @@ class RegionAdminServicer(RegionServicer):
         reason, wait_ms = check_reason(request.reason), _millis("deadline", request.deadline)
         id_ = drain_id(request.request_id)
 
-        def make(correlation_id: int) -> CreateDrain:
+        def make_event(correlation_id: int) -> CreateDrain:
             return CreateDrain(
                 correlation_id=correlation_id,
                 region=region,
@@ -118,48 +118,54 @@ class RegionAdminServicer(RegionServicer):
                 leave=request.leave,
             )
 
-        drain = await self._pump.call(make)
+        drain = await self._commit_loop.call(make_event)
         assert isinstance(drain, Drain), "expected a Drain"
         _log.warning("drain started", region=region, id=id_, by=actor, reason=reason)
-        return self._drain(drain)
+        return self._drain_to_pb(drain)
 
     async def GetDrain(self, request: pb.GetDrainRequest, context: Context) -> pb.Drain:
         region, id_ = parse_drain(request.name)
-        drain = self._pump.runtime.view.get(DRAIN, f"{region}/{id_}")
+        drain = self._commit_loop.runtime.view.get(DRAIN, f"{region}/{id_}")
         if not isinstance(drain, Drain):
-            is_known = self._pump.runtime.view.get(REGION, region) is not None
-            raise not_found(request.name) if is_known else region_not_found(region, self._known())
-        return self._drain(drain)
+            is_known = self._commit_loop.runtime.view.get(REGION, region) is not None
+            raise (
+                not_found(request.name)
+                if is_known
+                else region_not_found(region, self._region_ids())
+            )
+        return self._drain_to_pb(drain)
 
     async def ListDrains(
         self, request: pb.ListDrainsRequest, context: Context
     ) -> pb.ListDrainsResponse:
         region = parse_region(request.parent, "parent")
-        if self._pump.runtime.view.get(REGION, region) is None:
-            raise region_not_found(region, self._known())
+        if self._commit_loop.runtime.view.get(REGION, region) is None:
+            raise region_not_found(region, self._region_ids())
         size = page_size(request.page_size, 100)
-        known = (d for d in self._pump.runtime.view.values(DRAIN) if isinstance(d, Drain))
-        found = newest_first(d for d in known if d.region == region)
+        known = (d for d in self._commit_loop.runtime.view.values(DRAIN) if isinstance(d, Drain))
+        drains = newest_first(d for d in known if d.region == region)
         page, next_token = self._tokens.paginate(
-            "drains", (region,), request.page_token, found, size
+            "drains", (region,), request.page_token, drains, size
         )
-        return pb.ListDrainsResponse(drains=map(self._drain, page), next_page_token=next_token)
+        return pb.ListDrainsResponse(
+            drains=map(self._drain_to_pb, page), next_page_token=next_token
+        )
 
     async def CancelDrain(self, request: pb.CancelDrainRequest, context: Context) -> pb.Drain:
         region, id_ = parse_drain(request.name)
         reason, actor = check_reason(request.reason), str(caller())
 
-        def make(correlation_id: int) -> CancelDrain:
+        def make_event(correlation_id: int) -> CancelDrain:
             return CancelDrain(
                 correlation_id=correlation_id, region=region, id=id_, reason=reason, actor=actor
             )
 
-        drain = await self._pump.call(make)
+        drain = await self._commit_loop.call(make_event)
         assert isinstance(drain, Drain), "expected a Drain"
         _log.warning("drain cancelled", region=region, id=id_, by=actor, reason=reason)
-        return self._drain(drain)
+        return self._drain_to_pb(drain)
 
-    def _drain(self, drain: Drain) -> pb.Drain:
+    def _drain_to_pb(self, drain: Drain) -> pb.Drain:
         core = self._tasks.core
         is_running = drain.state is DrainState.RUNNING
         message = pb.Drain(
@@ -179,11 +185,13 @@ class RegionAdminServicer(RegionServicer):
             fill_timestamp(drain.ended_ms, message.end_time)
         return message
 
-    async def _decide(self, name: str, to: RegionState, reason: str, for_ms: int = 0) -> pb.Region:
+    async def _change_state(
+        self, name: str, to: RegionState, reason: str, for_ms: int = 0
+    ) -> pb.Region:
         region, actor = parse_region(name), str(caller())
         check_reason(reason)
 
-        def make(correlation_id: int) -> ChangeRegion:
+        def make_event(correlation_id: int) -> ChangeRegion:
             return ChangeRegion(
                 correlation_id=correlation_id,
                 region=region,
@@ -193,13 +201,13 @@ class RegionAdminServicer(RegionServicer):
                 for_ms=for_ms,
             )
 
-        record = await self._pump.call(make)
+        record = await self._commit_loop.call(make_event)
         assert isinstance(record, RegionRecord), "expected a RegionRecord"
         _log.warning("region state changed", region=region, state=to, by=actor, reason=reason)
-        return self._shown(record)
+        return self._region_to_pb(record)
 
-    def _shown(self, record: RegionRecord) -> pb.Region:
-        message = super()._shown(record)
+    def _region_to_pb(self, record: RegionRecord) -> pb.Region:
+        message = super()._region_to_pb(record)
         message.state_reason, message.state_actor = record.state_reason, record.state_actor
         return message
 
@@ -242,8 +250,8 @@ def _millis(field: str, given: Duration) -> int:
     """Convert a duration to milliseconds. Raises INVALID_FIELD unless it is 0 to 366 days."""
     try:
         ms = ms_of_duration(given)
-    except FieldError as fault:
-        raise invalid(field, fault.text) from None
+    except FieldError as exc:
+        raise invalid(field, exc.text) from None
     if not 0 <= ms <= MAX_DURATION_MS:
         raise invalid(field, "must be between 0 and 366 days")
     return ms

@@ -7,14 +7,14 @@ list, so nothing is sent until the complete list is loaded.
 
 from collections.abc import Callable
 
-from federation.server.region.sessions import Link, Links
+from federation.server.region.sessions import RegionSession, RegionSessions
 from federation.server.region.validation import BANS
 from intertie.model.federation_session import BanList
 from intertie.pki.bans import Bans
 from intertie.pki.spiffe import region_trust_domain
 
 
-class BanNews:
+class BanPublisher:
     """Sends the ban list to all connected regions whenever it changes.
 
     Args:
@@ -25,30 +25,30 @@ class BanNews:
     """
 
     def __init__(
-        self, bans: Bans, links: Links, trust_domain: str, is_known: Callable[[], bool]
+        self, bans: Bans, sessions: RegionSessions, trust_domain: str, is_loaded: Callable[[], bool]
     ) -> None:
         self._bans = bans
-        self._links = links
+        self._sessions = sessions
         self._trust_domain = trust_domain
-        self._is_known = is_known
-        bans.listen(self._changed)
+        self._is_loaded = is_loaded
+        bans.listen(self._on_change)
 
     async def stop(self) -> None:
         """Stop watching the list."""
-        self._bans.forget(self._changed)
+        self._bans.forget(self._on_change)
 
-    def tell(self, link: Link) -> None:
+    def send(self, session: RegionSession) -> None:
         """Send the current list to one region, if it supports bans."""
-        if BANS in link.hello.features and self._is_known():
-            link.send(self._of(link.hello.region))
+        if BANS in session.hello.features and self._is_loaded():
+            session.send(self._list_for(session.hello.region))
 
-    def _of(self, region: str) -> BanList:
+    def _list_for(self, region: str) -> BanList:
         own = f"spiffe://{region_trust_domain(region, self._trust_domain)}/"
         return BanList(
             ids=tuple(sorted(id_ for id_ in self._bans.ids if id_.startswith(own))),
             serials=tuple(sorted(self._bans.serials)),
         )
 
-    def _changed(self) -> None:
-        for link in self._links:
-            self.tell(link)
+    def _on_change(self) -> None:
+        for session in self._sessions:
+            self.send(session)

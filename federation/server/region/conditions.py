@@ -6,16 +6,16 @@ from federation.domain.core import REGION
 from federation.domain.regions.fleet import Member
 from federation.domain.regions.registry import RegionRecord
 from federation.server.metering.logs import MeteringLogs
-from federation.server.region.sessions import Links
+from federation.server.region.sessions import RegionSessions
 from federation.server.region.validation import origin_of
-from federation.server.task.reader import Tasks
+from federation.server.task.reader import TaskReader
 from intertie.model.condition import Condition
 from intertie.model.states import Reachability, RegionState
 from intertie.ports import NS_PER_MS, Now
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.transport.conditions.common import ago, expiry
 
-SKEW_MS = 5_000
+MAX_SKEW_MS = 5_000
 """Clock skew above this fails the status check. At 10 minutes, calls are rejected."""
 _GONE = frozenset({RegionState.LEFT, RegionState.REMOVED, RegionState.REQUESTED})
 
@@ -24,34 +24,41 @@ class RegionConditions:
     """A status source that reports on each region."""
 
     def __init__(
-        self, pump: CommitLoop, tasks: Tasks, links: Links, logs: MeteringLogs, trust_domain: str
+        self,
+        commit_loop: CommitLoop,
+        tasks: TaskReader,
+        sessions: RegionSessions,
+        logs: MeteringLogs,
+        trust_domain: str,
     ) -> None:
-        self._pump = pump
+        self._commit_loop = commit_loop
         self._tasks = tasks
-        self._links = links
+        self._sessions = sessions
         self._logs = logs
         self._trust_domain = trust_domain
 
     async def __call__(self, now: Now) -> Iterable[Condition]:
         """Return the conditions of all regions that are members of the federation."""
-        records = [r for r in self._pump.runtime.view.values(REGION) if isinstance(r, RegionRecord)]
-        told: list[Condition] = []
+        records = [
+            r for r in self._commit_loop.runtime.view.values(REGION) if isinstance(r, RegionRecord)
+        ]
+        conditions: list[Condition] = []
         for record in sorted(records, key=lambda record: record.id):
             if record.state not in _GONE:
-                told += self._seen(record, now)
-                told.append(await self._log(record))
-        return told
+                conditions += self._session_conditions(record, now)
+                conditions.append(await self._log_condition(record))
+        return conditions
 
-    def _seen(self, record: RegionRecord, now: Now) -> Iterator[Condition]:
+    def _session_conditions(self, record: RegionRecord, now: Now) -> Iterator[Condition]:
         subject = f"regions/{record.id}"
-        yield _reach(subject, self._tasks.core.fleet.members.get(record.id), now)
-        link = self._links.of(record.id)
-        if link is not None:
-            yield expiry(subject, link.peer, now)
-            if link.ahead_ms is not None:
-                yield _clock(subject, link.ahead_ms)
+        yield _reachability_condition(subject, self._tasks.core.fleet.members.get(record.id), now)
+        session = self._sessions.get(record.id)
+        if session is not None:
+            yield expiry(subject, session.peer, now)
+            if session.ahead_ms is not None:
+                yield _clock_condition(subject, session.ahead_ms)
 
-    async def _log(self, record: RegionRecord) -> Condition:
+    async def _log_condition(self, record: RegionRecord) -> Condition:
         head = await self._logs.head(origin_of(self._trust_domain, record.id))
         waiting = head.mirrored - head.published_size
         return Condition(
@@ -64,7 +71,7 @@ class RegionConditions:
         )
 
 
-def _reach(subject: str, member: Member | None, now: Now) -> Condition:
+def _reachability_condition(subject: str, member: Member | None, now: Now) -> Condition:
     reach = member.reachability if member is not None else Reachability.UNKNOWN
     have = reach.value
     if member is not None:
@@ -79,12 +86,12 @@ def _reach(subject: str, member: Member | None, now: Now) -> Condition:
     )
 
 
-def _clock(subject: str, ahead_ms: int) -> Condition:
+def _clock_condition(subject: str, ahead_ms: int) -> Condition:
     return Condition(
         subject=subject,
         name="clock",
-        need=f"within {SKEW_MS // 1000} s of this replica",
+        need=f"within {MAX_SKEW_MS // 1000} s of this replica",
         have=f"{abs(ahead_ms)} ms {'ahead' if ahead_ms > 0 else 'behind'}",
-        passed=abs(ahead_ms) <= SKEW_MS,
+        passed=abs(ahead_ms) <= MAX_SKEW_MS,
         runbook="Clock skew",
     )

@@ -3,9 +3,9 @@
 from federation.domain.core import REGION, FederationCore
 from federation.domain.regions.circuit_breaker import AcknowledgeCircuitBreaker
 from federation.domain.regions.registry import RegionRecord, region_not_found
-from federation.server.region.latency import Distances
+from federation.server.region.latency import LatencyTracker
 from federation.server.task.lists import page_size
-from federation.server.task.reader import Tasks
+from federation.server.task.reader import TaskReader
 from federation.server.task.submit import MAX_REASON
 from intertie.api.federation.v1 import failure_pb2
 from intertie.api.federation.v1 import region_service_pb2 as pb
@@ -29,22 +29,27 @@ class RegionServicer(pb_grpc.RegionServiceServicer):
     """Implements the read and circuit breaker methods of RegionService. See docs/protocol.md."""
 
     def __init__(
-        self, pump: CommitLoop, tasks: Tasks, tokens: Tokens, clock: Clock, distances: Distances
+        self,
+        commit_loop: CommitLoop,
+        tasks: TaskReader,
+        tokens: Tokens,
+        clock: Clock,
+        latencies: LatencyTracker,
     ) -> None:
-        self._pump = pump
+        self._commit_loop = commit_loop
         self._tasks = tasks
         self._tokens = tokens
         self._clock = clock
-        self._distances = distances
+        self._latencies = latencies
 
     async def GetRegion(self, request: pb.GetRegionRequest, context: Context) -> pb.Region:
         collection, _, id_ = request.name.partition("/")
         if collection != "regions" or not names.REGION.fullmatch(id_):
             raise invalid("name", f"{request.name[:120]!r} is not regions/ID")
-        record = self._pump.runtime.view.get(REGION, id_)
+        record = self._commit_loop.runtime.view.get(REGION, id_)
         if not isinstance(record, RegionRecord):
-            raise region_not_found(id_, self._known())
-        return self._shown(record)
+            raise region_not_found(id_, self._region_ids())
+        return self._region_to_pb(record)
 
     async def ListRegions(
         self, request: pb.ListRegionsRequest, context: Context
@@ -52,40 +57,46 @@ class RegionServicer(pb_grpc.RegionServiceServicer):
         size = page_size(request.page_size, 100)
         after = self._tokens.open_page("regions", (), request.page_token)
         known = sorted(
-            (r for r in self._pump.runtime.view.values(REGION) if isinstance(r, RegionRecord)),
+            (
+                r
+                for r in self._commit_loop.runtime.view.values(REGION)
+                if isinstance(r, RegionRecord)
+            ),
             key=lambda record: record.id,
         )
-        left = [record for record in known if record.id > after]
-        more = left[size - 1].id if len(left) > size else ""
+        remaining = [record for record in known if record.id > after]
+        more = remaining[size - 1].id if len(remaining) > size else ""
         return pb.ListRegionsResponse(
-            regions=[self._shown(record) for record in left[:size]],
+            regions=[self._region_to_pb(record) for record in remaining[:size]],
             next_page_token=self._tokens.seal_page("regions", (), more),
         )
 
-    def _known(self) -> list[str]:
-        known = self._pump.runtime.view.values(REGION)
+    def _region_ids(self) -> list[str]:
+        known = self._commit_loop.runtime.view.values(REGION)
         return [record.id for record in known if isinstance(record, RegionRecord)]
 
     async def ListRtts(self, request: pb.ListRttsRequest, context: Context) -> pb.ListRttsResponse:
         size = page_size(request.page_size, 1_000)
         origin, _, region = self._tokens.open_page("rtts", (), request.page_token).partition("/")
         after = (origin, region)
-        known = [r for r in self._pump.runtime.view.values(REGION) if isinstance(r, RegionRecord)]
+        known = [
+            r for r in self._commit_loop.runtime.view.values(REGION) if isinstance(r, RegionRecord)
+        ]
         members = [r.id for r in known if r.state not in (RegionState.LEFT, RegionState.REMOVED)]
-        left = [pair for pair in self._distances.pairs(members) if pair[:2] > after]
-        page = left[:size]
-        more = "/".join(page[-1][:2]) if len(left) > size else ""
+        remaining = [pair for pair in self._latencies.pairs(members) if pair[:2] > after]
+        page = remaining[:size]
+        more = "/".join(page[-1][:2]) if len(remaining) > size else ""
         return pb.ListRttsResponse(
-            rtts=[self._rtt(*pair) for pair in page],
+            rtts=[self._rtt_to_pb(*pair) for pair in page],
             next_page_token=self._tokens.seal_page("rtts", (), more),
-            revision=self._distances.revision,
+            revision=self._latencies.revision,
         )
 
     async def GetCircuitBreaker(
         self, request: pb.GetCircuitBreakerRequest, context: Context
     ) -> failure_pb2.CircuitBreakerStatus:
         """Return whether the circuit breaker is holding back rescheduling."""
-        core = self._pump.runtime.core
+        core = self._commit_loop.runtime.core
         if core is None:
             raise error(Reason.STORE_UNAVAILABLE, "The store is unavailable.", remedy="Try again.")
         assert isinstance(core, FederationCore), "expected a FederationCore"
@@ -102,29 +113,29 @@ class RegionServicer(pb_grpc.RegionServiceServicer):
                 f"must explain how the failure was confirmed, in 1 to {MAX_REASON} characters",
             )
         actor = str(caller())
-        answer = await self._pump.call(
+        status = await self._commit_loop.call(
             lambda correlation_id: AcknowledgeCircuitBreaker(
                 correlation_id=correlation_id, reason=request.reason, actor=actor
             )
         )
-        assert isinstance(answer, CircuitBreakerStatus), "expected a circuit breaker status"
-        return guard_to_pb(answer)
+        assert isinstance(status, CircuitBreakerStatus), "expected a circuit breaker status"
+        return guard_to_pb(status)
 
-    def _rtt(self, origin: str, region: str, found: Measurement | None) -> pb.Rtt:
-        if found is None:
+    def _rtt_to_pb(self, origin: str, region: str, measurement: Measurement | None) -> pb.Rtt:
+        if measurement is None:
             return pb.Rtt(origin=origin, region=region)
         return pb.Rtt(
             origin=origin,
             region=region,
             measured=True,
-            p50_us=found.stats.p50_us,
-            p95_us=found.stats.p95_us,
-            samples=found.stats.samples,
-            lost=found.stats.lost,
-            age_ms=found.age_ms(self._clock.now().boot_ns),
+            p50_us=measurement.stats.p50_us,
+            p95_us=measurement.stats.p95_us,
+            samples=measurement.stats.samples,
+            lost=measurement.stats.lost,
+            age_ms=measurement.age_ms(self._clock.now().boot_ns),
         )
 
-    def _shown(self, record: RegionRecord) -> pb.Region:
+    def _region_to_pb(self, record: RegionRecord) -> pb.Region:
         core, now = self._tasks.core, self._clock.now()
         member = core.fleet.members.get(record.id)
         reachability = member.reachability if member is not None else Reachability.UNKNOWN
@@ -143,9 +154,9 @@ class RegionServicer(pb_grpc.RegionServiceServicer):
                 message.beacon = member.hello.beacon
             if member.summary is not None:
                 message.summary.CopyFrom(summary_to_pb(member.summary))
-        arrived = self._distances.arrived(record.id)
-        message.bandwidth = round(self._distances.bandwidth(record.id) or 0)
-        message.bandwidth_age_ms = (now.boot_ns - arrived.at_ns) // NS_PER_MS if arrived else -1
+        measured = self._latencies.measured_bandwidth(record.id)
+        message.bandwidth = round(self._latencies.bandwidth(record.id) or 0)
+        message.bandwidth_age_ms = (now.boot_ns - measured.at_ns) // NS_PER_MS if measured else -1
         fill_timestamp(seen_ms, message.seen_time)
         if record.until_ms:
             fill_timestamp(record.until_ms, message.until_time)

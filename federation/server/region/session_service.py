@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 
 from federation.domain.events import MessageReceived, SessionClosed, SessionOpened
-from federation.server.region.bans import BanNews
-from federation.server.region.latency import Distances
-from federation.server.region.sessions import Link, Links
+from federation.server.region.bans import BanPublisher
+from federation.server.region.latency import LatencyTracker
+from federation.server.region.sessions import RegionSession, RegionSessions
 from federation.server.region.validation import (
     BEACONS,
     FEATURES,
@@ -42,7 +42,7 @@ from intertie.transport.versions import software
 from intertie.values import changed
 from intertie.wire.federation_session import region_message_from_pb
 
-HELLO_WITHIN_S = 10.0
+HELLO_TIMEOUT_S = 10.0
 
 _log = logger(__name__)
 
@@ -66,29 +66,29 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
 
     def __init__(
         self,
-        pump: CommitLoop,
-        links: Links,
-        chunks: Callable[[str, ByteChunk], None],
+        commit_loop: CommitLoop,
+        sessions: RegionSessions,
+        on_chunk: Callable[[str, ByteChunk], None],
         *,
         replica: str,
         generation: int,
         trust_domain: str,
         policy: Callable[[], PolicyUpdate],
-        distances: Distances,
-        bans: BanNews,
-        silence_s: float,
+        latencies: LatencyTracker,
+        bans: BanPublisher,
+        idle_timeout_s: float,
         grant_key: StatementKey,
     ) -> None:
-        self._pump = pump
-        self._links = links
-        self._chunks = chunks
+        self._commit_loop = commit_loop
+        self._sessions = sessions
+        self._on_chunk = on_chunk
         self._replica = replica
         self._generation = generation
         self._trust_domain = trust_domain
         self._policy = policy
-        self._distances = distances
+        self._latencies = latencies
         self._bans = bans
-        self._silence_s = silence_s
+        self._idle_timeout_s = idle_timeout_s
         self._grant_key = grant_key
 
     async def Attach(
@@ -96,51 +96,51 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
     ) -> None:
         """Serve one session until the region, a ban or a shutdown ends it."""
         requests = aiter(request_iterator)
-        first = await read_first_batch(requests, HELLO_WITHIN_S)
+        first = await read_first_batch(requests, HELLO_TIMEOUT_S)
         hello = region_message_from_pb(first[0])
         if not isinstance(hello, RegionHello):
             raise invalid("messages[0]", "must be the hello")
         protocol = check_hello(hello, caller(), self._trust_domain)
-        link = self._links.open(hello, caller(), clock_ahead_ms(), passed_by())
+        session = self._sessions.open(hello, caller(), clock_ahead_ms(), passed_by())
         try:
-            await self._admit(link, self._welcome(protocol, hello))
+            await self._admit(session, self._welcome(protocol, hello))
             if POLICY in hello.features:
-                link.send(self._policy())
-            self._bans.tell(link)
-            self._links.tell_beacons(BEACONS, link)
-            self._distances.placed(hello.region, hello.coordinates)
+                session.send(self._policy())
+            self._bans.send(session)
+            self._sessions.send_beacons(BEACONS, session)
+            self._latencies.set_position(hello.region, hello.coordinates)
             _log.info("region attached", region=hello.region, incarnation=hello.incarnation)
             async with receiving(
                 first,
                 requests,
-                partial(self._hear, link),
-                outbox=link.outbox,
-                core=self._pump,
+                partial(self._handle_batch, session),
+                outbox=session.outbox,
+                core=self._commit_loop,
                 peer=hello.region,
-                idle_timeout_s=self._silence_s,
+                idle_timeout_s=self._idle_timeout_s,
             ):
-                async for batch in link.outbox.batches():
+                async for batch in session.outbox.batches():
                     await context.write(pb.AttachResponse(messages=batch))
         finally:
-            self._links.forget(link)
-            self._links.tell_beacons(BEACONS)
-            self._pump.post(SessionClosed(session=link.number, region=hello.region))
+            self._sessions.remove(session)
+            self._sessions.send_beacons(BEACONS)
+            self._commit_loop.post(SessionClosed(session=session.number, region=hello.region))
             _log.info(
-                "region detached", region=hello.region, reason=str(link.outbox.fault or "ended")
+                "region detached", region=hello.region, reason=str(session.outbox.fault or "ended")
             )
 
-    async def _admit(self, link: Link, welcome: FederationHello) -> None:
+    async def _admit(self, session: RegionSession, welcome: FederationHello) -> None:
         """Register the session with the core, which sends the welcome or raises an error."""
 
-        def make(correlation_id: int) -> SessionOpened:
+        def make_event(correlation_id: int) -> SessionOpened:
             return SessionOpened(
                 correlation_id=correlation_id,
-                session=link.number,
-                hello=link.hello,
+                session=session.number,
+                hello=session.hello,
                 welcome=welcome,
             )
 
-        await self._pump.call(make)
+        await self._commit_loop.call(make_event)
 
     def _welcome(self, protocol: int, hello: RegionHello) -> FederationHello:
         return FederationHello(
@@ -151,25 +151,27 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
             features=tuple(feature for feature in FEATURES if feature in hello.features),
         )
 
-    def _hear(self, link: Link, envelopes: Sequence[session_pb2.RegionMessage]) -> None:
-        region = link.hello.region
-        self._links.heard(link)
+    def _handle_batch(
+        self, session: RegionSession, envelopes: Sequence[session_pb2.RegionMessage]
+    ) -> None:
+        region = session.hello.region
+        self._sessions.on_message(session)
         for envelope in envelopes:
             message = region_message_from_pb(envelope)
-            check_message(message, link.hello)
+            check_message(message, session.hello)
             if isinstance(message, ResyncPage):
-                runs = tuple(self._believed(run, region) for run in message.runs)
+                runs = tuple(self._verify_grant(run, region) for run in message.runs)
                 message = changed(message, runs=runs)
             if isinstance(message, ByteChunk):
-                self._chunks(region, message)
+                self._on_chunk(region, message)
             elif isinstance(message, (RttReport, BandwidthReport)):
-                self._distances.heard(region, message)
+                self._latencies.on_report(region, message)
             else:
-                self._pump.post(
-                    MessageReceived(session=link.number, region=region, message=message)
+                self._commit_loop.post(
+                    MessageReceived(session=session.number, region=region, message=message)
                 )
 
-    def _believed(self, run: ResyncRun, region: str) -> ResyncRun:
+    def _verify_grant(self, run: ResyncRun, region: str) -> ResyncRun:
         """Strip an invalid grant from a run, so that one bad run does not fail the whole resync."""
         if not run.grant or is_granted(run, region, self._grant_key):
             return run

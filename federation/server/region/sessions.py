@@ -24,7 +24,7 @@ from intertie.wire.federation_session import federation_message_to_pb
 _log = logger(__name__)
 
 
-class Link:
+class RegionSession:
     """One stream from a region.
 
     Attributes:
@@ -41,13 +41,13 @@ class Link:
         hello: RegionHello,
         peer: Identity,
         ahead_ms: int | None,
-        passed_by: str | None,
+        forwarded_by: str | None,
     ) -> None:
         self.number = number
         self.hello = hello
         self.peer = peer
         self.ahead_ms = ahead_ms
-        self.passed_by = passed_by
+        self.forwarded_by = forwarded_by
         self.is_welcomed = False
         self.rival = ""
         self.outbox: Outbox[session_pb2.FederationMessage] = Outbox()
@@ -64,35 +64,39 @@ class Link:
         return self.is_welcomed
 
 
-class Links:
+class RegionSessions:
     """The current session of each region. `alarm` is called if two processes claim one region."""
 
     def __init__(self, alarm: Callable[[str], None] = lambda _: None) -> None:
         self._alarm = alarm
-        self._by_region: dict[str, Link] = {}
+        self._by_region: dict[str, RegionSession] = {}
         self._count = 0
         self._beacons = Beacons(beacons=())
 
-    def of(self, region: str) -> Link | None:
+    def get(self, region: str) -> RegionSession | None:
         """Return a region's current session, or None."""
         return self._by_region.get(region)
 
     def incarnations(self) -> dict[str, str]:
         """Return the incarnation of each connected and admitted region, by region ID."""
-        return {link.hello.region: link.hello.incarnation for link in self if link.is_welcomed}
+        return {
+            session.hello.region: session.hello.incarnation
+            for session in self
+            if session.is_welcomed
+        }
 
-    def passed_by(self, region: str) -> str | None:
+    def forwarded_by(self, region: str) -> str | None:
         """Return the jurisdiction of the standby that forwards a region's session, or None."""
-        link = self._by_region.get(region)
-        return link.passed_by if link is not None else None
+        session = self._by_region.get(region)
+        return session.forwarded_by if session is not None else None
 
     def open(
         self,
         hello: RegionHello,
         peer: Identity = ANONYMOUS,
         ahead_ms: int | None = None,
-        passed_by: str | None = None,
-    ) -> Link:
+        forwarded_by: str | None = None,
+    ) -> RegionSession:
         """Register a new session. It replaces an earlier session of the same incarnation.
 
         Raises:
@@ -113,23 +117,27 @@ class Links:
                 error(Reason.SESSION_TAKEN, f"{hello.region} opened a newer session.")
             )
         self._count += 1
-        link = self._by_region[hello.region] = Link(self._count, hello, peer, ahead_ms, passed_by)
-        return link
+        session = self._by_region[hello.region] = RegionSession(
+            self._count, hello, peer, ahead_ms, forwarded_by
+        )
+        return session
 
-    def heard(self, link: Link) -> None:
+    def on_message(self, session: RegionSession) -> None:
         """Note a message. It proves that a rejected rival was a duplicate, not a restart."""
-        rival, link.rival = link.rival, ""
+        rival, session.rival = session.rival, ""
         if rival:
             _log.error(
-                "ALARM: two schedulers claim the same region", region=link.hello.region, other=rival
+                "ALARM: two schedulers claim the same region",
+                region=session.hello.region,
+                other=rival,
             )
             self._alarm("region_session_taken")
 
-    def forget(self, link: Link) -> None:
+    def remove(self, session: RegionSession) -> None:
         """Close and remove a session whose stream has ended."""
-        link.outbox.close()
-        if self._by_region.get(link.hello.region) is link:
-            del self._by_region[link.hello.region]
+        session.outbox.close()
+        if self._by_region.get(session.hello.region) is session:
+            del self._by_region[session.hello.region]
 
     def send(self, region: str, message: FromFederation, number: int | None = None) -> bool:
         """Queue a message on the session with this number, or on the current session if None.
@@ -137,45 +145,47 @@ class Links:
         Returns False if that session does not exist. A message for an earlier session must not go
         out on a later one, where it could overtake the welcome.
         """
-        link = self._by_region.get(region)
-        if link is None or number not in (None, link.number):
+        session = self._by_region.get(region)
+        if session is None or number not in (None, session.number):
             return False
-        return link.send(message)
+        return session.send(message)
 
-    def tell_all(self, feature: str, message: FromFederation) -> None:
+    def broadcast(self, feature: str, message: FromFederation) -> None:
         """Queue a message for every region that supports a feature."""
-        for link in self._by_region.values():
-            if feature in link.hello.features:
-                link.send(message)
+        for session in self._by_region.values():
+            if feature in session.hello.features:
+                session.send(message)
 
-    def tell_beacons(self, feature: str, joined: Link | None = None) -> None:
+    def send_beacons(self, feature: str, joined: RegionSession | None = None) -> None:
         """Send the beacon addresses to all regions if they changed, otherwise only to `joined`."""
-        links = [link for link in self._by_region.values() if link.is_welcomed]
-        named = [Beacon(region=r.region, address=r.beacon) for r in (n.hello for n in links)]
+        sessions = [session for session in self._by_region.values() if session.is_welcomed]
+        named = [Beacon(region=r.region, address=r.beacon) for r in (n.hello for n in sessions)]
         before, self._beacons = self._beacons, Beacons(beacons=tuple(b for b in named if b.address))
         if set(before.beacons) != set(self._beacons.beacons):
-            self.tell_all(feature, self._beacons)
+            self.broadcast(feature, self._beacons)
         elif joined is not None and feature in joined.hello.features:
             joined.send(self._beacons)
 
     def close(self, region: str, reason: IntertieError) -> None:
         """Close a region's session, if it has one."""
-        link = self._by_region.get(region)
-        if link is not None:
-            link.outbox.close(reason)
+        session = self._by_region.get(region)
+        if session is not None:
+            session.outbox.close(reason)
 
-    async def flushed(self, within_s: float) -> None:
+    async def flush(self, timeout_s: float) -> None:
         """Wait until all queued messages are sent, or until the timeout."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(within_s):
-                await asyncio.gather(*(link.outbox.flushed() for link in self._by_region.values()))
+            async with asyncio.timeout(timeout_s):
+                await asyncio.gather(
+                    *(session.outbox.flushed() for session in self._by_region.values())
+                )
 
     def close_all(self, reason: IntertieError) -> None:
         """Close all sessions."""
-        for link in list(self._by_region.values()):
-            link.outbox.close(reason)
+        for session in list(self._by_region.values()):
+            session.outbox.close(reason)
 
-    def __iter__(self) -> Iterator[Link]:
+    def __iter__(self) -> Iterator[RegionSession]:
         return iter(tuple(self._by_region.values()))
 
     def __len__(self) -> int:

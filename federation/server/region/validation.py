@@ -81,8 +81,8 @@ def check_hello(hello: RegionHello, peer: Identity, trust_domain: str) -> int:
     if hello.beacon and not _is_address(hello.beacon):
         raise invalid("hello.beacon", f"{hello.beacon[:80]!r} is not host:port")
     if hello.coordinates and position(hello.coordinates) is None:
-        told = f"{hello.coordinates[:60]!r} is not latitude,longitude"
-        raise invalid("hello.coordinates", told)
+        problem = f"{hello.coordinates[:60]!r} is not latitude,longitude"
+        raise invalid("hello.coordinates", problem)
     if hello.log_vkey:
         _check_log_key(hello.log_vkey, origin_of(trust_domain, hello.region))
     return agree(hello.region, hello.protocol_min, hello.protocol_max)
@@ -110,7 +110,7 @@ def check_message(message: FromRegion, hello: RegionHello) -> None:
                 TaskName.parse(entry.task, "run_inventory.entries.task")
                 _check_token(entry.token)
         case Summary():
-            _check_place(message, hello)
+            _check_location(message, hello)
             _check_summary(message)
         case Offer():
             _check_offer(message)
@@ -119,7 +119,7 @@ def check_message(message: FromRegion, hello: RegionHello) -> None:
         case BandwidthReport():
             _check_bandwidth(message)
         case RegionHello():
-            raise _broken("a second hello")
+            raise _protocol_error("a second hello")
         case _:
             pass
 
@@ -141,46 +141,48 @@ def _check_update(update: RunUpdate) -> None:
     # These are stored in the task. A value that the API cannot encode would fail every listing.
     for field in _TIME_FIELDS:
         if not 0 <= getattr(update, field) <= _MAX_TIME_MS:
-            raise _broken(f"run_update.{field}: must be between 0 and {_MAX_TIME_MS}")
+            raise _protocol_error(f"run_update.{field}: must be between 0 and {_MAX_TIME_MS}")
     if update.checkpoint is not None:
         _check_checkpoint(update.checkpoint)
     if update.state is RunState.ASSIGNED:
-        raise _broken("run_update.state: only the federation may set ASSIGNED")
+        raise _protocol_error("run_update.state: only the federation may set ASSIGNED")
     if update.checkpoint is not None and update.checkpoint.token > update.token:
-        raise _broken("run_update.checkpoint: its token is newer than the run's token")
+        raise _protocol_error("run_update.checkpoint: its token is newer than the run's token")
     if (update.state is RunState.ENDED) != (update.outcome is not None):
-        raise _broken("run_update.outcome: must be set if and only if the state is ENDED")
+        raise _protocol_error("run_update.outcome: must be set if and only if the state is ENDED")
 
 
 def _check_checkpoint(checkpoint: CheckpointRef) -> None:
     """The next region of the task receives this checkpoint and trusts its form."""
     for snapshot in checkpoint.snapshots:
         if min(snapshot.step, snapshot.size) < 0:
-            raise _broken("run_update.checkpoint: step and size must not be negative")
+            raise _protocol_error("run_update.checkpoint: step and size must not be negative")
         manifests = snapshot.manifests
         if not 1 <= len(manifests) <= MAX_GANG or not all(map(is_digest, manifests)):
-            raise _broken("run_update.checkpoint: needs one SHA-256 digest for each rank")
+            raise _protocol_error("run_update.checkpoint: needs one SHA-256 digest for each rank")
 
 
-def _check_place(summary: Summary, hello: RegionHello) -> None:
+def _check_location(summary: Summary, hello: RegionHello) -> None:
     for field in ("region", "jurisdiction"):
-        said, meant = getattr(summary, field), getattr(hello, field)
-        if said != meant:
-            raise _broken(f"summary.{field}: {said[:60]} differs from {meant} in the hello")
+        actual, expected = getattr(summary, field), getattr(hello, field)
+        if actual != expected:
+            raise _protocol_error(
+                f"summary.{field}: {actual[:60]} differs from {expected} in the hello"
+            )
 
 
 def _check_summary(summary: Summary) -> None:
     if not 0.0 <= summary.health <= 1.0:
-        raise _broken(f"summary.health: {summary.health} is not between 0 and 1")
+        raise _protocol_error(f"summary.health: {summary.health} is not between 0 and 1")
     if min(summary.queued, summary.running, summary.revision) < 0:
-        raise _broken("summary: counts must not be negative")
+        raise _protocol_error("summary: counts must not be negative")
     if len(summary.classes) > MAX_CLASSES:
-        raise _broken(f"summary.classes: at most {MAX_CLASSES}")
+        raise _protocol_error(f"summary.classes: at most {MAX_CLASSES}")
     terms = summary.lending
     if terms is not None:
         left = (terms.left_cpu, terms.left_memory, terms.left_devices)
         if min(*left, terms.closes_in_ms, terms.longest_run_ms, terms.notice_ms) < 0:
-            raise _broken("summary.lending: numbers must not be negative")
+            raise _protocol_error("summary.lending: numbers must not be negative")
     for c in summary.classes:
         numbers = (
             *(c.nodes, c.max_cpu, c.max_memory, c.max_disk, c.max_devices, c.device_memory),
@@ -189,49 +191,51 @@ def _check_summary(summary: Summary) -> None:
             *c.free_blocks.values(),
         )
         if min(numbers) < 0:
-            raise _broken("summary.classes: numbers must not be negative")
+            raise _protocol_error("summary.classes: numbers must not be negative")
         if max(c.free_blocks, default=0) > MAX_BLOCK:
-            raise _broken(f"summary.classes: a block has at most {MAX_BLOCK} devices")
+            raise _protocol_error(f"summary.classes: a block has at most {MAX_BLOCK} devices")
 
 
 def _is_address(text: str) -> bool:
-    found = _ADDRESS.fullmatch(text)
-    return found is not None and 0 < int(found[2]) < 65_536
+    match = _ADDRESS.fullmatch(text)
+    return match is not None and 0 < int(match[2]) < 65_536
 
 
 def _check_report(report: RttReport) -> None:
     if len(report.round_trips) > MAX_ROUND_TRIPS:
-        raise _broken(f"rtt_report: at most {MAX_ROUND_TRIPS} round trips")
+        raise _protocol_error(f"rtt_report: at most {MAX_ROUND_TRIPS} round trips")
     named = {trip.region for trip in report.round_trips}
     if len(named) < len(report.round_trips):
-        raise _broken("rtt_report: a region is named twice")
+        raise _protocol_error("rtt_report: a region is named twice")
     for trip in report.round_trips:
         if REGION.fullmatch(trip.region) is None:
-            raise _broken(f"rtt_report: {trip.region[:60]!r} is not a region id")
+            raise _protocol_error(f"rtt_report: {trip.region[:60]!r} is not a region id")
         if not 0 <= trip.p50_us <= trip.p95_us <= MAX_RTT_US:
-            raise _broken(
+            raise _protocol_error(
                 f"rtt_report: p50 {trip.p50_us} us and p95 {trip.p95_us} us are not plausible"
             )
         if not (0 < trip.samples <= MAX_COUNT and 0 <= trip.lost <= MAX_COUNT and trip.age_ms >= 0):
-            raise _broken("rtt_report: a count or an age is out of range")
+            raise _protocol_error("rtt_report: a count or an age is out of range")
 
 
 def _check_offer(offer: Offer) -> None:
     if min(offer.units, offer.units_now, offer.expected_wait_ms, offer.hold_ms) < 0:
-        raise _broken("offer: units and times must not be negative")
+        raise _protocol_error("offer: units and times must not be negative")
 
 
 def _check_bandwidth(report: BandwidthReport) -> None:
     if not 0 < report.bytes_per_s <= MAX_BANDWIDTH:
-        raise _broken(f"bandwidth_report: {report.bytes_per_s} bytes per second is out of range")
+        raise _protocol_error(
+            f"bandwidth_report: {report.bytes_per_s} bytes per second is out of range"
+        )
     if report.transfers < 1 or report.age_ms < 0:
-        raise _broken("bandwidth_report: counts and ages must not be negative")
+        raise _protocol_error("bandwidth_report: counts and ages must not be negative")
 
 
 def _check_token(token: Token) -> None:
     if token.epoch.generation < 1 or token.epoch.n < 1 or token.sub < 0:
-        raise _broken(f"token: {token} was never issued")
+        raise _protocol_error(f"token: {token} was never issued")
 
 
-def _broken(what: str) -> IntertieError:
+def _protocol_error(what: str) -> IntertieError:
     return PeerError(Reason.INVALID_FIELD, what, remedy="Update the region's software.")

@@ -36,12 +36,12 @@ Pairs = Iterable[tuple[str, str | bytes]]
 def services() -> Iterator[ServiceDescriptor]:
     """Discover all services of a replica, so that a new service is forwarded automatically."""
     for package in (federation_api, metering_api):
-        for found in pkgutil.iter_modules(package.__path__, f"{package.__name__}."):
-            if found.name.endswith("_service_pb2"):
-                yield from import_module(found.name).DESCRIPTOR.services_by_name.values()
+        for module in pkgutil.iter_modules(package.__path__, f"{package.__name__}."):
+            if module.name.endswith("_service_pb2"):
+                yield from import_module(module.name).DESCRIPTOR.services_by_name.values()
 
 
-class Forwarding:
+class Forwarder:
     """A generic gRPC proxy to the leader.
 
     Args:
@@ -56,22 +56,22 @@ class Forwarding:
         self,
         channels: Channels,
         server_name: str,
-        owner: Callable[[], str],
+        leader: Callable[[], str],
         clock: Clock,
-        place: str,
+        jurisdiction: str,
     ) -> None:
         self._channels = channels
         self._server_name = server_name
-        self._owner = owner
+        self._leader = leader
         self._clock = clock
-        self._place = place
-        self._open: set[Any] = set()
-        self._ended = False
+        self._jurisdiction = jurisdiction
+        self._calls: set[Any] = set()
+        self._stopped = False
 
-    def end(self) -> None:
+    def stop(self) -> None:
         """Cancel all forwarded calls. Their callers receive a retryable error."""
-        self._ended = True
-        for call in list(self._open):
+        self._stopped = True
+        for call in list(self._calls):
             call.cancel()
 
     def add_to(self, server: Server) -> None:
@@ -86,60 +86,64 @@ class Forwarding:
         path = f"/{method.containing_service.full_name}/{method.name}"
         many_in, many_out = method.client_streaming, method.server_streaming
 
-        async def one(request: Any, context: Context) -> bytes:  # noqa: ANN401 - bytes, or several
+        async def unary_response(request: Any, context: Context) -> bytes:  # noqa: ANN401 - bytes, or several
             kind = "stream_unary" if many_in else "unary_unary"
-            with self._calling(self._call(kind, path, request, context)) as call:
+            with self._tracking(self._call(kind, path, request, context)) as call:
                 return cast(bytes, await call)
 
-        async def many(request: Any, context: Context) -> AsyncIterator[bytes]:  # noqa: ANN401 - same
+        async def stream_response(request: Any, context: Context) -> AsyncIterator[bytes]:  # noqa: ANN401 - same
             kind = "stream_stream" if many_in else "unary_stream"
-            with self._calling(self._call(kind, path, request, context)) as call:
+            with self._tracking(self._call(kind, path, request, context)) as call:
                 async for response in call:
                     yield response
 
-        make = {
+        make_handler = {
             (False, False): grpc.unary_unary_rpc_method_handler,
             (True, False): grpc.stream_unary_rpc_method_handler,
             (False, True): grpc.unary_stream_rpc_method_handler,
             (True, True): grpc.stream_stream_rpc_method_handler,
         }[many_in, many_out]
-        return make(many if many_out else one)
+        return make_handler(stream_response if many_out else unary_response)
 
     @contextmanager
-    def _calling(self, call: Any) -> Iterator[Any]:  # noqa: ANN401 - of any kind
+    def _tracking(self, call: Any) -> Iterator[Any]:  # noqa: ANN401 - of any kind
         """Track a forwarded call, translate its errors, and cancel it on exit."""
-        self._open.add(call)
+        self._calls.add(call)
         try:
             yield call
         except grpc.aio.AioRpcError as failure:
-            if self._ended and failure.code() is grpc.StatusCode.CANCELLED:
-                raise no_owner() from failure
+            if self._stopped and failure.code() is grpc.StatusCode.CANCELLED:
+                raise no_leader_error() from failure
             raise error_from_rpc(failure) from failure
         except asyncio.CancelledError:
             task = asyncio.current_task()
-            if self._ended and (task is None or not task.cancelling()):
-                raise no_owner() from None
+            if self._stopped and (task is None or not task.cancelling()):
+                raise no_leader_error() from None
             raise
         finally:
-            self._open.discard(call)
+            self._calls.discard(call)
             call.cancel()
 
     def _call(self, kind: str, path: str, request: object, context: Context) -> Any:  # noqa: ANN401 - of any kind
-        owner = "" if self._ended else self._owner()
+        leader = "" if self._stopped else self._leader()
         # The type stubs declare a mapping, but grpc.aio returns a tuple of pairs.
         metadata = cast(Pairs, context.invocation_metadata() or ())
-        if not owner or any(key == ON_BEHALF_KEY for key, _ in metadata):
-            raise no_owner()
-        channel = self._channels.get(owner, self._server_name)
+        if not leader or any(key == ON_BEHALF_KEY for key, _ in metadata):
+            raise no_leader_error()
+        channel = self._channels.get(leader, self._server_name)
         who = caller()
-        told = ((ON_BEHALF_KEY, str(who)), (SERIAL_KEY, who.serial), (PLACE_KEY, self._place))
-        behalf = (*clock_metadata(self._clock), *told)
+        identity = (
+            (ON_BEHALF_KEY, str(who)),
+            (SERIAL_KEY, who.serial),
+            (PLACE_KEY, self._jurisdiction),
+        )
+        forwarded_metadata = (*clock_metadata(self._clock), *identity)
         left_s = context.time_remaining()
-        call = getattr(channel, kind)(path)(request, metadata=behalf, timeout=left_s)
+        call = getattr(channel, kind)(path)(request, metadata=forwarded_metadata, timeout=left_s)
         return told_why(call) if kind.startswith("stream") else call
 
 
-def no_owner() -> IntertieError:
+def no_leader_error() -> IntertieError:
     """Return the retryable error for a call that arrives while no leader is known."""
     return error(
         Reason.NOT_LEADER,

@@ -18,7 +18,7 @@ def session_body(address: str, software: str) -> bytes:
     return json.dumps({"address": address, "software": software}).encode()
 
 
-def replicas(id_: str, client: Membership, address: str) -> Source:
+def replica_conditions(id_: str, client: Membership, address: str) -> Source:
     """Return a status source that checks whether a standby is available.
 
     Args:
@@ -27,27 +27,27 @@ def replicas(id_: str, client: Membership, address: str) -> Source:
         address: Address of this replica. Only the leader serves status, so it is the leader.
     """
 
-    async def ask(_: Now) -> Iterable[Condition]:
+    async def check(_: Now) -> Iterable[Condition]:
         try:
             sessions = (await client.list(SESSIONS)).entries
         except InfrastructureError:
             return []  # The etcd conditions report this failure.
-        told = [_told(entry, address) for entry in sessions]
+        descriptions = [_describe(entry, address) for entry in sessions]
         return [
             Condition(
                 subject=id_,
                 name="replicas",
                 need="at least one standby",
-                have=", ".join(told) or "no replica has a session",
-                passed=len(told) > 1,
+                have=", ".join(descriptions) or "no replica has a session",
+                passed=len(descriptions) > 1,
                 runbook="Several replicas",
             )
         ]
 
-    return ask
+    return check
 
 
-def _told(entry: Entry, owner: str) -> str:
+def _describe(entry: Entry, leader: str) -> str:
     body = json.loads(body_of(entry.value) or b"{}")
-    does = "is the leader" if body.get("address") == owner else "is a standby"
-    return f"{entry.key.split('/')[1]} {does} ({body.get('software', 'an older version')})"
+    role = "is the leader" if body.get("address") == leader else "is a standby"
+    return f"{entry.key.split('/')[1]} {role} ({body.get('software', 'an older version')})"

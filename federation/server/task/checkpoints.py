@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from federation.domain.tasks.resume import check_residency
 from federation.server.policy.egress import Egress
 from federation.server.task.files import CHUNK, Relay
-from federation.server.task.reader import Tasks, not_found
+from federation.server.task.reader import TaskReader, not_found
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.blobs.store import check_digests
 from intertie.errors import Reason, error, invalid
@@ -21,7 +21,7 @@ from intertie.values import changed
 class Checkpoints:
     """Serves ReadTaskCheckpoint, and checks a checkpoint before a task comes to depend on it."""
 
-    def __init__(self, tasks: Tasks, relay: Relay, egress: Egress) -> None:
+    def __init__(self, tasks: TaskReader, relay: Relay, egress: Egress) -> None:
         self._tasks = tasks
         self._relay = relay
         self._egress = egress

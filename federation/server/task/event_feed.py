@@ -13,11 +13,11 @@ from intertie.model.task import TaskEvent
 from intertie.ports import ShardHead, Store
 from intertie.runtime.runtime import LogEntry
 
-KEPT = 512
+MAX_CACHED = 512
 """Number of events per shard that are cached in memory."""
 
 
-class Changes:
+class EventFeed:
     """Serves committed events by shard, and wakes watchers when new ones arrive.
 
     Args:
@@ -49,14 +49,14 @@ class Changes:
         acquired = self._acquired().get(shard)
         return max(self._heads.get(shard, 0), acquired.last_seq if acquired else 0)
 
-    def committed(self, logged: Sequence[LogEntry]) -> None:
+    def on_commit(self, logged: Sequence[LogEntry]) -> None:
         """Cache newly committed events and wake the watchers."""
         if not logged:
             return
         for entry in logged:
             recent = self._recent.get(entry.shard)
             if recent is None:
-                recent = self._recent[entry.shard] = deque(maxlen=KEPT)
+                recent = self._recent[entry.shard] = deque(maxlen=MAX_CACHED)
             if recent and recent[-1].seq + 1 != entry.seq:
                 recent.clear()  # The gap is a commit whose outcome was unknown.
             recent.append(entry)
@@ -82,11 +82,11 @@ class Changes:
         stored = await self._store.events(shard, seq, limit=limit)
         return [LogEntry(e.shard, e.seq, e.key, e.scope, self._decode(e.body)) for e in stored]
 
-    async def wait(self, within_s: float) -> None:
+    async def wait(self, timeout_s: float) -> None:
         """Wait for the next commit, or until the timeout."""
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiters.add(waiter)
         try:
-            await asyncio.wait([waiter], timeout=within_s)
+            await asyncio.wait([waiter], timeout=timeout_s)
         finally:
             self._waiters.discard(waiter)

@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator
 from typing import Protocol
 
 from federation.server.policy.egress import Egress
-from federation.server.task.event_feed import Changes
+from federation.server.task.event_feed import EventFeed
 from federation.server.task.lists import outputs_of, run_of
-from federation.server.task.reader import Tasks, not_found
+from federation.server.task.reader import TaskReader, not_found
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import invalid
 from intertie.model.federation_session import ByteChunk, ReadBytes
@@ -30,17 +30,19 @@ STREAMS = ("stdout", "stderr")
 class Relay(Protocol):
     """Reads chunks from a region. The relay assigns the request ID."""
 
-    async def read(self, region: str, question: ReadBytes) -> ByteChunk:
+    async def read(self, region: str, request: ReadBytes) -> ByteChunk:
         """Return the region's response. Raises its error, or REGION_UNREACHABLE."""
         ...
 
 
-class Files:
+class FileReader:
     """Serves ReadTaskLogs and ReadTaskOutput."""
 
-    def __init__(self, tasks: Tasks, changes: Changes, relay: Relay, egress: Egress) -> None:
+    def __init__(
+        self, tasks: TaskReader, event_feed: EventFeed, relay: Relay, egress: Egress
+    ) -> None:
         self._tasks = tasks
-        self._changes = changes
+        self._event_feed = event_feed
         self._relay = relay
         self._egress = egress
 
@@ -53,22 +55,24 @@ class Files:
         for field, value in (("offset", request.offset), ("tail_bytes", request.tail_bytes)):
             if value < 0:
                 raise invalid(field, "must not be negative")
-        run = await self._run(name, request)
-        relay, reader = await self._may_read(name, run)
+        run = await self._find_run(name, request)
+        relay, reader = await self._check_residency(name, run)
         # Only the region knows the size of the log, so a negative offset counts from the end.
         offset = -request.tail_bytes or request.offset
         while True:
             # Check before the read: if the run has ended, the read sees the complete log.
             has_ended = await self._has_ended(name, run.n)
             wait_ms = FOLLOW_WAIT_MS if request.follow else 0
-            asked = _question(name, run, offset, stream=stream, rank=request.rank, wait_ms=wait_ms)
-            answer = await self._relay.read(run.region, changed(asked, relay=relay, reader=reader))
-            if answer.data:
-                yield pb.ReadTaskLogsResponse(data=answer.data, offset=answer.offset)
-            if answer.final or (not answer.data and (has_ended or not request.follow)):
+            read = _read_request(
+                name, run, offset, stream=stream, rank=request.rank, wait_ms=wait_ms
+            )
+            response = await self._relay.read(run.region, changed(read, relay=relay, reader=reader))
+            if response.data:
+                yield pb.ReadTaskLogsResponse(data=response.data, offset=response.offset)
+            if response.final or (not response.data and (has_ended or not request.follow)):
                 return
-            offset = answer.next_offset
-            if not answer.data:
+            offset = response.next_offset
+            if not response.data:
                 await asyncio.sleep(PAUSE_S)
 
     async def output(
@@ -77,29 +81,29 @@ class Files:
         """Stream one output file."""
         name = TaskName.parse(request.name)
         task = await self._tasks.get(name)
-        file, run = _output(task, request.path, request.rank)
+        file, run = _find_output(task, request.path, request.rank)
         if not 0 <= request.offset <= file.size:
             raise invalid("offset", f"{request.offset} is not between 0 and {file.size}")
-        relay, reader = await self._may_read(name, run)
+        relay, reader = await self._check_residency(name, run)
         offset = request.offset
         while offset < file.size:
-            asked = _question(name, run, offset, path=file.path, rank=file.rank)
-            answer = await self._relay.read(run.region, changed(asked, relay=relay, reader=reader))
-            if answer.data:
-                yield pb.ReadTaskOutputResponse(data=answer.data, offset=answer.offset)
-            if answer.final or not answer.data:
+            read = _read_request(name, run, offset, path=file.path, rank=file.rank)
+            response = await self._relay.read(run.region, changed(read, relay=relay, reader=reader))
+            if response.data:
+                yield pb.ReadTaskOutputResponse(data=response.data, offset=response.offset)
+            if response.final or not response.data:
                 return
-            offset = answer.next_offset
+            offset = response.next_offset
 
-    async def _run(self, name: TaskName, request: pb.ReadTaskLogsRequest) -> Run:
+    async def _find_run(self, name: TaskName, request: pb.ReadTaskLogsRequest) -> Run:
         """Return the requested run. With `follow`, wait for the task's first run."""
         task = await self._tasks.get(name)
         while request.follow and not request.run and task.run is None and not task.is_final:
-            await self._changes.wait(FOLLOW_WAIT_MS / 1000)
+            await self._event_feed.wait(FOLLOW_WAIT_MS / 1000)
             task = await self._tasks.get(name)
         return run_of(task, request.run)
 
-    async def _may_read(self, name: TaskName, run: Run) -> tuple[str, str]:
+    async def _check_residency(self, name: TaskName, run: Run) -> tuple[str, str]:
         """Check residency, and return the jurisdictions of the relay and the reader."""
         who = caller()
         self._egress.check(await self._tasks.get(name), run.region, who)
@@ -111,14 +115,14 @@ class Files:
         return run.state is RunState.ENDED
 
 
-def _output(task: Task, path: str, rank: int) -> tuple[StoredFile, Run]:
+def _find_output(task: Task, path: str, rank: int) -> tuple[StoredFile, Run]:
     for file, run in outputs_of(task):
         if (file.path, file.rank) == (path, rank):
             return file, run
     raise not_found(f"output {path[:120]!r} of {task.name}")
 
 
-def _question(
+def _read_request(
     name: TaskName,
     run: Run,
     offset: int,

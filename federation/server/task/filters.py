@@ -52,7 +52,7 @@ class Comparison:
     value: str
     negated: bool
 
-    def holds(self, task: Task) -> bool:
+    def matches(self, task: Task) -> bool:
         """Return whether a task satisfies the comparison."""
         return (_value(task, self.field) == self.value) is not self.negated
 
@@ -65,7 +65,7 @@ class Filter:
 
     def matches(self, task: Task) -> bool:
         """Return whether a task satisfies all comparisons."""
-        return all(comparison.holds(task) for comparison in self.comparisons)
+        return all(comparison.matches(task) for comparison in self.comparisons)
 
 
 def parse_filter(text: str) -> Filter:
@@ -75,17 +75,17 @@ def parse_filter(text: str) -> Filter:
     tokens = list(_tokens(text))
     if not tokens:
         return Filter()
-    found: list[Comparison] = []
+    comparisons: list[Comparison] = []
     at = 0
     while True:
-        found.append(_comparison(tokens[at : at + 3], len(text)))
+        comparisons.append(_comparison(tokens[at : at + 3], len(text)))
         at += 3
         if at >= len(tokens):
-            return Filter(tuple(found))
+            return Filter(tuple(comparisons))
         kind, word, where = tokens[at]
         if kind != "word" or word != "AND":
-            raise _fault(where, f"expected AND, got {word!r}", "Join comparisons with AND.")
-        if len(found) == MAX_COMPARISONS:
+            raise _syntax_error(where, f"expected AND, got {word!r}", "Join comparisons with AND.")
+        if len(comparisons) == MAX_COMPARISONS:
             raise invalid("filter", f"has more than {MAX_COMPARISONS} comparisons")
         at += 1
 
@@ -103,7 +103,9 @@ def _tokens(text: str) -> Iterable[_Token]:
         assert kind is not None, "each alternative has a name"
         if kind == "other":
             bad = match["other"]
-            raise _fault(match.start("other"), f"{bad!r} is not supported", "Use = != AND only.")
+            raise _syntax_error(
+                match.start("other"), f"{bad!r} is not supported", "Use = != AND only."
+            )
         yield kind, match[kind], match.start(kind)
         at = match.end()
 
@@ -111,21 +113,21 @@ def _tokens(text: str) -> Iterable[_Token]:
 def _comparison(tokens: list[_Token], end: int) -> Comparison:
     if len(tokens) < 3:
         where = tokens[-1][2] if tokens else end
-        raise _fault(where, "the comparison is incomplete", 'Write field = "value".')
+        raise _syntax_error(where, "the comparison is incomplete", 'Write field = "value".')
     (field_kind, field, where), (_, operator, op_at), (value_kind, raw, value_at) = tokens
     if field_kind != "word":
-        raise _fault(where, f"expected a field, got {field!r}", 'Write field = "value".')
+        raise _syntax_error(where, f"expected a field, got {field!r}", 'Write field = "value".')
     if operator not in ("=", "!="):
-        raise _fault(op_at, f"{operator!r} is not supported", "Compare with = or !=.")
+        raise _syntax_error(op_at, f"{operator!r} is not supported", "Compare with = or !=.")
     if value_kind == "operator":
-        raise _fault(value_at, f"expected a value, got {raw!r}", "Quote the value.")
+        raise _syntax_error(value_at, f"expected a value, got {raw!r}", "Quote the value.")
     value = re.sub(r"\\(.)", r"\1", raw[1:-1]) if value_kind == "string" else raw
     _check_field(field, where)
     known = _VALUES.get(field)
     if known is not None and value not in known:
         near = difflib.get_close_matches(value.upper(), list(known), n=1)
         hint = f"Did you mean {near[0]}?" if near else f"Use one of {', '.join(known)}."
-        raise _fault(value_at, f"{value[:60]!r} is not a valid {field}", hint)
+        raise _syntax_error(value_at, f"{value[:60]!r} is not a valid {field}", hint)
     return Comparison(field, value, operator == "!=")
 
 
@@ -135,9 +137,9 @@ def _check_field(field: str, where: int) -> None:
     if field.startswith(_LABELS) and LABEL_KEY.fullmatch(field.removeprefix(_LABELS)):
         return
     near = difflib.get_close_matches(field, [*_FIELDS, _LABELS + "KEY"], n=1)
-    served = ", ".join([*_FIELDS, _LABELS + "KEY"])
-    hint = f"Did you mean {near[0]}?" if near else f"Fields are {served}."
-    raise _fault(where, f"there is no field {field[:60]!r}", hint)
+    supported = ", ".join([*_FIELDS, _LABELS + "KEY"])
+    hint = f"Did you mean {near[0]}?" if near else f"Fields are {supported}."
+    raise _syntax_error(where, f"there is no field {field[:60]!r}", hint)
 
 
 def _value(task: Task, field: str) -> str:
@@ -146,5 +148,5 @@ def _value(task: Task, field: str) -> str:
     return _FIELDS[field](task)
 
 
-def _fault(where: int, what: str, remedy: str) -> IntertieError:
+def _syntax_error(where: int, what: str, remedy: str) -> IntertieError:
     return invalid("filter", f"at character {where + 1}: {what}", remedy=remedy)

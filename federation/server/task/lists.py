@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from federation.domain.core import DONE, LIVE
 from federation.server.task.filters import Filter, parse_filter
-from federation.server.task.reader import Tasks, parse_project
+from federation.server.task.reader import TaskReader, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import CallerError, Reason, error, invalid
 from intertie.model.names import RunName, TaskName, order_of_id
@@ -21,17 +21,17 @@ from intertie.wire.tasks import event_to_pb, run_to_pb, task_to_pb
 from intertie.wire.tokens import Tokens
 
 MAX_PAGE = 1_000
-MAX_LOOKED_AT = 5_000
+MAX_SCANNED = 5_000
 """Maximum number of tasks that one call scans."""
-_LOOK = 500
+_SCAN_PAGE = 500
 
 decode_event = decoder(TaskEvent)
 
 
-class Lists:
+class TaskLister:
     """Serves the List methods and GetRun."""
 
-    def __init__(self, tasks: Tasks, store: Store, tokens: Tokens) -> None:
+    def __init__(self, tasks: TaskReader, store: Store, tokens: Tokens) -> None:
         self._tasks = tasks
         self._store = store
         self._tokens = tokens
@@ -39,17 +39,17 @@ class Lists:
     async def tasks(self, request: pb.ListTasksRequest) -> pb.ListTasksResponse:
         """List matching tasks, newest first."""
         project = parse_project(request.parent)
-        wanted = parse_filter(request.filter)
-        self._check_names(project, wanted)
+        filter_ = parse_filter(request.filter)
+        self._check_names(project, filter_)
         size = page_size(request.page_size, 50)
         bound = (project, request.filter)
         before = self._tokens.open_page("tasks", bound, request.page_token)
         if request.count_only:
-            count, before = await self._count(project, wanted, before)
+            count, before = await self._count(project, filter_, before)
             token = self._tokens.seal_page("tasks", bound, before)
             return pb.ListTasksResponse(count=count, next_page_token=token)
-        found, before = await self._matching(project, wanted, size, before)
-        tasks = fitting(task_to_pb(self._tasks.shown(task)) for task in found)
+        found, before = await self._matching(project, filter_, size, before)
+        tasks = fitting(task_to_pb(self._tasks.with_wait_reason(task)) for task in found)
         if len(tasks) < len(found):
             before = order_of_id(found[len(tasks) - 1].id)
         return pb.ListTasksResponse(
@@ -57,9 +57,9 @@ class Lists:
             next_page_token=self._tokens.seal_page("tasks", bound, before),
         )
 
-    def _check_names(self, project: str, wanted: Filter) -> None:
+    def _check_names(self, project: str, filter_: Filter) -> None:
         """Reject a filter whose region or group cannot exist. An empty value means "none"."""
-        for comparison in wanted.comparisons:
+        for comparison in filter_.comparisons:
             field, value = comparison.field, comparison.value
             if field == "region" and value and value not in self._tasks.core.records:
                 hint = nearest(value, self._tasks.core.records)
@@ -74,31 +74,31 @@ class Lists:
                         "filter", f"{value[:60]!r} is not a group", remedy=remedy
                     ) from None
 
-    async def _count(self, project: str, wanted: Filter, before: str) -> tuple[int, str]:
+    async def _count(self, project: str, filter_: Filter, before: str) -> tuple[int, str]:
         """Return the number of matches in one page, and the position of the next page."""
-        if not wanted.comparisons and not before:
+        if not filter_.comparisons and not before:
             return await self._store.count_rows((LIVE, DONE), project), ""
-        found, before = await self._matching(project, wanted, MAX_PAGE, before)
+        found, before = await self._matching(project, filter_, MAX_PAGE, before)
         return len(found), before
 
     async def _matching(
-        self, project: str, wanted: Filter, size: int, before: str
+        self, project: str, filter_: Filter, size: int, before: str
     ) -> tuple[Sequence[Task], str]:
         """Return up to `size` tasks and the position of the next page, empty at the end."""
         found: list[Task] = []
-        looked_at = 0
-        while looked_at < MAX_LOOKED_AT:
-            limit = _LOOK if wanted.comparisons else size - len(found) + 1
+        scanned = 0
+        while scanned < MAX_SCANNED:
+            limit = _SCAN_PAGE if filter_.comparisons else size - len(found) + 1
             page = await self._tasks.page(project, before, limit)
             for order, task in page:
                 if len(found) == size:
                     return found, before
                 before = order
-                if wanted.matches(task):
+                if filter_.matches(task):
                     found.append(task)
             if len(page) < limit:
                 return found, ""
-            looked_at += len(page)
+            scanned += len(page)
         return found, before
 
     async def events(self, request: pb.ListTaskEventsRequest) -> pb.ListTaskEventsResponse:
@@ -128,10 +128,10 @@ class Lists:
         size = page_size(request.page_size, MAX_PAGE)
         bound = (str(name),)
         after = int(self._tokens.open_page("runs", bound, request.page_token) or 0)
-        left = sorted((run for run in task.runs if run.n > after), key=lambda run: run.n)
-        more = str(left[size - 1].n) if len(left) > size else ""
+        remaining = sorted((run for run in task.runs if run.n > after), key=lambda run: run.n)
+        more = str(remaining[size - 1].n) if len(remaining) > size else ""
         return pb.ListRunsResponse(
-            runs=[run_to_pb(run) for run in left[:size]],
+            runs=[run_to_pb(run) for run in remaining[:size]],
             next_page_token=self._tokens.seal_page("runs", bound, more),
         )
 
@@ -142,8 +142,8 @@ class Lists:
         size = page_size(request.page_size, MAX_PAGE)
         bound = (str(name),)
         after = self._tokens.open_page("outputs", bound, request.page_token)
-        left = [found for found in outputs_of(task) if _position(found[0]) > after]
-        more = _position(left[size - 1][0]) if len(left) > size else ""
+        remaining = [found for found in outputs_of(task) if _position(found[0]) > after]
+        more = _position(remaining[size - 1][0]) if len(remaining) > size else ""
         return pb.ListTaskOutputsResponse(
             outputs=[
                 pb.TaskOutput(
@@ -159,7 +159,7 @@ class Lists:
                     rank=f.rank,
                     stored_path=f.path,
                 )
-                for f, run in left[:size]
+                for f, run in remaining[:size]
             ],
             next_page_token=self._tokens.seal_page("outputs", bound, more),
         )

@@ -23,17 +23,17 @@ decode_spec = decoder(TaskSpec)
 decode_decision = decoder(Decision)
 
 
-class Tasks:
+class TaskReader:
     """Read-only access to tasks. A task of another project is reported as not found."""
 
-    def __init__(self, pump: CommitLoop, clock: Clock) -> None:
-        self._pump = pump
+    def __init__(self, commit_loop: CommitLoop, clock: Clock) -> None:
+        self._commit_loop = commit_loop
         self._clock = clock
 
     @property
     def core(self) -> FederationCore:
         """The core, for read-only queries. Raises STORE_UNAVAILABLE while it is not loaded."""
-        core = self._pump.runtime.core
+        core = self._commit_loop.runtime.core
         if core is None:
             raise commit_unconfirmed_error()
         assert isinstance(core, FederationCore), "expected a FederationCore"
@@ -42,10 +42,10 @@ class Tasks:
     async def get(self, name: TaskName) -> Task:
         """Return the committed state of a task. Raises NOT_FOUND."""
         task = self._live(name.id)
-        if task is None and name.shard in self._pump.heads:
-            body = await self._pump.store.get(name.shard, DONE, name.id)
+        if task is None and name.shard in self._commit_loop.heads:
+            body = await self._commit_loop.store.get(name.shard, DONE, name.id)
             # The task may have ended, or been retried, between the two reads.
-            task = self._whole(decode_task(body)) if body is not None else self._live(name.id)
+            task = self._with_spec(decode_task(body)) if body is not None else self._live(name.id)
         if task is None or task.project != name.project:
             raise not_found(name)
         return task
@@ -66,7 +66,9 @@ class Tasks:
         key = next((r.decision for r in task.runs if r.n == run), "")
         body = None
         if key:
-            body = await self._pump.store.get(shard_of_id(key.partition("/")[0]), DECISION, key)
+            body = await self._commit_loop.store.get(
+                shard_of_id(key.partition("/")[0]), DECISION, key
+            )
         if body is None:
             raise error(
                 Reason.NOT_FOUND,
@@ -76,16 +78,16 @@ class Tasks:
             )
         return decode_decision(body)
 
-    def shown(self, task: Task) -> Task:
+    def with_wait_reason(self, task: Task) -> Task:
         """Return the task with its current wait reason filled in."""
-        core = self._pump.runtime.core
+        core = self._commit_loop.runtime.core
         if task.is_final or not isinstance(core, FederationCore):
             return task
         return changed(task, wait=explain.wait_of(core, task, self._clock.now()))
 
     async def page(self, project: str, before: str, limit: int) -> Sequence[tuple[str, Task]]:
         """Return a page of live and finished tasks with their sort keys, newest first."""
-        store = self._pump.store
+        store = self._commit_loop.store
         found: dict[str, Row] = {}
         for kind in (LIVE, DONE):  # In this order, a task that ends meanwhile is not missed.
             rows = await store.list_rows(kind, project, before=before, limit=limit, descending=True)
@@ -95,20 +97,20 @@ class Tasks:
 
     def _read(self, row: Row) -> Task:
         live = self._live(row.key) if row.kind == LIVE else None
-        return live if live is not None else self._whole(decode_task(row.body))
+        return live if live is not None else self._with_spec(decode_task(row.body))
 
     def _live(self, id_: str) -> Task | None:
-        task = self._pump.runtime.view.get(LIVE, id_)
+        task = self._commit_loop.runtime.view.get(LIVE, id_)
         if task is None:
             return None
         assert isinstance(task, Task), "expected a Task"
-        return self._whole(task)
+        return self._with_spec(task)
 
-    def _whole(self, task: Task) -> Task:
+    def _with_spec(self, task: Task) -> Task:
         """Fill in the spec, which the tasks of an array share."""
         if task.spec is not None:
             return task
-        spec = self._pump.runtime.view.get(SPEC, task.spec_ref)
+        spec = self._commit_loop.runtime.view.get(SPEC, task.spec_ref)
         assert isinstance(spec, TaskSpec), f"no spec {task.spec_ref}"
         return changed(task, spec=spec)
 

@@ -11,7 +11,7 @@ from federation.domain.tasks.blobs import digests_of
 from federation.domain.tasks.fence import FenceRun
 from federation.domain.tasks.retries import RetryTask
 from federation.server.task.checkpoints import Checkpoints
-from federation.server.task.reader import Tasks
+from federation.server.task.reader import TaskReader
 from federation.server.task.submit import MAX_REASON, Uploads
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import IntertieError, Reason, error, invalid
@@ -30,7 +30,7 @@ MIN_ATTESTATION = 8
 """Minimum length of an attestation, which must explain how the run is known to be dead."""
 
 
-class AfterFailure:
+class ManualRecovery:
     """Serves RetryTask and FenceRun.
 
     Args:
@@ -41,9 +41,9 @@ class AfterFailure:
     """
 
     def __init__(
-        self, pump: CommitLoop, tasks: Tasks, uploads: Uploads, checkpoints: Checkpoints
+        self, commit_loop: CommitLoop, tasks: TaskReader, uploads: Uploads, checkpoints: Checkpoints
     ) -> None:
-        self._pump = pump
+        self._commit_loop = commit_loop
         self._tasks = tasks
         self._uploads = uploads
         self._checkpoints = checkpoints
@@ -60,7 +60,7 @@ class AfterFailure:
             raise denied(f"Only project {name.project}, which pays, may raise a task's limits.")
         digest = request_digest(request)
 
-        def make(correlation_id: int) -> RetryTask:
+        def make_event(correlation_id: int) -> RetryTask:
             return RetryTask(
                 correlation_id=correlation_id,
                 id=name.id,
@@ -78,7 +78,7 @@ class AfterFailure:
         # The core trusts the row that is read here, so retries of one task must be serialized.
         async with self._retrying.setdefault(name.id, asyncio.Lock()):
             failed = await self._failed(name)
-            return await self._decided(name, make, request.request_id, digest)
+            return await self._submit(name, make_event, request.request_id, digest)
 
     async def _failed(self, name: TaskName) -> Task | None:
         """Return the task if it is FAILED. Raises NOT_FOUND if its files or checkpoint expired."""
@@ -101,46 +101,46 @@ class AfterFailure:
         """Attest that all processes of a task's latest run are dead."""
         name = TaskName.parse(request.name)
         check_request_id(request.request_id)
-        word = request.attestation.strip()
-        if not MIN_ATTESTATION <= len(word) <= MAX_REASON:
+        attestation = request.attestation.strip()
+        if not MIN_ATTESTATION <= len(attestation) <= MAX_REASON:
             raise invalid(
                 "attestation",
-                f"has {len(word)} characters; {MIN_ATTESTATION} to {MAX_REASON} are allowed",
+                f"has {len(attestation)} characters; {MIN_ATTESTATION} to {MAX_REASON} are allowed",
                 remedy="Explain how you confirmed that all processes of the run are dead.",
             )
         digest = request_digest(request)
 
-        def make(correlation_id: int) -> FenceRun:
+        def make_event(correlation_id: int) -> FenceRun:
             return FenceRun(
                 correlation_id=correlation_id,
                 id=name.id,
                 project=name.project,
-                reason=word,
+                reason=attestation,
                 actor=str(caller),
                 request_id=request.request_id,
                 request_digest=digest,
                 etag=request.etag,
             )
 
-        return await self._decided(name, make, request.request_id, digest)
+        return await self._submit(name, make_event, request.request_id, digest)
 
-    async def _decided(
-        self, name: TaskName, make: EventFactory, request_id: str, digest: str
+    async def _submit(
+        self, name: TaskName, make_event: EventFactory, request_id: str, digest: str
     ) -> Task:
         claim = (REQUESTS, f"{name.project}/{request_id}", digest)
         try:
-            answer = await self._pump.call(make, claim)
+            reply = await self._commit_loop.call(make_event, claim)
         except IntertieError as problem:
             if problem.reason is not Reason.NOT_FOUND:
                 raise
-            raise _over(await self._tasks.get(name)) from None
-        if isinstance(answer, Replayed):
-            return await self._tasks.get(TaskName.parse(answer.result))
-        assert isinstance(answer, Task), f"expected a Task, got {type(answer).__name__}"
-        return answer
+            raise _not_live_error(await self._tasks.get(name)) from None
+        if isinstance(reply, Replayed):
+            return await self._tasks.get(TaskName.parse(reply.result))
+        assert isinstance(reply, Task), f"expected a Task, got {type(reply).__name__}"
+        return reply
 
 
-def _over(task: Task) -> IntertieError:
+def _not_live_error(task: Task) -> IntertieError:
     """Return the error for a task that the core did not find among its live tasks."""
     if task.is_final:
         return error(

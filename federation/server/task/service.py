@@ -8,12 +8,12 @@ from federation.domain.tasks import explain
 from federation.domain.tasks.admission import unknown_region_warnings
 from federation.server.policy.ingress import Ingress
 from federation.server.task.checkpoints import Checkpoints
-from federation.server.task.files import Files
-from federation.server.task.lists import Lists
-from federation.server.task.reader import Tasks, parse_project
-from federation.server.task.recovery import AfterFailure
+from federation.server.task.files import FileReader
+from federation.server.task.lists import TaskLister
+from federation.server.task.reader import TaskReader, parse_project
+from federation.server.task.recovery import ManualRecovery
 from federation.server.task.submit import Submissions, check_spec_project
-from federation.server.task.watch import Watches
+from federation.server.task.watch import TaskWatcher
 from intertie.api.federation.v1 import task_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1 import task_service_pb2_grpc as pb_grpc
@@ -30,7 +30,7 @@ from intertie.transport.call import Context, caller
 from intertie.values import changed
 from intertie.wire.tasks import WHAT_IF_RECLAIM, plan_to_pb, run_to_pb, spec_from_pb, task_to_pb
 
-MOST = 1_000
+MAX_WHAT_IF_REGIONS = 1_000
 """Maximum number of regions in one what-if request."""
 
 
@@ -42,25 +42,25 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
 
     def __init__(
         self,
-        pump: CommitLoop,
+        commit_loop: CommitLoop,
         clock: Clock,
         *,
-        tasks: Tasks,
+        tasks: TaskReader,
         submissions: Submissions,
         ingress: Ingress,
-        after_failure: AfterFailure,
+        recovery: ManualRecovery,
         checkpoints: Checkpoints,
-        lists: Lists,
-        watches: Watches,
-        files: Files,
+        lists: TaskLister,
+        watches: TaskWatcher,
+        files: FileReader,
         principal_of: Callable[[Identity], str],
     ) -> None:
-        self._pump = pump
+        self._commit_loop = commit_loop
         self._clock = clock
         self._tasks = tasks
         self._submissions = submissions
         self._ingress = ingress
-        self._after_failure = after_failure
+        self._recovery = recovery
         self._checkpoints = checkpoints
         self._lists = lists
         self._watches = watches
@@ -70,7 +70,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
     async def CreateTask(self, request: pb.CreateTaskRequest, context: Context) -> task_pb2.Task:
         who = caller()
         task = await self._submissions.create(request, who, self._principal_of(who))
-        message = task_to_pb(self._tasks.shown(task))
+        message = task_to_pb(self._tasks.with_wait_reason(task))
         if request.validate_only:
             message.name = ""
         return message
@@ -92,7 +92,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
 
     async def GetTask(self, request: pb.GetTaskRequest, context: Context) -> task_pb2.Task:
         task = await self._tasks.get(TaskName.parse(request.name))
-        return task_to_pb(self._tasks.shown(task))
+        return task_to_pb(self._tasks.with_wait_reason(task))
 
     async def ListTasks(
         self, request: pb.ListTasksRequest, context: Context
@@ -102,15 +102,15 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
 
     async def CancelTask(self, request: pb.CancelTaskRequest, context: Context) -> task_pb2.Task:
         task = await self._submissions.cancel(request, caller())
-        return task_to_pb(self._tasks.shown(task))
+        return task_to_pb(self._tasks.with_wait_reason(task))
 
     async def RetryTask(self, request: pb.RetryTaskRequest, context: Context) -> task_pb2.Task:
-        task = await self._after_failure.retry(request, caller())
-        return task_to_pb(self._tasks.shown(task))
+        task = await self._recovery.retry(request, caller())
+        return task_to_pb(self._tasks.with_wait_reason(task))
 
     async def FenceRun(self, request: pb.FenceRunRequest, context: Context) -> task_pb2.Task:
-        task = await self._after_failure.fence(request, caller())
-        return task_to_pb(self._tasks.shown(task))
+        task = await self._recovery.fence(request, caller())
+        return task_to_pb(self._tasks.with_wait_reason(task))
 
     async def PlanTask(self, request: pb.PlanTaskRequest, context: Context) -> task_pb2.Plan:
         project = parse_project(request.parent)
@@ -121,7 +121,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         what_if = what_if_from_pb(request.what_if)
         if what_if.policy is None:  # With a what-if policy, the plan reports unknown zones itself.
             self._submissions.check_areas(spec)
-        plan = await self._pump.call(
+        plan = await self._commit_loop.call(
             lambda correlation_id: PlanTask(
                 correlation_id=correlation_id, spec=spec, project=project, what_if=what_if
             )
@@ -187,8 +187,8 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
 
 def what_if_from_pb(message: pb.WhatIf) -> WhatIf:
     """Parse the what-if options of a plan. Raises INVALID_FIELD."""
-    if len(message.regions_down) + len(message.reclaims) > MOST:
-        raise invalid("what_if", f"names more than {MOST} regions")
+    if len(message.regions_down) + len(message.reclaims) > MAX_WHAT_IF_REGIONS:
+        raise invalid("what_if", f"names more than {MAX_WHAT_IF_REGIONS} regions")
     reclaims = tuple(WHAT_IF_RECLAIM.from_pb(reclaim) for reclaim in message.reclaims)
     for i, reclaim in enumerate(reclaims):
         amounts = (reclaim.cpu, reclaim.memory, reclaim.devices)

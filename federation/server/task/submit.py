@@ -14,7 +14,7 @@ from federation.domain.events import CancelTask, CreateTask
 from federation.domain.tasks.blobs import blobs_of, digests_of
 from federation.server.policy.ingress import Ingress
 from federation.server.task.checkpoints import Checkpoints
-from federation.server.task.reader import Tasks, parse_project
+from federation.server.task.reader import TaskReader, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import FieldViolation, IntertieError, Reason, error, invalid
 from intertie.model.names import REQUEST_ID, TaskName, shard_of, task_id
@@ -42,12 +42,12 @@ T = TypeVar("T")
 
 MAX_BATCH = 1_000
 MAX_REASON = 1_000
-STRETCH = 20
+CHUNK_SIZE = 20
 """Number of specs to parse before yielding to the event loop, so that the core can commit one batch
 while the next is parsed.
 """
 
-Question = tuple[EventFactory, RequestKey]
+CoreRequest = tuple[EventFactory, RequestKey]
 """A factory for the core's request event, and the idempotency key of the request."""
 _UNSUPPORTED_ORDER = "is not supported by this version"
 
@@ -75,22 +75,22 @@ class Submissions:
 
     def __init__(
         self,
-        pump: CommitLoop,
-        tasks: Tasks,
+        commit_loop: CommitLoop,
+        tasks: TaskReader,
         uploads: Uploads,
         checkpoints: Checkpoints,
         clock: Clock,
         ids: IdSource,
         ingress: Ingress,
     ) -> None:
-        self._pump = pump
+        self._commit_loop = commit_loop
         self._tasks = tasks
         self._uploads = uploads
         self._checkpoints = checkpoints
         self._clock = clock
         self._ids = ids
         self._ingress = ingress
-        self._reading = asyncio.Lock()
+        self._parse_lock = asyncio.Lock()
 
     def check_areas(self, spec: TaskSpec) -> None:
         """Reject zones and data classes that the residency policy does not define."""
@@ -101,20 +101,20 @@ class Submissions:
         project = parse_project(request.parent)
         if request.submitter_signature:
             raise invalid("submitter_signature", _UNSUPPORTED_ORDER, remedy="Omit it.")
-        asked = self._allowed(_valid(_read(request)), project)
+        requested = self._check_and_default(_validated(_read(request)), project)
         if request.pending_uploads and not request.validate_only:
             raise invalid("pending_uploads", "needs validate_only", remedy="Upload them first.")
-        relays = await self._ingress.check(project, asked)
+        relays = await self._ingress.check(project, requested)
         pending = request.pending_uploads
-        (spec,) = await self._uploaded(project, [request.request_id], [asked], pending)
+        (spec,) = await self._check_uploads(project, [request.request_id], [requested], pending)
         if isinstance(spec, IntertieError):
             raise spec
         source = await self._source(project, request.request_id, spec)
         if request.validate_only:
-            return self._checked(request, project, spec, principal)
+            return self._dry_run_task(request, project, spec, principal)
         digest = request_digest(request)
         must_match = request.fail_if_unmatched
-        make, claim = self._question(
+        make_event, claim = self._core_request(
             project,
             request.request_id,
             digest,
@@ -125,7 +125,7 @@ class Submissions:
             source,
             must_match,
         )
-        return await self._made(await self._pump.call(make, claim))
+        return await self._task_of_reply(await self._commit_loop.call(make_event, claim))
 
     async def create_batch(
         self, request: pb.BatchCreateTasksRequest, caller: Identity, principal: str
@@ -142,18 +142,20 @@ class Submissions:
             )
         actor = str(caller)
         items = request.requests
-        specs = await self._specs(items, project)
-        specs = await self._uploaded(project, [item.request_id for item in items], specs)
+        specs = await self._parse_specs(items, project)
+        specs = await self._check_uploads(project, [item.request_id for item in items], specs)
         read = [
             await self._item(item, spec, project, actor, principal)
             for item, spec in zip(items, specs, strict=True)
         ]
-        asked = [question for question in read if not isinstance(question, IntertieError)]
-        answers = iter(await self._pump.call_batch(asked))
+        accepted = [
+            core_request for core_request in read if not isinstance(core_request, IntertieError)
+        ]
+        answers = iter(await self._commit_loop.call_batch(accepted))
         response = pb.BatchCreateTasksResponse()
         add = response.results.add
-        for question in read:
-            _fill(add(), question if isinstance(question, IntertieError) else next(answers))
+        for core_request in read:
+            _fill(add(), core_request if isinstance(core_request, IntertieError) else next(answers))
         return response
 
     async def cancel(self, request: pb.CancelTaskRequest, caller: Identity) -> Task:
@@ -164,7 +166,7 @@ class Submissions:
             raise invalid("reason", f"is over {MAX_REASON} characters")
         digest = request_digest(request)
 
-        def make(correlation_id: int) -> CancelTask:
+        def make_event(correlation_id: int) -> CancelTask:
             return CancelTask(
                 correlation_id=correlation_id,
                 id=name.id,
@@ -178,21 +180,21 @@ class Submissions:
 
         claim = (REQUESTS, f"{name.project}/{request.request_id}", digest)
         try:
-            answer = await self._pump.call(make, claim)
+            reply = await self._commit_loop.call(make_event, claim)
         except IntertieError as problem:
             if problem.reason is not Reason.NOT_FOUND:
                 raise
-            return _already_over(await self._tasks.get(name))
-        return await self._made(answer)
+            return _cancel_finished(await self._tasks.get(name))
+        return await self._task_of_reply(reply)
 
     # --- one item --------------------------------------------------------------------------------
 
-    def _allowed(self, spec: TaskSpec, project: str) -> TaskSpec:
+    def _check_and_default(self, spec: TaskSpec, project: str) -> TaskSpec:
         self.check_areas(spec)
         check_spec_project(spec, project)
         return with_defaults(spec)
 
-    async def _uploaded(
+    async def _check_uploads(
         self,
         project: str,
         request_ids: Sequence[str],
@@ -212,15 +214,15 @@ class Submissions:
         if not missing:
             return specs
         names = [(REQUESTS, f"{project}/{id_}") for id_ in request_ids if REQUEST_ID.fullmatch(id_)]
-        made = await self._pump.store.claims(names)
+        existing = await self._commit_loop.store.claims(names)
         return [
             spec
-            if isinstance(spec, IntertieError) or (REQUESTS, f"{project}/{request_id}") in made
+            if isinstance(spec, IntertieError) or (REQUESTS, f"{project}/{request_id}") in existing
             else _not_uploaded(project, spec, missing) or spec
             for request_id, spec in zip(request_ids, specs, strict=True)
         ]
 
-    async def _specs(
+    async def _parse_specs(
         self, items: Sequence[pb.BatchCreateTasksItem], project: str
     ) -> Sequence[TaskSpec | IntertieError]:
         """Parse and validate the specs of a batch in chunks.
@@ -230,11 +232,11 @@ class Submissions:
         of CPU caching.
         """
         specs: list[TaskSpec | IntertieError] = []
-        async with self._reading:
-            for start in range(0, len(items), STRETCH):
-                part = _each(_read, items[start : start + STRETCH])
-                part = _each(_valid, part)
-                specs += _each(lambda spec: self._allowed(spec, project), part)
+        async with self._parse_lock:
+            for start in range(0, len(items), CHUNK_SIZE):
+                part = _map_step(_read, items[start : start + CHUNK_SIZE])
+                part = _map_step(_validated, part)
+                specs += _map_step(lambda spec: self._check_and_default(spec, project), part)
                 await asyncio.sleep(0)
         return specs
 
@@ -243,7 +245,7 @@ class Submissions:
         if not spec.resume_from:
             return None
         check_request_id(request_id)
-        if await self._pump.store.claims([(REQUESTS, f"{project}/{request_id}")]):
+        if await self._commit_loop.store.claims([(REQUESTS, f"{project}/{request_id}")]):
             return None
         return await self._checkpoints.source(project, spec)
 
@@ -254,20 +256,20 @@ class Submissions:
         project: str,
         actor: str,
         principal: str,
-    ) -> Question | IntertieError:
+    ) -> CoreRequest | IntertieError:
         if isinstance(spec, IntertieError):
             return spec
         try:
             relays = await self._ingress.check(project, spec)
             digest = request_digest(item)
             source = await self._source(project, item.request_id, spec)
-            return self._question(
+            return self._core_request(
                 project, item.request_id, digest, spec, actor, principal, relays, source
             )
         except IntertieError as problem:
             return problem
 
-    def _question(
+    def _core_request(
         self,
         project: str,
         request_id: str,
@@ -278,7 +280,7 @@ class Submissions:
         relays: tuple[str, ...],
         source: Task | None,
         must_match: bool = False,
-    ) -> Question:
+    ) -> CoreRequest:
         check_request_id(request_id)
         shard = shard_of(project, request_id)
         uuid7 = self._ids.uuid7
@@ -289,7 +291,7 @@ class Submissions:
         else:
             ids, sha256 = (task_id(shard, uuid7()),), ""
 
-        def make(correlation_id: int) -> CreateTask:
+        def make_event(correlation_id: int) -> CreateTask:
             return CreateTask(
                 correlation_id=correlation_id,
                 project=project,
@@ -305,9 +307,9 @@ class Submissions:
                 source=source,
             )
 
-        return make, (REQUESTS, f"{project}/{request_id}", digest)
+        return make_event, (REQUESTS, f"{project}/{request_id}", digest)
 
-    def _checked(
+    def _dry_run_task(
         self, request: pb.CreateTaskRequest, project: str, spec: TaskSpec, principal: str
     ) -> Task:
         """Return the task that a `validate_only` request would create, without an ID."""
@@ -327,11 +329,11 @@ class Submissions:
             updated_ms=now_ms,
         )
 
-    async def _made(self, answer: object) -> Task:
-        if isinstance(answer, Replayed):
-            return await self._tasks.get(TaskName.parse(answer.result))
-        assert isinstance(answer, Task), f"expected a Task, got {type(answer).__name__}"
-        return answer
+    async def _task_of_reply(self, reply: object) -> Task:
+        if isinstance(reply, Replayed):
+            return await self._tasks.get(TaskName.parse(reply.result))
+        assert isinstance(reply, Task), f"expected a Task, got {type(reply).__name__}"
+        return reply
 
 
 def _read(request: pb.CreateTaskRequest | pb.BatchCreateTasksItem) -> TaskSpec:
@@ -345,12 +347,12 @@ def _read(request: pb.CreateTaskRequest | pb.BatchCreateTasksItem) -> TaskSpec:
     return read_spec(request.canonical_spec)
 
 
-def _valid(spec: TaskSpec) -> TaskSpec:
+def _validated(spec: TaskSpec) -> TaskSpec:
     validate(spec)
     return spec
 
 
-def _each(
+def _map_step(
     step: Callable[[T], TaskSpec], values: Iterable[T | IntertieError]
 ) -> list[TaskSpec | IntertieError]:
     """Apply a step to each value. An error replaces its value and skips later steps."""
@@ -382,17 +384,17 @@ def _not_uploaded(project: str, spec: TaskSpec, missing: AbstractSet[str]) -> In
     )
 
 
-def _fill(result: pb.BatchCreateTasksResult, answer: object) -> None:
-    if isinstance(answer, Task):
-        result.task = str(answer.name)
-    elif isinstance(answer, Replayed):
-        result.task = answer.result
+def _fill(result: pb.BatchCreateTasksResult, reply: object) -> None:
+    if isinstance(reply, Task):
+        result.task = str(reply.name)
+    elif isinstance(reply, Replayed):
+        result.task = reply.result
     else:
-        assert isinstance(answer, IntertieError), f"expected an error, got {type(answer).__name__}"
-        result.status.CopyFrom(status_of(answer))
+        assert isinstance(reply, IntertieError), f"expected an error, got {type(reply).__name__}"
+        result.status.CopyFrom(status_of(reply))
 
 
-def _already_over(task: Task) -> Task:
+def _cancel_finished(task: Task) -> Task:
     """Return a task that is already cancelled. Raise WRONG_STATE for any other final state."""
     if task.state is TaskState.CANCELLED:
         return task

@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 
 import msgspec
 
-from federation.server.task.event_feed import Changes
-from federation.server.task.reader import Tasks, parse_project
+from federation.server.task.event_feed import EventFeed
+from federation.server.task.reader import TaskReader, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.names import TaskName
@@ -30,18 +30,18 @@ Cursor = dict[int, int]
 """The last sequence number seen, by shard."""
 
 
-class Watches:
+class TaskWatcher:
     """Serves WatchTasks."""
 
     def __init__(
         self,
-        changes: Changes,
-        tasks: Tasks,
+        event_feed: EventFeed,
+        tasks: TaskReader,
         tokens: Tokens,
         clock: Clock,
         heartbeat_s: float = HEARTBEAT_S,
     ) -> None:
-        self._changes = changes
+        self._event_feed = event_feed
         self._tasks = tasks
         self._tokens = tokens
         self._clock = clock
@@ -52,7 +52,7 @@ class Watches:
         project = parse_project(request.parent)
         named = _named(request.tasks, project)
         bound = (project, *sorted(named))
-        shards = sorted({n.shard for n in named.values()}) if named else self._changes.shards
+        shards = sorted({n.shard for n in named.values()}) if named else self._event_feed.shards
         cursor = self._start(request.resume_token, bound, shards)
         if request.send_initial:
             found = [await self._tasks.get(name) for name in named.values()]
@@ -60,11 +60,11 @@ class Watches:
                 yield response
         sent_ns = self._clock.now().boot_ns
         while True:
-            told = dict(cursor)
+            sent = dict(cursor)
             entries = await self._next(cursor, project, named)
             now_ns = self._clock.now().boot_ns
             if entries:
-                async for response in self._responses(entries, bound, told, cursor):
+                async for response in self._responses(entries, bound, sent, cursor):
                     yield response
                 sent_ns = now_ns
             elif now_ns - sent_ns >= self._heartbeat_s * 1000 * NS_PER_MS:
@@ -72,10 +72,10 @@ class Watches:
                 sent_ns = now_ns
             elif not self._behind(cursor):
                 left_s = self._heartbeat_s - (now_ns - sent_ns) / 1e9
-                await self._changes.wait(max(left_s, 0.0))
+                await self._event_feed.wait(max(left_s, 0.0))
 
     def _behind(self, cursor: Cursor) -> Sequence[int]:
-        return [shard for shard, seq in cursor.items() if self._changes.head(shard) > seq]
+        return [shard for shard, seq in cursor.items() if self._event_feed.head(shard) > seq]
 
     async def _next(
         self, cursor: Cursor, project: str, named: Mapping[str, TaskName]
@@ -83,7 +83,7 @@ class Watches:
         """Advance the cursor by up to one page per shard, and return the matching events."""
         entries: list[LogEntry] = []
         for shard in self._behind(cursor):
-            page = await self._changes.after(shard, cursor[shard], PAGE)
+            page = await self._event_feed.after(shard, cursor[shard], PAGE)
             if page:
                 cursor[shard] = page[-1].seq
             entries += [
@@ -98,35 +98,35 @@ class Watches:
     def _initial(self, tasks: Sequence[Task], token: str) -> Iterator[pb.WatchTasksResponse]:
         """Yield the current states. Only the last message has a resume token."""
         while True:
-            part = fitting(task_to_pb(self._tasks.shown(task)) for task in tasks)
+            part = fitting(task_to_pb(self._tasks.with_wait_reason(task)) for task in tasks)
             tasks = tasks[len(part) :]
             yield pb.WatchTasksResponse(tasks=part, resume_token="" if tasks else token)
             if not tasks:
                 return
 
     async def _responses(
-        self, entries: Sequence[LogEntry], bound: Sequence[str], told: Cursor, end: Cursor
+        self, entries: Sequence[LogEntry], bound: Sequence[str], sent: Cursor, end: Cursor
     ) -> AsyncIterator[pb.WatchTasksResponse]:
         """Yield the events from `sent` to `end` with their tasks, split to limit message size."""
-        response, shown, size = pb.WatchTasksResponse(), set[str](), 0
+        response, included, size = pb.WatchTasksResponse(), set[str](), 0
         for entry in entries:
             assert isinstance(entry.value, TaskEvent), "expected a TaskEvent"
-            if entry.key not in shown:
+            if entry.key not in included:
                 if size >= MAX_BATCH_BYTES:
-                    response.resume_token = self._token(bound, told)
+                    response.resume_token = self._token(bound, sent)
                     yield response
-                    response, shown, size = pb.WatchTasksResponse(), set(), 0
-                shown.add(entry.key)
-                task = await self._known(TaskName(entry.scope, entry.key))
+                    response, included, size = pb.WatchTasksResponse(), set(), 0
+                included.add(entry.key)
+                task = await self._find_task(TaskName(entry.scope, entry.key))
                 if task is not None:  # A purged task has only its events left.
-                    response.tasks.append(task_to_pb(self._tasks.shown(task)))
+                    response.tasks.append(task_to_pb(self._tasks.with_wait_reason(task)))
                     size += response.tasks[-1].ByteSize()
             response.events.append(event_to_pb(entry.value))
-            told[entry.shard] = entry.seq
+            sent[entry.shard] = entry.seq
         response.resume_token = self._token(bound, end)
         yield response
 
-    async def _known(self, name: TaskName) -> Task | None:
+    async def _find_task(self, name: TaskName) -> Task | None:
         try:
             return await self._tasks.get(name)
         except IntertieError as problem:
@@ -137,7 +137,7 @@ class Watches:
     # --- tokens ----------------------------------------------------------------------------------
 
     def _start(self, token: str, bound: Sequence[str], shards: Sequence[int]) -> Cursor:
-        heads = {shard: self._changes.head(shard) for shard in shards}
+        heads = {shard: self._event_feed.head(shard) for shard in shards}
         if not token:
             return heads
         payload = self._tokens.open(_PURPOSE, bound, token, "resume_token")
@@ -160,9 +160,9 @@ def _named(names: Sequence[str], project: str) -> dict[str, TaskName]:
     parsed = [TaskName.parse(text, f"tasks[{i}]") for i, text in enumerate(names)]
     for i, name in enumerate(parsed):
         if name.project != project:
-            raise _elsewhere(i, project)
+            raise _wrong_project(i, project)
     return {name.id: name for name in parsed}
 
 
-def _elsewhere(i: int, project: str) -> IntertieError:
+def _wrong_project(i: int, project: str) -> IntertieError:
     return invalid(f"tasks[{i}]", f"is not in projects/{project}, the parent")

@@ -15,18 +15,18 @@ from intertie.ports import Clock, IdSource
 from intertie.runtime.background import cancel_and_wait
 from intertie.transport.beacons.probe import ask
 
-MOST_BEACONS = 256
+MAX_BEACONS = 256
 """Maximum number of beacons that one region probes. The rest stay unmeasured."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Rhythm:
+class ProbeSettings:
     """Probe settings. See the `beacon` section of the configuration."""
 
-    every_ms: int
+    interval_ms: int
     timeout_ms: int
     window: int
-    keep_ms: int
+    max_age_ms: int
     via: Mapping[str, str] = field(default_factory=dict)
 
 
@@ -46,17 +46,17 @@ class Prober:
         clock: Clock,
         ids: IdSource,
         rng: random.Random,
-        rhythm: Rhythm,
+        settings: ProbeSettings,
         report: Callable[[RttReport], None],
     ) -> None:
         self._clock = clock
         self._ids = ids
         self._rng = rng
-        self._rhythm = rhythm
+        self._settings = settings
         self._report = report
         self._addresses: dict[str, str] = {}
         self._windows: dict[str, tuple[str, Window]] = {}
-        self._asked: set[str] = set()
+        self._in_flight: set[str] = set()
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -68,42 +68,42 @@ class Prober:
         await cancel_and_wait(self._task)
         self._task = None
 
-    def heard(self, message: Beacons) -> None:
+    def set_beacons(self, message: Beacons) -> None:
         """Replace the list of beacons to probe.
 
         A changed address resets a beacon's samples. A beacon that is briefly absent keeps them.
         """
-        named = {b.region: self._rhythm.via.get(b.region, b.address) for b in message.beacons}
-        self._addresses = dict(sorted(named.items())[:MOST_BEACONS])
+        named = {b.region: self._settings.via.get(b.region, b.address) for b in message.beacons}
+        self._addresses = dict(sorted(named.items())[:MAX_BEACONS])
 
     async def _run(self) -> None:
-        every_s = self._rhythm.every_ms / 1000
+        interval_s = self._settings.interval_ms / 1000
         async with asyncio.TaskGroup() as group:
             while True:
-                for region in sorted(self._addresses.keys() - self._asked):
-                    self._asked.add(region)
-                    group.create_task(self._probe(region, self._addresses[region], every_s / 2))
-                await asyncio.sleep(every_s * (0.75 + self._rng.random() / 2))
-                self._tell()
+                for region in sorted(self._addresses.keys() - self._in_flight):
+                    self._in_flight.add(region)
+                    group.create_task(self._probe(region, self._addresses[region], interval_s / 2))
+                await asyncio.sleep(interval_s * (0.75 + self._rng.random() / 2))
+                self._send_report()
 
-    async def _probe(self, region: str, address: str, within_s: float) -> None:
-        await asyncio.sleep(within_s * self._rng.random())
+    async def _probe(self, region: str, address: str, max_jitter_s: float) -> None:
+        await asyncio.sleep(max_jitter_s * self._rng.random())
         nonce = bytes.fromhex(self._ids.token_hex(16))
-        timeout_s = self._rhythm.timeout_ms / 1000
+        timeout_s = self._settings.timeout_ms / 1000
         rtt_us = await ask(address, nonce, lambda: self._clock.now().boot_ns, timeout_s)
-        self._asked.discard(region)
+        self._in_flight.discard(region)
         if self._addresses.get(region) != address:
             return  # The address changed during the probe.
         measured, window = self._windows.get(region, ("", None))
         if window is None or measured != address:
-            window = Window(self._rhythm.window, self._rhythm.keep_ms)
+            window = Window(self._settings.window, self._settings.max_age_ms)
             self._windows[region] = address, window
         window.add(self._clock.now().boot_ns, rtt_us)
 
-    def _tell(self) -> None:
+    def _send_report(self) -> None:
         now_ns = self._clock.now().boot_ns
-        known = {region: window.stats(now_ns) for region, (_, window) in self._windows.items()}
-        found = {region: stats for region, stats in known.items() if stats is not None}
+        all_stats = {region: window.stats(now_ns) for region, (_, window) in self._windows.items()}
+        measured = {region: stats for region, stats in all_stats.items() if stats is not None}
         trips = tuple(
             RoundTrip(
                 region=region,
@@ -113,9 +113,9 @@ class Prober:
                 lost=stats.lost,
                 age_ms=stats.age_ms,
             )
-            for region, stats in sorted(found.items())
+            for region, stats in sorted(measured.items())
         )
-        gone = known.keys() - found.keys() - self._addresses.keys()
-        self._windows = {r: kept for r, kept in self._windows.items() if r not in gone}
+        gone = all_stats.keys() - measured.keys() - self._addresses.keys()
+        self._windows = {r: entry for r, entry in self._windows.items() if r not in gone}
         if self._addresses:
             self._report(RttReport(round_trips=trips))

@@ -24,7 +24,7 @@ from intertie.transport.session_stream import EventSink, read_first_batch, recei
 from intertie.values import changed
 from intertie.wire.agent import agent_message_from_pb
 from regional.domain.events import NodeConnected, NodeDisconnected, NodeMessage
-from regional.server.agent.sessions import NodeLink, NodeLinks
+from regional.server.agent.sessions import AgentSession, AgentSessions
 from regional.server.agent.validation import check_hello, check_message
 
 _log = logger(__name__)
@@ -44,57 +44,59 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
     def __init__(
         self,
         core: EventSink,
-        links: NodeLinks,
+        sessions: AgentSessions,
         *,
         jurisdiction: str,
-        hello_s: float,
-        silence_s: float,
+        hello_timeout_s: float,
+        idle_timeout_s: float,
     ) -> None:
         self._core = core
-        self._links = links
+        self._sessions = sessions
         self._jurisdiction = jurisdiction
-        self._hello_s = hello_s
-        self._silence_s = silence_s
+        self._hello_timeout_s = hello_timeout_s
+        self._idle_timeout_s = idle_timeout_s
 
     async def Attach(
         self, request_iterator: AsyncIterator[pb.AttachRequest], context: Context
     ) -> AsyncIterator[pb.AttachResponse]:
         """Serve one session until the agent, a ban or a shutdown ends it."""
         requests = aiter(request_iterator)
-        first = await read_first_batch(requests, self._hello_s)
+        first = await read_first_batch(requests, self._hello_timeout_s)
         hello = agent_message_from_pb(first[0])
         if not isinstance(hello, AgentHello):
             raise invalid("messages[0]", "must be the hello")
         check_hello(hello, caller(), self._jurisdiction)
         hello = changed(hello, address=hello.address or peer_address(context))
-        link = self._links.open(hello)
+        session = self._sessions.open(hello)
         _log.info("node attached", node=hello.node, incarnation=hello.incarnation)
-        self._core.post(NodeConnected(session_id=link.number, hello=hello))
+        self._core.post(NodeConnected(session_id=session.number, hello=hello))
         try:
             async with receiving(
                 first,
                 requests,
-                partial(self._hear, link),
-                outbox=link.outbox,
+                partial(self._handle_batch, session),
+                outbox=session.outbox,
                 core=self._core,
                 peer=hello.node,
-                idle_timeout_s=self._silence_s,
+                idle_timeout_s=self._idle_timeout_s,
             ):
-                async for batch in link.outbox.batches():
+                async for batch in session.outbox.batches():
                     yield pb.AttachResponse(messages=batch)
         finally:
-            self._links.forget(link)
-            self._core.post(NodeDisconnected(session_id=link.number, node=hello.node))
-            _log.info("node detached", node=hello.node, reason=str(link.outbox.fault or "ended"))
+            self._sessions.remove(session)
+            self._core.post(NodeDisconnected(session_id=session.number, node=hello.node))
+            _log.info("node detached", node=hello.node, reason=str(session.outbox.fault or "ended"))
 
-    def _hear(self, link: NodeLink, envelopes: Sequence[session_pb2.AgentMessage]) -> None:
-        self._links.heard(link)
+    def _handle_batch(
+        self, session: AgentSession, envelopes: Sequence[session_pb2.AgentMessage]
+    ) -> None:
+        self._sessions.on_message(session)
         for envelope in envelopes:
             message = agent_message_from_pb(envelope)
             check_message(message)
             if isinstance(message, AgentByteChunk):
-                self._links.answered(link.hello.node, message)
+                self._sessions.on_response(session.hello.node, message)
             else:
                 self._core.post(
-                    NodeMessage(session_id=link.number, node=link.hello.node, message=message)
+                    NodeMessage(session_id=session.number, node=session.hello.node, message=message)
                 )

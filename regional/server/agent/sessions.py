@@ -17,23 +17,23 @@ from intertie.telemetry.logs import logger
 from intertie.transport.outbox import Outbox
 from intertie.wire.agent import scheduler_message_to_pb
 
-ANSWER_MARGIN_S = 5.0
+RESPONSE_MARGIN_S = 5.0
 """Time to wait for a log chunk in addition to the request's own `wait_ms`."""
 
 _log = logger(__name__)
 
 
 @dataclass(slots=True)
-class NodeLink:
+class AgentSession:
     """One stream from an agent."""
 
     number: int
     hello: AgentHello
-    heard_ns: int
+    last_seen_ns: int
     outbox: Outbox[session_pb2.SchedulerMessage] = field(default_factory=Outbox)
 
 
-class NodeLinks:
+class AgentSessions:
     """The current session of each node.
 
     Args:
@@ -44,13 +44,13 @@ class NodeLinks:
     """
 
     def __init__(
-        self, clock: Clock, *, silence_ms: int, most: int, alarm: Callable[[str], None]
+        self, clock: Clock, *, takeover_after_ms: int, max_nodes: int, alarm: Callable[[str], None]
     ) -> None:
         self._clock = clock
-        self._silence_ns = silence_ms * NS_PER_MS
-        self._most = most
+        self._takeover_after_ns = takeover_after_ms * NS_PER_MS
+        self._max_nodes = max_nodes
         self._alarm = alarm
-        self._by_node: dict[str, NodeLink] = {}
+        self._by_node: dict[str, AgentSession] = {}
         self._numbers = itertools.count(1)
         self._reads: dict[tuple[str, int], asyncio.Future[AgentByteChunk]] = {}
         self._read_ids = itertools.count(1)
@@ -58,7 +58,7 @@ class NodeLinks:
     def __len__(self) -> int:
         return len(self._by_node)
 
-    def open(self, hello: AgentHello) -> NodeLink:
+    def open(self, hello: AgentHello) -> AgentSession:
         """Register a new session.
 
         Raises:
@@ -67,14 +67,14 @@ class NodeLinks:
         """
         now_ns = self._clock.now().boot_ns
         before = self._by_node.get(hello.node)
-        if before is None and len(self._by_node) >= self._most:
+        if before is None and len(self._by_node) >= self._max_nodes:
             raise error(
                 Reason.QUOTA_EXCEEDED,
-                f"The region has reached its limit of {self._most} connected nodes.",
+                f"The region has reached its limit of {self._max_nodes} connected nodes.",
                 remedy="Raise max_nodes.",
             )
         if before is not None:
-            if before.hello.incarnation != hello.incarnation and self._lives(before, now_ns):
+            if before.hello.incarnation != hello.incarnation and self._is_alive(before, now_ns):
                 _log.error(
                     "ALARM: two agents claim the same node ID",
                     node=hello.node,
@@ -82,43 +82,45 @@ class NodeLinks:
                     refused=hello.incarnation,
                 )
                 self._alarm("node_session_taken")
-                raise _taken(before)
-            before.outbox.close(_taken(before))
-        link = NodeLink(next(self._numbers), hello, now_ns)
-        self._by_node[hello.node] = link
-        return link
+                raise _session_taken_error(before)
+            before.outbox.close(_session_taken_error(before))
+        session = AgentSession(next(self._numbers), hello, now_ns)
+        self._by_node[hello.node] = session
+        return session
 
-    def heard(self, link: NodeLink) -> None:
+    def on_message(self, session: AgentSession) -> None:
         """Record that a message arrived on a session."""
-        link.heard_ns = self._clock.now().boot_ns
+        session.last_seen_ns = self._clock.now().boot_ns
 
-    def forget(self, link: NodeLink) -> None:
+    def remove(self, session: AgentSession) -> None:
         """Close and remove a session whose stream has ended."""
-        link.outbox.close()
-        if self._by_node.get(link.hello.node) is link:
-            del self._by_node[link.hello.node]
+        session.outbox.close()
+        if self._by_node.get(session.hello.node) is session:
+            del self._by_node[session.hello.node]
 
     def send(self, node: str, number: int, message: FromRegionToAgent) -> None:
         """Queue a message on the session with this number. Drop it if that session has ended."""
-        link = self._by_node.get(node)
-        if link is not None and link.number == number:
-            link.outbox.put(scheduler_message_to_pb(message))
+        session = self._by_node.get(node)
+        if session is not None and session.number == number:
+            session.outbox.put(scheduler_message_to_pb(message))
 
-    def turn_away(self, node: str, number: int, run: str) -> None:
+    def reject(self, node: str, number: int, run: str) -> None:
         """Close a session because `run` may still be alive under a different supervisor."""
-        link = self._by_node.get(node)
-        if link is not None and link.number == number:
+        session = self._by_node.get(node)
+        if session is not None and session.number == number:
             _log.error("ALARM: a node reconnected with a different supervisor", node=node, run=run)
             self._alarm("node_session_taken")
-            link.outbox.close(_other_supervisor(node, run))
+            session.outbox.close(_other_supervisor_error(node, run))
 
     def close_all(self, reason: IntertieError) -> None:
         """Close all sessions."""
-        for link in list(self._by_node.values()):
-            link.outbox.close(reason)
+        for session in list(self._by_node.values()):
+            session.outbox.close(reason)
 
-    def _lives(self, link: NodeLink, now_ns: int) -> bool:
-        return not link.outbox.is_closed and now_ns - link.heard_ns < self._silence_ns
+    def _is_alive(self, session: AgentSession, now_ns: int) -> bool:
+        return (
+            not session.outbox.is_closed and now_ns - session.last_seen_ns < self._takeover_after_ns
+        )
 
     # --- reading live logs -----------------------------------------------------------------------
 
@@ -128,13 +130,13 @@ class NodeLinks:
         Raises:
             IntertieError: NODE_UNREACHABLE.
         """
-        link = self._by_node.get(node)
-        if link is None:
+        session = self._by_node.get(node)
+        if session is None:
             raise _unreachable(node)
         id_ = next(self._read_ids)
         future: asyncio.Future[AgentByteChunk] = asyncio.get_running_loop().create_future()
         self._reads[node, id_] = future
-        link.outbox.put(
+        session.outbox.put(
             scheduler_message_to_pb(
                 AgentRead(
                     id=id_,
@@ -148,21 +150,21 @@ class NodeLinks:
             )
         )
         try:
-            async with asyncio.timeout(request.wait_ms / 1000 + ANSWER_MARGIN_S):
+            async with asyncio.timeout(request.wait_ms / 1000 + RESPONSE_MARGIN_S):
                 return await future
         except TimeoutError:
             raise _unreachable(node) from None
         finally:
             del self._reads[node, id_]
 
-    def answered(self, node: str, chunk: AgentByteChunk) -> None:
+    def on_response(self, node: str, chunk: AgentByteChunk) -> None:
         """Deliver a reply, unless the request has timed out or was sent to another node."""
         future = self._reads.get((node, chunk.id))
         if future is not None and not future.done():
             future.set_result(chunk)
 
 
-def _taken(before: NodeLink) -> IntertieError:
+def _session_taken_error(before: AgentSession) -> IntertieError:
     return error(
         Reason.SESSION_TAKEN,
         f"Another process is attached as node {before.hello.node} "
@@ -172,7 +174,7 @@ def _taken(before: NodeLink) -> IntertieError:
     )
 
 
-def _other_supervisor(node: str, run: str) -> IntertieError:
+def _other_supervisor_error(node: str, run: str) -> IntertieError:
     return error(
         Reason.SESSION_TAKEN,
         (

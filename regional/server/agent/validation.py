@@ -46,12 +46,12 @@ def check_hello(hello: AgentHello, peer: Identity, jurisdiction: str) -> int:
         )
     for name in ("incarnation", "boot_id"):
         if not 1 <= len(getattr(hello, name)) <= MAX_INCARNATION:
-            raise _broken(f"hello.{name}: must have 1 to {MAX_INCARNATION} characters")
+            raise _protocol_error(f"hello.{name}: must have 1 to {MAX_INCARNATION} characters")
     for name in ("supervisor_incarnation", "machine"):
         if len(getattr(hello, name)) > MAX_INCARNATION:
-            raise _broken(f"hello.{name}: over {MAX_INCARNATION} characters")
+            raise _protocol_error(f"hello.{name}: over {MAX_INCARNATION} characters")
     if _HOST.fullmatch(hello.address) is None:
-        raise _broken("hello.address: is not a host name or IP address")
+        raise _protocol_error("hello.address: is not a host name or IP address")
     _check_site(hello.site, jurisdiction)
     _check_capability(hello)
     for run in hello.runs:
@@ -64,9 +64,9 @@ def _check_site(site: str, jurisdiction: str) -> None:
     """Check that a node's site is within the region's jurisdiction."""
     if not site:
         return
-    fault = path_fault(site)
-    if fault:
-        raise _broken(f"hello.site: {fault}")
+    problem = path_fault(site)
+    if problem:
+        raise _protocol_error(f"hello.site: {problem}")
     if not covers(jurisdiction, site):
         raise error(
             Reason.RESIDENCY_VIOLATION,
@@ -78,10 +78,10 @@ def _check_site(site: str, jurisdiction: str) -> None:
 def _check_capability(hello: AgentHello) -> None:
     capability = hello.capability
     if min(capability.cpu, capability.memory, capability.disk) < 0:
-        raise _broken("hello.capability: sizes must not be negative")
+        raise _protocol_error("hello.capability: sizes must not be negative")
     indices = [device.index for device in capability.devices]
     if len(indices) > MAX_DEVICES or len(set(indices)) != len(indices):
-        raise _broken("hello.capability.devices: too many devices, or a duplicate index")
+        raise _protocol_error("hello.capability.devices: too many devices, or a duplicate index")
 
 
 def check_message(message: FromAgent) -> None:
@@ -92,13 +92,13 @@ def check_message(message: FromAgent) -> None:
         case UsageSample():
             TaskName.parse(message.task, "usage_sample.task")
             _check_token(message.token)
-            fault = sample_error(message)
-            if fault:
-                raise _broken(f"usage_sample.{fault}")
+            problem = sample_error(message)
+            if problem:
+                raise _protocol_error(f"usage_sample.{problem}")
         case CheckpointOffer():
             _check_offer(message)
         case AgentHello():
-            raise _broken("a second hello")
+            raise _protocol_error("a second hello")
         case _:
             pass
 
@@ -107,16 +107,16 @@ def _check_update(update: AgentRunUpdate) -> None:
     TaskName.parse(update.task, "run_update.task")
     _check_token(update.token)
     if update.state not in _REPORTED:
-        raise _broken(f"run_update.state: only the region may set {update.state.value}")
+        raise _protocol_error(f"run_update.state: only the region may set {update.state.value}")
     instants = (update.started_ms, update.ended_ms, update.boot_ms, update.resumed_step)
     if not all(0 <= value < MAX_INSTANT_MS for value in instants):
-        raise _broken("run_update: a timestamp or step is out of range")
+        raise _protocol_error("run_update: a timestamp or step is out of range")
     # Outputs and logs go to the federation in one message, which has a size limit.
-    if fault := output_list_error([f.path + f.symlink + f.hardlink for f in update.outputs]):
-        raise _broken(f"run_update.outputs: {fault}")
+    if problem := output_list_error([f.path + f.symlink + f.hardlink for f in update.outputs]):
+        raise _protocol_error(f"run_update.outputs: {problem}")
     streams = {piece.path for piece in update.logs}
     if len(update.logs) > MAX_LOG_PIECES or not streams <= {"stdout", "stderr"}:
-        raise _broken(
+        raise _protocol_error(
             f"run_update.logs: over {MAX_LOG_PIECES} segments, or a stream other than stdout and "
             "stderr"
         )
@@ -127,22 +127,22 @@ def _check_update(update: AgentRunUpdate) -> None:
 def _check_file(file: StoredFile) -> None:
     needs_digest = file.sha256 or file.size or not (file.directory or file.symlink)
     if (needs_digest and not _SHA256.fullmatch(file.sha256)) or file.size < 0 or file.start < 0:
-        raise _broken(f"run_update: {file.path[:60]!r} has no digest, or a negative size")
+        raise _protocol_error(f"run_update: {file.path[:60]!r} has no digest, or a negative size")
 
 
 def _check_offer(offer: CheckpointOffer) -> None:
     TaskName.parse(offer.task, "checkpoint_offer.task")
     _check_token(offer.token)
     if _SHA256.fullmatch(offer.manifest) is None:
-        raise _broken("checkpoint_offer.manifest: is not a SHA-256 digest")
+        raise _protocol_error("checkpoint_offer.manifest: is not a SHA-256 digest")
     if not 0 <= offer.step < MAX_STEP or offer.size < 0 or offer.written_boot_ms < 0:
-        raise _broken("checkpoint_offer: a number is out of range")
+        raise _protocol_error("checkpoint_offer: a number is out of range")
 
 
 def _check_token(token: Token) -> None:
     if token.epoch.generation < 1 or token.epoch.n < 1 or token.sub < 1:
-        raise _broken(f"token: {token} was never issued to a node")
+        raise _protocol_error(f"token: {token} was never issued to a node")
 
 
-def _broken(what: str) -> IntertieError:
+def _protocol_error(what: str) -> IntertieError:
     return PeerError(Reason.INVALID_FIELD, f"{what}.", remedy="Update the agent's software.")

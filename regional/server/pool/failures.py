@@ -23,30 +23,30 @@ MIN_ATTESTATION = 8
 class FailureMethods:
     """A mixin of `PoolServicer`. It validates requests and submits them to the core."""
 
-    _pump: CommitLoop
+    _commit_loop: CommitLoop
 
     async def QuarantineNode(self, request: pb.QuarantineNodeRequest, context: Context) -> pb.Node:
         """Stop placing runs on a node."""
         del context
-        return await self._set_aside(request, events.QuarantineNode)
+        return await self._change_quarantine(request, events.QuarantineNode)
 
     async def ReleaseNode(self, request: pb.ReleaseNodeRequest, context: Context) -> pb.Node:
         """Release a node from quarantine."""
         del context
-        return await self._set_aside(request, events.ReleaseNode)
+        return await self._change_quarantine(request, events.ReleaseNode)
 
-    async def _set_aside(
+    async def _change_quarantine(
         self,
         request: pb.QuarantineNodeRequest | pb.ReleaseNodeRequest,
-        order: type[events.QuarantineNode] | type[events.ReleaseNode],
+        event_type: type[events.QuarantineNode] | type[events.ReleaseNode],
     ) -> pb.Node:
         check_request_id(request.request_id)
         check_reason(request.reason)
         node, actor = node_id(request.name), str(caller())
         digest = request_digest(request)
 
-        def make(correlation_id: int) -> events.QuarantineNode | events.ReleaseNode:
-            return order(
+        def make_event(correlation_id: int) -> events.QuarantineNode | events.ReleaseNode:
+            return event_type(
                 correlation_id=correlation_id,
                 node=node,
                 reason=request.reason,
@@ -55,8 +55,8 @@ class FailureMethods:
                 request_digest=digest,
             )
 
-        answer = await self._pump.call(make, (REQUESTS, request.request_id, digest))
-        name = answer.result if isinstance(answer, Replayed) else answer
+        reply = await self._commit_loop.call(make_event, (REQUESTS, request.request_id, digest))
+        name = reply.result if isinstance(reply, Replayed) else reply
         assert isinstance(name, str), f"expected a node ID, got {type(name).__name__}"
         return self._node(name)
 
@@ -65,8 +65,8 @@ class FailureMethods:
         del context
         check_request_id(request.request_id)
         TaskName.parse(request.task, "task")
-        word = request.attestation.strip()
-        if not MIN_ATTESTATION <= len(word) <= MAX_REASON or not word.isprintable():
+        attestation = request.attestation.strip()
+        if not MIN_ATTESTATION <= len(attestation) <= MAX_REASON or not attestation.isprintable():
             raise invalid(
                 "attestation",
                 f"must have {MIN_ATTESTATION} to {MAX_REASON} printable characters",
@@ -74,17 +74,19 @@ class FailureMethods:
             )
         digest, actor = request_digest(request), str(caller())
 
-        def make(correlation_id: int) -> events.FenceRun:
+        def make_event(correlation_id: int) -> events.FenceRun:
             return events.FenceRun(
                 correlation_id=correlation_id,
                 task=request.task,
-                reason=word,
+                reason=attestation,
                 actor=actor,
                 request_id=request.request_id,
                 request_digest=digest,
             )
 
-        return await self._run(self._pump.call(make, (REQUESTS, request.request_id, digest)))
+        return await self._run(
+            self._commit_loop.call(make_event, (REQUESTS, request.request_id, digest))
+        )
 
     async def GetCircuitBreaker(
         self, request: pb.GetCircuitBreakerRequest, context: Context
@@ -102,7 +104,7 @@ class FailureMethods:
         check_reason(request.reason)
         digest, actor = request_digest(request), str(caller())
 
-        def make(correlation_id: int) -> events.AcknowledgeCircuitBreaker:
+        def make_event(correlation_id: int) -> events.AcknowledgeCircuitBreaker:
             return events.AcknowledgeCircuitBreaker(
                 correlation_id=correlation_id,
                 reason=request.reason,
@@ -111,8 +113,8 @@ class FailureMethods:
                 request_digest=digest,
             )
 
-        answer = await self._pump.call(make, (REQUESTS, request.request_id, digest))
-        status = self._core().breaker.status() if isinstance(answer, Replayed) else answer
+        reply = await self._commit_loop.call(make_event, (REQUESTS, request.request_id, digest))
+        status = self._core().breaker.status() if isinstance(reply, Replayed) else reply
         assert isinstance(status, CircuitBreakerStatus), (
             f"expected a circuit breaker status, got {type(status).__name__}"
         )
@@ -126,7 +128,7 @@ class FailureMethods:
         """Return the current state of a node."""
         raise NotImplementedError
 
-    async def _run(self, answer: Awaitable[object]) -> pb.PoolRun:
+    async def _run(self, reply: Awaitable[object]) -> pb.PoolRun:
         """Wait for the core's reply and return the run in it."""
         raise NotImplementedError
 

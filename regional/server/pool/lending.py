@@ -40,9 +40,9 @@ RECLAIM_PB = mapper(Reclaim, lending_pb2.Reclaim)
 _QUANTITY = mapper(Quantity, lending_pb2.Quantity)
 _decode_lending, _decode_reclaim = decoder(Lending), decoder(Reclaim)
 _MAX_LIST = 1_000
-_MAX_WORD = 128
+_MAX_NAME = 128
 _WEEK = 7
-_MAX_LASTS_MS = 366 * 86_400_000
+_MAX_DURATION_MS = 366 * 86_400_000
 
 
 class LendingMethods:
@@ -57,9 +57,9 @@ class LendingMethods:
     """
 
     def __init__(
-        self, pump: CommitLoop, store: Store, tokens: Tokens, ids: IdSource, kill_ms: int
+        self, commit_loop: CommitLoop, store: Store, tokens: Tokens, ids: IdSource, kill_ms: int
     ) -> None:
-        self._pump = pump
+        self._commit_loop = commit_loop
         self._store = store
         self._tokens = tokens
         self._ids = ids
@@ -91,14 +91,14 @@ class LendingMethods:
             )
         policy = LENDING_PB.from_pb(request.policy, "policy")
         check_policy(policy)
-        row = self._pump.runtime.view.get(POLICY, POLICY_KEY)
+        row = self._commit_loop.runtime.view.get(POLICY, POLICY_KEY)
         classes = dict(decode_policy(row.body).data_classes) if isinstance(row, KnownPolicy) else {}
         for name in policy.data_classes:
             if classes and name not in classes:
                 problem = f"unknown data class {name!r}{nearest(name, classes)}"
                 raise invalid("policy.data_classes", problem, remedy="See `intertie policy get`.")
 
-        def make(correlation_id: int, digest: str) -> SetLending:
+        def make_event(correlation_id: int, digest: str) -> SetLending:
             return SetLending(
                 correlation_id=correlation_id,
                 policy=policy,
@@ -107,11 +107,11 @@ class LendingMethods:
                 request_digest=digest,
             )
 
-        answer = await self._ask(request, request.request_id, make)
-        if isinstance(answer, Replayed):
+        reply = await self._submit(request, request.request_id, make_event)
+        if isinstance(reply, Replayed):
             return await self._policy()
-        assert isinstance(answer, Lending), f"expected a Lending, got {type(answer).__name__}"
-        return LENDING_PB.to_pb(answer)
+        assert isinstance(reply, Lending), f"expected a Lending, got {type(reply).__name__}"
+        return LENDING_PB.to_pb(reply)
 
     async def CreateReclaim(
         self, request: pb.CreateReclaimRequest, context: Context
@@ -130,24 +130,24 @@ class LendingMethods:
                 "deadline",
                 f"{deadline_ms} ms is too short: killing a task may take {self._kill_ms} ms",
             )
-        lasts_ms = request.duration.ToMilliseconds()
-        if not 0 <= lasts_ms <= _MAX_LASTS_MS:
+        duration_ms = request.duration.ToMilliseconds()
+        if not 0 <= duration_ms <= _MAX_DURATION_MS:
             raise invalid("duration", "is not between 0 and 366 days")
         name = f"reclaims/{self._ids.uuid7()}"
 
-        def make(correlation_id: int, digest: str) -> CreateReclaim:
+        def make_event(correlation_id: int, digest: str) -> CreateReclaim:
             return CreateReclaim(
                 correlation_id=correlation_id,
                 name=name,
                 quantity=quantity,
                 deadline_ms=deadline_ms,
-                for_ms=lasts_ms,
+                for_ms=duration_ms,
                 reason=request.reason,
                 request_id=request.request_id,
                 request_digest=digest,
             )
 
-        return await self._reclaim(await self._ask(request, request.request_id, make))
+        return await self._reclaim(await self._submit(request, request.request_id, make_event))
 
     async def GetReclaim(
         self, request: pb.GetReclaimRequest, context: Context
@@ -188,11 +188,11 @@ class LendingMethods:
         """Make the reclaimed resources available to guests again."""
         del context
         check_request_id(request.request_id)
-        standing = await self._stored(request.name)
-        if standing.state == lending_pb2.RECLAIM_STATE_RETURNED:
-            return standing
+        current = await self._stored(request.name)
+        if current.state == lending_pb2.RECLAIM_STATE_RETURNED:
+            return current
 
-        def make(correlation_id: int, digest: str) -> ReturnReclaim:
+        def make_event(correlation_id: int, digest: str) -> ReturnReclaim:
             return ReturnReclaim(
                 correlation_id=correlation_id,
                 name=request.name,
@@ -200,20 +200,21 @@ class LendingMethods:
                 request_digest=digest,
             )
 
-        return await self._reclaim(await self._ask(request, request.request_id, make))
+        return await self._reclaim(await self._submit(request, request.request_id, make_event))
 
-    async def _reclaim(self, answer: object) -> lending_pb2.Reclaim:
-        if isinstance(answer, Replayed):
-            return await self._stored(answer.result)
-        assert isinstance(answer, Reclaim), f"expected a Reclaim, got {type(answer).__name__}"
-        return RECLAIM_PB.to_pb(answer)
+    async def _reclaim(self, reply: object) -> lending_pb2.Reclaim:
+        if isinstance(reply, Replayed):
+            return await self._stored(reply.result)
+        assert isinstance(reply, Reclaim), f"expected a Reclaim, got {type(reply).__name__}"
+        return RECLAIM_PB.to_pb(reply)
 
-    def _ask(
-        self, request: Message, request_id: str, make: Callable[[int, str], object]
+    def _submit(
+        self, request: Message, request_id: str, make_event: Callable[[int, str], object]
     ) -> Awaitable[object]:
         digest = request_digest(request)
-        return self._pump.call(
-            lambda correlation_id: make(correlation_id, digest), (REQUESTS, request_id, digest)
+        return self._commit_loop.call(
+            lambda correlation_id: make_event(correlation_id, digest),
+            (REQUESTS, request_id, digest),
         )
 
 
@@ -225,8 +226,8 @@ def check_policy(policy: Lending) -> None:
         )
     _check_quantity("policy.floor", policy.floor)
     for name in ("models", "projects", "kinds", "data_classes"):
-        words: tuple[str, ...] = getattr(policy, name)
-        if len(words) > _MAX_LIST or any(not 0 < len(w) <= _MAX_WORD for w in words):
+        names: tuple[str, ...] = getattr(policy, name)
+        if len(names) > _MAX_LIST or any(not 0 < len(w) <= _MAX_NAME for w in names):
             raise invalid(f"policy.{name}", f"is not a list of up to {_MAX_LIST} names")
     for kind in policy.kinds:
         if kind not in tuple(Kind):
@@ -235,7 +236,7 @@ def check_policy(policy: Lending) -> None:
     for i, hours in enumerate(policy.hours):
         _check_hours(f"policy.hours[{i}]", hours)
     for name, value in (("longest_run", policy.longest_run), ("notice", policy.notice)):
-        if not 0 <= value <= _MAX_LASTS_MS:
+        if not 0 <= value <= _MAX_DURATION_MS:
             raise invalid(f"policy.{name}", "is not between 0 and 366 days")
 
 

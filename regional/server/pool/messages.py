@@ -24,7 +24,7 @@ def node_to_pb(core: RegionCore, node: Node) -> pb.Node:
     message = pb.Node(
         name=f"nodes/{node.id}",
         reachability=f"REACHABILITY_{node.reachability.value}",
-        seen_time=_instant(node.last_seen_ms),
+        seen_time=_timestamp(node.last_seen_ms),
         capability=capability_to_pb(node.hello.capability),
         free_cpu_millis=max(0, node.free_cpu),
         free_memory_bytes=max(0, node.free_memory),
@@ -34,10 +34,10 @@ def node_to_pb(core: RegionCore, node: Node) -> pb.Node:
         incarnation=node.hello.incarnation,
         unfenced_runs=len(node.allocation.unfenced),
     )
-    aside = core.quarantine.of(node.id)
-    if aside is not None:
-        message.quarantine.by, message.quarantine.reason = aside.by, aside.reason
-        message.quarantine.since_time.FromMilliseconds(aside.since_ms)
+    quarantine = core.quarantine.of(node.id)
+    if quarantine is not None:
+        message.quarantine.by, message.quarantine.reason = quarantine.by, quarantine.reason
+        message.quarantine.since_time.FromMilliseconds(quarantine.since_ms)
     message.next, due_ms = outlook(core, node.id)
     if due_ms:
         message.next_time.FromMilliseconds(due_ms)
@@ -52,7 +52,7 @@ def missing_node_to_pb(core: RegionCore, node: str) -> pb.Node:
         reachability="REACHABILITY_UNKNOWN",
         runs=len(core.held_by(node).runs),
         next=next_,
-        next_time=_instant(due_ms),
+        next_time=_timestamp(due_ms),
     )
 
 
@@ -65,9 +65,9 @@ def run_to_pb(core: RegionCore, run: RegionRun) -> pb.PoolRun:
         outcome=f"OUTCOME_{run.outcome.value}" if run.outcome is not None else None,
         native=run.native,
         node=run.node,
-        queue_time=_instant(run.queued_ms),
-        start_time=_instant(run.first_started_ms or run.started_ms),
-        end_time=_instant(run.ended_ms),
+        queue_time=_timestamp(run.queued_ms),
+        start_time=_timestamp(run.first_started_ms or run.started_ms),
+        end_time=_timestamp(run.ended_ms),
         message=run.message,
         outputs=[stored_file_to_pb(file) for file in run.outputs],
         failures=[failure_to_pb(failure) for failure in run.failures],
@@ -95,10 +95,10 @@ def _why_queued(core: RegionCore, run: RegionRun) -> Wait:
     return Wait(reason=reason, detail=detail, since_ms=run.queued_ms)
 
 
-def _instant(utc_ms: int) -> Timestamp | None:
+def _timestamp(utc_ms: int) -> Timestamp | None:
     """Convert a time to a Timestamp, or to None if it is 0."""
     if not utc_ms:
         return None
-    instant = Timestamp()
-    instant.FromMilliseconds(utc_ms)
-    return instant
+    timestamp = Timestamp()
+    timestamp.FromMilliseconds(utc_ms)
+    return timestamp

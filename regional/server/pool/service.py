@@ -73,7 +73,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
 
     def __init__(
         self,
-        pump: CommitLoop,
+        commit_loop: CommitLoop,
         store: Store,
         blobs: BlobStore,
         log: Log,
@@ -82,7 +82,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         region: str,
         kill_ms: int,
     ) -> None:
-        super().__init__(pump, store, tokens, ids, kill_ms)
+        super().__init__(commit_loop, store, tokens, ids, kill_ms)
         self._blobs = blobs
         self._log = log
         self._region = region
@@ -142,7 +142,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
             )
         digest = request_digest(request)
 
-        def make(correlation_id: int) -> RemoveNode:
+        def make_event(correlation_id: int) -> RemoveNode:
             return RemoveNode(
                 correlation_id=correlation_id,
                 node=node,
@@ -151,8 +151,8 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
                 request_digest=digest,
             )
 
-        answer = await self._pump.call(make, (REQUESTS, request.request_id, digest))
-        runs = int(answer.result) if isinstance(answer, Replayed) else answer
+        reply = await self._commit_loop.call(make_event, (REQUESTS, request.request_id, digest))
+        runs = int(reply.result) if isinstance(reply, Replayed) else reply
         assert isinstance(runs, int), f"expected a run count, got {type(runs).__name__}"
         return pb.RemoveNodeResponse(runs=runs)
 
@@ -165,14 +165,14 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         bound = (str(request.live_only),)
         before = self._tokens.open_page("runs", bound, request.page_token)
         kinds = (RUN,) if request.live_only else (RUN, DONE)
-        found: dict[str, RegionRun] = {}
+        by_order: dict[str, RegionRun] = {}
         for kind in kinds:
             rows = await self._store.list_rows(
                 kind, LISTED, before=before, limit=size + 1, descending=True
             )
-            found |= {row.ord: _decode(row.body) for row in rows}
-        page = sorted(found, reverse=True)
-        runs = fitting(run_to_pb(self._core(), found[order]) for order in page[:size])
+            by_order |= {row.ord: _decode(row.body) for row in rows}
+        page = sorted(by_order, reverse=True)
+        runs = fitting(run_to_pb(self._core(), by_order[order]) for order in page[:size])
         more = page[len(runs) - 1] if len(page) > len(runs) else ""
         return pb.ListRunsResponse(
             runs=[run for run in runs if not (request.live_only and run.outcome)],
@@ -191,7 +191,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         id_ = task_id(shard_of(self._region, request.request_id), self._ids.uuid7())
         principal = _principal(caller())
 
-        def make(correlation_id: int) -> CreateNative:
+        def make_event(correlation_id: int) -> CreateNative:
             return CreateNative(
                 correlation_id=correlation_id,
                 task=str(TaskName(self._region, id_)),
@@ -201,7 +201,9 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
                 request_digest=digest,
             )
 
-        return await self._run(self._pump.call(make, (REQUESTS, request.request_id, digest)))
+        return await self._run(
+            self._commit_loop.call(make_event, (REQUESTS, request.request_id, digest))
+        )
 
     async def EvictRun(self, request: pb.EvictRunRequest, context: Context) -> pb.PoolRun:
         """Stop one run."""
@@ -211,7 +213,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         check_reason(request.reason)
         digest = request_digest(request)
 
-        def make(correlation_id: int) -> EvictRun:
+        def make_event(correlation_id: int) -> EvictRun:
             return EvictRun(
                 correlation_id=correlation_id,
                 task=request.task,
@@ -220,7 +222,9 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
                 request_digest=digest,
             )
 
-        return await self._run(self._pump.call(make, (REQUESTS, request.request_id, digest)))
+        return await self._run(
+            self._commit_loop.call(make_event, (REQUESTS, request.request_id, digest))
+        )
 
     async def _spec(self, request: pb.CreateNativeTaskRequest) -> TaskSpec:
         spec = spec_from_pb(request.spec)
@@ -245,14 +249,14 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
                 )
         return with_defaults(spec)
 
-    async def _run(self, answer: Awaitable[object]) -> pb.PoolRun:
-        run = await answer
+    async def _run(self, reply: Awaitable[object]) -> pb.PoolRun:
+        run = await reply
         if isinstance(run, Replayed):
-            return run_to_pb(self._core(), await self._made(run.result))
+            return run_to_pb(self._core(), await self._load_run(run.result))
         assert isinstance(run, RegionRun), f"expected a RegionRun, got {type(run).__name__}"
         return run_to_pb(self._core(), run)
 
-    async def _made(self, key: str) -> RegionRun:
+    async def _load_run(self, key: str) -> RegionRun:
         """Load the run that the original request returned, live or finished."""
         for kind in (RUN, DONE):
             body = await self._store.get(0, kind, key)
@@ -283,7 +287,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
             body = await self._store.get(SHARD, DONE, key)
             closed = _decode(body) if body is not None else None
 
-            def make(correlation_id: int) -> AdjustUsage:
+            def make_event(correlation_id: int) -> AdjustUsage:
                 return AdjustUsage(
                     correlation_id=correlation_id,
                     original=original,
@@ -296,10 +300,10 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
                     request_digest=digest,
                 )
 
-            answer = await self._pump.call(make, claim)
-        made = answer.result if isinstance(answer, Replayed) else answer
-        assert isinstance(made, str), f"expected a record ID, got {type(made).__name__}"
-        return pb.CreateAdjustmentResponse(rid=made)
+            reply = await self._commit_loop.call(make_event, claim)
+        rid = reply.result if isinstance(reply, Replayed) else reply
+        assert isinstance(rid, str), f"expected a record ID, got {type(rid).__name__}"
+        return pb.CreateAdjustmentResponse(rid=rid)
 
     async def _usage(self, seq: int) -> tuple[bytes, Mapping[str, Any]]:
         leaf = await self._log.leaf(seq) if seq >= 0 else None
@@ -327,7 +331,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         )
 
     def _core(self) -> RegionCore:
-        core = self._pump.runtime.core
+        core = self._commit_loop.runtime.core
         if core is None:
             raise error(
                 Reason.STORE_UNAVAILABLE,

@@ -15,11 +15,11 @@ UNASKED_S = 0.2
 
 @pytest.fixture(autouse=True)
 def often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leadership, "EVERY_S", 0.01)
+    monkeypatch.setattr(leadership, "POLL_INTERVAL_S", 0.01)
 
 
 async def test_it_ends_when_a_call_to_the_store_is_not_answered(bank: RunningBank) -> None:
-    ending = asyncio.ensure_future(leadership.ended(bank.pump, UNASKED_S))
+    ending = asyncio.ensure_future(leadership.wait_stopped(bank.pump, UNASKED_S))
     await eventually(lambda: bank.store.commits > 3, what="answers")
     gate = bank.store.delay()
     await gate.reached()
@@ -30,7 +30,7 @@ async def test_it_ends_when_a_call_to_the_store_is_not_answered(bank: RunningBan
 async def test_it_ends_when_the_store_cannot_be_reached(bank: RunningBank) -> None:
     bank.store.unreachable = True
     with pytest.raises(StoreUnavailableError):
-        await asyncio.wait_for(leadership.ended(bank.pump, UNASKED_S), WAIT_TIMEOUT_S)
+        await asyncio.wait_for(leadership.wait_stopped(bank.pump, UNASKED_S), WAIT_TIMEOUT_S)
 
 
 async def test_it_goes_on_while_the_store_answers_though_it_takes_no_commit(
@@ -38,7 +38,7 @@ async def test_it_goes_on_while_the_store_answers_though_it_takes_no_commit(
 ) -> None:
     """A full disk is full for every replica."""
     bank.store.inject(*[Fault.FAIL_BEFORE] * 10_000)
-    ending = asyncio.ensure_future(leadership.ended(bank.pump, UNASKED_S))
+    ending = asyncio.ensure_future(leadership.wait_stopped(bank.pump, UNASKED_S))
     await consistently(lambda: not ending.done(), 3 * UNASKED_S)
     ending.cancel()
 
@@ -47,12 +47,12 @@ async def test_it_ends_when_another_has_its_shards(start_bank: StartBank) -> Non
     bank = await start_bank(yields_to_leader=True)
     await bank.store.inner.acquire(0)
     with pytest.raises(FencedError):
-        await asyncio.wait_for(leadership.ended(bank.pump, UNASKED_S), WAIT_TIMEOUT_S)
+        await asyncio.wait_for(leadership.wait_stopped(bank.pump, UNASKED_S), WAIT_TIMEOUT_S)
 
 
 async def test_an_owner_without_others_asks_nothing(bank: RunningBank) -> None:
     bank.store.unreachable = True
-    ending = asyncio.ensure_future(leadership.ended(bank.pump, None))
+    ending = asyncio.ensure_future(leadership.wait_stopped(bank.pump, None))
     await consistently(lambda: not ending.done(), 2 * UNASKED_S)
     await bank.pump.stop()
     await asyncio.wait_for(ending, WAIT_TIMEOUT_S)

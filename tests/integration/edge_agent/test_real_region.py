@@ -124,8 +124,8 @@ class Pool:
             limit=65_536,
             wait_ms=0,
         )
-        assert self.region._pump is not None
-        egress = Egress(self.region._pump, "DE", self.region._clock)
+        assert self.region._commit_loop is not None
+        egress = Egress(self.region._commit_loop, "DE", self.region._clock)
         index = CheckpointIndex(blobs, self.region._clock)
         reader = RunReader(self.region._store, blobs, self.region.nodes.read, egress, index)
         answer = await reader.read(question)

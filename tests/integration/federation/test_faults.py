@@ -204,7 +204,7 @@ async def test_reads_show_nothing_that_is_not_durable_yet(
     tasks: TaskServiceStub,
 ) -> None:
     made = await tasks.CreateTask(make_create())
-    pump = replica._pump
+    pump = replica._commit_loop
     assert pump is not None
     store = FaultyStore(pump.store)
     pump.store = store

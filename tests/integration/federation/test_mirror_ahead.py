@@ -66,9 +66,9 @@ async def mirror(tmp_path: Path) -> AsyncIterator[Mirror]:
         FakeClock(),
         WITNESS,
         lambda _: [LOG.key],
-        forked=lambda: None,
-        changed=lambda: None,
-        ahead=AHEAD,
+        on_fork=lambda: None,
+        on_corruption=lambda: None,
+        max_uncosigned=AHEAD,
     )
     await made.start()
     yield made
@@ -136,19 +136,19 @@ async def test_a_publisher_with_more_than_the_bound_has_it_cosigned_and_mirrors_
         DurableSigner(log, LOG),
         FakeClock(),
         random.Random(1),
-        behind=nothing,
-        ready=nothing,
-        cosigned=cosigned.append,
-        forked=lambda: pytest.fail("the log is not forked"),
+        on_behind=nothing,
+        on_ready=nothing,
+        on_cosigned=cosigned.append,
+        on_fork=lambda: pytest.fail("the log is not forked"),
     )
     sequencer = Sequencer(
         log,
         FakeClock(),
         SeededIds(3),
-        group_ms=0,
-        records=50,
+        batch_delay_ms=0,
+        batch_size=50,
         heartbeat_ms=3_600_000,
-        appended=publisher.appended,
+        on_append=publisher.on_append,
         alarm=lambda _: None,
     )
     for first in (1, 51):

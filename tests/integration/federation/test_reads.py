@@ -233,8 +233,8 @@ async def test_a_watch_sees_an_end_that_was_committed_and_never_published(
     made = await tasks.CreateTask(make_create())
     watch = pb.WatchTasksRequest(parent=PARENT, resume_token=await token_of_now(tasks))
     stream = tasks.WatchTasks(watch)
-    assert replica._pump is not None
-    store = replica._pump.store = FaultyStore(replica._pump.store)
+    assert replica._commit_loop is not None
+    store = replica._commit_loop.store = FaultyStore(replica._commit_loop.store)
     store.inject(Fault.FAIL_AFTER)
     cancel = pb.CancelTaskRequest(name=made.name, request_id=make_request_id(9))
     assert await reason_of(tasks.CancelTask(cancel)) is Reason.STORE_UNAVAILABLE
@@ -245,9 +245,9 @@ async def test_a_reload_wakes_watchers_before_their_heartbeat(
     replica: Application,
     tasks: TaskServiceStub,
 ) -> None:
-    assert replica._pump is not None
-    store = replica._pump.store = FaultyStore(replica._pump.store)
-    watcher = asyncio.create_task(replica._changes.wait(2 * WAIT_TIMEOUT_S))
+    assert replica._commit_loop is not None
+    store = replica._commit_loop.store = FaultyStore(replica._commit_loop.store)
+    watcher = asyncio.create_task(replica._event_feed.wait(2 * WAIT_TIMEOUT_S))
     store.inject(Fault.FAIL_AFTER)
     assert await reason_of(tasks.CreateTask(make_create())) is Reason.STORE_UNAVAILABLE
     await eventually(watcher.done, what="the watcher wakes")

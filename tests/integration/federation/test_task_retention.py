@@ -33,13 +33,13 @@ class Later(SystemClock):
 
 
 def sweeper(replica: Application, days: float) -> TaskRetention:
-    assert replica._pump is not None
-    return TaskRetention(replica._pump, Later(days), 90 * DAY_MS)
+    assert replica._commit_loop is not None
+    return TaskRetention(replica._commit_loop, Later(days), 90 * DAY_MS)
 
 
 async def kept(replica: Application, kind: str) -> int:
-    assert replica._pump is not None
-    store = replica._pump.store
+    assert replica._commit_loop is not None
+    store = replica._commit_loop.store
     return sum([1 for shard in range(64) async for _ in store.scan(shard, kind)])
 
 
@@ -89,7 +89,7 @@ async def test_the_shared_spec_of_an_array_goes_a_sweep_after_its_last_task(
     tasks: TaskServiceStub,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(task_retention, "STEP", 2)
+    monkeypatch.setattr(task_retention, "BATCH_SIZE", 2)
     first = await tasks.CreateTask(make_create(1, array=3))
     listed = await tasks.ListTasks(pb.ListTasksRequest(parent="projects/demo"))
     for number, task in enumerate(listed.tasks):

@@ -14,11 +14,11 @@ from intertie.model.federation_session import Beacon as Named
 from intertie.model.federation_session import Beacons, RttReport
 from intertie.transport.beacons.echo import Beacon, Rate
 from intertie.transport.beacons.probe import ask
-from regional.adapters.beacon.prober import Prober, Rhythm
+from regional.adapters.beacon.prober import Prober, ProbeSettings
 from tests.support.waiting import eventually
 
 NONCE = bytes(range(16))
-QUICK = Rhythm(every_ms=100, timeout_ms=200, window=5, keep_ms=60_000)
+QUICK = ProbeSettings(interval_ms=100, timeout_ms=200, window=5, max_age_ms=60_000)
 
 
 def now_ns() -> int:
@@ -37,7 +37,7 @@ async def beacon() -> AsyncIterator[Beacon]:
 async def prober() -> AsyncIterator[Callable[..., tuple[Prober, list[RttReport]]]]:
     made: list[Prober] = []
 
-    def make(rhythm: Rhythm = QUICK) -> tuple[Prober, list[RttReport]]:
+    def make(rhythm: ProbeSettings = QUICK) -> tuple[Prober, list[RttReport]]:
         heard: list[RttReport] = []
         found = Prober(SystemClock(), SystemIds(), random.Random(1), rhythm, heard.append)
         found.start()
@@ -116,7 +116,7 @@ async def test_all_named_beacons_are_probed_and_those_that_answer_are_reported(
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as mute:
         mute.bind(("127.0.0.1", 0))
         found, heard = prober()
-        found.heard(
+        found.set_beacons(
             Beacons(
                 beacons=(
                     Named(region="eu", address=f"127.0.0.1:{beacon.port}"),
@@ -138,6 +138,8 @@ async def test_a_beacon_is_reached_by_the_way_that_the_operator_names(
     beacon: Beacon, prober: Callable[..., tuple[Prober, list[RttReport]]]
 ) -> None:
     via = {"eu": f"127.0.0.1:{beacon.port}"}
-    found, heard = prober(Rhythm(every_ms=100, timeout_ms=200, window=5, keep_ms=60_000, via=via))
-    found.heard(Beacons(beacons=(Named(region="eu", address="no-such-host.invalid:1"),)))
+    found, heard = prober(
+        ProbeSettings(interval_ms=100, timeout_ms=200, window=5, max_age_ms=60_000, via=via)
+    )
+    found.set_beacons(Beacons(beacons=(Named(region="eu", address="no-such-host.invalid:1"),)))
     await eventually(lambda: heard and heard[-1].round_trips, what="a round trip")

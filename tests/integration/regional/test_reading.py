@@ -18,6 +18,7 @@ from intertie.model.states import Outcome
 from intertie.model.task import StoredFile
 from intertie.transport.rpc_errors import error_from_rpc
 from intertie.values import changed
+from regional.adapters.run_reader import RunReader
 from tests.support.regional_harness import Place
 from tests.support.waiting import eventually
 
@@ -111,8 +112,9 @@ async def test_a_run_that_ends_while_its_node_is_asked_is_read_from_the_region(
     region = await place.start()
     agent, task = await _running(place, spec, started=True)
     log = await _kept(place, b"all of it")
-    reader = region._federation[0]._peers.reader
-    ask_node = reader._ask_node
+    reader = region._clients[0]._deps.reader
+    assert isinstance(reader, RunReader)
+    ask_node = reader._read_from_node
 
     async def ask_too_late(node: str, read: AgentRead) -> AgentByteChunk:
         agent.end(task, logs=(StoredFile(path="stdout", sha256=log, size=9),))
@@ -121,7 +123,7 @@ async def test_a_run_that_ends_while_its_node_is_asked_is_read_from_the_region(
         gone: AgentByteChunk = await ask_node(node, read)
         return changed(gone, error=Reason.NOT_FOUND.value, error_message="not on this node")
 
-    reader._ask_node = ask_too_late
+    reader._read_from_node = ask_too_late
     chunk = await place.federation.read("eu", _question(task))
     assert (chunk.data, chunk.final, chunk.error) == (b"all of it", True, "")
 
@@ -135,7 +137,8 @@ async def test_a_run_that_its_node_has_not_heard_of_yet_has_no_log_yet(
     await place.attached()
     task = place.federation.assign("eu", spec).task
     await eventually(lambda: place.federation.ack(task), what="the answer")
-    reader = region._federation[0]._peers.reader
+    reader = region._clients[0]._deps.reader
+    assert isinstance(reader, RunReader)
 
     async def not_here(_node: str, read: AgentRead) -> AgentByteChunk:
         return AgentByteChunk(
@@ -148,7 +151,7 @@ async def test_a_run_that_its_node_has_not_heard_of_yet_has_no_log_yet(
             error_message="not on this node",
         )
 
-    reader._ask_node = not_here
+    reader._read_from_node = not_here
     chunk = await place.federation.read("eu", _question(task))
     assert (chunk.data, chunk.final, chunk.error) == (b"", False, "")
 

@@ -12,7 +12,7 @@ from intertie.model.manifest import Manifest, encode_manifest
 from intertie.model.spec import FileRef, TaskSpec
 from intertie.ports import Now
 from intertie.store.codec import decoder
-from regional.adapters.retention import BlobNeeds, RunRetention
+from regional.adapters.retention import BlobReferences, RunRetention
 from regional.domain.core import DONE, RUN, SHARD
 from regional.domain.runs.run import RegionRun
 from tests.support.regional_harness import Place
@@ -97,7 +97,7 @@ async def test_blobs_go_when_no_run_needs_them_any_longer(
 
     async def free(sha256: str, before_ms: int = hour_ago_ms) -> bool:
         async with blobs.hold(sha256):
-            return await BlobNeeds(region._pump.store, blobs).let_go(sha256, before_ms)
+            return await BlobReferences(region._commit_loop.store, blobs).let_go(sha256, before_ms)
 
     assert await free(stray)
     assert not await free(manifest)

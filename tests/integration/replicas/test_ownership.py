@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from federation.adapters.election import Ownership
+from federation.adapters.election import LeaderElector
 from federation.domain import election as module
 from federation.domain.election import KEY, Campaign, Event, ReadKey, Ready
 from intertie.etcd.model.memory import MemoryEtcd
@@ -15,11 +15,11 @@ from tests.support.waiting import WAIT_TIMEOUT_S, consistently, eventually
 TTL_S = 5
 
 
-async def has_won(candidate: Ownership) -> None:
+async def has_won(candidate: LeaderElector) -> None:
     """Return when it is to serve."""
     event: Event = Ready()
     while isinstance(step := candidate.election.handle(event), ReadKey | Campaign):
-        event = await candidate.carry_out(step)
+        event = await candidate.execute(step)
 
 
 @pytest.fixture
@@ -34,9 +34,9 @@ def etcd(clock: FakeClock, monkeypatch: pytest.MonkeyPatch) -> MemoryEtcd:
 
 
 @pytest.fixture
-async def made(etcd: MemoryEtcd, clock: FakeClock) -> AsyncIterator[dict[str, Ownership]]:
+async def made(etcd: MemoryEtcd, clock: FakeClock) -> AsyncIterator[dict[str, LeaderElector]]:
     candidates = {
-        name: Ownership(etcd, clock, f"{name}:7443", f"life-of-{name}", earlier=(), ttl_s=TTL_S)
+        name: LeaderElector(etcd, clock, f"{name}:7443", f"life-of-{name}", earlier=(), ttl_s=TTL_S)
         for name in ("r1", "r2", "r3")
     }
     yield candidates
@@ -45,7 +45,7 @@ async def made(etcd: MemoryEtcd, clock: FakeClock) -> AsyncIterator[dict[str, Ow
 
 
 async def test_of_several_candidates_one_wins_and_the_others_know_where_it_is(
-    made: dict[str, Ownership],
+    made: dict[str, LeaderElector],
 ) -> None:
     wins = {name: asyncio.ensure_future(has_won(made[name])) for name in made}
     await asyncio.wait(wins.values(), return_when=asyncio.FIRST_COMPLETED, timeout=5)
@@ -58,7 +58,7 @@ async def test_of_several_candidates_one_wins_and_the_others_know_where_it_is(
         win.cancel()
 
 
-async def test_an_owner_that_lets_go_is_followed_at_once(made: dict[str, Ownership]) -> None:
+async def test_an_owner_that_lets_go_is_followed_at_once(made: dict[str, LeaderElector]) -> None:
     await has_won(made["r1"])
     second = asyncio.ensure_future(has_won(made["r2"]))
     await eventually(lambda: made["r2"].election.leader == "r1:7443")
@@ -68,10 +68,10 @@ async def test_an_owner_that_lets_go_is_followed_at_once(made: dict[str, Ownersh
 
 
 async def test_a_key_that_was_lost_is_taken_by_another_and_the_first_hears_of_it(
-    made: dict[str, Ownership], etcd: MemoryEtcd, clock: FakeClock
+    made: dict[str, LeaderElector], etcd: MemoryEtcd, clock: FakeClock
 ) -> None:
     await has_won(made["r1"])
-    lost = asyncio.ensure_future(made["r1"].lost())
+    lost = asyncio.ensure_future(made["r1"].wait_lost())
     etcd.away = True
     clock.advance(seconds=TTL_S + 1)
     etcd.expire()
@@ -90,7 +90,7 @@ async def test_a_key_that_was_lost_is_taken_by_another_and_the_first_hears_of_it
 
 
 async def test_while_etcd_is_away_the_owner_that_was_last_seen_is_still_known(
-    made: dict[str, Ownership], etcd: MemoryEtcd
+    made: dict[str, LeaderElector], etcd: MemoryEtcd
 ) -> None:
     await has_won(made["r1"])
     second = asyncio.ensure_future(has_won(made["r2"]))

@@ -157,12 +157,12 @@ class FakeFederation(pb_grpc.FederationSessionServiceServicer):
         self.send(region, assign)
         return Submitted(task, assign)
 
-    async def read(self, region: str, question: ReadBytes) -> ByteChunk:
+    async def read(self, region: str, request: ReadBytes) -> ByteChunk:
         """Read a chunk through the link."""
         self._count += 1
         future: asyncio.Future[ByteChunk] = asyncio.get_running_loop().create_future()
         self._reads[self._count] = future
-        self.send(region, changed(question, id=self._count))
+        self.send(region, changed(request, id=self._count))
         async with asyncio.timeout(20):
             return await future
 

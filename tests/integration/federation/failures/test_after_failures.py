@@ -5,8 +5,8 @@ import getpass
 from pathlib import Path
 from typing import Any
 
-from federation.adapters.restore.__main__ import begin_generation
 from federation.adapters.restore.__main__ import main as restore
+from federation.adapters.restore.__main__ import start_generation
 from federation.app import Application
 from intertie.api.federation.v1 import region_service_pb2 as region_pb
 from intertie.api.federation.v1 import states_pb2
@@ -127,8 +127,8 @@ async def test_a_region_is_told_marks_and_a_false_one_halts_nothing(
 
 async def test_each_restore_begins_a_generation() -> None:
     store, clock = MemoryStore(), SystemClock()
-    first = await begin_generation(store, clock, "olga", "the disk died")
-    second = await begin_generation(store, clock, "olga", "again")
+    first = await start_generation(store, clock, "olga", "the disk died")
+    second = await start_generation(store, clock, "olga", "again")
     assert (first.number, second.number, second.by) == (2, 3, "olga")
 
 

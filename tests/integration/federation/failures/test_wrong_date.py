@@ -21,8 +21,8 @@ async def test_a_start_with_a_wrong_date_fails_no_task_and_forgets_no_request(
     await replica.stop()
 
     ahead = await place.start(clock=SystemClock(offset_ms=9 * DAY_MS))
-    assert ahead._pump is not None
-    view = ahead._pump.runtime.view
+    assert ahead._commit_loop is not None
+    view = ahead._commit_loop.runtime.view
     await consistently(lambda: view.count(LIVE) == 1, 2.0, what="the task waiting")
     await ahead.stop()
 

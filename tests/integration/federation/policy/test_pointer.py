@@ -79,7 +79,7 @@ async def test_while_etcd_is_away_the_last_known_policy_holds_and_none_is_set(
     etcd: EtcdServers,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(store, "POINTER_WITHIN_S", 0.5)
+    monkeypatch.setattr(store, "POINTER_TIMEOUT_S", 0.5)
     replica, policies = await start()
     first = await policies.SetPolicy(setting(EU, make_request_id(1)))
     etcd.nodes[0].kill()

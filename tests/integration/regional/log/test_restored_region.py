@@ -70,6 +70,6 @@ async def test_a_region_restored_before_the_federation_is_back_runs_and_ends_not
 
 
 def _core(application: Application) -> RegionCore:
-    core = application._pump.runtime.core
+    core = application._commit_loop.runtime.core
     assert isinstance(core, RegionCore)
     return core

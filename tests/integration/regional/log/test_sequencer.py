@@ -17,7 +17,7 @@ from intertie.ports import Put, ShardCommit
 from intertie.store.open import open_store
 from regional.domain.core import PENDING, SHARD
 from regional.metering.sequencer import Sequencer
-from regional.metering.store import APART, LOG_SHARD, LogStore
+from regional.metering.store import LOG_SHARD, REJECTED, LogStore
 from tests.support.clock import FakeClock, SeededIds
 from tests.support.faulty_store import Fault, FaultyStore
 from tests.support.waiting import eventually
@@ -37,10 +37,10 @@ class Log:
             self.log,
             FakeClock(),
             SeededIds(3),
-            group_ms=0,
-            records=50,
+            batch_delay_ms=0,
+            batch_size=50,
             heartbeat_ms=3_600_000,
-            appended=self.states.append,
+            on_append=self.states.append,
             alarm=self.alarms.append,
         )
 
@@ -94,7 +94,7 @@ def _usage(task: int, interval: int = 1, quantity: int = 5) -> Body:
 
 async def test_all_that_is_pending_becomes_leaves_in_rows_of_their_own_batch(log: Log) -> None:
     await log.pend(*(_usage(n) for n in range(620)))
-    log.sequencer.begin()
+    log.sequencer.start()
     await log.drained(620)
     leaves = await log.leaves()
     assert [records.parse_record(leaf)["seq"] for leaf in leaves] == list(range(620))
@@ -112,7 +112,7 @@ async def test_a_commit_of_unknown_outcome_loses_and_doubles_nothing(
 ) -> None:
     await log.pend(*(_usage(n) for n in range(120)))
     log.store.inject(fault, Fault.NONE, fault)
-    log.sequencer.begin()
+    log.sequencer.start()
     await log.drained(120)
     rids = [records.parse_record(leaf)["rid"] for leaf in await log.leaves()]
     assert len(set(rids)) == 120
@@ -123,7 +123,7 @@ async def test_another_owner_of_the_shards_is_followed(log: Log) -> None:
     await log.pend(*(_usage(n) for n in range(3)))
     newer = {shard: await log.store.acquire(shard) for shard in (SHARD, LOG_SHARD)}
     tried = log.store.commits
-    log.sequencer.begin()
+    log.sequencer.start()
     await eventually(lambda: log.store.commits > tried, what="the refused try")
     assert await log.leaves() == []
     log.heads.update(newer)
@@ -138,20 +138,20 @@ async def test_what_another_owner_appended_in_between_is_not_overwritten(log: Lo
     (theirs,) = await other.leaves()
     log.heads.update({shard: await log.store.acquire(shard) for shard in log.heads})
     await log.pend(_usage(2))
-    log.sequencer.begin()
+    log.sequencer.start()
     await log.drained(2)
     assert (await log.leaves())[0] == theirs
 
 
 async def test_a_replay_is_dropped_and_a_conflict_is_kept_apart_with_an_alarm(log: Log) -> None:
     await log.pend(_usage(1), _usage(2))
-    log.sequencer.begin()
+    log.sequencer.start()
     await log.drained(2)
     await log.pend(_usage(1), _usage(2, quantity=9), _usage(3))
     log.sequencer.wake()
     await log.drained(3)
     assert log.alarms == ["usage_conflict"]
-    (apart,) = [row async for row in log.store.scan(LOG_SHARD, APART)]
+    (apart,) = [row async for row in log.store.scan(LOG_SHARD, REJECTED)]
     assert apart.key == _usage(2)["rid"]
 
 
@@ -159,7 +159,7 @@ async def test_one_poisonous_body_does_not_stop_the_others(log: Log) -> None:
     bad = Put(PENDING, "zz-poison", b'{"kind":"usage"}')
     await log.store.commit([ShardCommit(SHARD, log.heads[SHARD].epoch, 0, [bad])])
     await log.pend(_usage(1))
-    log.sequencer.begin()
+    log.sequencer.start()
     await log.drained(1)
     assert log.alarms == ["usage_poison"]
 
@@ -192,7 +192,7 @@ async def test_where_usage_stands_survives_a_restart_until_the_run_ends(log: Log
 
 async def test_a_sequencer_that_is_cancelled_as_it_is_woken_ends(log: Log) -> None:
     await log.sequencer.step()
-    resting = asyncio.create_task(log.sequencer._gather())
+    resting = asyncio.create_task(log.sequencer._wait_for_batch())
     await asyncio.sleep(0)
     log.sequencer.wake()
     await asyncio.sleep(0)

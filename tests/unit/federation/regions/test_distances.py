@@ -3,7 +3,7 @@
 import pytest
 
 from federation.domain.routing.latency import Estimated, KnownLatencies, Measured
-from federation.server.region.latency import Distances
+from federation.server.region.latency import LatencyTracker
 from federation.server.region.validation import check_hello, check_message
 from intertie.errors import IntertieError, Reason
 from intertie.model.federation_session import BandwidthReport, RegionHello, RoundTrip, RttReport
@@ -42,24 +42,24 @@ def report(*trips: RoundTrip) -> RttReport:
     return RttReport(round_trips=trips)
 
 
-def made(clock: FakeClock, **declared: float) -> Distances:
+def made(clock: FakeClock, **declared: float) -> LatencyTracker:
     pairs = {("eu", region): Estimated(p95_ms) for region, p95_ms in declared.items()}
-    return Distances(clock, KnownLatencies(pairs, {}), KEEP_MS)
+    return LatencyTracker(clock, KnownLatencies(pairs, {}), KEEP_MS)
 
 
 def test_what_the_origin_measured_counts_before_all_else() -> None:
     clock = FakeClock()
     known = made(clock, cn=5.0)
     assert known.p95("eu", "cn") == Estimated(5.0)
-    known.heard("cn", report(trip("eu", p95_us=1_000)))
+    known.on_report("cn", report(trip("eu", p95_us=1_000)))
     assert known.p95("eu", "cn") == Estimated(5.0)
-    known.heard("eu", report(trip("cn", age_ms=40)))
+    known.on_report("eu", report(trip("cn", age_ms=40)))
     assert known.p95("eu", "cn") == Measured(187.25, 40)
 
 
 def test_what_the_other_side_measured_is_only_an_estimate() -> None:
     known = made(FakeClock())
-    known.heard("cn", report(trip("eu")))
+    known.on_report("cn", report(trip("eu")))
     assert known.p95("eu", "cn") == Estimated(187.25)
     assert known.p95("cn", "eu") == Measured(187.25)
     assert known.p95("eu", "us") is None
@@ -68,7 +68,7 @@ def test_what_the_other_side_measured_is_only_an_estimate() -> None:
 def test_what_was_not_measured_of_late_is_unmeasured_and_the_revision_tells() -> None:
     clock = FakeClock()
     known = made(clock)
-    known.heard("eu", report(trip("cn"), trip("us", age_ms=KEEP_MS + 1)))
+    known.on_report("eu", report(trip("cn"), trip("us", age_ms=KEEP_MS + 1)))
     assert known.p95("eu", "us") is None
     revision = known.revision
     clock.advance(KEEP_MS / 1000 + 1)
@@ -79,11 +79,11 @@ def test_what_was_not_measured_of_late_is_unmeasured_and_the_revision_tells() ->
 
 def test_a_report_with_the_same_percentiles_leaves_the_revision() -> None:
     known = made(FakeClock())
-    known.heard("eu", report(trip("cn")))
+    known.on_report("eu", report(trip("cn")))
     revision = known.revision
-    known.heard("eu", report(trip("cn", p50_us=90_000)))
+    known.on_report("eu", report(trip("cn", p50_us=90_000)))
     assert known.revision == revision
-    known.heard("eu", report(trip("cn", p95_us=187_251)))
+    known.on_report("eu", report(trip("cn", p95_us=187_251)))
     assert known.revision == revision + 1
 
 
@@ -120,7 +120,7 @@ async def test_a_pair_that_neither_side_measured_is_estimated_from_what_both_did
     for one in ids:
         others = [other for other in ids if other != one and {one, other} != {"r0", "r7"}]
         rtt = {other: 20_000 * abs(int(one[1:]) - int(other[1:])) for other in others}
-        known.heard(one, report(*(trip(o, p50_us=rtt[o], p95_us=rtt[o]) for o in others)))
+        known.on_report(one, report(*(trip(o, p50_us=rtt[o], p95_us=rtt[o]) for o in others)))
     before = known.revision
     await known.refit()
     assert known.revision == before, "nobody has asked for a missing pair"
@@ -137,8 +137,8 @@ def test_from_a_place_on_the_map_the_way_to_a_region_is_estimated() -> None:
     known = made(FakeClock())
     munich, before = "48.14,11.58", known.revision
     assert known.p95(munich, "eu") is None, "nobody said where eu is"
-    known.placed("eu", "50.11,8.68")
-    known.placed("us", "")
+    known.set_position("eu", "50.11,8.68")
+    known.set_position("us", "")
     assert known.revision > before
     estimate = known.p95(munich, "eu")
     assert isinstance(estimate, Estimated)
@@ -148,12 +148,12 @@ def test_from_a_place_on_the_map_the_way_to_a_region_is_estimated() -> None:
 
 def test_a_bandwidth_is_measured_else_declared_and_forgotten_after_a_day() -> None:
     clock = FakeClock()
-    known = Distances(clock, KnownLatencies({}, {"eu": 5e7}), KEEP_MS)
+    known = LatencyTracker(clock, KnownLatencies({}, {"eu": 5e7}), KEEP_MS)
     assert (known.bandwidth("eu"), known.bandwidth("us")) == (5e7, None)
-    known.heard("eu", BandwidthReport(bytes_per_s=91_234_567, transfers=3))
+    known.on_report("eu", BandwidthReport(bytes_per_s=91_234_567, transfers=3))
     revision = known.revision
     assert known.bandwidth("eu") == 91e6
-    known.heard("eu", BandwidthReport(bytes_per_s=90_834_567, transfers=4))
+    known.on_report("eu", BandwidthReport(bytes_per_s=90_834_567, transfers=4))
     assert known.revision == revision, "what trembles moves nothing"
     clock.advance(86_401)
     assert known.bandwidth("eu") == 5e7

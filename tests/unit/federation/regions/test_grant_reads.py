@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from federation.adapters.grant_reader import GrantReads
+from federation.adapters.grant_reader import GrantReader
 from federation.domain.core import GRANT
 from federation.domain.events import GrantRead, ReadGrant
 from intertie.model.token import Epoch
@@ -29,7 +29,7 @@ async def store() -> AsyncIterator[FaultyStore]:
 async def told(store: FaultyStore) -> AsyncIterator[Any]:
     """The reader, with what it told."""
     heard: list[GrantRead] = []
-    reads = GrantReads(store, heard.append)
+    reads = GrantReader(store, heard.append)
     reads.start()
     yield reads, heard
     await reads.stop()

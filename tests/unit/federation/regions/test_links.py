@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from federation.domain.events import Send, SendAssignment
-from federation.server.region.sessions import Link, Links
+from federation.server.region.sessions import RegionSession, RegionSessions
 from intertie.errors import IntertieError, Reason
 from intertie.model.federation_session import (
     FederationHello,
@@ -31,11 +31,11 @@ def hello(incarnation: str = "eu-1") -> RegionHello:
 
 
 @pytest.fixture
-def links() -> Links:
-    return Links()
+def links() -> RegionSessions:
+    return RegionSessions()
 
 
-async def sent(link: Link) -> list[str]:
+async def sent(link: RegionSession) -> list[str]:
     """What is queued on a link, by the kind of message; the link is closed by it."""
     link.outbox.close()
     return [
@@ -43,7 +43,9 @@ async def sent(link: Link) -> list[str]:
     ]
 
 
-async def test_what_was_meant_for_an_earlier_link_does_not_leave_on_the_next(links: Links) -> None:
+async def test_what_was_meant_for_an_earlier_link_does_not_leave_on_the_next(
+    links: RegionSessions,
+) -> None:
     first = links.open(hello())
     assert links.send("eu", WELCOME, first.number)
     assert links.send("eu", GRANT, first.number)
@@ -54,7 +56,7 @@ async def test_what_was_meant_for_an_earlier_link_does_not_leave_on_the_next(lin
     assert await sent(second) == ["hello", "lease_grant"]
 
 
-async def test_nothing_overtakes_the_welcome(links: Links) -> None:
+async def test_nothing_overtakes_the_welcome(links: RegionSessions) -> None:
     link = links.open(hello())
     assert not links.send("eu", GRANT)  # a read of a log, say: it knows no number
     assert not links.send("eu", GRANT, link.number)
@@ -63,14 +65,14 @@ async def test_nothing_overtakes_the_welcome(links: Links) -> None:
     assert await sent(link) == ["hello", "lease_grant"]
 
 
-async def test_a_message_to_a_region_without_a_link_is_lost(links: Links) -> None:
+async def test_a_message_to_a_region_without_a_link_is_lost(links: RegionSessions) -> None:
     assert not links.send("eu", GRANT)
     link = links.open(hello())
     links.send("eu", WELCOME, link.number)
     assert not links.send("eu", GRANT, 0)
 
 
-def test_another_life_of_a_region_is_refused_while_one_is_attached(links: Links) -> None:
+def test_another_life_of_a_region_is_refused_while_one_is_attached(links: RegionSessions) -> None:
     links.open(hello())
     with pytest.raises(IntertieError) as caught:
         links.open(hello("eu-2"))

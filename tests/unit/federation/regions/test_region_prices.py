@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from federation.adapters.prices import adopt_prices, read_prices
+from federation.adapters.prices import read_prices, register_prices
 from federation.config import Config
 from federation.domain.routing.prices import NO_PRICES, Prices
 from federation.server.metering.price_lists import PriceLists
@@ -75,16 +75,16 @@ async def test_every_version_that_was_ever_used_stays_and_never_gets_other_price
 ) -> None:
     store = MemoryStore()
     common, own = listed(tmp_path, "a", "p1"), listed(tmp_path, "b", "eu-1", 2)
-    first = await adopt_prices(store, read_prices(common, {"eu": own, "de": own}), SIGNER)
+    first = await register_prices(store, read_prices(common, {"eu": own, "de": own}), SIGNER)
     assert sorted(first) == ["eu-1", "p1"]
     newer = listed(tmp_path, "b", "eu-2", 3)
-    second = await adopt_prices(store, read_prices(common, {"eu": newer}), SIGNER)
+    second = await register_prices(store, read_prices(common, {"eu": newer}), SIGNER)
     assert {
         version: signed.prices.rates["cpu.held_core_ms"].units for version, signed in second.items()
     } == {"p1": 1, "eu-1": 2, "eu-2": 3}
     assert second["eu-1"] == first["eu-1"], "signed once"
     with pytest.raises(IntertieError, match=r"region_prices\.de: version eu-1 has had other"):
-        await adopt_prices(
+        await register_prices(
             store, read_prices(common, {"de": listed(tmp_path, "c", "eu-1", 9)}), SIGNER
         )
 
@@ -94,9 +94,9 @@ async def test_lists_are_shown_with_where_they_hold_and_old_ones_by_their_versio
 ) -> None:
     store = MemoryStore()
     common = listed(tmp_path, "a", "p1")
-    await adopt_prices(store, read_prices(listed(tmp_path, "o", "p0"), {}), SIGNER)
+    await register_prices(store, read_prices(listed(tmp_path, "o", "p0"), {}), SIGNER)
     held = read_prices(common, {"eu": listed(tmp_path, "b", "eu-1", 2), "de": common})
-    lists = PriceLists(await adopt_prices(store, held, SIGNER), held)
+    lists = PriceLists(await register_prices(store, held, SIGNER), held)
 
     def opened(envelope: bytes) -> str:
         return PublishedPrices(envelope, common=False, regions=()).open([SIGNER.key]).version
@@ -104,17 +104,19 @@ async def test_lists_are_shown_with_where_they_hold_and_old_ones_by_their_versio
     def shown(version: str = "") -> list[tuple[str, bool, list[str]]]:
         return [
             (opened(each.envelope), each.common, list(each.regions))
-            for each in lists.shown(version)
+            for each in lists.to_pb(version)
         ]
 
     assert shown() == [("p1", True, ["de"]), ("eu-1", False, ["eu"])]
     assert shown("p0") == [("p0", False, [])]
     with pytest.raises(IntertieError) as caught:
-        lists.shown("p9")
+        lists.to_pb("p9")
     assert caught.value.reason is Reason.NOT_FOUND
 
 
 async def test_two_regions_cannot_have_other_prices_under_one_version(tmp_path: Path) -> None:
     lists = {"de": listed(tmp_path, "b", "v", 2), "eu": listed(tmp_path, "c", "v", 3)}
     with pytest.raises(IntertieError, match=r"region_prices\.eu"):
-        await adopt_prices(MemoryStore(), read_prices(listed(tmp_path, "a", "p1"), lists), SIGNER)
+        await register_prices(
+            MemoryStore(), read_prices(listed(tmp_path, "a", "p1"), lists), SIGNER
+        )

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 from typing import Any
 
-from federation.server.region.bans import BanNews
+from federation.server.region.bans import BanPublisher
 from federation.server.region.validation import BANS
 from intertie.model.federation_session import BanList
 from intertie.pki.bans import ETCD, Bans
@@ -24,8 +24,8 @@ class Link:
 def test_nothing_is_said_of_bans_before_the_list_was_read() -> None:
     bans, link = Bans(), Link()
     links: Any = [link]
-    news = BanNews(bans, links, "intertie.example", is_known=lambda: bans.knows(ETCD))
-    news.tell(link)  # type: ignore[arg-type]  # what it needs of a link
+    news = BanPublisher(bans, links, "intertie.example", is_loaded=lambda: bans.knows(ETCD))
+    news.send(link)  # type: ignore[arg-type]  # what it needs of a link
     assert not link.sent
     bans.replace(["0ab"], [], side=ETCD)
     assert link.sent == [BanList(ids=(), serials=("ab",))]

@@ -29,9 +29,9 @@ def egress(link: str | None = None, policy: Policy = NONE) -> Egress:
         relay="DE/DE-HE",
         readers={"demo": "DE"},
         policy=lambda: policy,
-        place_of={"eu": "DE/DE-BE"}.__getitem__,
+        jurisdiction_of={"eu": "DE/DE-BE"}.__getitem__,
         clock=FakeClock(),
-        link_passed_by=lambda _: link,
+        session_forwarded_by=lambda _: link,
     )
 
 

@@ -15,7 +15,7 @@ from intertie.transport.call import set_caller
 from intertie.wire.agent import agent_message_to_pb
 from regional.domain.events import NodeConnected, NodeDisconnected
 from regional.server.agent.session_service import AgentSessionServicer
-from regional.server.agent.sessions import NodeLinks
+from regional.server.agent.sessions import AgentSessions
 from tests.support.waiting import eventually
 
 HELLO = AgentHello(
@@ -52,8 +52,12 @@ async def stream() -> AsyncIterator[pb.AttachRequest]:
 
 async def test_a_node_is_gone_also_when_its_stream_is_cancelled_twice() -> None:
     ears = Ears()
-    links = NodeLinks(SystemClock(), silence_ms=1_000, most=10, alarm=lambda _: None)
-    servicer: Any = AgentSessionServicer(ears, links, jurisdiction="DE", hello_s=5, silence_s=60)
+    links = AgentSessions(
+        SystemClock(), takeover_after_ms=1_000, max_nodes=10, alarm=lambda _: None
+    )
+    servicer: Any = AgentSessionServicer(
+        ears, links, jurisdiction="DE", hello_timeout_s=5, idle_timeout_s=60
+    )
 
     async def serve() -> None:
         set_caller(NODE)
@@ -72,12 +76,14 @@ async def test_a_node_is_gone_also_when_its_stream_is_cancelled_twice() -> None:
 
 
 async def test_a_node_cannot_answer_a_log_read_sent_to_another_node() -> None:
-    links = NodeLinks(SystemClock(), silence_ms=1_000, most=10, alarm=lambda _: None)
+    links = AgentSessions(
+        SystemClock(), takeover_after_ms=1_000, max_nodes=10, alarm=lambda _: None
+    )
     links.open(HELLO)
     request = AgentRead(id=0, task="t", run=1, stream="stdout", offset=0, limit=9, wait_ms=0)
     reading = asyncio.create_task(links.read("n1", request))
     await asyncio.sleep(0)
     for node in ("n2", "n1"):
         reply = AgentByteChunk(id=1, data=node.encode(), offset=0, next_offset=2, final=True)
-        links.answered(node, reply)
+        links.on_response(node, reply)
     assert (await reading).data == b"n1"
