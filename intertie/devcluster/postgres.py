@@ -1,8 +1,8 @@
-"""A PostgreSQL server in a directory of its own, on a loopback port.
+"""Runs a private PostgreSQL server on a loopback port, for development clusters and tests.
 
-It is started and signalled by handle, and dies with whoever started it. PostgreSQL refuses to run
-as root, so as root it runs as the user `postgres` (or `nobody`) and owns its directory. Nothing
-here is async; waiting takes 0.1 to 2 s.
+The server exits when its parent process dies. PostgreSQL refuses to run as root, so under root it
+runs as the user `postgres` (or `nobody`), which then owns the directory. All calls block, typically
+for 0.1 to 2 s.
 """
 
 import contextlib
@@ -26,7 +26,7 @@ _DEBIAN = Path("/usr/lib/postgresql")
 
 
 def postgres_programs() -> Path | None:
-    """Where initdb and postgres are, if installed (Debian: `postgresql`, not on the PATH)."""
+    """Return the directory of the PostgreSQL programs, or None. Debian keeps it off the PATH."""
     versions = sorted(_DEBIAN.glob("*/bin/initdb"), key=lambda path: float(path.parts[-3]))
     if versions:
         return versions[-1].parent
@@ -35,15 +35,15 @@ def postgres_programs() -> Path | None:
 
 
 class PostgresServer:
-    """One server. It keeps its data and its port over restarts.
+    """A PostgreSQL server that keeps its data and its port across restarts.
 
     Args:
-        directory: made if missing; every directory above must be open to the server's user.
-        fsync: whether commits reach the disk; off is quicker, and enough to lose no commit when
-            only processes are killed.
-        settings: further lines of postgresql.conf.
-        port: on loopback; 0 takes a free one.
-        password: of its only user; without one everybody on this machine is let in.
+        directory: Created if missing. The server's user must have access to all parent directories.
+        fsync: Whether commits are synced to disk. Without it, commits still survive a process
+            crash.
+        settings: Additional lines for postgresql.conf.
+        port: Loopback port, or 0 to pick a free one.
+        password: Password of the only user. If empty, every local user can connect.
     """
 
     def __init__(
@@ -68,18 +68,18 @@ class PostgresServer:
         self._process: subprocess.Popen[bytes] | None = None
 
     def url(self, database: str = "postgres") -> str:
-        """How the store reaches a database of it."""
+        """Return the connection URL of a database."""
         secret = f":{self._password}" if self._password else ""
         return f"postgresql://{USER}{secret}@127.0.0.1:{self._port}/{database}"
 
     @property
     def port(self) -> int:
-        """On loopback."""
+        """The loopback port."""
         return self._port
 
     def start(self) -> None:
-        """Make the data directory if there is none, start, and wait until it serves."""
-        assert self._process is None, "it runs already"
+        """Initialize the data directory if needed, start the server and wait until it is ready."""
+        assert self._process is None, "the server is already running"
         self.prepare()
         with (self.directory / "postgres.log").open("ab") as output:
             self._process = subprocess.Popen(
@@ -93,41 +93,41 @@ class PostgresServer:
         _wait_until(self._has_started, f"PostgreSQL in {self.directory} to start")
 
     def prepare(self) -> None:
-        """Make the data directory if there is none.
+        """Initialize the data directory if it does not exist.
 
         Raises:
-            IntertieError: CONFIG_INVALID, saying why the server's user cannot.
+            IntertieError: CONFIG_INVALID if initdb fails, for example because of permissions.
         """
         data = self.directory / "data"
         if not data.exists():
             self._make(data)
 
     def command(self) -> list[str]:
-        """How it is started, for those who keep its process themselves."""
+        """Return the server's command line, for callers that manage the process themselves."""
         data = str(self.directory / "data")
         return [*_as_other_user(), str(self._programs / "postgres"), "-D", data]
 
     def _has_started(self) -> bool:
-        """Whether it takes connections; fails if it has ended."""
+        """Return whether the server is ready. Fail if it has exited."""
         assert self._process is not None, "not started"
         assert self._process.poll() is None, self.log()
         return self.is_ready()
 
     def is_ready(self) -> bool:
-        """Whether it takes connections."""
+        """Return whether the server accepts connections."""
         return is_taking_connections(self._port)
 
     def empty(self) -> None:
-        """Drop all that the default database holds; quicker than a new one for each test."""
+        """Drop everything in the default database. This is faster than creating a new one."""
         self.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
 
     def create_database(self, name: str) -> str:
-        """Make an empty database; returns its URL."""
+        """Create an empty database and return its URL."""
         self.sql(f'CREATE DATABASE "{name}"')
         return self.url(name)
 
     def sql(self, statement: str, database: str = "postgres") -> str:
-        """Run one statement as the superuser; returns what it prints, unaligned."""
+        """Run one statement as the superuser and return the unaligned output of psql."""
         command = [
             str(self._programs / "psql"),
             *("-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-c", statement),
@@ -138,9 +138,9 @@ class PostgresServer:
         return done.stdout.strip()
 
     def make_standby(self, directory: Path) -> "PostgresServer":
-        """A second server that follows this one; from now on no commit returns without it.
+        """Start a synchronous standby of this server. From then on, every commit waits for it.
 
-        It is started, and serves as soon as `sql("SELECT pg_promote()")` is run on it.
+        To promote the standby, call `sql("SELECT pg_promote()")` on it.
         """
         standby = PostgresServer(directory, fsync=self._fsync)
         standby.own_directory()
@@ -159,15 +159,15 @@ class PostgresServer:
         return standby
 
     def kill(self) -> None:
-        """End at once, as a power cut does to the process; the next start recovers."""
+        """Stop the server immediately, as in a crash. The next start runs recovery."""
         self._end(signal.SIGQUIT)
 
     def stop(self) -> None:
-        """End in good order, with open sessions cut; idempotent."""
+        """Shut down cleanly and close open sessions. Does nothing if the server is not running."""
         self._end(signal.SIGINT)
 
     def log(self) -> str:
-        """What it wrote."""
+        """Return the server's log."""
         return (self.directory / "postgres.log").read_text("utf-8", "replace")
 
     def _end(self, number: signal.Signals) -> None:
@@ -182,7 +182,7 @@ class PostgresServer:
             process.wait()
 
     def own_directory(self) -> None:
-        """Make the directory and give it to the server's user."""
+        """Create the directory and make the server's user its owner."""
         self.directory.mkdir(parents=True, exist_ok=True)
         user = _other_user()
         if user is not None:
@@ -197,7 +197,7 @@ class PostgresServer:
             raise error(
                 Reason.CONFIG_INVALID,
                 f"{program} failed in {self.directory}: {done.stderr.strip()}",
-                remedy="Use a directory that is open to the user whom PostgreSQL runs as.",
+                remedy="Use a directory that the PostgreSQL user can access.",
             )
 
     def _make(self, data: Path) -> None:
@@ -230,9 +230,9 @@ class PostgresServer:
 
 
 def is_taking_connections(port: int) -> bool:
-    """Whether a server on this loopback port takes connections."""
+    """Return whether a server on this loopback port accepts connections."""
     programs = postgres_programs()
-    assert programs is not None, "not installed"
+    assert programs is not None, "PostgreSQL is not installed"
     asked = [str(programs / "pg_isready"), "-q", "-h", "127.0.0.1", "-p", str(port)]
     return subprocess.run(asked, check=False).returncode == 0
 
@@ -241,7 +241,7 @@ def is_taking_connections(port: int) -> bool:
 def running_postgres(
     *, fsync: bool = False, settings: Sequence[str] = ()
 ) -> Iterator[PostgresServer]:
-    """A server in a temporary directory that serves for as long as the context is open."""
+    """Run a server in a temporary directory for the duration of the context."""
     with tempfile.TemporaryDirectory(prefix="intertie-postgres-") as name:
         server = PostgresServer(Path(name), fsync=fsync, settings=settings)
         try:
@@ -260,7 +260,7 @@ def _wait_until(condition: Callable[[], object], description: str) -> None:
 
 
 def _other_user() -> pwd.struct_passwd | None:
-    """Whom the server runs as, if not as ourselves."""
+    """Return the user to run the server as, or None for the current user."""
     if os.geteuid() != 0:
         return None
     known = {user.pw_name: user for user in pwd.getpwall()}
@@ -276,6 +276,6 @@ def _as_other_user() -> Sequence[str]:
 
 
 def _dying_with_us() -> Sequence[str]:
-    """A prefix by which the kernel stops the server when the process that started it dies."""
+    """Return a command prefix that stops the server when its parent process dies."""
     prefix = list(_as_other_user()) or (["setpriv"] if shutil.which("setpriv") else [])
     return [*prefix, "--pdeathsig", "QUIT"] if prefix else []

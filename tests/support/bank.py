@@ -1,8 +1,7 @@
-"""A small bank as a core: the domain on which drive, pump and stores show what they promise.
+"""A minimal bank core for testing the runtime, the commit loop and the stores.
 
-Money moves between accounts that may lie in different shards, so a lost, doubled or torn commit
-shows in a balance. Accounts may be overdrawn: what follows from a set of moves does not depend on
-their order. For tests only.
+Transfers cross shards, so a lost, repeated or partial commit produces a wrong balance. Accounts may
+be overdrawn, so the final balances do not depend on the order of the transfers.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -23,7 +22,7 @@ CLOSED = "closed"
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """A row. `moves` counts what changed it."""
+    """An account row. `moves` counts the transfers that changed it."""
 
     name: str
     balance: int
@@ -32,7 +31,7 @@ class Account:
 
 @dataclass(frozen=True, slots=True)
 class Moved:
-    """An entry of the change log, one in the shard of each account that it changes."""
+    """A change log entry. A transfer writes one to the shard of each account."""
 
     move: str
     account: str
@@ -41,9 +40,9 @@ class Moved:
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """Take from `source` and give to `target`; the answer is the target's new balance.
+    """Transfer `amount` from `source` to `target`. The response is the target's new balance.
 
-    `move` is its request_id; without one it may happen twice.
+    `move` is the request ID. Without one, a retry repeats the transfer.
     """
 
     correlation_id: int
@@ -55,7 +54,7 @@ class Move:
 
 @dataclass(frozen=True, slots=True)
 class Close:
-    """Forget an account. Its last state is kept as an unseen row."""
+    """Close an account. Its last state is stored in a hidden row."""
 
     correlation_id: int
     account: str
@@ -63,7 +62,7 @@ class Close:
 
 @dataclass(frozen=True, slots=True)
 class Promise:
-    """Answer with the total of all accounts, but only at `due_ns`."""
+    """Request the total of all accounts. The response is delayed until `due_ns`."""
 
     correlation_id: int
     due_ns: int
@@ -78,24 +77,24 @@ class Break:
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """An outward effect: tell the world of a move."""
+    """An external effect that announces a transfer."""
 
     move: str
     amount: int
 
 
 def shard_of(account: str) -> int:
-    """Where an account lies."""
+    """Return the shard of an account."""
     return crc32(account.encode()) % SHARDS
 
 
 def digest_of(move: Move) -> str:
-    """What the request_id of a move stands for."""
+    """Return the payload digest for a transfer's request ID."""
     return f"{move.source}>{move.target}:{move.amount}"
 
 
 class Bank:
-    """`intertie.runtime.runtime.Core`."""
+    """Implements the runtime's `Core` protocol."""
 
     def __init__(self, rows: Iterable[LoadedRow], now: Now) -> None:
         self.made_at = now
@@ -122,7 +121,7 @@ class Bank:
                 return []
             case Tick():
                 return self._keep_promises(now)
-        raise AssertionError(f"the bank knows no {event}")
+        raise AssertionError(f"unexpected event {event}")
 
     def _move(self, event: Move) -> Sequence[object]:
         if event.amount <= 0:
@@ -153,7 +152,7 @@ class Bank:
     def _close(self, event: Close) -> Sequence[object]:
         account = self.accounts.pop(event.account, None)
         if account is None:
-            refusal = error(Reason.NOT_FOUND, f"{event.account} is no account.")
+            refusal = error(Reason.NOT_FOUND, f"{event.account} is not an account.")
             return [Fail(event.correlation_id, refusal)]
         shard = shard_of(account.name)
         return [
@@ -170,7 +169,7 @@ class Bank:
 
 
 def bank_drive(max_batch: int = 2_000) -> Runtime:
-    """A drive for a bank, not loaded."""
+    """Return a runtime for a bank. Its state is not loaded yet."""
     return Runtime(Bank, encode, hidden_kinds=frozenset({CLOSED}), max_batch=max_batch)
 
 
@@ -179,12 +178,12 @@ decode_moved = decoder(Moved)
 
 
 def numbered_move(number: int, correlation_id: int = 0) -> Move:
-    """The move with a number: the same for every process that makes it."""
+    """Return a transfer that depends only on `number`."""
     return Move(correlation_id, f"a{number % 5}", f"b{number % 3}", number % 7 + 1, f"m{number}")
 
 
 def balances_after(moves: Iterable[Move]) -> Mapping[str, int]:
-    """What the accounts must hold after a set of moves: the dumb reference."""
+    """Compute the expected balances after the transfers, independently of `Bank`."""
     balances: dict[str, int] = {}
     for move in moves:
         balances[move.source] = balances.get(move.source, 0) - move.amount

@@ -1,7 +1,4 @@
-"""Time and identifiers under the test's control: `Clock` and `IdSource` that never surprise.
-
-Must not read the machine's clock or entropy.
-"""
+"""Deterministic implementations of `Clock` and `IdSource`."""
 
 from random import Random
 
@@ -12,7 +9,7 @@ _START_UTC_MS = 1_767_225_600_000  # 2026-01-01T00:00:00Z
 
 
 class FakeClock:
-    """Stands still until told. The boot clock only goes forward, UTC may be set like a real one."""
+    """A clock that only moves when the test advances it."""
 
     def __init__(self, boot_ns: int = _START_BOOT_NS, utc_ms: int = _START_UTC_MS) -> None:
         self._boot_ns = boot_ns
@@ -24,23 +21,23 @@ class FakeClock:
         return Now(self._boot_ns, f"boot-{self._boots}", self._utc_ns // 1_000_000)
 
     def advance(self, seconds: float) -> Now:
-        """Let time pass on both clocks (a suspended host too: the boot clock counts it)."""
+        """Advance both clocks. This also models a suspend, which the boot clock counts."""
         return self.advance_ns(round(seconds * 1_000_000_000))
 
     def advance_ns(self, duration_ns: int) -> Now:
-        """Let whole nanoseconds pass on both clocks."""
-        assert duration_ns >= 0, "time does not go back; step_utc does"
+        """Advance both clocks by an exact number of nanoseconds."""
+        assert duration_ns >= 0, "use step_utc to move the wall clock back"
         self._boot_ns += duration_ns
         self._utc_ns += duration_ns
         return self.now()
 
     def step_utc(self, seconds: float) -> Now:
-        """Set UTC forward or back, as a time service does; the boot clock stays."""
+        """Move only the wall clock, forward or back, as a time service does."""
         self._utc_ns += round(seconds * 1_000_000_000)
         return self.now()
 
     def reboot(self, off_seconds: float = 30.0) -> Now:
-        """Start again: another boot id, the boot clock from zero, UTC after the time off."""
+        """Simulate a reboot: a new boot ID, the boot clock at zero, and the wall clock advanced."""
         self._boots += 1
         self._boot_ns = 0
         self._utc_ns += round(off_seconds * 1_000_000_000)
@@ -48,7 +45,7 @@ class FakeClock:
 
 
 class SeededIds:
-    """Identifiers that depend on a seed and a clock only: the same run makes the same ids."""
+    """Generates IDs that depend only on a seed and a clock."""
 
     def __init__(self, seed: int | Random = 0, clock: Clock | None = None) -> None:
         self._random = seed if isinstance(seed, Random) else Random(seed)
@@ -56,7 +53,7 @@ class SeededIds:
         self._last = 0
 
     def uuid7(self) -> str:
-        """See `IdSource.uuid7`: ids of one source sort in the order in which they were made."""
+        """See `IdSource.uuid7`. IDs from one source sort in creation order."""
         fresh = self._clock.now().utc_ms << 74 | self._random.getrandbits(74)
         self._last = max(fresh, self._last + 1)
         high, low = self._last >> 62, self._last & ((1 << 62) - 1)

@@ -1,7 +1,4 @@
-"""A TCP proxy on loopback that can be cut and muted: faults of a link between live processes.
-
-It passes bytes and knows no protocol. For tests only.
-"""
+"""A loopback TCP proxy that injects connection faults between real processes."""
 
 import asyncio
 import socket
@@ -9,9 +6,9 @@ from contextlib import closing
 
 
 class CutProxy:
-    """A TCP proxy before one endpoint: passes, is cut, or swallows the answers (`muted`).
+    """Forwards connections to `target`. It can be disconnected, or muted to drop all responses.
 
-    While it is muted, nobody hears either that the endpoint has closed a connection.
+    While it is muted, clients also do not see the target close a connection.
     """
 
     def __init__(self, target: str) -> None:
@@ -24,11 +21,11 @@ class CutProxy:
 
     @property
     def endpoint(self) -> str:
-        """`host:port`; stays the same over cuts."""
+        """The proxy's `host:port`. It stays the same after a disconnect."""
         return f"127.0.0.1:{self._port}"
 
     async def open(self, listener: socket.socket | None = None) -> None:
-        """Take connections, for the first time or again; on loopback, or where a socket listens."""
+        """Start or resume accepting connections, on loopback or on the given socket."""
         self._is_cut = False
         if listener is None:
             self._server = await asyncio.start_server(self._serve, "127.0.0.1", self._port)
@@ -37,10 +34,10 @@ class CutProxy:
         self._port = self._server.sockets[0].getsockname()[1]
 
     async def cut(self) -> None:
-        """Drop all connections and refuse new ones."""
+        """Close all connections and refuse new ones."""
         assert self._server is not None
         self._is_cut = True
-        # asyncio leaks a socket that it has accepted if the server closes before the next turn.
+        # asyncio leaks an accepted socket if the server closes before the next loop iteration.
         for listener in self._server.sockets:
             asyncio.get_running_loop().remove_reader(listener.fileno())
         await asyncio.sleep(0)
@@ -52,7 +49,7 @@ class CutProxy:
         await self._server.wait_closed()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if self._is_cut:  # accepted before the cut, which could not see it yet
+        if self._is_cut:  # Accepted just before the disconnect.
             writer.close()
             return
         task = asyncio.current_task()

@@ -1,8 +1,8 @@
-"""A real etcd for tests: one member or several, on private loopback ports, with or without TLS.
+"""Runs a real etcd cluster for tests on loopback ports, with or without TLS.
 
-Processes are started and signalled by handle and die with the test run. Nothing here is async.
-Waiting takes 0.3 to 2 s, so an async test waits through `asyncio.to_thread`, but starts on the main
-thread: the kernel ends the process when the thread that started it ends.
+All calls block, typically for 0.3 to 2 s, so async tests should wait with `asyncio.to_thread`.
+Start the members on the main thread, because the kernel kills a member when the thread that started
+it exits.
 """
 
 import contextlib
@@ -22,13 +22,13 @@ START_S = 20.0
 
 
 def etcd_binary() -> str | None:
-    """Where the etcd server is, if it is installed (Debian: `etcd-server`)."""
+    """Return the path of the etcd server (Debian package `etcd-server`), or None."""
     return shutil.which("etcd")
 
 
 @dataclass(frozen=True, slots=True)
 class ServerTls:
-    """Files by which a server proves itself and checks its clients."""
+    """The server's certificate and key, and the CA that verifies its clients."""
 
     root: Path
     certificate: Path
@@ -36,7 +36,7 @@ class ServerTls:
 
 
 class EtcdNode:
-    """One etcd process and the directory it lives in. It keeps its ports over restarts."""
+    """One etcd member. It keeps its data directory and ports across restarts."""
 
     def __init__(
         self, name: str, directory: Path, ports: tuple[int, int, int], tls: ServerTls | None
@@ -54,12 +54,12 @@ class EtcdNode:
 
     @property
     def peer_url(self) -> str:
-        """The address among members; plain text, on loopback only."""
+        """The peer address, without TLS."""
         return f"http://127.0.0.1:{self._peer_port}"
 
     def start(self, initial_cluster: str) -> None:
-        """Start the process; `wait_healthy` waits until it serves."""
-        assert self._process is None, f"{self.name} runs already"
+        """Start the process without waiting for it to become healthy."""
+        assert self._process is None, f"{self.name} is already running"
         binary = etcd_binary()
         assert binary is not None, "etcd is not installed (Debian: apt-get install etcd-server)"
         self._directory.mkdir(parents=True, exist_ok=True)
@@ -85,7 +85,7 @@ class EtcdNode:
             "initial-advertise-peer-urls": self.peer_url,
             "initial-cluster": initial_cluster,
             "listen-metrics-urls": f"http://127.0.0.1:{self._health_port}",
-            # Quick elections; they also allow leases of 1 s (etcd's least is 1.5 elections).
+            # Fast elections also allow 1 s leases: the minimum TTL is 1.5 election timeouts.
             "heartbeat-interval": "50",
             "election-timeout": "500",
             "logger": "zap",
@@ -101,45 +101,45 @@ class EtcdNode:
         return [f"--{name}={value}" for name, value in flags.items()]
 
     def is_healthy(self) -> bool:
-        """Whether the member serves and sees a leader."""
+        """Return whether the member is serving and has a leader."""
         return b'"health":"true"' in self._ask("/health")
 
     def is_leader(self) -> bool:
-        """Whether the member leads its cluster."""
+        """Return whether the member is the leader."""
         return b"\netcd_server_is_leader 1\n" in self._ask("/metrics")
 
     def kill(self) -> None:
-        """End the process as a crash does, and wait until it is gone."""
+        """Kill the process and wait for it to exit."""
         self._end(signal.SIGKILL)
 
     def stop(self) -> None:
-        """End the process in good order; a frozen one is killed."""
+        """Shut down cleanly. Kill the process if it does not exit in time."""
         self._end(signal.SIGTERM)
 
     def save(self, copy: Path) -> None:
-        """Copy what it holds; it must not run."""
-        assert self._process is None, f"{self.name} runs"
+        """Copy the data directory. The member must be stopped."""
+        assert self._process is None, f"{self.name} is running"
         shutil.copytree(self._directory / "data", copy)
 
     def restore(self, copy: Path) -> None:
-        """Go back to a copy, as after a lost disk; it must not run."""
-        assert self._process is None, f"{self.name} runs"
+        """Replace the data directory with a copy. The member must be stopped."""
+        assert self._process is None, f"{self.name} is running"
         shutil.rmtree(self._directory / "data")
         shutil.copytree(copy, self._directory / "data")
 
     def freeze(self) -> None:
-        """Stop the process in its tracks; its connections stay open."""
+        """Pause the process with SIGSTOP. Its connections stay open."""
         self._signal(signal.SIGSTOP)
-        assert self._process is not None, "it was just told"
-        # One thread stops the others: on a busy machine they would still answer for a moment.
+        assert self._process is not None, "the process is running"
+        # Wait for all threads to stop. On a busy machine they could otherwise still respond.
         os.waitid(os.P_PID, self._process.pid, os.WSTOPPED | os.WNOWAIT)
 
     def thaw(self) -> None:
-        """Let a frozen process go on."""
+        """Resume a paused process."""
         self._signal(signal.SIGCONT)
 
     def _signal(self, number: signal.Signals) -> None:
-        assert self._process is not None, f"{self.name} does not run"
+        assert self._process is not None, f"{self.name} is not running"
         self._process.send_signal(number)
 
     def _end(self, number: signal.Signals) -> None:
@@ -179,22 +179,22 @@ class EtcdServers:
         return [node.endpoint for node in self.nodes]
 
     def start(self) -> None:
-        """Start all members and wait until they serve."""
+        """Start all members and wait until they are healthy."""
         for node in self.nodes:
             self.start_node(node)
         for node in self.nodes:
             self.wait_healthy(node)
 
     def start_node(self, node: EtcdNode) -> None:
-        """Start one member, for the first time or again; does not wait."""
+        """Start or restart one member without waiting."""
         node.start(",".join(f"{n.name}={n.peer_url}" for n in self.nodes))
 
     def wait_healthy(self, node: EtcdNode) -> None:
-        """Wait until a member serves and sees a leader."""
+        """Wait until a member is serving and has a leader."""
         eventually_sync(node.is_healthy, START_S, what=f"etcd member {node.name} serving")
 
     def leader(self) -> EtcdNode:
-        """The leading member; waits until there is one."""
+        """Wait for a leader and return it."""
         leaders = eventually_sync(
             lambda: [node for node in self.nodes if node.is_leader()],
             START_S,
@@ -203,7 +203,7 @@ class EtcdServers:
         return leaders[0]
 
     def stop(self) -> None:
-        """End all members; idempotent."""
+        """Kill all members."""
         for node in self.nodes:
             node.kill()
 
@@ -212,7 +212,7 @@ class EtcdServers:
 def running_etcd(
     directory: Path, size: int = 1, tls: ServerTls | None = None
 ) -> Iterator[EtcdServers]:
-    """A cluster that serves for as long as the context is open."""
+    """Run a cluster for the duration of the context."""
     servers = EtcdServers(directory, size, tls)
     try:
         servers.start()
@@ -222,6 +222,6 @@ def running_etcd(
 
 
 def _dying_with_us() -> Sequence[str]:
-    """A prefix by which the kernel ends the process when the test run dies, where it can."""
+    """Return a command prefix that kills the process when its parent dies, if supported."""
     setpriv = shutil.which("setpriv")
     return [setpriv, "--pdeathsig", "KILL"] if setpriv else []

@@ -1,4 +1,4 @@
-"""Follow an etcd prefix in a test: what was told, what follows from it, and that nothing is odd."""
+"""Watches an etcd prefix in a test and verifies the event stream."""
 
 import asyncio
 import contextlib
@@ -10,10 +10,10 @@ from tests.support.waiting import eventually
 
 
 class Watched:
-    """A running watch. `events` is all that it told, `rows` the values by key that follow.
+    """A running watch. `events` has all events, and `rows` has the resulting values by key.
 
-    Fails when a change is told twice or out of order, when a key that nobody has is deleted, or
-    when the first event is no Resync.
+    It fails if a change is repeated or out of order, if an unknown key is deleted, or if the first
+    event is not a `Resync`.
     """
 
     def __init__(self, membership: Membership, prefix: str) -> None:
@@ -27,16 +27,16 @@ class Watched:
 
     @property
     def resyncs(self) -> int:
-        """How often everything was told again."""
+        """Number of `Resync` events so far."""
         return sum(isinstance(event, Resync) for event in self.events)
 
     @property
     def ended(self) -> bool:
-        """Whether the watch ended by itself."""
+        """Whether the watch has ended."""
         return self._task is not None and self._task.done()
 
     async def until(self, condition: Callable[[Self], bool]) -> None:
-        """Wait until a condition on this holds."""
+        """Wait until the condition is true for this watcher."""
 
         def holds() -> bool:
             if self._task is not None and self._task.done():
@@ -77,10 +77,10 @@ class Watched:
             self.rows[key] = event.entry.value
         else:
             key, revision = event.key, event.revision
-            assert key in self.rows, f"{event} of a key that nobody has"
+            assert key in self.rows, f"{event} deletes an unknown key"
             del self.rows[key]
         assert key.startswith(self._prefix), event
         assert revision >= self._revision, f"{event} after revision {self._revision}"
-        assert (key, revision) not in self._told, f"{event} was told twice"
+        assert (key, revision) not in self._told, f"{event} was delivered twice"
         self._revision = revision
         self._told.add((key, revision))

@@ -1,10 +1,10 @@
-"""A store with a queue of faults in front of a real one: each fault strikes one commit.
+"""A store wrapper with a queue of injected faults. Each fault affects one commit.
 
     store = FaultyStore(MemoryStore())
-    store.inject(Fault.FAIL_AFTER)        # the next commit is applied, and its caller is not told
-    gate = store.delay()                  # the one after it waits until gate.release()
+    store.inject(Fault.FAIL_AFTER)        # The next commit is applied, but raises an error.
+    gate = store.delay()                  # The commit after that blocks until gate.release().
 
-Reads pass through, except while `unreachable` is set. Must not change what the inner store means.
+Reads pass through unless `unreachable` is set.
 """
 
 import asyncio
@@ -24,41 +24,41 @@ from intertie.ports import (
 
 
 class Fault(Enum):
-    """What happens to one commit."""
+    """A fault that affects one commit."""
 
     NONE = auto()
-    """Nothing: it passes, and the faults behind it wait for later commits."""
+    """The commit succeeds. Use this to delay later faults."""
     FAIL_BEFORE = auto()
-    """StoreUnavailableError, and nothing was applied."""
+    """Raise `StoreUnavailableError` without applying the commit."""
     FAIL_AFTER = auto()
-    """StoreUnavailableError, although all was applied: the outcome that callers must expect."""
+    """Apply the commit, then raise `StoreUnavailableError`."""
     FENCE = auto()
-    """Another owner takes the shards first, so the inner store refuses with FencedError."""
+    """Acquire the shards first, so that the inner store raises `FencedError`."""
 
 
 class Gate:
-    """Holds one commit back, before it reaches the inner store."""
+    """Blocks one commit before it reaches the inner store."""
 
     def __init__(self) -> None:
         self._reached = asyncio.Event()
         self._released = asyncio.Event()
 
     async def reached(self) -> None:
-        """Wait until the commit stands at the gate."""
+        """Wait until the commit is blocked."""
         await self._reached.wait()
 
     def release(self) -> None:
-        """Let the commit go on."""
+        """Unblock the commit."""
         self._released.set()
 
     async def wait(self) -> None:
-        """Stand at the gate (called by the store)."""
+        """Block until released. Called by the store."""
         self._reached.set()
         await self._released.wait()
 
 
 class FaultyStore:
-    """`intertie.ports.Store` around another. `commits` counts the calls, faulty ones too."""
+    """Wraps a `Store`. `commits` counts all commit calls, including failed ones."""
 
     def __init__(self, inner: Store) -> None:
         self.inner = inner
@@ -71,18 +71,18 @@ class FaultyStore:
         self._faults.extend(faults)
 
     def delay(self) -> Gate:
-        """Queue a gate: one commit waits there until the test releases it."""
+        """Queue a gate, which blocks one commit until the test releases it."""
         gate = Gate()
         self._faults.append(gate)
         return gate
 
     @property
     def pending(self) -> int:
-        """Faults that have not struck yet."""
+        """Number of faults that are still queued."""
         return len(self._faults)
 
     async def commit(self, commits: Sequence[ShardCommit]) -> None:
-        """See `Store.commit`, with the next fault of the queue."""
+        """Commit with the next queued fault."""
         self.commits += 1
         fault = self._faults.popleft() if self._faults else Fault.NONE
         if isinstance(fault, Gate):
@@ -151,7 +151,7 @@ class FaultyStore:
         return await self._reach().forget_events(shard, through, limit=limit)
 
     async def close(self) -> None:
-        """See `Store.close`; closes the inner store."""
+        """Close the inner store."""
         await self.inner.close()
 
     def _reach(self) -> Store:

@@ -1,4 +1,4 @@
-"""Compiles the C of test libraries where they are needed; none is shipped as a binary."""
+"""Compiles the C test libraries on demand, so that no binaries are checked in."""
 
 import shutil
 import subprocess

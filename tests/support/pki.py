@@ -1,6 +1,6 @@
-"""A federation's certificates for tests: real CAs, identity directories in a moment, and forgeries.
+"""Creates CAs, identities and invalid certificates for tests.
 
-`testing_federation(tmp_path, regions=["eu"])` makes the root and the regional CAs;
+`testing_federation(tmp_path, regions=["eu"])` creates the root CA and the regional CAs. Its method
 `directory("spiffe://...")` issues an identity and returns its directory.
 """
 
@@ -37,9 +37,9 @@ LOOPBACK_HOSTS = ("localhost", "127.0.0.1")
 
 @dataclass(frozen=True, slots=True)
 class Forgery:
-    """A leaf with chosen faults; the defaults are those of a good one.
+    """Parameters of a forged leaf certificate. The defaults describe a valid one.
 
-    `dns` and `uris` are written as they stand. Instants are relative to now, in milliseconds.
+    `dns` and `uris` are not validated. Times are in milliseconds relative to now.
     """
 
     uris: Sequence[str]
@@ -80,7 +80,7 @@ class FederationPki:
         return parse(text, self.trust_domain)
 
     def authority(self, spiffe_id: SpiffeId) -> Authority:
-        """The CA that issues the ID."""
+        """Return the CA that issues the ID."""
         return self.root if spiffe_id.region is None else self.regions[spiffe_id.region]
 
     def directory(
@@ -91,9 +91,9 @@ class FederationPki:
         life_ms: int | None = None,
         path: Path | None = None,
     ) -> Path:
-        """Issue an identity and return its directory; `path` rotates an existing one."""
+        """Issue an identity and return its directory. Pass `path` to rotate an existing one."""
         spiffe_id = self.spiffe_id(text)
-        # The regional CAs of this builder allow no addresses, as a region's should not.
+        # Regional CAs do not permit host names or addresses.
         serves = spiffe_id.role in SERVING_ROLES and spiffe_id.region is None
         key = new_key()
         issued = issue(
@@ -111,7 +111,7 @@ class FederationPki:
         return IdentityDirectory(self.directory(text), self.trust_domain)
 
     def forge(self, forgery: Forgery, authority: Authority | None = None) -> Path:
-        """Write an identity directory with a faulty leaf, signed by `authority` (the root)."""
+        """Write an identity with a forged leaf, signed by `authority` (default: the root CA)."""
         authority = authority or self.root
         key = new_key()
         cert = _forged(forgery, authority, key.public_key(), self.clock.now().utc_ms)
@@ -128,7 +128,7 @@ class FederationPki:
         return self._written(key, issued, None)
 
     def check(self) -> PeerCheck:
-        """A check of peers over this federation's ban list."""
+        """Return a peer check that uses this federation's ban list."""
         return PeerCheck(self.trust_domain, self.bans)
 
     def _written(self, key: ec.EllipticCurvePrivateKey, issued: Issued, path: Path | None) -> Path:
@@ -146,7 +146,7 @@ def federation_pki(
     trust_domain: str = TRUST_DOMAIN,
     clock: Clock | None = None,
 ) -> FederationPki:
-    """Make the CAs of a federation in memory; identity directories go under `path`."""
+    """Create a federation's CAs in memory. Identities are written under `path`."""
     clock = clock or SystemClock()
     root = create_root(trust_domain, clock.now())
     regional = {region: create_regional(root, region, clock.now()) for region in regions}

@@ -1,10 +1,9 @@
-"""Witness of tasks: each process says when it lives, in one shared file, and a checker reads it.
+"""Detects duplicate runs (I2a) from a log that the task processes write themselves.
 
-A task that begins looks for live processes of itself that said something before it, at that very
-instant and by pid and start time; and everyone says its pid and the boot clock again and again. So
-two live processes of one task are seen even if one of them was killed without a word (I2a).
-
-Must not be told by any part of the system what should be true.
+Each process repeatedly appends its PID and the boot clock to a shared file. At startup it also
+checks, by PID and start time, whether an earlier process of the same task is still running. This
+detects an overlap even if one of the processes is killed. The log does not depend on any Intertie
+component.
 """
 
 from collections.abc import Iterable
@@ -12,31 +11,33 @@ from dataclasses import dataclass
 from pathlib import Path
 
 WITNESS = r"""
-say() {
+log_event() {
     read -r up rest < /proc/uptime
-    echo "$1 $INTERTIE_TASK $2 $3 $up $INTERTIE_WORK_DIR" >> "$LIVES"
+    echo "$1 $INTERTIE_TASK $2 $3 $up $INTERTIE_WORK_DIR" >> "$PROCESS_LOG"
 }
-born_of() {
+read_start_time() {
     read -r stat 2>/dev/null < "/proc/$1/stat" || return 1
     set -- $stat
-    [ "$3" != Z ] && [ "$3" != X ] && born=${22}
+    [ "$3" != Z ] && [ "$3" != X ] && start_time=${22}
 }
-born_of $$; me=$born
-say live $$ $me
-sort -u -k2,4 "$LIVES" | while read -r word task pid since rest; do
+read_start_time $$; own_start=$start_time
+log_event alive $$ $own_start
+sort -u -k2,4 "$PROCESS_LOG" | while read -r event task pid since rest; do
     [ "$task" = "$INTERTIE_TASK" ] && [ "$pid" != $$ ] || continue
-    born_of "$pid" && [ "$born" = "$since" ] && say twice "$pid" "$since"
+    read_start_time "$pid" && [ "$start_time" = "$since" ] && log_event duplicate "$pid" "$since"
 done
 """
-"""Put before a shell script; `say live $$ $me` says again that it lives. Needs LIVES in its
-environment: the absolute path of a file that every user may append to."""
+"""Prefix for a task's shell script, which can then call `log_event alive $$ $own_start`.
+
+The variable PROCESS_LOG must contain the absolute path of a file that every user can append to.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Life:
-    """One process of a task and the first and last instant at which it was surely alive.
+    """The first and last time at which a process is known to have been running.
 
-    `directory`: its work directory, which names its node and its token.
+    `directory` is its work directory, whose path contains the node and the token.
     """
 
     task: str
@@ -47,12 +48,12 @@ class Life:
 
 
 def read_lives(path: Path) -> tuple[list[Life], list[str]]:
-    """The lives in a witness file, and its words on processes that were found beside another."""
+    """Return the lifetimes in a process log, and the lines that report a duplicate."""
     lives: dict[tuple[str, str, str], Life] = {}
     twice = []
     for line in path.read_text(encoding="ascii").splitlines():
         word, task, pid, born, at, *directory = line.split()
-        if word == "twice":
+        if word == "duplicate":
             twice.append(line)
             continue
         key = (task, pid, born)
@@ -62,7 +63,7 @@ def read_lives(path: Path) -> tuple[list[Life], list[str]]:
 
 
 def overlaps(lives: Iterable[Life]) -> list[tuple[Life, Life]]:
-    """Pairs of processes of one task that lived at one instant."""
+    """Return the pairs of processes of the same task that ran at the same time."""
     found = []
     last: dict[str, Life] = {}
     for life in sorted(lives, key=lambda each: each.began_s):

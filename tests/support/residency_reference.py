@@ -1,7 +1,7 @@
-"""The residency rules said once more, as plainly as possible, and generated cases for both.
+"""A simple reference implementation of the residency rules, and a generator of test cases.
 
-`dumb_ruling` reads the policy from top to bottom with no table, no bits and no memory. It shares
-nothing with `intertie.residency.compiled`, so that an error in one shows in the other.
+`reference_decision` evaluates the policy from top to bottom, without tables or caches. It shares no
+code with `intertie.residency.compiled`, so a bug in either one shows as a difference.
 """
 
 import random
@@ -11,7 +11,7 @@ from intertie.model.spec import TransferBasis
 from intertie.residency import Policy, Source, TransferRule, Want, Zone
 
 Said = tuple[bool, str]
-"""Whether, and the rule that decided."""
+"""Whether the placement is allowed, and the rule that decided."""
 
 _COUNTRIES = ("CN", "DE", "FR", "US")
 _PARTS = {"CN": ("CN-JS", "CN-GZ"), "DE": ("DE-HE",), "FR": ("FR-IDF",), "US": ("US-VA", "US-CA")}
@@ -22,7 +22,7 @@ _DAYS = ("2026-01-01", "2026-06-01", "2026-12-31")
 
 
 def dumb_ruling(policy: Policy, want: Want, path: str, on: str) -> Said:
-    """May a task be at a (well-formed) place?"""
+    """Decide whether a task may run at the valid jurisdiction `path` on the date `on`."""
     if not want.within and not want.not_within and not want.sources:
         return True, "any"
     said: list[str] = []
@@ -105,11 +105,11 @@ def _is_below(path: str, area: str) -> bool:
     return mine[: len(its)] == its
 
 
-# --- generated cases -----------------------------------------------------------------------------
+# --- Test case generation ---
 
 
 def random_policy(rng: random.Random) -> Policy:
-    """A small policy whose zones overlap, over few places, so that much collides."""
+    """Return a small policy with overlapping zones, so that rules often conflict."""
     zones = tuple(
         Zone(name, tuple(dict.fromkeys(random_path(rng) for _ in range(rng.randint(1, 4)))))
         for name in ("EU", "EEA", "park", "CN")[: rng.randint(0, 4)]
@@ -120,7 +120,7 @@ def random_policy(rng: random.Random) -> Policy:
 
 
 def random_cases(rng: random.Random, count: int) -> Iterator[tuple[Policy, Want, str, str]]:
-    """Questions, two hundred for each policy."""
+    """Yield (policy, constraints, path, date) cases, with a new policy every 200 cases."""
     for number in range(count):
         if number % 200 == 0:
             policy = random_policy(rng)
@@ -129,7 +129,7 @@ def random_cases(rng: random.Random, count: int) -> Iterator[tuple[Policy, Want,
 
 
 def random_want(rng: random.Random, zones: tuple[str, ...]) -> Want:
-    """What a task asks."""
+    """Return random residency constraints of a task."""
     sources = tuple(
         Source(f"s{i}", _some(rng, (), 1, 2), rng.choice(_CLASSES))
         for i in range(rng.randint(0, 2))
@@ -148,7 +148,7 @@ def random_want(rng: random.Random, zones: tuple[str, ...]) -> Want:
 
 
 def random_path(rng: random.Random) -> str:
-    """A place of one to three parts, rarely four."""
+    """Return a jurisdiction path with one to four parts."""
     country = rng.choice(_COUNTRIES)
     parts = [country]
     if rng.random() < 0.8:

@@ -1,7 +1,6 @@
-"""Wait for a condition, with a bound: the only place where tests let time pass.
+"""Helpers that poll for a condition with a timeout. Tests use them instead of sleeping.
 
-A test that slept instead would be slow on a fast machine and wrong on a slow one. Nothing in
-production may import this.
+A fixed sleep wastes time on a fast machine and fails on a slow one.
 """
 
 import asyncio
@@ -14,14 +13,14 @@ T = TypeVar("T")
 
 PAUSE_S = 0.01
 WAIT_TIMEOUT_S = 60.0
-"""How long tests wait for what must happen: a guard against a hang, not a claim about speed.
+"""Default timeout. It only protects against hangs and is not a performance requirement.
 
-A test that claims a time gives a bound of its own, and is marked `alone`.
+A test that asserts a duration passes its own timeout and is marked `alone`.
 """
 
 
 class NeverHappenedError(AssertionError):
-    """The condition did not become true within its bound."""
+    """The condition did not become true before the timeout."""
 
     def __init__(self, what: str, within_s: float, last: object) -> None:
         super().__init__(f"{what} did not happen within {within_s} s; last seen: {last!r}")
@@ -46,10 +45,13 @@ async def eventually(
     *,
     what: str = "the condition",
 ) -> object:
-    """Call `condition` until it returns something true, and return that.
+    """Poll `condition` until it returns a true value, and return that value.
 
-    `condition` is a plain or a coroutine function. An AssertionError from it counts as not yet, so
-    it may be written with asserts (then ending in `return True`). Raises NeverHappenedError.
+    `condition` may be a coroutine function. An `AssertionError` counts as false, so a condition can
+    consist of assertions followed by `return True`.
+
+    Raises:
+        WaitTimeoutError: `within_s` seconds have passed.
     """
     give_up_at = time.perf_counter() + within_s
     while True:
@@ -74,7 +76,7 @@ def eventually_sync(
     *,
     what: str = "the condition",
 ) -> T:
-    """Do as `eventually` does, for tests without an event loop."""
+    """Blocking version of `eventually`."""
     give_up_at = time.perf_counter() + within_s
     while True:
         try:
@@ -97,7 +99,7 @@ async def consistently(
     *,
     what: str = "the condition",
 ) -> None:
-    """Assert that `condition` stays true for `for_s`: it shows that a thing never happens."""
+    """Assert that `condition` stays true for `for_s` seconds."""
     stop_at = time.perf_counter() + for_s
     while time.perf_counter() < stop_at:
         assert condition(), f"{what} stopped being true"
@@ -105,9 +107,9 @@ async def consistently(
 
 
 async def let_pass(duration_s: float, why: str) -> None:
-    """Let real time pass because it is the fault itself: a freeze, a silence. `why` names it.
+    """Sleep because the duration is itself the fault, such as a pause. `why` describes it.
 
-    Never a way to wait for something: what is hoped for afterwards is awaited by `eventually`.
+    Use `eventually` to wait for an outcome.
     """
-    assert why, "say which fault takes this time"
+    assert why, "describe which fault takes this time"
     await asyncio.sleep(duration_s)

@@ -1,1 +1,1 @@
-"""A delay proxy: real round trips between places, on one machine, without privileges."""
+"""An unprivileged proxy that adds wide-area latency to loopback connections."""

@@ -1,7 +1,7 @@
 """Run the delay proxy: `python -m intertie.devcluster.delay --routes FILE --control SOCKET`.
 
-FILE is `{"routes": [{"listen", "target", "origin", "place"}], "paths": [{"from", "to", ...}]}`;
-a route with `"udp": true` is for datagrams.
+FILE contains `{"routes": [{"listen", "target", "origin", "place"}], "paths": [{"from", "to",
+...}]}`. A route with `"udp": true` forwards datagrams.
 """
 
 import argparse
@@ -33,13 +33,13 @@ async def _run(routes: Path, control: Path) -> None:
 
 
 def main() -> None:
-    """Serve until told to stop."""
-    parser = argparse.ArgumentParser(description="Delay connections between places.")
+    """Run the proxy until SIGTERM or SIGINT."""
+    parser = argparse.ArgumentParser(description="Add latency to loopback connections.")
     parser.add_argument("--routes", type=Path, required=True)
     parser.add_argument("--control", type=Path, required=True)
     asked = parser.parse_args()
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # a socket for each pair of regions
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # One socket per pair of regions.
     asyncio.run(_run(asked.routes, asked.control))
 
 

@@ -1,10 +1,10 @@
-"""The control socket of the delay proxy: a JSON object a line, an answer a line.
+"""Control socket of the delay proxy. Commands and responses are JSON objects, one per line.
 
-    {"from": "a", "to": "b", "delay_ms": 93.5}      one direction; also jitter_ms, cut
-    {"from": "a", "to": "b", "rtt_ms": 187}         both directions, half of it each
-    {}                                              changes nothing
+    {"from": "a", "to": "b", "delay_ms": 93.5}      Set one direction. Also: jitter_ms, cut.
+    {"from": "a", "to": "b", "rtt_ms": 187}         Set both directions to half of rtt_ms.
+    {}                                              Only list the paths.
 
-The answer is `{"paths": [...]}`, or `{"error": "..."}` and nothing has changed.
+The response is `{"paths": [...]}`, or `{"error": "..."}` if the command was rejected.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from intertie.devcluster.delay.proxy import DelayProxy
 
 
 async def serve_control(proxy: DelayProxy, socket: File) -> asyncio.Server:
-    """Listen on a Unix socket that only our own user may use."""
+    """Serve control commands on a Unix socket that only the current user can access."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while line := await reader.readline():

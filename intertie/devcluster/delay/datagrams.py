@@ -1,8 +1,8 @@
-"""Doors for datagrams: UDP on loopback, each handed on when its time has come, or lost.
+"""UDP forwarding for the delay proxy.
 
-As over a real network, what sets out while a direction is cut does not arrive, and jitter may
-change the order. Between places whose delay nobody gave, nothing passes: no distance is not a short
-one. Knows no protocol.
+As on a real network, datagrams are dropped during a partition and jitter can reorder them.
+Datagrams are also dropped if no path is configured, so that an unknown distance is never measured
+as a short one.
 """
 
 import asyncio
@@ -18,19 +18,13 @@ Address = tuple[str, int]
 
 LARGEST = 65_535
 MOST_SENDERS = 64
-"""Senders of one door that may be answered; the longest silent is forgotten first."""
+"""Maximum senders tracked per listener. The least recently active one is evicted first."""
 ANSWER_S = 2.0
-"""For how long after its last datagram the target may take to answer a sender."""
+"""How long responses are forwarded to a sender after its last datagram."""
 
 
 class DatagramDoor:
-    """One route for datagrams.
-
-    Args:
-        route: from where to where.
-        table: delays, as they are when a datagram sets out.
-        rng: for jitter.
-    """
+    """Forwards the datagrams of one route, with the delays that `table` has when each is sent."""
 
     def __init__(self, route: Route, table: Table, rng: random.Random) -> None:
         self._route = route
@@ -47,11 +41,11 @@ class DatagramDoor:
 
     @property
     def port(self) -> int:
-        """Where it listens."""
+        """The listening port."""
         return int(self._door.getsockname()[1])
 
     def close(self) -> None:
-        """Hear and hand on nothing more; what is on its way is lost."""
+        """Stop forwarding. Datagrams in flight are dropped."""
         for sender in list(self._senders):
             self._forget(sender)
         self._loop.remove_reader(self._door)
@@ -63,7 +57,7 @@ class DatagramDoor:
             self._depart(self._route.origin, self._route.place, lambda: self._ask(sender, data))
 
     def _ask(self, sender: Address, data: bytes) -> None:
-        """Hand a datagram to the target, from a port that stands for its sender."""
+        """Send a datagram to the target from a socket dedicated to its sender."""
         if self._door.fileno() < 0:
             return
         if sender not in self._senders:

@@ -1,6 +1,6 @@
-"""How long bytes take from one place to another, and how to say so: values and their JSON.
+"""Routes and path delays of the delay proxy, and their JSON form.
 
-A path has a direction; a round trip is two paths, which may differ. Must do no input or output.
+A path is one direction between two locations. The two paths of a round trip may differ.
 """
 
 import random
@@ -13,7 +13,7 @@ MAX_DELAY_MS = 10_000.0
 
 @dataclass(frozen=True, slots=True)
 class Path:
-    """One direction. Each chunk takes `delay_ms` and at most `jitter_ms` more; cut = held back."""
+    """Delays each chunk by `delay_ms` plus up to `jitter_ms`. `cut` blocks all traffic."""
 
     delay_ms: float = 0.0
     jitter_ms: float = 0.0
@@ -21,16 +21,16 @@ class Path:
 
     def __post_init__(self) -> None:
         for name, value in (("delay_ms", self.delay_ms), ("jitter_ms", self.jitter_ms)):
-            if not 0 <= value <= MAX_DELAY_MS:  # false for NaN too
+            if not 0 <= value <= MAX_DELAY_MS:  # Also rejects NaN.
                 message = f"{name}: {value} is not in 0..{MAX_DELAY_MS:g}"
                 raise ValueError(message)
 
     def draw_s(self, rng: random.Random) -> float:
-        """How long the next chunk takes, in seconds."""
+        """Return a random delay in seconds."""
         return (self.delay_ms + self.jitter_ms * rng.random()) / 1000.0
 
     def changed(self, values: Mapping[str, Any]) -> Self:
-        """The same path with the given values of a command; ValueError if they are no values."""
+        """Return a copy with the fields in `values` replaced. Raise `ValueError` if one is invalid."""
         try:
             return replace(
                 self,
@@ -44,9 +44,9 @@ class Path:
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """A door: what comes to `listen` on loopback passes from `origin` to `place`, to `target`.
+    """Forwards TCP or UDP from the loopback port `listen` to the address `target`.
 
-    Connections, or datagrams if it is `udp`.
+    `origin` is the client's location and `place` is the target's. They select the paths.
     """
 
     listen: int
@@ -57,25 +57,25 @@ class Route:
 
 
 class Table:
-    """The paths between places; over a pair that nobody set, connections take no time."""
+    """The paths between locations."""
 
     def __init__(self, paths: Mapping[tuple[str, str], Path]) -> None:
         self._paths = dict(paths)
 
     def path(self, origin: str, place: str) -> Path:
-        """From one place to another, as it is now."""
+        """Return the current path. The default has no delay."""
         return self._paths.get((origin, place), Path())
 
     def given(self, origin: str, place: str) -> Path | None:
-        """The same; None if nobody set it."""
+        """Return the current path, or None if it is not configured."""
         return self._paths.get((origin, place))
 
     def set(self, origin: str, place: str, path: Path) -> None:
-        """Change one direction."""
+        """Set the path for one direction."""
         self._paths[origin, place] = path
 
     def rows(self) -> list[dict[str, Any]]:
-        """All that were set, as they are given."""
+        """Return all configured paths as JSON objects."""
         return [
             {
                 "from": origin,
@@ -89,5 +89,5 @@ class Table:
 
     @classmethod
     def of_rows(cls, rows: Iterable[Mapping[str, Any]]) -> Self:
-        """From rows as `rows` gives them."""
+        """Build a table from the output of `rows`."""
         return cls({(row["from"], row["to"]): Path().changed(row) for row in rows})

@@ -1,8 +1,7 @@
-"""The doors of the delay proxy: TCP on loopback, each chunk handed on when its time has come.
+"""TCP forwarding for the delay proxy. One event loop serves all routes.
 
-One process and one event loop serve all routes. Bytes keep their order; what a cut path holds flows
-on when it is mended, as over a network that retransmits. Knows no protocol. Datagrams have doors of
-their own kind (`datagrams`).
+Bytes stay in order. During a partition they are buffered and delivered afterwards, as with TCP
+retransmission. See `datagrams` for UDP.
 """
 
 import asyncio
@@ -14,11 +13,11 @@ from intertie.devcluster.delay.paths import Path, Route, Table
 
 CHUNK = 65_536
 IN_FLIGHT = 256
-"""Chunks of one direction that are on their way; then the sender has to wait."""
+"""Maximum chunks in flight per direction before the sender is blocked."""
 
 
 class DelayProxy:
-    """All routes over one table."""
+    """Forwards traffic on a set of routes, with the delays in `table`."""
 
     def __init__(self, table: Table, rng: random.Random) -> None:
         self.table = table
@@ -29,7 +28,7 @@ class DelayProxy:
         self._connections: set[asyncio.Task[None]] = set()
 
     async def open(self, routes: Iterable[Route]) -> list[int]:
-        """Take connections and datagrams; returns the port of each route."""
+        """Start listening, and return the port of each route."""
         ports = []
         for route in routes:
             if route.udp:
@@ -49,13 +48,13 @@ class DelayProxy:
         return int(server.sockets[0].getsockname()[1])
 
     async def change(self, origin: str, place: str, path: Path) -> None:
-        """Change one direction; chunks that set out before keep their time."""
+        """Change one direction. Chunks in flight keep their delivery time."""
         async with self._changed:
             self.table.set(origin, place, path)
             self._changed.notify_all()
 
     async def close(self) -> None:
-        """Drop all connections and take no more."""
+        """Close all listeners and connections."""
         for door in self._doors:
             door.close()
         for server in self._servers:
@@ -71,7 +70,7 @@ class DelayProxy:
         self, route: Route, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         task = asyncio.current_task()
-        assert task is not None, "a connection is served by a task"
+        assert task is not None, "must run in a task"
         self._connections.add(task)
         back: asyncio.StreamWriter | None = None
         try:
@@ -82,7 +81,7 @@ class DelayProxy:
                 ways.create_task(self._way(route.origin, route.place, reader, back))
                 ways.create_task(self._way(route.place, route.origin, there, writer))
         except* OSError:
-            pass  # an end that is gone ends the connection; both ends see it closed
+            pass  # If one side fails, close both.
         finally:
             self._connections.discard(task)
             writer.close()
@@ -131,7 +130,7 @@ class DelayProxy:
             await sink.drain()
 
     async def _open(self, origin: str, place: str) -> None:
-        """Wait until the path is not cut."""
+        """Wait until the path is not partitioned."""
         if not self.table.path(origin, place).cut:
             return
         async with self._changed:

@@ -28,7 +28,7 @@ TRAIN = (
         step=$((step + 1))
         mkdir $step.tmp; echo $step > $step.tmp/state; mv $step.tmp $step
         [ $step -gt 3 ] && rm -r $((step - 3))
-        say live $$ $me
+        log_event alive $$ $own_start
         sleep 0.2
     done
     echo "done $step"
@@ -41,7 +41,7 @@ async def training(person: Person, lives: Path, *, move: bool, steps: int = 10_0
         TRAIN,
         str(steps),
         move=move,
-        env={"LIVES": str(lives)},
+        env={"PROCESS_LOG": str(lives)},
         checkpoint=CheckpointSpec(interval=1_000),
     )
 

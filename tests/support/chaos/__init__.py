@@ -1,1 +1,1 @@
-"""What must hold of a federation of real processes whatever was done to them, and who does it."""
+"""Fault injection and result checks for chaos tests with real processes."""

@@ -1,7 +1,6 @@
-"""The metering logs as a billing system has them, held against the runs that there were.
+"""Compares the metering logs with the runs that took place.
 
-Nothing here asks the federation what should be true of a run's usage: logs are pulled and verified
-from their files alone.
+The logs are pulled and verified from their files, as an external billing system would do it.
 """
 
 from collections import Counter
@@ -25,21 +24,21 @@ from intertie.sdk.metering.pull import pull
 from tests.support.waiting import eventually
 
 RunKey = tuple[str, str]
-"""Task id and epoch: a run as the federation counts it."""
+"""Task ID and epoch."""
 Record = Mapping[str, Any]
 BILLED = frozenset({"cpu.held_core_ms", "mem.held_mib_ms"})
-"""What tasks without accelerators are billed for."""
+"""The meters billed for tasks without accelerators."""
 WITHIN_S = 60.0
 
 
 @dataclass(frozen=True)
 class Logs:
-    """The pulled logs of some regions, below one directory.
+    """Local copies of the regions' metering logs.
 
     Args:
-        client: of a billing identity.
-        directory: one directory in it for each log.
-        origins: of the logs.
+        client: A client with a billing identity.
+        directory: Gets one subdirectory per log.
+        origins: The origins of the logs.
     """
 
     client: Client
@@ -47,7 +46,7 @@ class Logs:
     origins: Sequence[str]
 
     async def pull(self) -> list[Record]:
-        """All records that are cosigned now, those of one log in their order."""
+        """Pull and return all cosigned records, in log order."""
         trust = await self._trust()
         records: list[Record] = []
         for origin in self.origins:
@@ -59,7 +58,7 @@ class Logs:
         return records
 
     async def until_ended(self, runs: set[RunKey]) -> list[Record]:
-        """All records, once the end of each of these runs is among them."""
+        """Wait until each of these runs has an end record, and return all records."""
         seen: list[Record] = []
 
         async def ask() -> bool:
@@ -72,7 +71,7 @@ class Logs:
         return seen
 
     async def verify(self, expected: frozenset[Fault]) -> None:
-        """Every signature, the root and every record, from the pulled files alone."""
+        """Verify the signatures, roots and records of the pulled files."""
         trust = await self._trust()
         for origin in self.origins:
             log = self._log(origin)
@@ -90,12 +89,12 @@ class Logs:
 
 
 def run_of(record: Record) -> RunKey:
-    """The run that a record is about."""
+    """Return the run that a record belongs to."""
     return record["task"], record["run"].rpartition(".")[0]
 
 
 def check_usage(records: Sequence[Record], runs: Mapping[RunKey, Run]) -> None:
-    """One end for each run, all its usage before it, and nothing held twice."""
+    """Check that each run has one end record that matches its usage, and no intervals overlap."""
     ends = Counter(run_of(record) for record in records if record["kind"] == "run_end")
     assert {run: ends[run] for run in runs if ends[run] != 1} == {}
     held = HeldIntervals()
@@ -110,7 +109,7 @@ def check_usage(records: Sequence[Record], runs: Mapping[RunKey, Run]) -> None:
         if record["kind"] != "run_end" or run_of(record) not in runs:
             continue
         run = runs[run_of(record)]
-        if run.outcome is not Outcome.LOST:  # given up after a silence, whatever it came to be
+        if run.outcome is not Outcome.LOST:  # A LOST run may actually have had any outcome.
             assert record["outcome"] == run.outcome, record
         assert record["useful_ms"] + record["lost_ms"] == metered[run_of(record)], record
         was_placed_once = record["run"].endswith(".1")
@@ -119,7 +118,7 @@ def check_usage(records: Sequence[Record], runs: Mapping[RunKey, Run]) -> None:
 
 
 def check_statement(statement: Mapping[str, Any], records: Sequence[Record]) -> None:
-    """Its lines add up to its total, and its quantities are those of the logs."""
+    """Check that a statement's lines add up to its total and match the quantities in the logs."""
     (stated,) = statement["totals"]
     total = stated["amount"]
     assert _nanos(total) == sum(_nanos(line["amount"]) for line in statement["lines"])

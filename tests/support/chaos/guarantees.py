@@ -1,4 +1,4 @@
-"""The promises of docs/safety.md, held against what tasks, logs and bills say in the end."""
+"""Checks the guarantees of docs/safety.md against the final tasks, logs and bills."""
 
 import json
 from collections import Counter
@@ -24,21 +24,18 @@ async def check_promises(
     *,
     wrong_clocks: bool = False,
 ) -> str:
-    """Nothing acked is lost, nothing ran twice, all is metered once and billed right.
+    """Check that no task was lost or ran twice, and that usage was metered and billed once.
 
     Args:
-        ended: all tasks that were acknowledged, as they are now; none has failed by itself.
-        lives: what their processes wrote (`tests.support.process_log`).
-        biller: a client of a billing identity.
-        directory: for the pulled logs.
-        trust_domain: of the federation.
-        wrong_clocks: whether clocks were set wrong, which the logs rightly show.
+        ended: The final state of all acknowledged tasks. None of them may fail by itself.
+        lives: The process log (see `tests.support.process_log`).
+        biller: A client with a billing identity.
+        directory: Destination for the pulled logs.
+        trust_domain: The federation's trust domain.
+        wrong_clocks: Whether clocks were skewed, so that clock anomalies in the logs are expected.
 
     Returns:
-        How much that was, for people.
-
-    Raises:
-        AssertionError: what does not hold.
+        A one-line summary of what was checked.
     """
     unlike = [(task.id, task.state, task.message) for task in ended if task.state not in DONE]
     assert unlike == [], unlike

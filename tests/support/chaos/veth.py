@@ -1,12 +1,13 @@
-"""A real network between two processes, to lose real packets on: needs root, and leave to make one.
+"""A virtual network that drops real packets. Needs root and permission to create namespaces.
 
-A relay listens in a network namespace of its own, behind a pair of virtual interfaces, and leads
-whoever dials it to the same port of loopback. A cut sends what goes one way to a card that nobody
-has. So nothing is refused: TCP repeats itself, as when a cable is pulled, which no proxy shows.
+A relay process listens in its own network namespace, behind a veth pair, and forwards each
+connection to the same loopback port. A partition sends one direction to an unused MAC address.
+Connections are not refused, so TCP retransmits as it does when a cable is pulled. A proxy cannot
+simulate that.
 
     python -m tests.support.chaos.veth PORT...
 
-The namespace goes with the relay, and that with its standard input.
+The relay exits when its standard input closes, which also removes the namespace.
 """
 
 import asyncio
@@ -23,16 +24,18 @@ from ipaddress import IPv4Address
 from tests.support.cut_proxy import CutProxy
 
 _NEW_NETWORK = 0x40000000  # CLONE_NEWNET
-_FIRST = IPv4Address("100.64.0.0")  # RFC 6598: no host of the outside
+_FIRST = IPv4Address("100.64.0.0")  # RFC 6598 shared address space.
 _NETS = 1 << 20
 _CARDS = {"up": "02:00:00:00:00:01", "down": "02:00:00:00:00:02"}
-"""Of the relay's end, to which everything goes up, and of ours."""
+"""MAC addresses of the relay's interface ("up") and of the test's interface ("down")."""
 _NOBODY = "02:00:00:00:00:03"
 
 
 @dataclass(frozen=True)
 class Ether:
-    """A network to the ports that were given; dial them at `address`, and `end` it in the end."""
+    """A virtual network to a set of loopback ports. Connect to `address`, and `close` it at the
+    end.
+    """
 
     address: str
     relay: "subprocess.Popen[str]"
@@ -40,7 +43,7 @@ class Ether:
 
     @classmethod
     def lay(cls, ports: Sequence[int]) -> "Ether | None":
-        """Make one; None where this machine lets us make none."""
+        """Create the network. Return None if this machine does not permit it."""
         relay = subprocess.Popen(
             [sys.executable, "-m", "tests.support.chaos.veth", *map(str, ports)],
             stdin=subprocess.PIPE,
@@ -55,7 +58,7 @@ class Ether:
         return None
 
     def cut(self, way: str, *, is_cut: bool) -> None:
-        """Lose, or let pass, every packet that goes `up` to the relay, or `down` from it."""
+        """Drop or pass all packets in one direction: "up" to the relay, or "down" from it."""
         assert self.relay.stdin is not None, "a pipe"
         with self._asking:
             self.relay.stdin.write(f"{way} {_NOBODY if is_cut else _CARDS[way]}\n")
@@ -63,7 +66,7 @@ class Ether:
             assert _line(self.relay) == way, "the relay has ended"
 
     def end(self) -> None:
-        """Let the network go."""
+        """Stop the relay, which removes the network."""
         self.relay.communicate()
 
 
@@ -73,17 +76,17 @@ def _line(relay: "subprocess.Popen[str]") -> str:
 
 
 class _Namespace:
-    """One that this thread can enter."""
+    """A handle to the calling thread's current network namespace."""
 
     def __init__(self) -> None:
         self._file = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
 
     def enter(self) -> None:
-        """Be in it from now on."""
+        """Move the calling thread into the namespace."""
         _called("setns", self._file, _NEW_NETWORK)
 
     def ip(self, command: str) -> None:
-        """Enter it, and change it."""
+        """Enter the namespace and run an `ip` command."""
         self.enter()
         subprocess.run(["ip", *command.split()], check=True, stdout=subprocess.DEVNULL)
 

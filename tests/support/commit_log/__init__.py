@@ -1,1 +1,1 @@
-"""The history of real processes, recorded beside them, for the checkers of the simulator."""
+"""Records the commits of real processes as a history for the simulator's checkers."""

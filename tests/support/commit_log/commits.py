@@ -1,7 +1,7 @@
-"""Writes down what a real process commits: each commit before it is tried, and once it is durable.
+"""Logs each commit of a real process twice: before it is attempted and after it is durable.
 
-Loaded into the services themselves by tests, so it imports little and changes nothing that they do.
-A process may be killed between any two lines: `history` finds out what became of its last commit.
+Tests load this module into the services, so it has few imports and does not change their behaviour.
+A process may be killed between the two lines. The `history` module then infers the outcome.
 """
 
 import os
@@ -15,18 +15,18 @@ import msgspec
 from intertie.clock import SystemClock
 from intertie.ports import Clock, Delete, Put, ShardCommit
 
-TOOK, TRIES, DID = "took", "tries", "did"
+TOOK, TRIES, DID = "acquired", "attempted", "committed"
 _SIZE = struct.Struct("<I")
 
 Head = tuple[int, int, int]
-"""A shard, its epoch, and the number of its last event."""
+"""Shard, epoch, and sequence number of the last event."""
 
 
 class Line(msgspec.Struct, frozen=True, array_like=True):
-    """One line: shards were taken, a commit is tried, or it is durable.
+    """One log line: a shard was acquired, a commit was attempted, or a commit is durable.
 
-    `at_ns` is on the boot clock; `number` says which commit of this process it is about. Rows are
-    (kind, key, body), None = erased.
+    `at_ns` is on the boot clock. `number` identifies the commit within its process. A row is (kind,
+    key, body), and a body of None means deleted.
     """
 
     at_ns: int
@@ -38,7 +38,7 @@ class Line(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Pen:
-    """Appends lines to one file, each in one call of the system: a kill tears none."""
+    """Appends lines to a file. Each line is one system call, so a kill cannot truncate it."""
 
     def __init__(self, path: Path, clock: Clock | None = None) -> None:
         self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
@@ -47,11 +47,11 @@ class Pen:
         self._number = 0
 
     def took(self, head: Head) -> None:
-        """A shard is ours."""
+        """Log that a shard was acquired."""
         self._write(Line(self._clock.now().boot_ns, TOOK, 0, (head,)))
 
     def tries(self, commits: Sequence[ShardCommit]) -> int:
-        """A commit is on its way; returns its number."""
+        """Log a commit attempt and return its number."""
         self._number += 1
         heads = tuple((c.shard, c.epoch, c.first_seq + len(c.events) - 1) for c in commits)
         rows = tuple(
@@ -66,7 +66,7 @@ class Pen:
         return self._number
 
     def did(self, number: int) -> None:
-        """It is durable."""
+        """Log that a commit is durable."""
         self._write(Line(self._clock.now().boot_ns, DID, number))
 
     def _write(self, line: Line) -> None:
@@ -75,7 +75,7 @@ class Pen:
 
 
 def record(store: Any, pen: Pen) -> None:
-    """Have each commit of a class of stores written down, from now on, in this process."""
+    """Patch a store class so that it logs all acquisitions and commits in this process."""
     acquire: Callable[..., Any] = store.acquire
     commit: Callable[..., Any] = store.commit
 
@@ -93,7 +93,7 @@ def record(store: Any, pen: Pen) -> None:
 
 
 def read_lines(path: Path) -> Iterator[Line]:
-    """What one process wrote."""
+    """Yield the lines of one log file."""
     decoder: msgspec.msgpack.Decoder[Line] = msgspec.msgpack.Decoder(Line)
     data, at = path.read_bytes(), 0
     while at < len(data):

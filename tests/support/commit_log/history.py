@@ -1,7 +1,7 @@
-"""Reads what real processes wrote down as a history of the simulator's kind.
+"""Converts commit logs and process logs into simulator history entries.
 
-A file `STORE@PROCESS-PID` is one life of a process that commits to that store. A commit that was
-tried and never confirmed holds if the next owner of its shards found its events there.
+Each file `STORE@PROCESS-PID` belongs to one incarnation of a process. A commit that was attempted
+but never confirmed counts as durable if the next owner of its shards found its events.
 """
 
 from collections import defaultdict
@@ -20,7 +20,7 @@ Decode = Callable[[bytes], object]
 
 @dataclass(frozen=True, slots=True)
 class Bodies:
-    """How the rows of a store are read, by kind, and its events. Other rows stay as bytes."""
+    """Decoders for a store's rows, by kind, and for its events. Other rows stay as bytes."""
 
     rows: Mapping[str, Decode]
     event: Decode
@@ -28,7 +28,7 @@ class Bodies:
 
 @dataclass(frozen=True, slots=True)
 class _Taken:
-    """When and how a shard was taken: its new epoch and its last event."""
+    """An acquisition of a shard: the time, the new epoch and the last sequence number."""
 
     at_ns: int
     epoch: int
@@ -36,7 +36,7 @@ class _Taken:
 
 
 def read_commits(directory: Path, bodies: Callable[[str], Bodies]) -> list[tuple[int, Committed]]:
-    """All commits that hold, each with its instant on the boot clock in nanoseconds; in order."""
+    """Return all durable commits with their boot clock time in ns, in time order."""
     files: defaultdict[str, list[Path]] = defaultdict(list)
     for path in directory.glob("*@*"):
         files[path.name.partition("@")[0]].append(path)
@@ -49,7 +49,7 @@ def read_commits(directory: Path, bodies: Callable[[str], Bodies]) -> list[tuple
 
 
 def _held(lives: Sequence[Sequence[Line]]) -> Iterator[tuple[int, Line]]:
-    """The commits of one store that hold, and since when."""
+    """Yield the durable commits of one store, each with its time."""
     taken: defaultdict[int, list[_Taken]] = defaultdict(list)
     for line in (line for life in lives for line in life if line.word == TOOK):
         for shard, epoch, last in line.heads:
@@ -62,7 +62,7 @@ def _held(lives: Sequence[Sequence[Line]]) -> Iterator[tuple[int, Line]]:
             if line.word != TRIES:
                 continue
             next_ones = [_next(taken[shard], epoch) for shard, epoch, _ in line.heads]
-            # It was there when its shards were taken, though its own process may have slept then.
+            # The commit preceded the next acquisition, even if its process was paused until later.
             latest_ns = min((each.at_ns - 1 for each in next_ones if each), default=None)
             at_ns = done.get(line.number)
             if at_ns is None and line.events and _is_found(line, next_ones):
@@ -93,13 +93,13 @@ def _decoded(
 def lived(
     life: Life, region_of: Mapping[str, str], cpu: int, memory: int
 ) -> tuple[ProcessEvent, ProcessEvent]:
-    """The first and the last instant at which a process was surely alive, as a checker sees them.
+    """Return the start and end events of a process.
 
     Args:
-        life: as its own process told it.
-        region_of: the region of each node.
-        cpu: what it takes, in thousandths.
-        memory: likewise, in bytes.
+        life: The lifetime from the process log.
+        region_of: The region of each node.
+        cpu: Allocated CPU in millicores.
+        memory: Allocated memory in bytes.
     """
     run = Path(life.directory).parent  # STATE/runs/ID-TOKEN/work
     node, id_ = run.parents[1].name, life.task.rpartition("/")[2]
@@ -121,7 +121,7 @@ def lived(
 
 
 def in_order(entries: Sequence[tuple[int, Entry]]) -> list[Entry]:
-    """Entries by their instants in nanoseconds, counted from the first one."""
+    """Sort (time in ns, entry) pairs, and make the entries' times relative to the first one."""
     ordered = sorted(entries, key=lambda each: each[0])
     began_ms = ordered[0][0] // 1_000_000 if ordered else 0
     return [changed(entry, at_ms=entry.at_ms - began_ms) for _, entry in ordered]

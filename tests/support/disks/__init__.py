@@ -1,1 +1,1 @@
-"""Disks that are too small, too slow, or broken."""
+"""Full, slow and failing disks for tests with real processes."""

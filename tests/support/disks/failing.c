@@ -1,11 +1,11 @@
-/* A disk that fails or hangs, for files whose paths begin alike: loaded before the C library.
+/* Preloaded library that makes writes fail or hang for files with a given path prefix.
 
-   The file that INTERTIE_DISK_FAULTS names says how; without it all is well:
+   The file named by INTERTIE_DISK_FAULTS selects the fault. If it is missing, there is none:
 
        eio PATH       writing and syncing fail with EIO
        slow PATH N    syncing takes N seconds more
 
-   It is read at each call, so a fault begins and ends while a process runs. */
+   The file is read on every call, so a fault can start and end while a process runs. */
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -15,7 +15,7 @@
 #include <string.h>
 #include <unistd.h>
 
-/* How a call on this file fails: 0 not at all, -1 with EIO, else after so many seconds. */
+/* Return the fault for this file: 0 for none, -1 for EIO, otherwise a delay in seconds. */
 static int fault(int fd) {
     const char *path = getenv("INTERTIE_DISK_FAULTS");
     FILE *file = path ? fopen(path, "re") : NULL;
@@ -34,7 +34,7 @@ static int fault(int fd) {
 
 #define REAL(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
 
-/* errno of the caller must not change where there is no fault. */
+/* Preserve the caller's errno if there is no fault. */
 #define REFUSE(fd)                   \
     int before = errno;              \
     int failing = fault(fd);         \

@@ -1,6 +1,6 @@
-"""A disk that fails or hangs under a live process, for files whose paths begin alike.
+"""Makes writes fail or hang in a running process, for all files with a given path prefix.
 
-A small C library comes before the real calls (`failing.c`); a file says what goes wrong now.
+The preloaded library `failing.c` intercepts the calls and reads the current fault from a file.
 """
 
 from collections.abc import Mapping
@@ -14,28 +14,28 @@ SOURCE = Path(__file__).with_name("failing.c")
 
 @dataclass(frozen=True)
 class FailingDisk:
-    """Faults of all processes that run with its `environment`. `directory` holds its own files."""
+    """Controls the disk faults of all processes that run with `environment`."""
 
     directory: Path
 
     @property
     def environment(self) -> Mapping[str, str]:
-        """For the processes; NoCompilerError without a C compiler."""
+        """Environment variables that preload the library. Needs a C compiler."""
         library = self.directory / "failing.so"
         if not library.exists():
             compile_library(SOURCE, library)
         return {"LD_PRELOAD": str(library), "INTERTIE_DISK_FAULTS": str(self._faults)}
 
     def refuse(self, files: Path) -> None:
-        """Writing and syncing files whose paths begin so fail with EIO from now on."""
+        """Make writes and syncs fail with EIO for paths with this prefix."""
         self._tell(f"eio {files}")
 
     def slow_down(self, files: Path, sync_s: int) -> None:
-        """Each sync of files whose paths begin so takes so much longer from now on."""
+        """Delay each sync by `sync_s` seconds for paths with this prefix."""
         self._tell(f"slow {files} {sync_s}")
 
     def heal(self) -> None:
-        """All is well again; what hangs ends as it began. Idempotent."""
+        """Remove the fault. Syncs that are already delayed still take their full time."""
         self._faults.unlink(missing_ok=True)
 
     @property

@@ -1,4 +1,4 @@
-"""A small file system of memory, to fill to its last block: needs root, and leave to mount."""
+"""A small tmpfs that a test can fill completely. Needs root and permission to mount."""
 
 import os
 import subprocess
@@ -10,13 +10,13 @@ BLOCK = bytes(4096)
 
 @dataclass(frozen=True)
 class SmallDisk:
-    """One that is mounted at a path; `unmount` it in the end."""
+    """A mounted tmpfs. Call `unmount` at the end."""
 
     path: Path
 
     @classmethod
     def mount(cls, path: Path, size: int) -> "SmallDisk | None":
-        """Make one of some bytes; None where this machine lets us mount nothing."""
+        """Mount a tmpfs of `size` bytes. Return None if this machine does not permit it."""
         path.mkdir(parents=True, exist_ok=True)
         options = f"size={size},mode=0700"
         command = ["mount", "-t", "tmpfs", "-o", options, "tmpfs", str(path)]
@@ -28,7 +28,7 @@ class SmallDisk:
         return cls(path)
 
     def fill(self) -> None:
-        """Take all that is left."""
+        """Use up all free space."""
         with (self.path / "filler").open("ab", buffering=0) as filler:
             try:
                 while True:
@@ -37,9 +37,9 @@ class SmallDisk:
                 pass
 
     def free(self) -> None:
-        """Give it back; idempotent."""
+        """Release the space used by `fill`."""
         (self.path / "filler").unlink(missing_ok=True)
 
     def unmount(self) -> None:
-        """Let it go, with all that is on it."""
+        """Unmount the file system and discard its contents."""
         subprocess.run(["umount", "--lazy", str(self.path)], check=True)

@@ -1,8 +1,8 @@
-"""A stand-in for NVIDIA's management library, to test what talks to NVML without a GPU.
+"""A fake NVIDIA Management Library (NVML), for testing without a GPU.
 
-It is a real shared library with NVML's ABI (`nvml.c`), compiled where it is needed: what is tested
-is the real `nvidia-ml-py` and our code above it. It must be loaded before Python looks for the real
-one, so programs under test run in a process apart with `environment(...)`.
+`nvml.c` is a shared library with NVML's ABI, so the tests use the real `nvidia-ml-py`. It must be
+on the library path before Python starts, so run the code under test in a subprocess with
+`environment(...)`.
 """
 
 import os
@@ -45,7 +45,7 @@ class FakeLink:
 
 @dataclass(frozen=True, slots=True)
 class FakeGpu:
-    """One device, by default a healthy H100; None in a field: it does not support that."""
+    """One device, by default a healthy H100. A field set to None is reported as unsupported."""
 
     uuid: str
     bus_id: str
@@ -67,7 +67,7 @@ class FakeGpu:
     errors: Mapping[str, int] = field(default_factory=dict)
 
     def lines(self, index: int) -> list[str]:
-        """The device's part of the state file."""
+        """Return the device's lines of the state file."""
         values: dict[str, object] = {
             "uuid": self.uuid,
             "bus_id": self.bus_id,
@@ -112,7 +112,7 @@ def write_state(
     cuda: int = 12040,
     errors: Mapping[str, int] | None = None,
 ) -> None:
-    """Write the machine that the library shows; may be called again while a program runs."""
+    """Write the state that the library reports. May be called while a program is running."""
     lines = [f"system.driver = {driver}", f"system.cuda = {cuda}", f"system.count = {len(gpus)}"]
     lines += [f"system.error.{function} = {code}" for function, code in (errors or {}).items()]
     for index, gpu in enumerate(gpus):
@@ -123,5 +123,5 @@ def write_state(
 
 
 def environment(library: Path, state: Path) -> dict[str, str]:
-    """The environment of this process with the library in front of the real one."""
+    """Return the current environment with the fake library first on the library path."""
     return os.environ | {"LD_LIBRARY_PATH": str(library.parent), "FAKE_NVML_STATE": str(state)}

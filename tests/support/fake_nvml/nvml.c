@@ -1,12 +1,12 @@
-/* A stand-in for libnvidia-ml.so.1: the calls that Intertie's probes make, over a text file.
+/* A fake libnvidia-ml.so.1 that implements the calls used by Intertie's GPU fingerprinting.
  *
- * Loaded in place of the driver's library by LD_LIBRARY_PATH, so that the real nvidia-ml-py talks to
- * it by the real ABI. The file named by FAKE_NVML_STATE has lines `key = value`, read again at each
- * call, so that a test can change the machine while a program runs. A key that is missing means "not
- * supported". Keys: system.<what>, gpu<I>.<what>, gpu<I>.mig<J>.<what>. Two keys make trouble:
- *   gpu<I>.lost_after = N        after N calls on it the device is lost
- *   gpu<I>.error.<function> = C  that function answers with NVML's code C
- * Written from NVML's published API reference; holds no code of NVIDIA's. Single-threaded.
+ * LD_LIBRARY_PATH loads it in place of the driver's library, so the real nvidia-ml-py calls it
+ * through the real ABI. The file named by FAKE_NVML_STATE has `key = value` lines. It is read on
+ * every call, so a test can change it while a program runs. A missing key means "not supported".
+ * Keys: system.<field>, gpu<I>.<field>, gpu<I>.mig<J>.<field>. Two keys inject faults:
+ *   gpu<I>.lost_after = N        the device is lost after N calls
+ *   gpu<I>.error.<function> = C  the function returns the NVML error code C
+ * Written from the public NVML API reference; contains no NVIDIA code. Not thread-safe.
  */
 
 #include <stdio.h>
@@ -27,7 +27,7 @@ enum {
 };
 enum { MAX_GPUS = 16, MAX_MIGS = 8, TEXT = 256 };
 
-/* A handle points at its place in one of these tables; mig -1 is the GPU itself. */
+/* A handle points to an entry in one of these tables; mig -1 is the GPU itself. */
 struct nvmlDevice_st { int gpu, mig; };
 typedef struct nvmlDevice_st *nvmlDevice_t;
 static struct nvmlDevice_st devices[MAX_GPUS][MAX_MIGS + 1];
@@ -55,7 +55,7 @@ static int calls[MAX_GPUS];
 static int xids_told[MAX_GPUS];
 static int watched[MAX_GPUS];
 
-/* The value of a key, or 0. */
+/* Return the value of a key, or NULL. */
 static int find(const char *key, char value[TEXT])
 {
     const char *path = getenv("FAKE_NVML_STATE");
@@ -92,7 +92,7 @@ static nvmlReturn_t system_text(const char *key, char *out, unsigned int size)
     return SUCCESS;
 }
 
-/* What a call on a device must answer before it is even looked at. */
+/* Return the error that applies to this call before any value is read, if there is one. */
 static nvmlReturn_t enter(nvmlDevice_t device, const char *function)
 {
     char key[TEXT], value[TEXT];
@@ -320,7 +320,7 @@ nvmlReturn_t nvmlDeviceGetUtilizationRates(nvmlDevice_t device, nvmlUtilization_
     return answer;
 }
 
-/* ---- health: ecc = enabled corrected uncorrected uncorrected-for-ever; rows = c u pending failed ---- */
+/* ---- health: ecc = enabled corrected uncorrected uncorrected-lifetime; rows = c u pending failed ---- */
 
 nvmlReturn_t nvmlDeviceGetEccMode(nvmlDevice_t device, int *current, int *pending)
 {
@@ -470,7 +470,7 @@ nvmlReturn_t nvmlDeviceGetComputeInstanceId(nvmlDevice_t device, unsigned int *o
     return answer;
 }
 
-/* ---- XID events: xids = numbers; each is told once ---- */
+/* ---- XID events: xids = numbers; each is reported once ---- */
 
 nvmlReturn_t nvmlEventSetCreate(void **out)
 {

@@ -1,1 +1,1 @@
-"""Scripted peers over real links: what a service talks to in its own tests."""
+"""Scripted peers that talk to a real service over gRPC."""

@@ -1,7 +1,7 @@
-"""A scripted agent over a real link: attaches to a region, starts what it is told to start.
+"""A fake agent that connects to a real region.
 
-Runs are not processes: a test ends them by `end`. It keeps what was not acknowledged and sends it
-again after each attach, as the real agent does, so that a region can be killed under it.
+It starts no processes: the test ends a run by calling `end`. Like the real agent, it resends
+unacknowledged messages after each reconnect, so tests can restart the region.
 """
 
 import asyncio
@@ -51,7 +51,7 @@ Call = grpc.aio.StreamStreamCall[pb.AttachRequest, pb.AttachResponse]
 
 @dataclass(slots=True)
 class Held:
-    """A run that the agent has, until its end is acknowledged."""
+    """A run on the fake agent. It is kept until its end is acknowledged."""
 
     order: StartRun
     state: RunState = RunState.STARTING
@@ -62,15 +62,15 @@ class Held:
 
 
 class FakeAgent:
-    """See the module's text.
+    """An agent that obeys commands and reports what the test requests.
 
     Args:
-        node: its id, as in its certificate.
-        target: where the region serves; a function, as its port may change.
-        server_name: the name that the region proves.
-        channels: of the node's identity.
-        clock: instants of updates.
-        capability: what it has.
+        node: Node ID, as in its certificate.
+        target: Returns the region's address, which may change.
+        server_name: Expected name in the region's certificate.
+        channels: Channels with the node's identity.
+        clock: Source of timestamps.
+        capability: The node's resources.
     """
 
     def __init__(
@@ -106,15 +106,15 @@ class FakeAgent:
 
     @property
     def is_attached(self) -> bool:
-        """Whether the region has welcomed the present stream."""
+        """Whether the region has accepted the current session."""
         return self.welcome is not None
 
     def start(self) -> None:
-        """Attach, and attach again whenever the stream breaks."""
+        """Connect, and reconnect whenever the stream closes."""
         self._task = asyncio.create_task(self._run(), name=f"agent {self.node}")
 
     async def stop(self) -> None:
-        """Hang up; what it holds stays, as after a crash of the link process."""
+        """Disconnect but keep the runs, as after a crash of the agent process."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -122,21 +122,21 @@ class FakeAgent:
         self.welcome = None
 
     def lose_everything(self) -> None:
-        """The supervisor dies, and all runs with it."""
+        """Simulate a supervisor crash, which loses all runs."""
         self.runs.clear()
         self.supervisor += "+"
 
-    # --- what tests make it do -------------------------------------------------------------------
+    # --- Actions ---
 
     def run_of(self, task: str) -> Held:
-        """The newest run of a task on this node."""
+        """Return the newest run of a task on this node."""
         return max(
             (held for (name, _), held in self.runs.items() if name == task),
             key=lambda held: held.order.token,
         )
 
     def sample(self, task: str, ran_ms: int = 1_000, *, final: bool = False) -> None:
-        """Report one interval of a run."""
+        """Report one usage interval of a run."""
         held = self.run_of(task)
         held.intervals += 1
         now_ms = self._clock.now().utc_ms
@@ -165,7 +165,7 @@ class FakeAgent:
         outputs: tuple[StoredFile, ...] = (),
         logs: tuple[StoredFile, ...] = (),
     ) -> None:
-        """A run ends: its last sample, then its end."""
+        """Report a run's final sample and its end."""
         self.sample(task, ran_ms, final=True)
         held = self.run_of(task)
         held.end = AgentRunUpdate(
@@ -185,7 +185,7 @@ class FakeAgent:
         self._out.put_nowait(held.end)
 
     def checkpoint(self, task: str, step: int, manifest: str = "ab" * 32) -> None:
-        """A run has written a checkpoint."""
+        """Report a checkpoint."""
         held = self.run_of(task)
         self._out.put_nowait(
             CheckpointOffer(
@@ -194,10 +194,10 @@ class FakeAgent:
         )
 
     def say(self, message: FromAgent) -> None:
-        """Say anything."""
+        """Send any message."""
         self._out.put_nowait(message)
 
-    # --- the link --------------------------------------------------------------------------------
+    # --- Session ---
 
     async def _run(self) -> None:
         while True:
@@ -206,7 +206,7 @@ class FakeAgent:
             except grpc.aio.AioRpcError as failure:
                 self.problem = error_from_rpc(failure)
             except asyncio.InvalidStateError:
-                pass  # written to a stream that is over
+                pass  # The stream closed during a write.
             self.welcome = None
             await asyncio.sleep(RETRY_S)
 
@@ -256,7 +256,7 @@ class FakeAgent:
         )
 
     def _again(self) -> None:
-        """Send what was not acknowledged again, in order."""
+        """Queue all unacknowledged messages again, in order."""
         self._out = asyncio.Queue()
         for held in self.runs.values():
             for sample in held.unacked:

@@ -1,7 +1,6 @@
-"""A scripted federation over a real link: assigns what a test tells it to, remembers what it hears.
+"""A fake federation that real regions connect to. Prefer the real one where it can run.
 
-Answers leases by itself and closes ended runs; grants are signed by a real key over a real tree.
-Must not be used where the real federation can run.
+It grants leases and closes ended runs automatically. Grants have real signatures and proofs.
 """
 
 import asyncio
@@ -52,18 +51,18 @@ M = TypeVar("M")
 
 @dataclass(frozen=True, slots=True)
 class Submitted:
-    """What a test assigned."""
+    """A task that the test has assigned."""
 
     task: str
     assign: Assign
 
 
 class FakeFederation(pb_grpc.FederationSessionServiceServicer):
-    """See the module's text.
+    """Sends the assignments that the test requests, and records all received messages.
 
     Args:
-        clock: for grants.
-        lease_ms: length of the leases that it grants.
+        clock: Source of the timestamps in grants.
+        lease_ms: Duration of the granted leases, or 0 to grant none.
     """
 
     def __init__(self, clock: Clock, *, lease_ms: int = 20_000) -> None:
@@ -81,24 +80,24 @@ class FakeFederation(pb_grpc.FederationSessionServiceServicer):
         self._reads: dict[int, asyncio.Future[ByteChunk]] = {}
         self._count = 0
 
-    # --- what tests make it do -------------------------------------------------------------------
+    # --- Actions ---
 
     def send(self, region: str, message: FromFederation) -> None:
-        """Say anything to a region."""
+        """Send any message to a region."""
         self._out[region].put_nowait(message)
 
     def cut(self, region: str) -> None:
-        """End the stream of a region."""
+        """Close a region's session."""
         queue = self._out.get(region)
         if queue is not None:
             queue.put_nowait(None)
 
     def is_attached(self, region: str) -> bool:
-        """Whether the region has a stream."""
+        """Return whether the region has a session."""
         return region in self._out
 
     def new_task(self) -> str:
-        """The name of a task that never was."""
+        """Return a new task name."""
         self._count += 1
         return str(TaskName(PROJECT, task_id(3, f"01890000-0000-7000-8000-{self._count:012x}")))
 
@@ -113,7 +112,7 @@ class FakeFederation(pb_grpc.FederationSessionServiceServicer):
         checkpoint: CheckpointRef | None = None,
         altered: Altered | None = None,
     ) -> Submitted:
-        """Assign a task to a region; `altered` may spoil the message."""
+        """Assign a task to a region. `altered` can modify the message before it is sent."""
         task = task or self.new_task()
         id_ = TaskName.parse(task).id
         grant = Grant(
@@ -158,7 +157,7 @@ class FakeFederation(pb_grpc.FederationSessionServiceServicer):
         return Submitted(task, assign)
 
     async def read(self, region: str, request: ReadBytes) -> ByteChunk:
-        """Read a chunk through the link."""
+        """Send a read request and return the response."""
         self._count += 1
         future: asyncio.Future[ByteChunk] = asyncio.get_running_loop().create_future()
         self._reads[self._count] = future
@@ -166,14 +165,14 @@ class FakeFederation(pb_grpc.FederationSessionServiceServicer):
         async with asyncio.timeout(20):
             return await future
 
-    # --- what tests ask --------------------------------------------------------------------------
+    # --- Queries ---
 
     def last(self, of_type: type[M]) -> M | None:
-        """The newest message of a kind."""
+        """Return the newest received message of a type."""
         return next((m for m in reversed(self.heard) if isinstance(m, of_type)), None)
 
     def ack(self, task: str) -> AssignAck | None:
-        """The newest answer to the assignment of a task."""
+        """Return the newest acknowledgement of a task's assignment."""
         acks = [m for m in self.heard if isinstance(m, AssignAck) and m.task == task]
         return acks[-1] if acks else None
 
@@ -187,12 +186,12 @@ class FakeFederation(pb_grpc.FederationSessionServiceServicer):
         """The newest offer."""
         return self.last(Offer)
 
-    # --- the link --------------------------------------------------------------------------------
+    # --- Session ---
 
     async def Attach(
         self, request_iterator: AsyncIterator[pb.AttachRequest], context: Context
     ) -> AsyncIterator[pb.AttachResponse]:
-        """Serve a region."""
+        """Serve a region's session."""
         del context
         requests = aiter(request_iterator)
         first = await anext(requests)

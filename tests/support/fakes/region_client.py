@@ -1,12 +1,11 @@
-"""A scripted region: speaks FederationSessionService to a real federation and runs nothing.
+"""A fake region that connects to a real federation. Prefer the real one where it can run.
 
     region = FakeRegion(channel, "eu", "DE/DE-HE/fra1")
-    await region.attach()                      hello, lease, summary; then it answers by itself
-    run = await region.run_of(task_name)       accepted and told as RUNNING
-    await region.end(run, Outcome.SUCCEEDED)
+    await region.attach()                 # From now on it responds automatically.
+    await region.run_of(task)             # Accepted and reported as RUNNING.
+    await region.end(task, Outcome.SUCCEEDED)
 
-It keeps its runs over broken links, as a real one keeps them in its store. `silent` kinds of
-messages are swallowed as if lost. Must not be used where the real regional service can run.
+It starts no processes. Like a real region, it keeps its runs across reconnects.
 """
 
 import asyncio
@@ -65,7 +64,7 @@ ROOMY = NodeClass(
     free_cpu=6_400_000,
     free_memory=512 << 40,
 )
-"""A hundred large nodes that nothing runs on."""
+"""A hundred large, idle nodes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,21 +84,18 @@ class FakeRun:
 
 @dataclass(slots=True)
 class FakeRegion:
-    """See the module's text.
+    """A region that responds automatically and reports what the test requests.
 
-    Args:
-        channel: to the federation, under the identity of the region's scheduler.
-        region: its id.
-        jurisdiction: where it is.
-        incarnation: this life of it.
-        log_vkey: the key of its metering log.
-        features: optional parts of the protocol that it says it speaks.
-        grant_keys: whose grants it believes; assignments with others are refused.
-        runs_at_once: whether accepted runs are told as RUNNING at once.
-        refusal: a reason with which every assignment is refused.
-        silent: kinds of messages of the federation that it never gets.
-        logs: bytes by task, stream or output path, for reads.
-        high_water: the mark of the federation's store that it shows when it attaches.
+    Attributes:
+        channel: Channel to the federation, with the identity of the region's scheduler.
+        log_vkey: Verifier key of its metering log.
+        features: Optional protocol features to advertise.
+        grant_keys: If set, each grant must be signed by one of these keys.
+        runs_at_once: Report accepted runs as RUNNING immediately.
+        refusal: If set, reject every assignment with this reason.
+        ignored: Message types to drop, as if they were lost.
+        logs: Data for read requests, by task and stream or output path.
+        high_water: The high-water mark of the federation's store to present in the hello.
     """
 
     channel: grpc.aio.Channel
@@ -126,10 +122,10 @@ class FakeRegion:
     _reader: "asyncio.Task[None] | None" = None
     _beating: "asyncio.Task[None] | None" = None
 
-    # --- the link --------------------------------------------------------------------------------
+    # --- Session ---
 
     async def attach(self) -> None:
-        """Dial, say hello, ask for a lease, say what there is. Raises what the federation says."""
+        """Connect, send a summary and obtain a lease. Raises the federation's error, if any."""
         metadata = clock_metadata(SystemClock())
         call = told_why(FederationSessionServiceStub(self.channel).Attach(metadata=metadata))
         self._call = call
@@ -137,8 +133,8 @@ class FakeRegion:
         async with asyncio.timeout(WAIT_TIMEOUT_S):
             first = await call.read()
         if not isinstance(first, pb.AttachResponse):
-            await call  # raises the status
-            raise AssertionError("the federation ended the stream without a word")
+            await call  # Raises the gRPC status.
+            raise AssertionError("the federation closed the stream without a response")
         self._reader = asyncio.create_task(self._read(call), name=f"fake region {self.region}")
         for envelope in first.messages:
             await self._on(federation_message_from_pb(envelope))
@@ -150,7 +146,7 @@ class FakeRegion:
         )
 
     async def detach(self) -> None:
-        """Drop the link without a word; idempotent."""
+        """Cancel the stream, if there is one."""
         if self._beating is not None:
             self._beating.cancel()
             await asyncio.gather(self._beating, return_exceptions=True)
@@ -163,7 +159,7 @@ class FakeRegion:
         self._call = self._reader = None
 
     async def ended(self) -> grpc.aio.AioRpcError | None:
-        """Wait for the federation to end the link; how it did."""
+        """Wait until the federation closes the session. Return its error, if any."""
         assert self._reader is not None, "not attached"
         try:
             async with asyncio.timeout(WAIT_TIMEOUT_S):
@@ -173,11 +169,11 @@ class FakeRegion:
         return None
 
     async def send(self, message: FromRegion) -> None:
-        """Say something."""
+        """Send any message."""
         await self._write(message)
 
     async def summarise(self) -> None:
-        """Advertise what there is."""
+        """Send a resource summary."""
         self._revision += 1
         await self.send(
             Summary(
@@ -189,12 +185,12 @@ class FakeRegion:
             )
         )
 
-    # --- runs ------------------------------------------------------------------------------------
+    # --- Runs ---
 
     async def run_of(self, task: str, n: int = 0) -> FakeRun:
-        """Wait until a run of this task (the n-th, or any) is here, and told as far as it will be.
+        """Wait for a task's run with epoch number `n` (0 for any), and return it.
 
-        What is said of a run before that would be overtaken by its own beginning.
+        Also wait for its automatic RUNNING update, which would otherwise overwrite later changes.
         """
 
         def here() -> FakeRun | None:
@@ -205,11 +201,11 @@ class FakeRegion:
             return None if begins else run
 
         found = await eventually(here, WAIT_TIMEOUT_S, what=f"a run of {task}")
-        assert found is not None, "eventually returns what is true"
+        assert found is not None, "eventually returns a true value"
         return found
 
     async def tell(self, task: str, **changes: object) -> FakeRun:
-        """Change a run and tell the federation."""
+        """Change a run's fields and report its new state."""
         run = replace(self.runs[task], **changes)  # type: ignore[arg-type] # checked by replace
         self.runs[task] = run
         await self._tell(run)
@@ -223,7 +219,7 @@ class FakeRegion:
         outputs: Mapping[str, bytes] | None = None,
         failure: FailureClass | None = None,
     ) -> None:
-        """End a run; the federation closes it in its own time."""
+        """End a run. The federation closes it later."""
         files = []
         for path, data in (outputs or {}).items():
             self.logs[task, path] = data
@@ -233,15 +229,16 @@ class FakeRegion:
         await self._tell(run, failure)
 
     def heard_of(self, kind: type[FromFederation]) -> list[FromFederation]:
-        """All messages of a kind so far."""
+        """Return all received messages of a type."""
         return [message for message in self.heard if isinstance(message, kind)]
 
-    # --- inside ----------------------------------------------------------------------------------
+    # --- Internals ---
 
     def _is_settled(self) -> bool:
-        """Whether what belongs to attaching was said and answered.
+        """Return whether the handshake is complete and no write is in progress.
 
-        A stream that the other side ends while we write shows a fault of ours instead of theirs.
+        If the server closes the stream during a write, gRPC reports a local error instead of the
+        server's status.
         """
         over = self._reader is None or self._reader.done()
         answered = bool(self.heard_of(LeaseGrant)) and not self._writing.locked()
@@ -263,22 +260,22 @@ class FakeRegion:
     async def _heartbeat(
         self, call: grpc.aio.StreamStreamCall[pb.AttachRequest, pb.AttachResponse]
     ) -> None:
-        """Speak now and then, as a region does: one that says nothing is taken for frozen."""
+        """Send summaries periodically, so that the federation considers the region reachable."""
         while not call.done() and self._call is call:
             await asyncio.sleep(HEARTBEAT_S)
             await self.summarise()
 
     async def _write(self, message: FromRegion) -> None:
         request = pb.AttachRequest(messages=[region_message_to_pb(message)])
-        async with self._writing:  # grpc takes one write of a call at a time
+        async with self._writing:  # gRPC allows one write at a time.
             if self._call is not None:
                 with suppress(asyncio.InvalidStateError, grpc.aio.AioRpcError):
-                    await self._call.write(request)  # why it failed is told to the reader
+                    await self._call.write(request)  # The reader gets the error.
 
     async def _read(
         self, call: "grpc.aio.StreamStreamCall[pb.AttachRequest, pb.AttachResponse]"
     ) -> None:
-        # Not `async for`: grpc.aio allows one way of reading a call, and `attach` has read.
+        # grpc.aio does not allow `async for` after `attach` has called `read`.
         while isinstance(response := await call.read(), pb.AttachResponse):
             for envelope in response.messages:
                 message = federation_message_from_pb(envelope)
@@ -304,7 +301,7 @@ class FakeRegion:
             case ReadBytes():
                 await self.send(self._chunk(message))
             case _:
-                pass  # leases and let-go offers ask for no answer
+                pass  # Lease grants and offer releases need no response.
 
     async def _offer(self, request: OfferRequest) -> None:
         await self.send(

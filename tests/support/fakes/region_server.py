@@ -1,15 +1,15 @@
-"""A scripted region: speaks AgentSessionService and BlobService to real agents over real mTLS.
+"""A fake region that real agents connect to over mTLS. Prefer the real one where it can run.
 
     region = ScriptedRegion(pki, tmp_path / "blobs")
     await region.up()
     await region.attached("n1")
-    region.send("n1", order("projects/p/tasks/...", ["true"]))
-    end = await region.ended("n1", task)
+    command = start_order("projects/p/tasks/...", ["true"])
+    region.send("n1", command)
+    end = await region.ended(command)
 
-It keeps its books as a real region does: samples by number and once, checkpoints by
-compare-and-swap, an end only after its samples; what breaks a rule is a failed assertion in
-`faults`. What it answers can be switched off, as if answers were lost. Must not be used where the
-real regional service can run.
+It applies the rules of a real region: samples are numbered and counted once, a checkpoint only
+replaces an older one, and the end of a run follows its samples. Violations are collected in
+`errors`. Responses can be switched off to simulate their loss.
 """
 
 import asyncio
@@ -65,7 +65,7 @@ _BLOBS = "/intertie.api.federation.v1.BlobService/"
 
 @dataclass(slots=True)
 class Books:
-    """What a region keeps of one run."""
+    """Everything that the fake region has received about one run."""
 
     updates: list[AgentRunUpdate] = field(default_factory=list)
     samples: list[UsageSample] = field(default_factory=list)
@@ -73,16 +73,16 @@ class Books:
     checkpoint: CheckpointRef | None = None
     end: AgentRunUpdate | None = None
     ends: int = 0
-    """Ends that were told, repetitions included."""
+    """Number of end reports, including repeats."""
 
     @property
     def states(self) -> list[RunState]:
-        """Distinct states in the order in which they were told."""
+        """The reported states in order, without consecutive repeats."""
         return [state for state, _ in itertools.groupby(u.state for u in self.updates)]
 
     @property
     def run_ms(self) -> int:
-        """What all samples add up to."""
+        """Total run time of all samples."""
         return sum(sample.boot_ms for sample in self.samples)
 
 
@@ -93,14 +93,15 @@ class _Link:
 
 
 class ScriptedRegion(pb_grpc.AgentSessionServiceServicer):
-    """See the module's text.
+    """Sends the commands that the test requests, and validates the agents' messages.
 
     Args:
-        pki: whose regional CA issues our identity.
-        blobs: directory of the blob root.
-        region: our id.
-        lease_ms: what heartbeats are answered with.
-        heartbeat_ms: how often agents heartbeat.
+        pki: Issues the region's identity.
+        blobs: Directory of the blob store.
+        region: Region ID.
+        jurisdiction: Jurisdiction path to send to agents.
+        lease_ms: Duration of the lease granted for each heartbeat.
+        heartbeat_ms: Heartbeat interval to request from agents.
     """
 
     def __init__(
@@ -135,15 +136,15 @@ class ScriptedRegion(pb_grpc.AgentSessionServiceServicer):
         self._life = 0
         self.port = 0
 
-    # --- life ------------------------------------------------------------------------------------
+    # --- Lifecycle ---
 
     @property
     def address(self) -> str:
-        """Where it serves; the same after a restart."""
+        """The server's address. It stays the same after a restart."""
         return f"127.0.0.1:{self.port}"
 
     async def up(self) -> None:
-        """Serve; again on the same port after `down`."""
+        """Start serving. After `down`, the same port is reused."""
         nodes = frozenset({Role.NODE})
         server = Server(
             IdentityDirectory(self._identity, self._pki.trust_domain),
@@ -166,14 +167,14 @@ class ScriptedRegion(pb_grpc.AgentSessionServiceServicer):
         self._life = next(self._lives)
 
     async def down(self) -> None:
-        """Stop serving, as a crash looks from outside; the books stay."""
+        """Stop serving abruptly, but keep the run records."""
         if self._server is not None:
             for link in self._links.values():
                 link.outbox.close(error(Reason.SHUTTING_DOWN, "The region is stopping."))
             await self._server.stop(0)
             self._server = None
 
-    # --- orders ----------------------------------------------------------------------------------
+    # --- Commands ---
 
     def send(self, node: str, message: FromRegionToAgent) -> None:
         """Send one message to an attached node."""
@@ -209,63 +210,65 @@ class ScriptedRegion(pb_grpc.AgentSessionServiceServicer):
         async with asyncio.timeout(WAIT_TIMEOUT_S):
             return await future
 
-    # --- what tests ask --------------------------------------------------------------------------
+    # --- Queries ---
 
     def is_attached(self, node: str) -> bool:
-        """Whether a node's link stands."""
+        """Return whether a node has an open session."""
         link = self._links.get(node)
         return link is not None and not link.outbox.is_closed
 
     async def attached(self, node: str) -> None:
-        """Wait for a node."""
+        """Wait until a node has connected."""
         await eventually(lambda: self.is_attached(node), WAIT_TIMEOUT_S, what=f"{node} attaches")
 
     async def detached(self, node: str) -> None:
-        """Wait until a node is gone."""
+        """Wait until a node has disconnected."""
         await eventually(
             lambda: not self.is_attached(node), WAIT_TIMEOUT_S, what=f"{node} detaches"
         )
 
     def book(self, order: StartRun) -> Books:
-        """The books of a run."""
+        """Return the record of a run."""
         return self.books.setdefault((order.task, order.token), Books())
 
     async def told(self, order: StartRun, state: RunState) -> AgentRunUpdate:
-        """Wait until a state of a run was told."""
+        """Wait until a run is reported in this state."""
 
         def found() -> AgentRunUpdate | None:
             updates = self.book(order).updates
             return next((update for update in updates if update.state is state), None)
 
-        update = await eventually(found, WAIT_TIMEOUT_S, what=f"{order.task} is told {state}")
-        assert update is not None, "eventually returns something true"
+        update = await eventually(
+            found, WAIT_TIMEOUT_S, what=f"{order.task} is reported as {state}"
+        )
+        assert update is not None, "eventually returns a true value"
         return update
 
     async def ended(self, order: StartRun, within_s: float = WAIT_TIMEOUT_S) -> AgentRunUpdate:
         """Wait for the end of a run."""
         book = self.book(order)
         end = await eventually(lambda: book.end, within_s, what=f"{order.task} ends")
-        assert end is not None, "eventually returns something true"
+        assert end is not None, "eventually returns a true value"
         assert not self.faults, self.faults
         return end
 
     async def committed(self, order: StartRun, step: int) -> CheckpointRef:
-        """Wait until a checkpoint of at least a step is committed."""
+        """Wait until a checkpoint of this step or a later one is committed."""
         book = self.book(order)
         await eventually(
             lambda: book.checkpoint is not None and book.checkpoint.step >= step,
             WAIT_TIMEOUT_S,
             what=f"{order.task} commits step {step}",
         )
-        assert book.checkpoint is not None, "just seen"
+        assert book.checkpoint is not None, "checked above"
         return book.checkpoint
 
-    # --- the service -----------------------------------------------------------------------------
+    # --- Session ---
 
     async def Attach(
         self, request_iterator: AsyncIterator[pb.AttachRequest], context: Context
     ) -> AsyncIterator[pb.AttachResponse]:
-        """One link."""
+        """Serve an agent's session."""
         del context
         requests = aiter(request_iterator)
         first = await anext(requests)
@@ -400,7 +403,7 @@ def start_order(
     env: Mapping[str, str] | None = None,
     **changes: Any,  # noqa: ANN401 - fields of StartRun
 ) -> StartRun:
-    """A StartRun with the defaults of a small task, as `regional.domain.runs.commands` makes it."""
+    """Return a start command for a small task, like those that the real region builds."""
     fields: dict[str, Any] = {
         "task": task,
         "run": n,

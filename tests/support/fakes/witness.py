@@ -1,8 +1,7 @@
-"""A witness and mirror over MeteringService, with a queue of faults: the pure decision of
-`intertie.metering.log.witness` over dictionaries.
+"""A fake witness and mirror for metering logs.
 
-Serves what a region needs of the federation's metering: GetWitnessed, PushEntries,
-AddLogCheckpoint, PullEntries. Faults are answers given instead of the real one.
+It serves the part of MeteringService that a region needs, using the real witness logic on in-memory
+state.
 """
 
 from collections import deque
@@ -20,11 +19,11 @@ PIECE = 500
 
 
 class FakeWitness(pb_grpc.MeteringServiceServicer):
-    """See the module's text.
+    """An in-memory witness. Responses queued in `faults` replace the next cosignatures.
 
     Args:
-        name: of the witness key.
-        clock: for cosignatures.
+        name: Name of the witness key.
+        clock: Source of the cosignature timestamps.
     """
 
     def __init__(self, name: str, clock: Clock) -> None:
@@ -38,17 +37,17 @@ class FakeWitness(pb_grpc.MeteringServiceServicer):
         self._clock = clock
 
     def size(self, origin: str) -> int:
-        """How much of a log is cosigned."""
+        """Return the cosigned size of a log."""
         return self.states.get(origin, WitnessState()).size
 
     def _check(self) -> None:
         if self.is_away:
-            raise error(Reason.STORE_UNAVAILABLE, "The witness is away.")
+            raise error(Reason.STORE_UNAVAILABLE, "The witness is unavailable.")
 
     async def GetWitnessed(
         self, request: pb.GetWitnessedRequest, context: Context
     ) -> pb.GetWitnessedResponse:
-        """What was cosigned last."""
+        """Return the last cosigned checkpoint."""
         del context
         self._check()
         state = self.states.get(request.origin, WitnessState())
@@ -58,7 +57,7 @@ class FakeWitness(pb_grpc.MeteringServiceServicer):
     async def PushEntries(
         self, request: pb.PushEntriesRequest, context: Context
     ) -> pb.PushEntriesResponse:
-        """Mirror entries; what is there stays."""
+        """Append new entries to the mirror. Existing entries are not changed."""
         del context
         self._check()
         entries = self.mirror.setdefault(request.origin, [])
@@ -88,7 +87,7 @@ class FakeWitness(pb_grpc.MeteringServiceServicer):
     async def PullEntries(
         self, request: pb.PullEntriesRequest, context: Context
     ) -> AsyncIterator[pb.PullEntriesResponse]:
-        """Entries of the mirror."""
+        """Stream entries from the mirror."""
         del context
         entries = self.mirror.get(request.origin, [])
         end = request.end or len(entries)

@@ -10,7 +10,7 @@ from tests.support.process_log import WITNESS, Life, overlaps, read_lives
 
 def argv(lives: Path, task: str, then: str) -> list[str]:
     """Return a command that runs the logging script and `then` in an empty environment."""
-    told = [f"LIVES={lives}", f"INTERTIE_TASK={task}", f"PATH={os.environ['PATH']}"]
+    told = [f"PROCESS_LOG={lives}", f"INTERTIE_TASK={task}", f"PATH={os.environ['PATH']}"]
     return ["env", "-i", *told, "/bin/sh", "-c", WITNESS + then]
 
 
@@ -25,7 +25,7 @@ def test_process_reports_a_running_process_of_the_same_task(tmp_path: Path) -> N
         subprocess.run(argv(lives, "t2", ""), check=True)
         first.kill()
     found, twice = read_lives(lives)
-    assert [line.split()[:3] for line in twice] == [["twice", "t1", str(first.pid)]]
+    assert [line.split()[:3] for line in twice] == [["duplicate", "t1", str(first.pid)]]
     assert sorted(life.task for life in found) == ["t1", "t1", "t2"]
     subprocess.run(argv(lives, "t1", ""), check=True)
     assert len(read_lives(lives)[1]) == 1, "the first one is dead now"

@@ -56,7 +56,7 @@ OFF_MS = 240_000
 """Clocks are off by at most this: any two of them by less than the 10 minutes that are borne."""
 FULL_S = 4.0
 PATIENT = Patience(retry_s=180.0)
-WORK = WITNESS + "for _ in $(seq $1); do sleep 0.1; say live $$ $me; done; echo done"
+WORK = WITNESS + "for _ in $(seq $1); do sleep 0.1; log_event alive $$ $own_start; done; echo done"
 CPU, MEMORY = 200, 64 << 20
 """Of a task of `person.spec`."""
 NODE = NodeCapability(cpu=2_000, memory=2 << 30, disk=4 << 30, architecture="")
@@ -231,7 +231,7 @@ class Work:
                 str(self.rng.randint(1, 60)),
                 move=self.rng.random() < 0.6,
                 attempts=20,
-                env={"LIVES": str(self.lives)},
+                env={"PROCESS_LOG": str(self.lives)},
             )
             request = f"00000000-0000-4000-8000-{self.rng.getrandbits(48):012x}"
             task = await self._submit(spec, request)

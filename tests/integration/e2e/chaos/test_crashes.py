@@ -32,11 +32,11 @@ SEED = int(os.environ.get("INTERTIE_TEST_SEED", "20261130"))
 KINDS = ("federation", "region", "link", "supervisor", "node", "etcd")
 ROUNDS = 1
 PATIENT = Patience(retry_s=60.0)
-SHORT = WITNESS + "sleep 0.2; say live $$ $me; echo done"
+SHORT = WITNESS + "sleep 0.2; log_event alive $$ $own_start; echo done"
 COMMITS = {"federation": 4, "region": 4, "link": 2, "supervisor": 1}
 """How many each process makes at least while a short task lives, also where many go in one."""
 EVERY_COMMIT = os.environ.get("INTERTIE_TEST_COMMITS") == "all"
-WORK = WITNESS + "for _ in $(seq $1); do sleep 0.1; say live $$ $me; done; echo done"
+WORK = WITNESS + "for _ in $(seq $1); do sleep 0.1; log_event alive $$ $own_start; done; echo done"
 
 
 @dataclass
@@ -57,7 +57,7 @@ class Stream:
                 str(ticks),
                 move=self.rng.random() < 0.5,
                 attempts=20,
-                env={"LIVES": str(self.lives)},
+                env={"PROCESS_LOG": str(self.lives)},
             )
             self.acked.append(await self.person.create(spec))
             await let_pass(self.rng.uniform(0.1, 0.5), "tasks come one after the other")
@@ -118,7 +118,7 @@ class Sniper:
         for file in files.values():
             file.write_text(f"{nth} {when}", encoding="ascii")
         mending = asyncio.create_task(self._mend(kind, names))
-        spec = self.person.spec(SHORT, attempts=20, env={"LIVES": str(self.lives)})
+        spec = self.person.spec(SHORT, attempts=20, env={"PROCESS_LOG": str(self.lives)})
         task = await self.person.create(spec)
         self.acked.append(task)
         await self.person.ended(task, within_s=60)
