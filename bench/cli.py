@@ -24,7 +24,7 @@ TASK_LIST = (str(Path(sys.executable).with_name("intertie")), "task", "list")
 
 
 async def run_tasks(config: Path) -> None:
-    """Give the list some rows."""
+    """Run some tasks, so that the list has rows."""
     async with Client.from_context("dev", config=config) as client:
         spec = TaskSpec(run=RunSpec(command=("/bin/true",)))
         await client.wait_all([str((await client.create_task(spec)).name) for _ in range(TASKS)])
@@ -48,9 +48,9 @@ def main() -> None:
             (elapsed_ms(BASELINE, config), elapsed_ms(TASK_LIST, config)) for _ in range(ROUNDS)
         ]
     out.add(Figure("import_ms", median(baseline for baseline, _ in pairs), "ms"))
-    out.add(Figure("task_list_ms", median(ours for _, ours in pairs), "ms"))
-    ratio = median(ours / baseline for baseline, ours in pairs)
-    out.add(Figure("task_list_vs_import", ratio, "x", "aim: at most 3"))
+    out.add(Figure("task_list_ms", median(actual for _, actual in pairs), "ms"))
+    ratio = median(actual / baseline for baseline, actual in pairs)
+    out.add(Figure("task_list_vs_import", ratio, "x", "target: at most 3"))
 
 
 if __name__ == "__main__":

@@ -1,8 +1,7 @@
-"""How soon a loss is noticed: `python -m bench.detection [-o json]`.
+"""Time to detect a failed node or region: `python -m bench.detection [-o json]`.
 
-Real processes with the default timing. An agent, then the scheduler, is killed (SIGKILL) or falls
-silent (SIGSTOP); the figure is the longest time until its operator or a client reads that it is no
-longer REACHABLE.
+Uses real processes with the default timing. An agent, then the scheduler, is killed (SIGKILL) or
+frozen (SIGSTOP). Each figure is the longest time until the API stops reporting it as REACHABLE.
 """
 
 import asyncio
@@ -21,36 +20,36 @@ from intertie.sdk.pool import PoolClient
 from tests.support.waiting import eventually
 
 ROUNDS = 3
-FAULTS = (("dead", signal.SIGKILL, 3), ("silent", signal.SIGSTOP, 15))
+FAULTS = (("dead", signal.SIGKILL, 3), ("frozen", signal.SIGSTOP, 15))
 Seen = Callable[[], Awaitable[Reachability]]
 
 
-class ByDefault(Cluster):
-    """Without the short times of a development federation."""
+class ProductionTiming(Cluster):
+    """A development cluster with production timing."""
 
     def _config(self, name: str) -> dict[str, configs.Table]:
         return super()._config(name) | {"timing": {}}
 
 
-async def noticed_s(cluster: Cluster, name: str, fault: signal.Signals, seen: Seen) -> float:
-    """Strike one process, and start it again afterwards."""
+async def detection_s(cluster: Cluster, name: str, fault: signal.Signals, seen: Seen) -> float:
+    """Signal a process, return the seconds until that is detected, and restart it."""
 
     async def is_reachable() -> bool:
         return await seen() is Reachability.REACHABLE
 
     await eventually(is_reachable)
     os.kill(pids(cluster)[name], fault)
-    began = time.perf_counter()
+    started_at = time.perf_counter()
     while await is_reachable():  # noqa: ASYNC110 - another process changes it
         await asyncio.sleep(0.02)
-    took = time.perf_counter() - began
+    took = time.perf_counter() - started_at
     cluster.kill(name)
     cluster.start(name)
     return took
 
 
 async def measure(cluster: Cluster, out: Report) -> None:
-    """Each fault, of a node and of a region."""
+    """Measure each fault for a node and for a region."""
     config, region = cluster.layout.context_file, cluster.description.regions["region"].id
     async with (
         Client.from_context("dev", config=config) as client,
@@ -65,15 +64,15 @@ async def measure(cluster: Cluster, out: Report) -> None:
             return (await client.get_region(region)).reachability
 
         for what, name, seen in (("node", "agent-1", of_node), ("region", "region", of_region)):
-            for how, fault, aim_s in FAULTS:
-                times = [await noticed_s(cluster, name, fault, seen) for _ in range(ROUNDS)]
-                out.add(Figure(f"{how}_{what}_s", max(times), "s", f"aim: {aim_s} s"))
+            for how, fault, target_s in FAULTS:
+                times = [await detection_s(cluster, name, fault, seen) for _ in range(ROUNDS)]
+                out.add(Figure(f"{how}_{what}_s", max(times), "s", f"target: {target_s} s"))
 
 
 def main() -> None:
     """Start a federation, measure, stop it."""
     out = report("detection", __doc__ or "")
-    with federation(1, ByDefault) as cluster:
+    with federation(1, ProductionTiming) as cluster:
         asyncio.run(measure(cluster, out))
 
 

@@ -1,9 +1,8 @@
-"""Replicas that are killed while tasks are submitted: `python -m bench.failover [--kills N]`.
+"""Leader failover under load: `python -m bench.failover [--kills N]`.
 
-Three replicas over one PostgreSQL (fsync on) and one etcd, leases of 2 s. The owner is killed with
-SIGKILL again and again, and started again. Counted: for how long nothing was acknowledged, from the
-last acknowledgement before a kill to the first after it, and acknowledged tasks that are not there
-in the end.
+Three replicas share one PostgreSQL (fsync on) and one etcd, with leases of 2 s. The leader is
+repeatedly killed with SIGKILL and restarted. The figures are the gap between acknowledgements
+around each kill, and the number of acknowledged tasks that are missing at the end.
 """
 
 import argparse
@@ -41,11 +40,11 @@ from tests.support.waiting import eventually
 
 REPLICAS = ("r1", "r2", "r3")
 KILLS = 20
-"""If nothing else is asked for."""
+"""Default for `--kills`."""
 TTL_S = 2
 WORKERS = 8
-OWNER = "federation/owner"
-AGAIN = {
+LEADER_KEY = "federation/owner"
+RETRYABLE = {
     grpc.StatusCode.UNAVAILABLE,
     grpc.StatusCode.DEADLINE_EXCEEDED,
     grpc.StatusCode.CANCELLED,
@@ -54,7 +53,7 @@ AGAIN = {
 
 @dataclass(slots=True)
 class Cluster:
-    """The processes and what they share."""
+    """Replica processes with their shared store and etcd."""
 
     root: Path
     pki: FederationPki
@@ -91,20 +90,20 @@ class Cluster:
         assert process.stdout is not None
         assert await asyncio.wait_for(process.stdout.readline(), 60), f"{name} did not start"
 
-    async def owner(self) -> str:
-        """Who owns the shards, "" if nobody does."""
-        entry = await self.etcd.get(OWNER)
+    async def leader(self) -> str:
+        """Return the name of the leader, or "" if there is none."""
+        entry = await self.etcd.get(LEADER_KEY)
         if entry is None:
             return ""
         port = int(entry.value.rpartition(b":")[2])
         return next(name for name, known in self.ports.items() if known == port)
 
     def tasks(self) -> Any:
-        """The task service of all replicas."""
+        """Return a task service stub that can use any replica."""
         return TaskServiceStub(self.channel(random.Random(0).sample(REPLICAS, len(REPLICAS))))
 
     def channel(self, order: Sequence[str]) -> grpc.aio.Channel:
-        """A submitter's, to the first of these replicas that answers."""
+        """Open a client channel to the first of these replicas that responds."""
         path = self.pki.directory("project/bench/ann")
         target = "ipv4:" + ",".join(f"127.0.0.1:{self.ports[name]}" for name in order)
         credentials = channel_credentials(IdentityDirectory(path, self.pki.trust_domain).current)
@@ -114,7 +113,7 @@ class Cluster:
 
 @asynccontextmanager
 async def cluster(replicas: Sequence[str] = REPLICAS) -> AsyncIterator[Cluster]:
-    """Replicas that serve."""
+    """Start the replicas and wait until they serve requests."""
     with (
         tempfile.TemporaryDirectory(prefix="intertie-bench-") as name,
         running_postgres(fsync=True) as postgres,
@@ -124,24 +123,24 @@ async def cluster(replicas: Sequence[str] = REPLICAS) -> AsyncIterator[Cluster]:
         ports = dict(zip(replicas, free_ports(len(replicas)), strict=True))
         pki = federation_pki(root / "pki", regions=["eu"])
         client = EtcdClient(etcd.endpoints)
-        made = Cluster(root, pki, postgres.url(), client, list(etcd.endpoints), ports)
+        result = Cluster(root, pki, postgres.url(), client, list(etcd.endpoints), ports)
         try:
             for replica in replicas:
-                await made.spawn(replica)
-            await eventually(made.owner, 20.0, what="an owner")
-            stub: Any = TaskServiceStub(made.channel(replicas[-1:]))
-            await _answer(stub.ListTasks, pb.ListTasksRequest(parent=PARENT))
-            yield made
+                await result.spawn(replica)
+            await eventually(result.leader, 20.0, what="a leader")
+            stub: Any = TaskServiceStub(result.channel(replicas[-1:]))
+            await _call_with_retry(stub.ListTasks, pb.ListTasksRequest(parent=PARENT))
+            yield result
         finally:
             await client.close()
-            for process in made.processes.values():
+            for process in result.processes.values():
                 with suppress(ProcessLookupError):
                     process.kill()
                 await process.wait()
 
 
 class Load:
-    """Submits without end, each task until it is acknowledged."""
+    """Submits tasks continuously and retries each until it is acknowledged."""
 
     def __init__(self, stub: Any) -> None:
         self.acked: set[str] = set()
@@ -153,7 +152,7 @@ class Load:
         self._workers = [asyncio.create_task(self._work()) for _ in range(WORKERS)]
 
     async def stop(self) -> None:
-        """Finish what was begun."""
+        """Stop after the submissions in progress."""
         self._ending = True
         await asyncio.gather(*self._workers)
 
@@ -164,32 +163,32 @@ class Load:
             self._number += 1
             id_ = str(uuid.uuid5(uuid.NAMESPACE_OID, f"failover {self._number}"))
             request = pb.CreateTaskRequest(parent=PARENT, spec=spec, request_id=id_)
-            task = await _answer(self._stub.CreateTask, request)
+            task = await _call_with_retry(self._stub.CreateTask, request)
             now_s = clock()
             self.longest_s = max(self.longest_s, now_s - (self.last_s or now_s))
             self.last_s = now_s
             self.acked.add(task.name)
 
 
-async def _answer(method: Any, request: object) -> Any:
-    """Ask until somebody answers: a replica may not know yet who owns the shards."""
+async def _call_with_retry(method: Any, request: object) -> Any:
+    """Retry a call until it succeeds; during a failover a replica may have no leader."""
     while True:
         try:
             return await method(request, timeout=2)
         except grpc.aio.AioRpcError as failure:
-            if failure.code() not in AGAIN:
+            if failure.code() not in RETRYABLE:
                 raise
             await asyncio.sleep(0.02)
 
 
-async def measure(to: Report, kills: int) -> None:
-    """Kill, count, look."""
+async def measure(out: Report, kills: int) -> None:
+    """Kill the leader `kills` times and report gaps and lost tasks."""
     async with cluster() as running:
         load = Load(running.tasks())
         gaps_s = []
         for _ in range(kills):
             await _more(load, 50)
-            killed = await eventually(running.owner, 20.0, what="an owner")
+            killed = await eventually(running.leader, 20.0, what="a leader")
             load.longest_s = 0.0
             running.processes[killed].kill()
             await running.processes[killed].wait()
@@ -199,11 +198,11 @@ async def measure(to: Report, kills: int) -> None:
         await load.stop()
         lost = load.acked - await _all(running.tasks())
         limit = f"<= {TTL_S} + 2"
-        to.add(Figure("kills", kills, "kills"))
-        to.add(Figure("acked_tasks", len(load.acked), "tasks"))
-        to.add(Figure("lost_tasks", len(lost), "tasks", "0"))
-        to.add(Figure("gap_p50_s", quantile(gaps_s, 0.5), "s", limit))
-        to.add(Figure("gap_max_s", max(gaps_s), "s", limit))
+        out.add(Figure("kills", kills, "kills"))
+        out.add(Figure("acked_tasks", len(load.acked), "tasks"))
+        out.add(Figure("lost_tasks", len(lost), "tasks", "0"))
+        out.add(Figure("gap_p50_s", quantile(gaps_s, 0.5), "s", limit))
+        out.add(Figure("gap_max_s", max(gaps_s), "s", limit))
 
 
 async def _more(load: Load, count: int) -> None:
@@ -216,7 +215,7 @@ async def _all(stub: Any) -> set[str]:
     token = ""
     while True:
         request = pb.ListTasksRequest(parent=PARENT, page_size=500, page_token=token)
-        page = await _answer(stub.ListTasks, request)
+        page = await _call_with_retry(stub.ListTasks, request)
         names.update(task.name for task in page.tasks)
         token = page.next_page_token
         if not token:
@@ -224,7 +223,7 @@ async def _all(stub: Any) -> set[str]:
 
 
 def _kills() -> int:
-    """Take our own flag off the command line; the rest is that of every bench."""
+    """Parse and remove `--kills`, leaving the options that all benchmarks share."""
     parser = argparse.ArgumentParser(add_help=False)
     parser.add_argument("--kills", type=int, default=KILLS)
     own, sys.argv[1:] = parser.parse_known_args()
@@ -233,6 +232,6 @@ def _kills() -> int:
 
 if __name__ == "__main__":
     kills = _kills()
-    # Not uvloop: it starts processes by fork(), which gRPC's threads do not bear.
+    # uvloop starts subprocesses with fork(), which is unsafe with gRPC's threads.
     asyncio.run(measure(report("failover", __doc__ or ""), kills))
     sys.exit(0)

@@ -1,7 +1,7 @@
-"""The tables and plots of docs/figures: `make figures`, or `python -m bench.figures [NAME...]`.
+"""Generate docs/figures: `make figures`, or `python -m bench.figures [NAME...]`.
 
-Each figure is a table (CSV) and a plot (SVG) of the same numbers, and is printed as Markdown. A
-figure whose data are absent is skipped with the reason; the files of earlier are left as they are.
+Each figure is written as CSV and SVG and printed as Markdown. If its input data is missing, the
+figure is skipped and its existing files are kept.
 """
 
 import csv
@@ -15,7 +15,7 @@ from matplotlib.figure import Figure
 
 from bench.studies import stale
 from bench.week.__main__ import UNITS, results, table
-from bench.week.world import AbsentError, load
+from bench.week.world import MissingDataError, load
 
 DIRECTORY = Path(__file__).resolve().parents[1] / "docs" / "figures"
 Rows = Mapping[str, Mapping[str, float]]
@@ -25,21 +25,21 @@ mpl.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "intertie", "font.s
 
 
 def main(names: Sequence[str]) -> int:
-    """Make the figures that are named, or all."""
+    """Generate the named figures, or all of them."""
     DIRECTORY.mkdir(exist_ok=True)
     for name in names or FIGURES:
         try:
             FIGURES[name]()
-        except AbsentError as absent:
-            print(f"{name}: skipped: {absent}")
+        except MissingDataError as missing:
+            print(f"{name}: skipped: {missing}")
     return 0
 
 
 def old_summaries() -> None:
-    """How long tasks wait by the age of summaries."""
+    """Plot task wait time against the age of region summaries."""
     if not stale.DATA.is_file():
         message = "regions/rtt_ms.csv.gz: not in ../shared/data"
-        raise AbsentError(message)
+        raise MissingDataError(message)
     rtts, _ = stale.round_trips(1)
     by_period = {period: stale.waits(period, rtts) for period in stale.PERIODS}
     rows = {
@@ -51,7 +51,7 @@ def old_summaries() -> None:
     for policy, found in rows.items():
         values = [max(value, 1e-4) for value in found.values()]
         axes.plot(stale.PERIODS, values, marker="o", label=policy)
-    axes.axhline(0.02, color="grey", linestyle=":", label="aim of ours")
+    axes.axhline(0.02, color="grey", linestyle=":", label="target")
     axes.set(xscale="log", yscale="log", xlabel="period of summaries (service times)")
     axes.set(ylabel="mean wait (service times)", title="16 regions, 4 routers, load 0.9")
     axes.legend()
@@ -59,18 +59,20 @@ def old_summaries() -> None:
 
 
 def week() -> None:
-    """Success, completion and cost in a week of Philly."""
+    """Plot success rate, completion time and cost for one week of the Philly trace."""
     rows = table(results(load()))
     _table("week", rows)
-    lawful = [name for name in rows if not name.endswith("blind")]
+    compliant = [name for name in rows if not name.endswith("blind")]
     figure, parts = _plot(3)
     for axes, of in zip(parts, ("mean", "success", "cost"), strict=True):
-        values = [rows[name][of] for name in lawful]
-        axes.barh(lawful, values, color=["C1" if name == "ours" else "C0" for name in lawful])
+        values = [rows[name][of] for name in compliant]
+        axes.barh(
+            compliant, values, color=["C1" if name == "intertie" else "C0" for name in compliant]
+        )
         axes.set(xlabel=f"{of} ({UNITS[of]})")
         axes.invert_yaxis()
     parts[0].set(xscale="log")
-    parts[1].set(xlim=(min(rows[name]["success"] for name in lawful) - 0.1, 100))
+    parts[1].set(xlim=(min(rows[name]["success"] for name in compliant) - 0.1, 100))
     _save("week", figure)
 
 
@@ -85,13 +87,13 @@ def _save(name: str, figure: Figure) -> None:
 
 
 def _table(name: str, rows: Rows) -> None:
-    """Write a table, and print it for a page."""
+    """Write a table as CSV and print it as Markdown."""
     columns = list(next(iter(rows.values())))
     with (DIRECTORY / f"{name}.csv").open("w", encoding="utf-8", newline="") as file:
-        into = csv.writer(file, lineterminator="\n")
-        into.writerow(["router", *columns])
+        out = csv.writer(file, lineterminator="\n")
+        out.writerow(["router", *columns])
         for router, row in rows.items():
-            into.writerow([router, *(f"{row[column]:.4g}" for column in columns)])
+            out.writerow([router, *(f"{row[column]:.4g}" for column in columns)])
     print("| router | " + " | ".join(columns) + " |\n|" + "---|" * (len(columns) + 1))
     for router, row in rows.items():
         print(f"| {router} | " + " | ".join(f"{row[column]:.4g}" for column in columns) + " |")

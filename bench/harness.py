@@ -1,7 +1,7 @@
-"""What all benches share: certificates, a replica in a process of its own, figures as JSON lines.
+"""Shared benchmark code: reporting, certificates and a replica in a separate process.
 
-A bench prints one line per figure: bench, metric, value, unit, compared_with, machine, versions.
-Measuring happens here only by `time.perf_counter`, never by the clocks of the product.
+With `-o json` a benchmark prints one line per figure, with the fields bench, metric, value, unit,
+compared_with, machine and versions. Benchmarks do not use the product's clocks to measure time.
 """
 
 import argparse
@@ -44,7 +44,7 @@ class Figure:
 
 @dataclass(slots=True)
 class Report:
-    """Prints figures as they come: for people, or one JSON object a line."""
+    """Prints each figure immediately, as text or as a line of JSON."""
 
     bench: str
     as_json: bool
@@ -71,7 +71,7 @@ class Report:
 
 
 def machine() -> dict[str, Any]:
-    """What the figures were measured on."""
+    """Describe the machine."""
     model = platform.processor() or platform.machine()
     for line in Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines():
         if line.startswith("model name"):
@@ -87,13 +87,13 @@ def machine() -> dict[str, Any]:
 
 
 def versions() -> dict[str, str]:
-    """What the figures were measured with."""
+    """Return the versions of Python, Intertie and the main libraries."""
     found = {"python": platform.python_version(), "intertie": metadata.version("intertie")}
     return found | {name: metadata.version(name) for name in LIBRARIES}
 
 
 def report(bench: str, description: str, stores: Sequence[str] = ("sqlite",)) -> Report:
-    """Read `-o json` and `--store`, and make the report of a bench."""
+    """Parse `-o json` and `--store`, and return the benchmark's report."""
     parser = argparse.ArgumentParser(description=description)
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
     parser.add_argument("--store", choices=stores, default=stores[0])
@@ -102,12 +102,9 @@ def report(bench: str, description: str, stores: Sequence[str] = ("sqlite",)) ->
     return Report(name, options.output == "json", options.store)
 
 
-# --- a replica -----------------------------------------------------------------------------------
-
-
 @dataclass(slots=True)
 class Replica:
-    """A federation replica in a process of its own, with certificates for its callers."""
+    """A federation replica in a separate process, with certificates for its callers."""
 
     pki: FederationPki
     directory: Path
@@ -116,7 +113,7 @@ class Replica:
     _channels: list[grpc.aio.Channel] = field(default_factory=list)
 
     def channel(self, identity: str) -> grpc.aio.Channel:
-        """A channel of its own connection under an identity."""
+        """Open a channel with a separate connection, authenticated as `identity`."""
         path = self.pki.directory(identity)
         channel = open_channel(
             self.address,
@@ -133,7 +130,7 @@ class Replica:
         return (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
 
     async def close(self) -> None:
-        """Hang up."""
+        """Close all channels."""
         for channel in self._channels:
             await channel.close()
 
@@ -142,9 +139,9 @@ class Replica:
 async def replica(
     settings: Sequence[str] = (), regions: Sequence[str] = ("eu",)
 ) -> AsyncIterator[Replica]:
-    """A replica over SQLite with synchronous=FULL, in a temporary directory, with mutual TLS.
+    """Start a replica with mutual TLS and SQLite (synchronous=FULL) in a temporary directory.
 
-    `regions` are those that can have certificates.
+    `regions` lists the regions that get a CA.
     """
     with tempfile.TemporaryDirectory(prefix="intertie-bench-") as name:
         directory = Path(name)
@@ -168,11 +165,11 @@ async def replica(
         try:
             assert process.stdout is not None
             line = await asyncio.wait_for(process.stdout.readline(), START_S)
-            made = Replica(pki, directory, json.loads(line)["address"], process)
+            result = Replica(pki, directory, json.loads(line)["address"], process)
             try:
-                yield made
+                yield result
             finally:
-                await made.close()
+                await result.close()
         finally:
             if process.returncode is None:
                 process.send_signal(signal.SIGTERM)
@@ -182,7 +179,7 @@ async def replica(
 async def at_concurrency(
     count: int, workers: int, call: Callable[[int], Awaitable[object]]
 ) -> list[float]:
-    """Make `count` calls, `workers` at a time; the seconds that each took, in their order."""
+    """Make `count` calls, `workers` at a time. Return their durations in seconds."""
     clock = asyncio.get_running_loop().time
     numbers = iter(range(count))
     took: list[float] = []
@@ -198,6 +195,6 @@ async def at_concurrency(
 
 
 def quantile(values: Sequence[float], share: float) -> float:
-    """The value below which this share of the values lies."""
+    """Return the quantile `share` (0 to 1) of `values`."""
     ordered = sorted(values)
     return ordered[min(len(ordered) - 1, int(share * len(ordered)))]

@@ -1,6 +1,6 @@
-"""Memory and CPU of every process of an idle federation: `python bench/idle.py [-o json]`.
+"""Memory and CPU of each process of an idle federation: `python -m bench.idle [-o json]`.
 
-Also how long `intertie dev up` takes until the first task is accepted.
+Also measures the time from `intertie dev up` to the first finished task.
 """
 
 import asyncio
@@ -18,14 +18,14 @@ BOUNDS_MIB = {"federation": 120, "region": 100, "agent-1": 70, "agent-1/supervis
 
 
 async def first_task(cluster: Cluster) -> None:
-    """Submit until one is accepted."""
+    """Run one task to completion."""
     async with Client.from_context("dev", config=cluster.layout.context_file) as client:
         task = await client.create_task(TaskSpec(run=RunSpec(command=("/bin/true",))))
         await client.wait(str(task.name))
 
 
 def watch(cluster: Cluster, out: Report) -> None:
-    """Let it idle, then read /proc."""
+    """Report each process's resource use over an idle period."""
     time.sleep(SETTLE_S)
     found = pids(cluster)
     before = {name: usage(pid) for name, pid in found.items()}
@@ -35,10 +35,10 @@ def watch(cluster: Cluster, out: Report) -> None:
     for name, pid in found.items():
         now = usage(pid)
         bound = BOUNDS_MIB.get(name)
-        aim = f"aim: {bound} MiB" if bound else ""
-        out.add(Figure(f"resident_mib.{name}", now.resident_mib, "MiB", aim))
+        target = f"target: {bound} MiB" if bound else ""
+        out.add(Figure(f"resident_mib.{name}", now.resident_mib, "MiB", target))
         share = 100 * (now.cpu_s - before[name].cpu_s) / wall
-        out.add(Figure(f"cpu_percent.{name}", share, "% of a core", "aim: 2"))
+        out.add(Figure(f"cpu_percent.{name}", share, "% of a core", "target: 2"))
 
 
 def main() -> None:
@@ -48,7 +48,7 @@ def main() -> None:
     with federation() as cluster:
         asyncio.run(first_task(cluster))
         up = time.perf_counter() - start
-        out.add(Figure("up_to_first_result_s", up, "s", "aim: first task accepted in 15 s"))
+        out.add(Figure("up_to_first_result_s", up, "s", "target: 15 s"))
         watch(cluster, out)
 
 

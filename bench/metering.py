@@ -1,15 +1,12 @@
-"""The metering log: `python bench/metering.py [-o json]`.
+"""Throughput of the metering log: `python -m bench.metering [-o json]`.
 
-append   pending usage to a signed log checkpoint: read pending rows, validate, sequence, leaves,
-         tiles and unique rids in one durable transaction (SQLite, synchronous=FULL), read back,
-         hash again, sign. One checkpoint per 1,000 records. Real-shaped records of distinct tasks.
-         Also told per second of CPU, which other work on the machine does not change.
-root     a reader's pass over the leaves to the cosigned root: inclusion, order, completeness.
-verify   the whole verification: the same, and each record by the schema, for overlaps, duplicates,
-         times, grants and caps. One grant for each task.
-statement  one payer's statement out of a mirrored log (`--statement N` records; 0 = not made): all
-         entries from SQLite, the payer's records read, compared with their grants, added up. Also
-         by how much the process grew for it.
+- append: from pending usage to a signed checkpoint. Includes validation, sequencing, one durable
+  SQLite transaction, reading back and signing, with one checkpoint per 1,000 records. Also reported
+  per CPU second, which other load does not affect.
+- root: hashing all leaves up to the cosigned root, which proves inclusion and order.
+- verify: full verification, including schema, overlaps, duplicates, times, grants and caps.
+- statement: one payer's statement from a mirrored log of `--statement N` records (0 skips it), and
+  the memory that it needs.
 """
 
 import asyncio
@@ -69,7 +66,7 @@ START_MS = 1_800_000_000_000
 
 
 def grant_of(number: int) -> Grant:
-    """What the federation allows the task of this number."""
+    """Return the grant of task `number`."""
     return Grant(
         task=task_of(number),
         epoch="1-1",
@@ -86,12 +83,12 @@ def grant_of(number: int) -> Grant:
 
 
 def task_of(number: int) -> str:
-    """The id of a task."""
+    """Return the ID of task `number`."""
     return f"{number % 64:02x}-01890000-0000-7000-8000-{number:012x}"
 
 
 def bodies_of(number: int, grant_sha256: str = "ab" * 32) -> list[Body]:
-    """What one short task leaves: placement, four meters, run_end."""
+    """Return the records of one short task: placement, four meters and run_end."""
     key = RunKey(
         region="eu",
         project="vision",
@@ -129,7 +126,7 @@ def bodies_of(number: int, grant_sha256: str = "ab" * 32) -> list[Body]:
 
 @asynccontextmanager
 async def pending_store(count: int) -> AsyncIterator[tuple[Store, dict[int, ShardHead]]]:
-    """A store in a temporary directory that holds this many pending records."""
+    """Create a temporary store with `count` pending records."""
     with tempfile.TemporaryDirectory(prefix="intertie-bench-") as name:
         store = open_store(f"sqlite:///{Path(name) / 'store.sqlite'}")
         heads = {shard: await store.acquire(shard) for shard in (SHARD, LOG_SHARD)}
@@ -149,8 +146,8 @@ async def pending_store(count: int) -> AsyncIterator[tuple[Store, dict[int, Shar
             await store.close()
 
 
-async def append(into: Report) -> None:
-    """Sequence and sign everything that is pending."""
+async def append(out: Report) -> None:
+    """Sequence and sign all pending records."""
     clock = SystemClock()
     signer = Signer.from_seed(ORIGIN, bytes(range(32)))
     states: list[LogState] = []
@@ -170,16 +167,16 @@ async def append(into: Report) -> None:
         signing = DurableSigner(log, signer)
         started, used = time.perf_counter(), time.process_time()
         signed: asyncio.Task[bytes] | None = None
-        while await sequencer.step():  # the next group is sequenced while this one is signed
+        while await sequencer.step():  # Sequence the next group while this one is signed.
             if signed is not None:
                 await signed
             signed = asyncio.create_task(signing.sign(states[-1]))
-        assert signed is not None, "there was something to sign"
+        assert signed is not None, "nothing was signed"
         await signed
         took, used = time.perf_counter() - started, time.process_time() - used
-        assert states[-1].size == RECORDS, "every record became a leaf"
-        assert not alarms, "no record was kept apart"
-    into.add(
+        assert states[-1].size == RECORDS, "some records were not appended"
+        assert not alarms, "some records were rejected"
+    out.add(
         Figure(
             "append_per_s",
             RECORDS / took,
@@ -187,12 +184,12 @@ async def append(into: Report) -> None:
             "target 15,000; SQLite alone writes 50,000 rows/s at 1,000 a commit",
         )
     )
-    into.add(Figure("append_per_cpu_s", RECORDS / used, "records/s of CPU", "threads included"))
+    out.add(Figure("append_per_cpu_s", RECORDS / used, "records/s of CPU", "threads included"))
 
 
 @dataclass(frozen=True, slots=True)
 class PulledLog:
-    """A log as a reader has it."""
+    """A log as a verifier receives it."""
 
     leaves: list[bytes]
     grants: dict[str, Observation]
@@ -201,7 +198,7 @@ class PulledLog:
 
 
 def pulled_log() -> PulledLog:
-    """A cosigned log of real-shaped records in memory, each task under a grant of its own."""
+    """Build a cosigned log in memory, with one grant per task."""
     log = Signer.from_seed(ORIGIN, bytes(range(32)))
     witness = Signer.from_seed("intertie.example/witness", bytes(32), ED25519_COSIGNATURE)
     grants: dict[str, Observation] = {}
@@ -225,32 +222,32 @@ def pulled_log() -> PulledLog:
     return PulledLog(leaves, grants, signed, Trust((log.key,), {"w": witness.key}, {}, "w"))
 
 
-def read(into: Report) -> None:
-    """What a reader does with a pulled log, from memory."""
+def read(out: Report) -> None:
+    """Measure hashing and verification of a log in memory."""
     log, start = pulled_log(), Cursor.start(ORIGIN)
     started = time.perf_counter()
     reached = root_pass(start, log.leaves, check_head(log.signed, log.trust, start))
     took = time.perf_counter() - started
     size = len(log.leaves)
-    assert reached.size == size, "the whole log was hashed"
-    into.add(Figure("root_pass_per_s", size / took, "records/s", "target 100,000"))
+    assert reached.size == size, "the log was not hashed completely"
+    out.add(Figure("root_pass_per_s", size / took, "records/s", "target 100,000"))
     started = time.perf_counter()
     found = verify_log(log.leaves, log.signed, log.trust, cursor=start, grants=log.grants)
     took = time.perf_counter() - started
     assert found.ok, found.findings[:3]
-    assert found.records == size, "every record was judged"
-    into.add(Figure("verify_per_s", size / took, "records/s", "target 40,000"))
+    assert found.records == size, "some records were not verified"
+    out.add(Figure("verify_per_s", size / took, "records/s", "target 40,000"))
 
 
 class MirroredLog:
-    """A published log in a store, as statements read it; cosigning is measured elsewhere."""
+    """A stand-in for the mirror that reads entries from a store, without cosigning."""
 
     def __init__(self, store: Store, size: int) -> None:
         self._reads = MirrorReader(store)
         self._size = size
 
     async def proven(self, origin: str) -> AsyncIterator[Sequence[bytes]]:
-        """In pieces as the mirror gives them, hashed as there."""
+        """Yield pages of entries, hashing them as the mirror does."""
         tree = CompactRange()
         while tree.size < self._size:
             end = min(self._size, tree.size + PAGE)
@@ -260,15 +257,15 @@ class MirroredLog:
 
 
 class OneOrigin:
-    """The one log there is."""
+    """A registry with a single log."""
 
     def known(self) -> list[str]:
-        """Its name."""
+        """Return the log's origin."""
         return [ORIGIN]
 
 
 async def mirrored(store: Store, count: int) -> None:
-    """Store entries and grants of this many records; each task has six and its own grant."""
+    """Store `count` log entries and their grants. Each task has six records and one grant."""
     shards = {SHARD_OF_LOGS, *range(64)}
     heads = {shard: await store.acquire(shard) for shard in shards}
     seq = number = 0
@@ -301,8 +298,8 @@ async def mirrored(store: Store, count: int) -> None:
         await store.commit(commits)
 
 
-async def statement(into: Report, count: int) -> None:
-    """A statement over a log of this many records."""
+async def statement(out: Report, count: int) -> None:
+    """Measure a statement over a log of `count` records."""
     prices = {"p1": PriceList("p1", "EUR", 2, {"cpu.held_core_ms": Money("EUR", 0, 40_000_000)})}
     with tempfile.TemporaryDirectory(prefix="intertie-bench-") as name:
         store = open_store(f"sqlite:///{Path(name) / 'store.sqlite'}")
@@ -311,25 +308,27 @@ async def statement(into: Report, count: int) -> None:
         statements = Statements(
             logs, cast("LogDirectory", OneOrigin()), store, prices, SystemClock()
         )
-        before, started = _most_memory(), time.perf_counter()
-        made = await statements.build("vision", 0, 0)
+        before, started = _peak_memory(), time.perf_counter()
+        result = await statements.build("vision", 0, 0)
         took = time.perf_counter() - started
-        body = json.loads(made)
+        body = json.loads(result)
         assert body["unpriced_records"] == 0, body["refused_records"]
-        assert sum(line["records"] for line in body["lines"]) >= count // 3, "two of six are billed"
-        grown = _most_memory() - before
+        assert sum(line["records"] for line in body["lines"]) >= count // 3, (
+            "two of each task's six records must be billed"
+        )
+        grown = _peak_memory() - before
         await store.close()
-    into.add(Figure("statement_per_s", count / took, "records/s", f"{count} records, {took:.1f} s"))
-    into.add(Figure("statement_memory", grown / 2**20, "MiB", f"{grown / count:.0f} B a record"))
+    out.add(Figure("statement_per_s", count / took, "records/s", f"{count} records, {took:.1f} s"))
+    out.add(Figure("statement_memory", grown / 2**20, "MiB", f"{grown / count:.0f} B per record"))
 
 
-def _most_memory() -> int:
-    """The most bytes that this process has held so far."""
+def _peak_memory() -> int:
+    """Return the peak resident memory of this process, in bytes."""
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
 
 
 def _wanted() -> int:
-    """Records of the statement's log; the option is taken out of the arguments."""
+    """Parse and remove `--statement`, leaving the options that all benchmarks share."""
     if "--statement" not in sys.argv:
         return RECORDS
     at = sys.argv.index("--statement")
@@ -339,13 +338,13 @@ def _wanted() -> int:
 
 
 async def main() -> None:
-    """All figures."""
+    """Report all figures."""
     count = _wanted()
-    into = report("metering", __doc__ or "")
-    if count:  # first, while nothing else has made the process large
-        await statement(into, count)
-    await append(into)
-    read(into)
+    out = report("metering", __doc__ or "")
+    if count:  # First, before other work raises the peak memory.
+        await statement(out, count)
+    await append(out)
+    read(out)
 
 
 if __name__ == "__main__":

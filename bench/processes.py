@@ -1,6 +1,4 @@
-"""A development federation for benches that need every process.
-
-Starts it, finds its pids, reads /proc."""
+"""Start a development federation for a benchmark and read its processes' resource use."""
 
 import os
 import shutil
@@ -17,7 +15,7 @@ TICKS = os.sysconf("SC_CLK_TCK")
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """What a process has used: CPU in seconds since its start, resident memory in MiB."""
+    """CPU seconds since the start of a process, and its resident memory in MiB."""
 
     cpu_s: float
     resident_mib: float
@@ -25,7 +23,7 @@ class Usage:
 
 @contextmanager
 def federation(agents: int = 2, kind: type[Cluster] = Cluster) -> Iterator[Cluster]:
-    """A fresh federation in a temporary directory, stopped at the end."""
+    """Run a new federation in a temporary directory."""
     directory = Path(tempfile.mkdtemp(prefix="it-bench-"))
     directory.chmod(0o711)
     cluster = kind(directory)
@@ -38,7 +36,7 @@ def federation(agents: int = 2, kind: type[Cluster] = Cluster) -> Iterator[Clust
 
 
 def pids(cluster: Cluster) -> dict[str, int]:
-    """All processes by name; supervisors are `agent-1/supervisor`."""
+    """Return all pids by process name. Supervisors are named like `agent-1/supervisor`."""
     found = {name: process.pid for name, process in cluster.processes.alive().items()}
     for name in cluster.description.agents:
         for pid in supervisor_pids(cluster.layout.process(name)):
@@ -47,7 +45,7 @@ def pids(cluster: Cluster) -> dict[str, int]:
 
 
 def usage(pid: int) -> Usage:
-    """Of one process, from /proc."""
+    """Read a process's resource use from /proc."""
     stat = Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()
     cpu_s = (int(stat[11]) + int(stat[12])) / TICKS
     status = Path(f"/proc/{pid}/status").read_text(encoding="ascii")

@@ -1,14 +1,13 @@
-"""A hundred regions at one replica: `python -m bench.regions [-o json]`.
+"""Cost of 100 regions for one replica: `python -m bench.regions [-o json]`.
 
-The replica is a process of its own (SQLite, mutual TLS). The regions are real links of scripted
-ones (`tests.support.fakes.region_client`), all in the process of the bench, each under a
-certificate of its own CA: they say hello, have a lease, send a summary every two seconds as real
-ones do by their defaults, answer offers, accept and end runs at once. What real regions do beside
-(stores, nodes, metering) is not in the figures.
+The replica is a separate process with SQLite and mutual TLS. The regions are fakes inside the
+benchmark's process, each with a real session and its own CA. They renew leases, send a summary
+every two seconds, make offers, and end runs immediately. The figures therefore exclude the work of
+real regions, such as stores, nodes and metering.
 
-memory     resident, before and with the regions attached
-idle       CPU of the replica, no task at all
-busy       CPU of the replica at 500 tasks a second, submitted in batches, run and closed
+- memory: resident memory of the replica, without and with the regions.
+- idle: CPU of the replica without tasks.
+- busy: CPU of the replica at 500 tasks per second.
 """
 
 import asyncio
@@ -37,7 +36,7 @@ COUNTRIES = ("DE/DE-HE", "FR/FR-IDF", "CN/CN-GZ", "US/US-VA", "GB/GB-LND")
 
 @dataclass(slots=True)
 class Closed:
-    """How many runs the federation has closed, and when there will have been enough."""
+    """Counts the runs that the federation has closed, and signals when all are."""
 
     wanted: int
     count: int = 0
@@ -52,8 +51,8 @@ class QuickRegion(FakeRegion):
         self._closed_runs = closed_runs
 
     @property
-    def is_linked(self) -> bool:
-        """Whether its first stream still stands."""
+    def is_connected(self) -> bool:
+        """Whether the region's first session is still open."""
         return self._call is not None and not self._call.done()
 
     async def _on(self, message: FromFederation) -> None:
@@ -69,13 +68,13 @@ class QuickRegion(FakeRegion):
 
 
 def main() -> None:
-    """All figures."""
-    region_client.HEARTBEAT_S = 2.0  # as a region by its defaults; tests heartbeat faster
+    """Report all figures."""
+    region_client.HEARTBEAT_S = 2.0  # The production default; tests use a shorter interval.
     asyncio.run(measure(report("regions", __doc__ or "")))
 
 
-async def measure(to: Report) -> None:
-    """Attach, idle, work."""
+async def measure(out: Report) -> None:
+    """Attach the regions, then measure when idle and under load."""
     names = [f"region-{number:03d}" for number in range(REGIONS)]
     async with replica(regions=names) as server:
         before = resident_mib(server)
@@ -88,40 +87,40 @@ async def measure(to: Report) -> None:
             await region.attach()
         await asyncio.sleep(2.0)
         after = resident_mib(server)
-        to.add(Figure("memory_alone", before, "MiB"))
-        to.add(Figure("memory_attached", after, "MiB", f"{REGIONS} regions"))
-        to.add(Figure("memory_a_region", (after - before) / REGIONS * 1024, "KiB"))
+        out.add(Figure("memory_alone", before, "MiB"))
+        out.add(Figure("memory_attached", after, "MiB", f"{REGIONS} regions"))
+        out.add(Figure("memory_per_region", (after - before) / REGIONS * 1024, "KiB"))
         used = server.cpu_seconds()
         await asyncio.sleep(WATCH_S)
         idle = (server.cpu_seconds() - used) / WATCH_S
-        to.add(Figure("cpu_idle", 100 * idle, "% of a core"))
-        to.add(Figure("cpu_idle_a_region", 1e6 * idle / REGIONS, "us a second"))
-        await work(to, server, closed)
-        to.add(Figure("memory_after_work", resident_mib(server), "MiB"))
-        lost = sum(not region.is_linked for region in regions)
-        to.add(Figure("links_lost", lost, "regions", "before the bench ends them all at once"))
+        out.add(Figure("cpu_idle", 100 * idle, "% of a core"))
+        out.add(Figure("cpu_idle_per_region", 1e6 * idle / REGIONS, "us/s"))
+        await work(out, server, closed)
+        out.add(Figure("memory_after_work", resident_mib(server), "MiB"))
+        lost = sum(not region.is_connected for region in regions)
+        out.add(Figure("sessions_lost", lost, "regions", "before the benchmark disconnects them"))
         for region in regions:
             await region.detach()
 
 
-async def work(to: Report, server: Replica, closed: Closed) -> None:
-    """Tasks at a rate, all from one submitter."""
+async def work(out: Report, server: Replica, closed: Closed) -> None:
+    """Submit tasks at a fixed rate from one client."""
     stub: Any = TaskServiceStub(server.channel("project/bench/ann"))
     clock, used = asyncio.get_running_loop().time, server.cpu_seconds()
-    began, own = clock(), time.process_time()
+    started_at, own = clock(), time.process_time()
     async with asyncio.TaskGroup() as calls:
         for first in range(0, closed.wanted, BATCH):
-            await asyncio.sleep(max(0.0, began + first / RATE - clock()))
+            await asyncio.sleep(max(0.0, started_at + first / RATE - clock()))
             calls.create_task(_submit(stub, first))
-    took = clock() - began
+    took = clock() - started_at
     await asyncio.wait_for(closed.all.wait(), DRAIN_S)
-    drained, used = clock() - began, server.cpu_seconds() - used
+    drained, used = clock() - started_at, server.cpu_seconds() - used
     own, sent = time.process_time() - own, closed.wanted
-    to.add(Figure("submitted_per_s", sent / took, "tasks/s", f"asked: {RATE}"))
-    to.add(Figure("finished_per_s", sent / drained, "tasks/s"))
-    to.add(Figure("cpu_busy", 100 * used / drained, "% of a core"))
-    to.add(Figure("cpu_a_task", 1e6 * used / sent, "us", "submit, route, assign, end, close"))
-    to.add(
+    out.add(Figure("submitted_per_s", sent / took, "tasks/s", f"target: {RATE}"))
+    out.add(Figure("finished_per_s", sent / drained, "tasks/s"))
+    out.add(Figure("cpu_busy", 100 * used / drained, "% of a core"))
+    out.add(Figure("cpu_per_task", 1e6 * used / sent, "us", "submit, route, assign, end, close"))
+    out.add(
         Figure("cpu_regions", 100 * own / drained, "% of a core", "all regions and the submitter")
     )
 
@@ -143,7 +142,7 @@ def _batch(first: int) -> pb.BatchCreateTasksRequest:
 
 
 def resident_mib(server: Replica) -> float:
-    """Of the replica."""
+    """Return the replica's resident memory in MiB."""
     status = Path(f"/proc/{server.process.pid}/status").read_text(encoding="ascii")
     line = next(line for line in status.splitlines() if line.startswith("VmRSS:"))
     return int(line.split()[1]) / 1024

@@ -1,7 +1,8 @@
-"""What a second replica does to the rate of batches: `python -m bench.replicas [-o json]`.
+"""Submit throughput with one and with two replicas: `python -m bench.replicas [-o json]`.
 
-The batches of `bench.submit`, over PostgreSQL (fsync on) and etcd: to one replica, and in equal
-parts to two, of which one passes them on to the owner (ADR 8). In turn, each on a new database.
+Sends the batches of `bench.submit` to replicas on PostgreSQL (fsync on) and etcd. With two
+replicas, each gets half, and the standby forwards its half to the leader (ADR 8). The two cases run
+in turn, each on a new database.
 """
 
 import asyncio
@@ -15,12 +16,12 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 ROUNDS = 3
 
 
-async def measure(to: Report) -> None:
-    """All figures: medians of the rounds."""
+async def measure(out: Report) -> None:
+    """Report the medians over all rounds."""
     rounds = [(await _rate(1), await _rate(2)) for _ in range(ROUNDS)]
-    to.add(Figure("one_tasks_per_s", median(one for one, _ in rounds), "tasks/s", ">= 8,000"))
-    to.add(Figure("two_tasks_per_s", median(two for _, two in rounds), "tasks/s"))
-    to.add(Figure("two_to_one", median(two / one for one, two in rounds), "times"))
+    out.add(Figure("one_tasks_per_s", median(one for one, _ in rounds), "tasks/s", ">= 8,000"))
+    out.add(Figure("two_tasks_per_s", median(two for _, two in rounds), "tasks/s"))
+    out.add(Figure("two_to_one", median(two / one for one, two in rounds), "times"))
 
 
 async def _rate(replicas: int) -> float:

@@ -1,10 +1,9 @@
-"""Residency verdicts: `python bench/residency.py [--cases 1000000] [-o json]`.
+"""Speed and correctness of residency decisions: `python -m bench.residency [--cases N] [-o json]`.
 
-agree    generated cases (policy, what a task asks, place, day) on which the table and the dumb
-         evaluator give the same verdict by the same rule; any other ends with 1.
-policy   a policy of 5,000 lines (a rule has four): reading it, its table, and a verdict, for places
-         that were never asked about and again; then verdicts of the plain evaluator on it.
-fast     verdicts a second of the table, dumb those of the plain one, on one core, the same cases.
+- agree: generated cases in which the compiled policy and the reference evaluator give the same
+  verdict by the same rule. Any difference makes the benchmark exit with status 1.
+- policy: time to parse, compile and evaluate a policy of 5,000 lines.
+- fast, reference: verdicts per second of both evaluators on one core.
 """
 
 import argparse
@@ -27,44 +26,44 @@ DAY = "2026-12-01"
 
 def main(arguments: Sequence[str]) -> int:
     """Compare and measure."""
-    parser = argparse.ArgumentParser(prog="python bench/residency.py", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m bench.residency", description=__doc__)
     parser.add_argument("--cases", type=int, default=CASES)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("-o", "--output", choices=("table", "json"), default="table")
     options = parser.parse_args(arguments)
-    told = Report("residency", options.output == "json")
-    differ, done, fast_s, dumb_s = 0, 0, 0.0, 0.0
+    out = Report("residency", options.output == "json")
+    differ, done, fast_s, reference_s = 0, 0, 0.0, 0.0
     rng = random.Random(options.seed)
     while done < options.cases:
         cases = list(random_cases(rng, min(PART, options.cases - done)))
-        begun = time.perf_counter()
+        started_at = time.perf_counter()
         fast = [decide(*case) for case in cases]
         between = time.perf_counter()
-        dumb = [dumb_ruling(*case) for case in cases]
-        dumb_s += time.perf_counter() - between
-        fast_s += between - begun
-        pairs = zip(cases, fast, dumb, strict=True)
-        for case, ours, its in pairs:
-            if (ours.allowed, ours.rule) != its:
+        reference = [dumb_ruling(*case) for case in cases]
+        reference_s += time.perf_counter() - between
+        fast_s += between - started_at
+        pairs = zip(cases, fast, reference, strict=True)
+        for case, actual, expected in pairs:
+            if (actual.allowed, actual.rule) != expected:
                 differ += 1
-                print(f"differ: {case}: {ours} against {its}", file=sys.stderr)
+                print(f"differ: {case}: {actual} against {expected}", file=sys.stderr)
         done += len(cases)
-    told.add(Figure("agree", done - differ, f"cases of {done}"))
-    told.add(Figure("fast_per_s", done / fast_s, "1/s"))
-    told.add(Figure("dumb_per_s", done / dumb_s, "1/s"))
-    large_policy(told)
+    out.add(Figure("agree", done - differ, f"cases of {done}"))
+    out.add(Figure("fast_per_s", done / fast_s, "1/s"))
+    out.add(Figure("reference_per_s", done / reference_s, "1/s"))
+    large_policy(out)
     return 1 if differ else 0
 
 
-def large_policy(to: Report) -> None:
-    """A policy of 5,000 lines: how long it takes to read, and what a verdict costs."""
+def large_policy(out: Report) -> None:
+    """Measure parsing and evaluation of a policy of 5,000 lines."""
     text = "\n".join(_lines())
-    begun = time.perf_counter()
+    started_at = time.perf_counter()
     policy = parse_policy(text.encode())
-    read_s = time.perf_counter() - begun
+    read_s = time.perf_counter() - started_at
     sha = policy.sha256
-    to.add(Figure("policy_lines", text.count("\n") + 1, f"lines, sha {sha[:8]}"))
-    to.add(Figure("policy_read_ms", read_s * 1e3, "ms"))
+    out.add(Figure("policy_lines", text.count("\n") + 1, f"lines, sha {sha[:8]}"))
+    out.add(Figure("policy_read_ms", read_s * 1e3, "ms"))
     rng = random.Random(1)
     places = [f"{rng.choice(COUNTRIES)}/site-{number}" for number in range(2_000)]
     wants = [
@@ -76,21 +75,29 @@ def large_policy(to: Report) -> None:
         for _ in places
     ]
     pairs = list(zip(wants, places, strict=True))
-    begun = time.perf_counter()
+    started_at = time.perf_counter()
     decide(policy, *pairs[0], DAY)
-    to.add(Figure("policy_first_ms", (time.perf_counter() - begun) * 1e3, "ms", "makes the table"))
+    out.add(
+        Figure(
+            "policy_first_ms", (time.perf_counter() - started_at) * 1e3, "ms", "compiles the policy"
+        )
+    )
     for name in ("policy_new_place_us", "policy_verdict_us"):
-        begun = time.perf_counter()
-        ours = [decide(policy, *pair, DAY) for pair in pairs]
-        to.add(Figure(name, (time.perf_counter() - begun) / len(pairs) * 1e6, "us"))
-    begun = time.perf_counter()
-    dumb = [dumb_ruling(policy, *pair, DAY) for pair in pairs]
-    to.add(Figure("policy_dumb_us", (time.perf_counter() - begun) / len(pairs) * 1e6, "us"))
-    assert all((r.allowed, r.rule) == d for r, d in zip(ours, dumb, strict=True)), "they differ"
+        started_at = time.perf_counter()
+        actual = [decide(policy, *pair, DAY) for pair in pairs]
+        out.add(Figure(name, (time.perf_counter() - started_at) / len(pairs) * 1e6, "us"))
+    started_at = time.perf_counter()
+    reference = [dumb_ruling(policy, *pair, DAY) for pair in pairs]
+    out.add(
+        Figure("policy_reference_us", (time.perf_counter() - started_at) / len(pairs) * 1e6, "us")
+    )
+    assert all((r.allowed, r.rule) == d for r, d in zip(actual, reference, strict=True)), (
+        "the evaluators disagree"
+    )
 
 
 def _lines() -> Iterator[str]:
-    """A policy as people write it: zones, classes, and rules of four lines each."""
+    """Yield a realistic policy: zones, data classes, and rules of four lines each."""
     yield "zones:"
     for number in range(ZONES):
         members = ", ".join(f'"{COUNTRIES[(number + k) % len(COUNTRIES)]}"' for k in range(4))

@@ -1,7 +1,7 @@
-"""No-op process tasks from submission to a cosigned leaf: `python bench/roundtrip.py [-o json]`.
+"""No-op tasks from submission to a cosigned record: `python -m bench.roundtrip [-o json]`.
 
-One replica, one region, two agents, etcd, mutual TLS, durable stores, all on this machine. A task
-counts when its run_end record is under a log checkpoint that the witness has cosigned.
+Runs one replica, one region, two agents and etcd on this machine, with mutual TLS and durable
+stores. A task counts once a cosigned log checkpoint covers its run_end record.
 """
 
 import asyncio
@@ -20,17 +20,15 @@ from intertie.sdk.client import Client
 
 TASKS = 4_000
 WINDOW = 600
-"""Tasks that are submitted and not yet ended; enough to keep both agents busy."""
+"""Maximum number of unfinished tasks; enough to keep both agents busy."""
 STEADY = (0.2, 0.9)
-"""The part of all ends over which the rate is taken: without start and tail."""
+"""The range of completions over which the rate is measured, excluding warm-up and tail."""
 TRUE = "/bin/true"
 ORIGIN = f"{TRUST_DOMAIN}/region/{REGION}/metering"
 
 
 def spec(number: int) -> TaskSpec:
-    """A task unlike all others that does nothing, and asks for so little that hundreds run at once:
-    what is measured is work, not waiting for a place.
-    """
+    """Return a unique no-op task. It is so small that hundreds fit at once and none has to wait."""
     resources = Resources(cpu=10, memory=16 << 20, disk=1 << 20)
     return TaskSpec(
         name=f"no-op-{number}", run=RunSpec(command=(TRUE, str(number))), resources=resources
@@ -41,18 +39,18 @@ async def submit(client: Client, seen: dict[str, float]) -> None:
     """Keep the window full."""
     sent = 0
     while sent < TASKS:
-        room = WINDOW - (sent - len(seen))
-        if room < 100:
+        free_slots = WINDOW - (sent - len(seen))
+        if free_slots < 100:
             await asyncio.sleep(0.02)
             continue
-        count = min(room, TASKS - sent)
+        count = min(free_slots, TASKS - sent)
         created = await client.create_tasks([spec(sent + n) for n in range(count)])
         assert all(result.error is None for result in created), "a submission failed"
         sent += count
 
 
 async def collect(billing: Client, seen: dict[str, float]) -> None:
-    """Note when the end of each task is under a cosigned checkpoint."""
+    """Record when a cosigned checkpoint first covers the end of each task."""
     read = 0
     while len(seen) < TASKS:
         notes = await billing.metering.checkpoints(ORIGIN)
@@ -71,7 +69,7 @@ async def collect(billing: Client, seen: dict[str, float]) -> None:
 
 
 def steady_rate(ends: Sequence[float]) -> float:
-    """Tasks a second over the steady part."""
+    """Return tasks per second over the `STEADY` range."""
     first, last = (int(len(ends) * share) for share in STEADY)
     return (last - first) / (ends[last] - ends[first])
 

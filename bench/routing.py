@@ -1,14 +1,12 @@
-"""The router: `python -m bench.routing [-o json]`.
+"""Speed of the router: `python -m bench.routing [-o json]`.
 
-routed       tasks a second through class, filter, weight and draw on one core: batches of tasks of
-             real shape (openb 2023, where the trace is at hand), while summaries come in at one a
-             second for each region. Verdicts are shared per equivalence class; every task is drawn
-             for by itself, and counts as sent to the first region that was drawn.
-cold         one decision of a class that was never seen, on a replica that has run for a while:
-             filter, weigh, draw. p99, by the clock and by the CPU's time.
-memory       of columns and candidate sets, per region.
+- routed: tasks per second on one core, through classification, filters, weights and sampling.
+  Resource requests come from the Alibaba openb 2023 trace if it is available. Filter results are
+  shared per scheduling class, but regions are sampled for each task.
+- cold: p99 latency of the first decision for a new scheduling class, in wall-clock and CPU time.
+- memory: size of the router's tables per region.
 
-Regions are synthetic: 8 classes of nodes each, sites all over, one summary a second.
+Regions are synthetic. Each has 8 node classes and sends one summary per second.
 """
 
 import csv
@@ -53,14 +51,14 @@ BOUNDS = (Residency(),) * 6 + (
     Residency(not_within=("US",)),
 )
 TICK_MS = BATCH / 50_000 * 1_000
-"""A batch stands for this much time, in which summaries come."""
+"""Virtual time that passes per batch, during which summaries arrive."""
 
 
-def shapes() -> list[tuple[Resources, str]]:
-    """Resources of the trace's pods in their order; made-up ones of like spread without it."""
+def resource_requests() -> list[tuple[Resources, str]]:
+    """Return the resource requests of the trace's pods, or synthetic ones if it is missing."""
     path = DATA / TRACE
     if not path.exists():
-        print(f"{TRACE} is not at hand: shapes are made up")
+        print(f"{TRACE} is missing: using synthetic resource requests")
         rng = random.Random(1)
         return [(_resources(rng.choice((2, 4, 8, 12)) * 1000, 4096, 1, ""), "LS")] * 8_000
     with gzip.open(path, "rt", encoding="utf-8") as rows:
@@ -87,8 +85,8 @@ def _resources(cpu: int, memory_mib: int, devices: int, models: str) -> Resource
 
 
 def specs(count: int, seed: int = 2) -> Iterator[TaskSpec]:
-    """Distinct specs, as they come from decoding: equal parts are not the same objects."""
-    rng, pods = random.Random(seed), shapes()
+    """Yield distinct specs that share no objects, like specs decoded from requests."""
+    rng, pods = random.Random(seed), resource_requests()
     for number in range(count):
         resources, qos = pods[number % len(pods)]
         yield TaskSpec(
@@ -104,7 +102,7 @@ def specs(count: int, seed: int = 2) -> Iterator[TaskSpec]:
 
 
 def summary_of(number: int, revision: int, rng: random.Random) -> Summary:
-    """What a region has at a revision."""
+    """Return a region's summary at a revision."""
     classes = []
     for slot in range(CLASSES):
         model, memory = MODELS[(number + slot) % len(MODELS)]
@@ -143,7 +141,7 @@ def region_of(number: int) -> str:
     return f"region-{number:05d}"
 
 
-class Place:
+class Setup:
     """A fleet and its router."""
 
     def __init__(self, regions: int) -> None:
@@ -170,107 +168,107 @@ class Place:
             self.now.boot_ns + round(ms * 1e6), self.now.boot_id, self.now.utc_ms + round(ms)
         )
 
-    def hear(self, summary: Summary) -> None:
+    def on_summary(self, summary: Summary) -> None:
         member = self.fleet.members[summary.region]
         self.fleet.update(member, summary=summary, summary_ns=self.now.boot_ns, inflight=0)
 
     def route(self, batch: list[TaskSpec]) -> int:
-        """Class, filter, weight and draw for each of a batch; how many were drawn for."""
+        """Route each spec of a batch. Return how many had an eligible region."""
         router, fleet, rng = self.router, self.fleet, self.rng
         by_class: dict[SchedulingClass, list[TaskSpec]] = {}
         of = router.classes.of
         for spec in batch:
             by_class.setdefault(of(spec), []).append(spec)
         sent: dict[int, int] = {}
-        drawn_for = 0
-        for demand, tasks in by_class.items():
-            found = router.set_of(demand, self.now)
-            safe = router.safe(demand, found.rows, self.now)
+        routable = 0
+        for scheduling_class, tasks in by_class.items():
+            found = router.set_of(scheduling_class, self.now)
+            safe = router.safe(scheduling_class, found.rows, self.now)
             is_all = safe is found.rows
             ends = found.ends if is_all else found.weight[safe].cumsum().data
             for _ in tasks:
-                drawn = draw_cumulated(ends, rng.getrandbits(63), 2)
-                if drawn:
-                    drawn_for += 1
-                    row = safe.item(drawn[0])
+                sampled = draw_cumulated(ends, rng.getrandbits(63), 2)
+                if sampled:
+                    routable += 1
+                    row = safe.item(sampled[0])
                     sent[row] = sent.get(row, 0) + 1
         regions = router.regions
         for row, count in sent.items():
             member = fleet.members[regions[row]]
             fleet.update(member, inflight=member.inflight + count)
-        return drawn_for
+        return routable
 
 
-def routed(into: Report, regions: int = REGIONS, tasks: int = TASKS) -> None:
-    place = Place(regions)
+def routed(out: Report, regions: int = REGIONS, tasks: int = TASKS) -> None:
+    setup = Setup(regions)
     queue = list(specs(tasks))
     batches = [queue[start : start + BATCH] for start in range(0, tasks, BATCH)]
     per_batch = max(1, round(regions * TICK_MS / 1_000))
-    heard = [
-        [summary_of((i * per_batch + k) % regions, 2 + i, place.rng) for k in range(per_batch)]
+    arrivals = [
+        [summary_of((i * per_batch + k) % regions, 2 + i, setup.rng) for k in range(per_batch)]
         for i in range(len(batches))
     ]
-    place.route(batches[0])
+    setup.route(batches[0])
     started, used = time.perf_counter(), time.process_time()
-    drawn_for = 0
-    for batch, summaries in zip(batches, heard, strict=True):
+    routable = 0
+    for batch, summaries in zip(batches, arrivals, strict=True):
         for summary in summaries:
-            place.hear(summary)
-        drawn_for += place.route(batch)
-        place.pass_time(TICK_MS)
+            setup.on_summary(summary)
+        routable += setup.route(batch)
+        setup.pass_time(TICK_MS)
     took, used = time.perf_counter() - started, time.process_time() - used
-    stats = place.router.stats()
-    into.add(Figure("routed_per_s", tasks / took, "tasks/s", "target 50,000 on one core"))
-    into.add(Figure("routed_per_cpu_s", tasks / used, "tasks/s of CPU"))
-    into.add(Figure("classes", stats["classes"], f"of {tasks:,} tasks"))
-    into.add(Figure("class_hit_rate", 100 - 100 * stats["classes"] / (tasks + BATCH), "%"))
-    into.add(Figure("drawn_for", 100 * drawn_for / tasks, "% of the tasks", "others fit nowhere"))
+    stats = setup.router.stats()
+    out.add(Figure("routed_per_s", tasks / took, "tasks/s", "target 50,000 on one core"))
+    out.add(Figure("routed_per_cpu_s", tasks / used, "tasks/s of CPU"))
+    out.add(Figure("classes", stats["classes"], f"of {tasks:,} tasks"))
+    out.add(Figure("class_hit_rate", 100 - 100 * stats["classes"] / (tasks + BATCH), "%"))
+    out.add(Figure("routable", 100 * routable / tasks, "% of the tasks", "others fit nowhere"))
 
 
-def cold(into: Report, regions: int, metric: str, target: str, count: int = COLD) -> None:
-    """Decisions of classes that were never seen, each with the summaries of that moment."""
-    place = Place(regions)
+def cold(out: Report, regions: int, metric: str, target: str, count: int = COLD) -> None:
+    """Measure first decisions for new scheduling classes while summaries change."""
+    setup = Setup(regions)
     rng = random.Random(5)
-    place.route(list(specs(500)))
+    setup.route(list(specs(500)))
     took: list[float] = []
     used: list[float] = []
     for number, spec in enumerate(specs(count, seed=7)):
         resources = changed(spec.resources, cpu=spec.resources.cpu + number % 997)
         fresh = changed(spec, resources=resources)
-        place.hear(summary_of(rng.randrange(regions), number, rng))
+        setup.on_summary(summary_of(rng.randrange(regions), number, rng))
         started, cpu = time.perf_counter(), time.process_time()
-        demand = place.router.classes.of(fresh)
-        place.router.draw(demand, place.now)
+        scheduling_class = setup.router.classes.of(fresh)
+        setup.router.draw(scheduling_class, setup.now)
         took.append((time.perf_counter() - started) * 1_000)
         used.append((time.process_time() - cpu) * 1_000)
-    into.add(Figure(metric, quantile(took, 0.99), "ms", target))
-    into.add(Figure(metric.replace("p99", "p50"), quantile(took, 0.5), "ms"))
-    into.add(Figure(metric.replace("p99", "cpu_p99"), quantile(used, 0.99), "ms of CPU"))
+    out.add(Figure(metric, quantile(took, 0.99), "ms", target))
+    out.add(Figure(metric.replace("p99", "p50"), quantile(took, 0.5), "ms"))
+    out.add(Figure(metric.replace("p99", "cpu_p99"), quantile(used, 0.99), "ms of CPU"))
 
 
-def memory(into: Report) -> None:
-    """Bytes of columns and of 64 candidate sets, per region, at two sizes."""
+def memory(out: Report) -> None:
+    """Measure bytes per region with 64 candidate sets, for two fleet sizes."""
     wanted = list(specs(600))
     for regions in (1_000, 4_000):
-        place = Place(regions)
+        setup = Setup(regions)
         tracemalloc.start()
         for spec in wanted:
-            place.router.set_of(place.router.classes.of(spec), place.now)
-            if place.router.stats()["sets"] >= 64:
+            setup.router.set_of(setup.router.classes.of(spec), setup.now)
+            if setup.router.stats()["sets"] >= 64:
                 break
         used = tracemalloc.get_traced_memory()[0]
         tracemalloc.stop()
-        into.add(Figure(f"bytes_a_region_{regions}", used / regions, "bytes", "64 classes"))
+        out.add(Figure(f"bytes_per_region_{regions}", used / regions, "bytes", "64 classes"))
 
 
 def main() -> None:
-    """All figures."""
-    into = report("routing", __doc__ or "")
-    spare()  # as every service does
-    routed(into)
-    cold(into, REGIONS, "cold_p99_ms", "target 2 at 1,000 regions")
-    cold(into, 10_000, "cold_10k_p99_ms", "target 20 at 10,000 regions", count=300)
-    memory(into)
+    """Report all figures."""
+    out = report("routing", __doc__ or "")
+    spare()  # Tune the garbage collector as the services do.
+    routed(out)
+    cold(out, REGIONS, "cold_p99_ms", "target 2 at 1,000 regions")
+    cold(out, 10_000, "cold_10k_p99_ms", "target 20 at 10,000 regions", count=300)
+    memory(out)
 
 
 if __name__ == "__main__":

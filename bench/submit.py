@@ -1,8 +1,8 @@
-"""Submitting over mutual TLS to a replica with a durable store: `python -m bench.submit [-o json]`.
+"""Submit throughput of one replica over mutual TLS: `python -m bench.submit [-o json]`.
 
-SQLite with synchronous=FULL, or with `--store postgres` a PostgreSQL of its own, with fsync.
-Every task is a distinct spec of real shape (argv, environment, files, labels). The requests are
-made before the clock starts; sending them and reading the answers is timed, on the same cores.
+The store is SQLite with synchronous=FULL, or PostgreSQL with fsync (`--store postgres`). Every task
+has a distinct, realistic spec. Requests are built before timing starts. The client shares the
+machine's cores with the replica.
 """
 
 import asyncio
@@ -35,13 +35,13 @@ SINGLES_AT_ONCE = 100
 ALONE = 600
 WARM_UP = 20
 IDS = SystemIds()
-"""Makes request ids as the SDK does: by time, so that the store keeps them side by side."""
+"""Generates time-ordered request IDs as the SDK does, which the store inserts faster."""
 CONTENTS = 97
 """Distinct files that the tasks share."""
 
 
 def make_item(number: int) -> pb.BatchCreateTasksItem:
-    """A training task as people submit it, unlike all others."""
+    """Return a unique, realistic training task."""
     spec = TaskSpec(
         name=f"resnet-{number}",
         labels={"team": "vision", "experiment": f"sweep-{number % 97}", "seed": str(number)},
@@ -77,7 +77,7 @@ def _file(path: str, number: int) -> FileRef:
 
 
 async def upload(channel: grpc.aio.Channel) -> None:
-    """Everything that tasks name: a project may name only what it has uploaded."""
+    """Upload the files that the tasks refer to; a project may only use blobs that it uploaded."""
     stub: Any = BlobServiceStub(channel)
     for number in range(CONTENTS):
         data = _content(number)
@@ -88,7 +88,7 @@ async def upload(channel: grpc.aio.Channel) -> None:
 
 
 def batches(first: int, count: int) -> list[pb.BatchCreateTasksRequest]:
-    """Requests for tasks that are numbered from `first`."""
+    """Return `count` batch requests, with tasks numbered from `first`."""
     return [
         pb.BatchCreateTasksRequest(
             parent=PARENT, requests=[make_item(first + i * BATCH + j) for j in range(BATCH)]
@@ -107,33 +107,33 @@ def _singles(first: int, count: int) -> list[pb.CreateTaskRequest]:
     ]
 
 
-async def measure(to: Report) -> None:
-    """All figures."""
-    with postgres() if to.store == "postgres" else nullcontext([]) as settings:
-        await _measure(to, settings)
+async def measure(out: Report) -> None:
+    """Report all figures."""
+    with postgres() if out.store == "postgres" else nullcontext([]) as settings:
+        await _measure(out, settings)
 
 
 @contextmanager
 def postgres() -> Iterator[Sequence[str]]:
-    """A server of its own; the setting by which a replica uses it."""
+    """Start a PostgreSQL server and yield the replica setting that selects it."""
     with running_postgres(fsync=True, settings=["shared_buffers = 512MB"]) as server:
         yield [f"store={server.url()}"]
 
 
-async def _measure(to: Report, settings: Sequence[str]) -> None:
+async def _measure(out: Report, settings: Sequence[str]) -> None:
     async with replica(settings) as server:
         stubs: list[Any] = [
             TaskServiceStub(server.channel("project/bench/ann")) for _ in range(CONNECTIONS)
         ]
         await upload(server.channel("project/bench/ann"))
         await send_batches(stubs, batches(0, WARM_UP))
-        await _measure_batches(to, server, stubs)
-        await _measure_singles(to, server, stubs)
-        await _measure_alone(to, stubs)
+        await _measure_batches(out, server, stubs)
+        await _measure_singles(out, server, stubs)
+        await _measure_alone(out, stubs)
 
 
 async def send_batches(stubs: Sequence[Any], requests: list[pb.BatchCreateTasksRequest]) -> None:
-    """Several at once, to each stub in turn; all tasks must be accepted."""
+    """Send batches concurrently, round-robin over the stubs. Every task must be accepted."""
 
     async def call(number: int) -> None:
         stub = stubs[number % len(stubs)]
@@ -144,20 +144,20 @@ async def send_batches(stubs: Sequence[Any], requests: list[pb.BatchCreateTasksR
     await at_concurrency(len(requests), BATCHES_AT_ONCE, call)
 
 
-async def _measure_batches(to: Report, server: Replica, stubs: Sequence[Any]) -> None:
+async def _measure_batches(out: Report, server: Replica, stubs: Sequence[Any]) -> None:
     requests = batches(100_000, BATCHES)
     clock, used = asyncio.get_running_loop().time, server.cpu_seconds()
     started = clock()
     await send_batches(stubs, requests)
     took, used = clock() - started, server.cpu_seconds() - used
     count = BATCH * BATCHES
-    to.add(
+    out.add(
         Figure("batch_tasks_per_s", count / took, "tasks/s", ">= 10,000; bare gRPC+SQLite 33,000")
     )
-    to.add(Figure("batch_server_cpu_us", used / count * 1e6, "us/task"))
+    out.add(Figure("batch_server_cpu_us", used / count * 1e6, "us/task"))
 
 
-async def _measure_singles(to: Report, server: Replica, stubs: Sequence[Any]) -> None:
+async def _measure_singles(out: Report, server: Replica, stubs: Sequence[Any]) -> None:
     requests = _singles(200_000, SINGLES)
     clock, used = asyncio.get_running_loop().time, server.cpu_seconds()
     started = clock()
@@ -167,17 +167,17 @@ async def _measure_singles(to: Report, server: Replica, stubs: Sequence[Any]) ->
         lambda n: stubs[n % len(stubs)].CreateTask(requests[n], timeout=60),
     )
     took, used = clock() - started, server.cpu_seconds() - used
-    to.add(
+    out.add(
         Figure("single_tasks_per_s", SINGLES / took, "tasks/s", ">= 1,000; bare gRPC+SQLite 1,900")
     )
-    to.add(Figure("single_server_cpu_us", used / SINGLES * 1e6, "us/task"))
+    out.add(Figure("single_server_cpu_us", used / SINGLES * 1e6, "us/task"))
 
 
-async def _measure_alone(to: Report, stubs: Sequence[Any]) -> None:
+async def _measure_alone(out: Report, stubs: Sequence[Any]) -> None:
     requests = _singles(300_000, ALONE)
     took = await at_concurrency(ALONE, 1, lambda n: stubs[0].CreateTask(requests[n], timeout=60))
-    to.add(Figure("single_p50_ms", quantile(took, 0.50) * 1000, "ms"))
-    to.add(Figure("single_p99_ms", quantile(took, 0.99) * 1000, "ms", "<= 15"))
+    out.add(Figure("single_p50_ms", quantile(took, 0.50) * 1000, "ms"))
+    out.add(Figure("single_p99_ms", quantile(took, 0.99) * 1000, "ms", "<= 15"))
 
 
 if __name__ == "__main__":

@@ -1,9 +1,8 @@
-"""A supervisor alone: no-op processes from start to forgotten: `python bench/supervisor.py [-o
-json]`.
+"""Throughput of the supervisor with no-op processes: `python -m bench.supervisor [-o json]`.
 
-A real supervisor and a peer on its socket that keeps a window full, with the limits that an agent
-gives every task. CPU is of the supervisor alone (`getrusage` in it) and, apart, of the processes
-that it reaped: what happens between fork and exec counts there, as does the program itself.
+A client on the supervisor's socket keeps a window of runs in progress, with the limits that an
+agent sets. CPU time is reported separately for the supervisor and for its children. The children's
+time includes the work between fork and exec.
 """
 
 import os
@@ -34,33 +33,33 @@ START_S = 10.0
 
 
 class Peer:
-    """Speaks to a supervisor as link does; counts runs that have ended and are forgotten."""
+    """Sends requests to a supervisor as the agent does, and counts finished runs."""
 
     def __init__(self, path: str, directory: Path) -> None:
         self._sock = socket.socket(socket.AF_UNIX)
         self._sock.connect(path)
         self._framer = Framer(protocol.MAX_MESSAGE_BYTES)
         self._directory = directory
-        self._asked = 0
+        self._request_id = 0
         self._started = 0
         self.done = 0
-        self.ask("hello", versions=[1, 1])
+        self.request("hello", versions=[1, 1])
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         self._sock.close()
 
-    def ask(self, op: str, **fields: Any) -> dict[str, Any]:
-        """Send a request and wait for its reply; for when no run is in flight."""
+    def request(self, op: str, **fields: Any) -> dict[str, Any]:
+        """Send a request and wait for its reply. Use only while no run is in progress."""
         self._send(op, fields)
         while True:
             for frame in self._frames():
-                if frame.get("id") == self._asked:
+                if frame.get("id") == self._request_id:
                     assert frame["ok"], frame
                     return dict(frame["result"])
 
     def run(self, count: int) -> None:
-        """Start this many more no-ops, a window at a time, and see each to its end."""
+        """Run `count` more no-op processes to completion, `WINDOW` at a time."""
         end = self._started + count
         while self.done < end:
             while self._started < end and self._started - self.done < WINDOW:
@@ -93,25 +92,25 @@ class Peer:
         )
 
     def _send(self, op: str, fields: dict[str, Any]) -> None:
-        self._asked += 1
-        self._sock.sendall(protocol.request(self._asked, op, **fields))
+        self._request_id += 1
+        self._sock.sendall(protocol.request(self._request_id, op, **fields))
 
     def _frames(self) -> list[dict[str, Any]]:
         data = self._sock.recv(1 << 16)
-        assert data, "the supervisor hung up"
+        assert data, "the supervisor closed the connection"
         return [protocol.decode(line) for line in self._framer.feed(data)]
 
 
 @contextmanager
 def supervisor(directory: Path) -> Iterator[str]:
-    """A supervisor in a process of its own: its socket."""
+    """Start a supervisor and yield the path of its socket."""
     state = directory / "state"
     with subprocess.Popen(launch.command(str(state)), stderr=subprocess.PIPE) as process:
         assert process.stderr is not None
         try:
             with selectors.DefaultSelector() as selector:
                 selector.register(process.stderr, selectors.EVENT_READ)
-                assert selector.select(START_S), "the supervisor does not serve"
+                assert selector.select(START_S), "the supervisor did not start"
             yield launch.socket_path(str(state))
         finally:
             process.terminate()
@@ -119,7 +118,7 @@ def supervisor(directory: Path) -> Iterator[str]:
 
 
 def reaped_cpu_s(pid: int) -> float:
-    """CPU of the children that a process has waited for."""
+    """Return the CPU seconds of the children that a process has reaped."""
     fields = Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()
     return (int(fields[13]) + int(fields[14])) / TICKS
 
@@ -127,19 +126,19 @@ def reaped_cpu_s(pid: int) -> float:
 def measure(peer: Peer, out: Report) -> None:
     """Run all no-ops once."""
     peer.run(WARM_UP)
-    status = peer.ask("status")
+    status = peer.request("status")
     pid, own = status["pid"], status["cpu_ns"]
     reaped = reaped_cpu_s(pid)
     start = time.perf_counter()
     peer.run(TASKS)
     wall = time.perf_counter() - start
-    own = peer.ask("status")["cpu_ns"] - own
+    own = peer.request("status")["cpu_ns"] - own
     reaped = reaped_cpu_s(pid) - reaped
     against = "a bare subprocess: about 1,000/s"
     out.add(Figure("start_to_end_per_s", TASKS / wall, "tasks/s", against))
-    out.add(Figure("cpu_ms_per_task", own / 1e6 / TASKS, "ms/task", "aim: 2"))
+    out.add(Figure("cpu_ms_per_task", own / 1e6 / TASKS, "ms/task", "target: 2"))
     out.add(Figure("reaped_cpu_ms_per_task", reaped * 1000 / TASKS, "ms/task", "fork to exit"))
-    out.add(Figure("resident_mib", usage(pid).resident_mib, "MiB", "aim: 15"))
+    out.add(Figure("resident_mib", usage(pid).resident_mib, "MiB", "target: 15"))
 
 
 def main() -> None:

@@ -1,10 +1,10 @@
-"""The simulator: `python -m bench.twin [-o json] [--seeds N]`.
+"""Speed of the simulator: `python -m bench.twin [-o json] [--seeds N]`.
 
-events       domain events a second on one core, over whole seeds: drawing, network, disks, domains,
-             drive and all checkers included.
-seed         CPU time of one seed, the median.
+- events: domain events per second on one core, including the simulated network, disks and all
+  checkers.
+- seed: median time per seed.
 
-Measured in CPU time of this process, so that other work of the machine does not count.
+Both use CPU time, so other load on the machine does not affect them.
 """
 
 import argparse
@@ -19,7 +19,7 @@ SEEDS = 40
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the seeds; 1 if one of them fails."""
+    """Run the seeds; return 1 if any fails."""
     parser = argparse.ArgumentParser(prog="python -m bench.twin", description=__doc__)
     parser.add_argument("-o", "--output", choices=("text", "json"), default="text")
     parser.add_argument("--seeds", type=int, default=SEEDS)
@@ -28,9 +28,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     simulate(generate_plan(0))
     events, failed, took_s = 0, 0, []
     for seed in range(1, options.seeds + 1):
-        began = time.process_time()
+        started_at = time.process_time()
         result = simulate(generate_plan(seed))
-        took_s.append(time.process_time() - began)
+        took_s.append(time.process_time() - started_at)
         events += result.events
         failed += bool(result.violations)
     rate = events / sum(took_s)

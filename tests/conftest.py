@@ -34,12 +34,12 @@ for variable in list(filter(SHELL_SETTINGS.fullmatch, os.environ)):
 urllib.request.install_opener(urllib.request.build_opener(urllib.request.ProxyHandler({})))
 os.umask(0o022)
 
-# Without this pytest-asyncio asks for the present event loop before its first test, which makes one
-# that nobody closes; a later asyncio.run drops it, and the warning fails whatever test runs then.
+# Otherwise pytest-asyncio creates an event loop before its first test and never closes it. A later
+# asyncio.run discards that loop, and the ResourceWarning fails an unrelated test.
 asyncio.set_event_loop(None)
 
-# A shell starts what it puts into the background with SIGINT ignored, and every process of a test
-# would inherit that: Ctrl-C would then end no command.
+# A shell starts background jobs with SIGINT ignored. Subprocesses would inherit that, and tests of
+# Ctrl-C would hang.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
@@ -48,7 +48,7 @@ SHARED_DATA = Path(__file__).resolve().parents[2] / "shared" / "data"
 
 @pytest.fixture(scope="session")
 def shared_data() -> Path:
-    """Public traces and tables, kept beside the checkout and not part of it (their licences)."""
+    """Return the directory of public data sets, which their licences keep out of the repository."""
     if not SHARED_DATA.is_dir():
         pytest.skip("needs the public data sets in ../shared/data, which are not here")
     return SHARED_DATA

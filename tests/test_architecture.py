@@ -1,10 +1,11 @@
-"""The architecture as tests: the import contracts hold, and what they cannot say.
+"""Architecture rules that import-linter cannot express.
 
-No test here imports a service; what it checks is files, or a fresh interpreter.
+These tests read source files or start a fresh interpreter; they import no service themselves.
 """
 
 import ast
 import configparser
+import graphlib
 import subprocess
 import sys
 from pathlib import Path
@@ -14,8 +15,8 @@ import pytest
 ROOT = Path(__file__).resolve().parent.parent
 SERVICES = ("federation", "regional", "edge_agent")
 PURE_WHEN_PRESENT = ("health", "failure", "residency", "capability", "billing", "metering")
-ONE_SHAPE = ("domain/__init__.py", "server/__init__.py", "adapters/__init__.py")
-ONE_SHAPE_MODULES = ("config.py", "app.py", "__main__.py")
+SERVICE_PACKAGES = ("domain/__init__.py", "server/__init__.py", "adapters/__init__.py")
+SERVICE_MODULES = ("config.py", "app.py", "__main__.py")
 
 
 def run_python(*arguments: str) -> str:
@@ -32,7 +33,7 @@ def contract(name: str) -> configparser.SectionProxy:
 
 
 def imported_modules(path: Path) -> set[str]:
-    """Absolute names imported anywhere in a file, also inside functions."""
+    """Return every name that a file imports, also in functions and under TYPE_CHECKING."""
     names = set()
     for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
         if isinstance(node, ast.Import):
@@ -43,14 +44,23 @@ def imported_modules(path: Path) -> set[str]:
     return names
 
 
-def test_every_import_contract_is_kept() -> None:
-    program = str(Path(sys.executable).with_name("lint-imports"))
-    command = [program, "--no-cache"]  # in a process of its own: it reconfigures all logging
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout
+@pytest.mark.parametrize("service", SERVICES)
+def test_a_domain_has_no_import_cycle(service: str) -> None:
+    paths = {
+        ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__"): path
+        for path in (ROOT / service / "domain").rglob("*.py")
+    }
+    graph = {
+        module: {
+            name if name in paths else name.rpartition(".")[0] for name in imported_modules(path)
+        }
+        for module, path in paths.items()
+    }
+    assert any(imports & paths.keys() for imports in graph.values())
+    graphlib.TopologicalSorter(graph).prepare()  # Raises CycleError, which lists the modules.
 
 
-def test_every_pure_package_stands_under_the_purity_contract() -> None:
+def test_every_pure_package_is_listed_in_the_purity_contract() -> None:
     listed = contract("pure")["source_modules"].split()
     present = {f"intertie.{p}" for p in PURE_WHEN_PRESENT if (ROOT / "intertie" / p).is_dir()}
     assert present <= set(listed)
@@ -63,7 +73,7 @@ def test_importing_the_library_loads_nothing_heavy() -> None:
     assert not loaded & {"grpc", "google", "pydantic", "sqlalchemy", "cryptography", "rich"}
 
 
-def test_a_region_loads_nothing_that_only_others_need() -> None:
+def test_a_region_does_not_load_dependencies_of_other_services() -> None:
     program = "import sys, regional.__main__, regional.app; print(*sys.modules)"
     loaded = set(run_python("-c", program).split())
     assert not loaded & {"numpy", "asyncpg", "sqlalchemy.dialects.postgresql", "rich.console"}
@@ -96,9 +106,11 @@ def test_the_supervisor_uses_no_thread_and_no_event_loop() -> None:
 
 
 @pytest.mark.parametrize("service", SERVICES)
-def test_each_service_has_the_one_shape(service: str) -> None:
+def test_each_service_has_the_standard_layout(service: str) -> None:
     missing = [
-        name for name in (*ONE_SHAPE, *ONE_SHAPE_MODULES) if not (ROOT / service / name).exists()
+        name
+        for name in (*SERVICE_PACKAGES, *SERVICE_MODULES)
+        if not (ROOT / service / name).exists()
     ]
     assert not missing, f"{service} lacks {', '.join(missing)}"
 

@@ -1,1 +1,1 @@
-"""Scripts of the build: the environment, the checks, the generated files. Not part of the wheel."""
+"""Build scripts: environment set-up, checks and code generation. Not part of the wheel."""

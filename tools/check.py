@@ -1,7 +1,7 @@
-"""Run the checks: a line and a time for each, the output of those that fail, and a final count.
+"""Run a suite of checks and print one line for each, the output of failures, and a final count.
 
-This is all that `make test` and CI run. The list of checks is `tools/checklist.py`; this module
-only runs them: the static ones two at a time, then the tests, which use both processors themselves.
+The suites are defined in `tools/checklist.py`. Static checks run two at a time. Test runs follow
+one by one, because they use both CPUs themselves.
 """
 
 import argparse
@@ -23,13 +23,13 @@ from tools.environment import ROOT
 LOGS = ROOT / ".tools" / "logs"
 SHOWN_LINES = 150
 SHOWN_COLUMNS = 300
-LANES = 2
+WORKERS = 2
 ESCAPES = re.compile(r"\x1b\[[0-9;]*m")
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """How one check ended. The counts are pytest's, or one for a check that is no test run."""
+    """The outcome of a check. A check that is not a pytest run counts as one test."""
 
     check: Check
     ok: bool
@@ -62,27 +62,29 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def run_all(checks: Iterable[Check]) -> list[Result]:
-    """Run `checks`, printing each result as it comes: first the static ones, then one by one."""
-    beside = [check for check in checks if check.beside_others]
-    alone = [check for check in checks if not check.beside_others]
+    """Run `checks` and print each result as it arrives."""
+    concurrent = [check for check in checks if check.concurrent]
+    sequential = [check for check in checks if not check.concurrent]
     results = []
-    with ThreadPoolExecutor(LANES) as lanes:
-        for future in as_completed([lanes.submit(run_one, check) for check in beside]):
+    with ThreadPoolExecutor(WORKERS) as pool:
+        for future in as_completed([pool.submit(run_one, check) for check in concurrent]):
             results.append(future.result())
             report(results[-1])
-    for check in alone:
+    for check in sequential:
         results.append(run_one(check))
         report(results[-1])
     return results
 
 
 def run_one(check: Check) -> Result:
-    """Run one check to its end, or to its time limit; its output is kept in `.tools/logs/`."""
+    """Run one check within its timeout and save its output in `.tools/logs/`."""
     started = time.perf_counter()
     if check.empties:
         shutil.rmtree(check.empties, ignore_errors=True)
         check.empties.mkdir(parents=True)
     environment = {**os.environ, **check.environment, "PYTHONUNBUFFERED": "1", "NO_COLOR": "1"}
+    # Without cached bytecode, every pytest process would rewrite every test module again.
+    environment.pop("PYTHONDONTWRITEBYTECODE", None)
     with subprocess.Popen(
         check.command,
         cwd=ROOT,
@@ -109,7 +111,7 @@ def run_one(check: Check) -> Result:
 
 
 def counts(check: Check, output: str, *, ok: bool) -> tuple[int, int, int]:
-    """Passed, failed and skipped tests; a check that counts no tests is itself one test."""
+    """Return the numbers of passed, failed and skipped tests."""
     if not check.counts_tests:
         return int(ok), int(not ok), 0
     passed, failed, errors, skipped = (
@@ -120,13 +122,13 @@ def counts(check: Check, output: str, *, ok: bool) -> tuple[int, int, int]:
 
 
 def summary_line(output: str) -> str:
-    """Pytest's closing line, which holds its counts."""
+    """Return pytest's summary line."""
     lines = [line for line in output.splitlines() if re.search(r" in \d+\.\d+s", line)]
     return lines[-1] if lines else ""
 
 
 def report(result: Result) -> None:
-    """Print the line of a check, and what it said when it failed."""
+    """Print the result of a check, and the end of its output if it failed."""
     mark = "ok" if result.ok else "FAILED"
     print(
         f"{result.check.name:16} {mark:7} {result.seconds:6.1f} s  {result.check.title}", flush=True
@@ -136,14 +138,14 @@ def report(result: Result) -> None:
     lines = result.output.rstrip().splitlines()
     if len(lines) > SHOWN_LINES:
         log = (LOGS / f"{result.check.name}.log").relative_to(ROOT)
-        print(f"    ... {len(lines) - SHOWN_LINES} lines before these are in {log}")
+        print(f"    ... {len(lines) - SHOWN_LINES} earlier lines are in {log}")
     for line in lines[-SHOWN_LINES:]:
         print(f"    {line[:SHOWN_COLUMNS]}")
     sys.stdout.flush()
 
 
 def write_log(name: str, output: str) -> Path:
-    """Keep the whole output of a check."""
+    """Save the full output of a check."""
     LOGS.mkdir(parents=True, exist_ok=True)
     path = LOGS / f"{name}.log"
     path.write_text(output, encoding="utf-8")
@@ -151,7 +153,7 @@ def write_log(name: str, output: str) -> Path:
 
 
 def summarise(results: Sequence[Result], suite: str = "test") -> int:
-    """Print what failed and the closing count; return the exit status."""
+    """Print the failed checks and the total counts; return the exit status."""
     failures = [result.check.name for result in results if not result.ok]
     if failures:
         repeat = f"make check SUITE={suite} CHECK={failures[0]}"

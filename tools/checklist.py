@@ -1,4 +1,4 @@
-"""The checks that `make test` runs, as data; `tools/check.py` runs them."""
+"""The suites of checks behind the `make test*` targets. `tools/check.py` runs them."""
 
 import os
 import secrets
@@ -9,24 +9,25 @@ from pathlib import Path
 
 from tools.environment import CONDA_PREFIX, ML_VENV, ROOT, VENV
 
-CHAOS = "tests/integration/e2e/chaos/test_chaos.py"
+CHAOS = "tests/e2e/chaos/test_chaos.py"
 COVERAGE_DATA = ROOT / ".tools" / "coverage" / "data"
 SEEDS = 500
-"""Seeds of the simulator that every run of all checks goes through."""
+"""Number of simulator seeds in `make test`."""
+SMOKE_TEST = "tests/e2e/test_smoke.py"
 
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """One command whose exit status is the verdict.
+    """A command that passes if it exits with status 0.
 
-    Checks marked `beside_others` run two at a time; the rest run afterwards, one by one.
+    Checks marked `concurrent` run two at a time; the rest run afterwards, one by one.
     `counts_tests` means that the command is pytest. The directory `empties` is emptied first.
     """
 
     name: str
     title: str
     command: tuple[str, ...]
-    beside_others: bool = True
+    concurrent: bool = True
     counts_tests: bool = False
     empties: Path | None = None
     limit_s: int = 300
@@ -43,14 +44,14 @@ def _module(name: str, *arguments: str) -> tuple[str, ...]:
 
 def _pytest(name: str, title: str, *arguments: str) -> Check:
     command = _module("pytest", "-q", "--no-header", "--durations=40", *arguments)
-    return Check(name, title, command, beside_others=False, counts_tests=True, limit_s=2_400)
+    return Check(name, title, command, concurrent=False, counts_tests=True, limit_s=2_400)
 
 
 def _seeds(count: int, first: int = 0) -> Check:
     arguments = ("--first-seed", str(first), "--seeds", str(count), "--jobs", "2")
     title = f"{count} simulated federations under faults, from seed {first}"
     command = _module("intertie.twin", "fuzz", *arguments)
-    return Check("seeds", title, command, beside_others=False, limit_s=900)
+    return Check("seeds", title, command, concurrent=False, limit_s=900)
 
 
 def _chaos(seconds: int) -> Check:
@@ -68,21 +69,21 @@ _REST = ("--ignore=tests/packaging", f"--ignore={CHAOS}")
 _MEASURED = {"COVERAGE_FILE": str(COVERAGE_DATA)}
 
 _LINT = (
-    Check("mypy", "types, strictly", _module("mypy", "--no-error-summary")),
+    Check("mypy", "strict type check", _module("mypy", "--no-error-summary")),
     Check(
         "ruff", "style and likely errors", _tool("ruff", "check", "--output-format=concise", ".")
     ),
     Check("format", "formatting", _tool("ruff", "format", "--check", ".")),
-    Check("layers", "who may import whom", _tool("lint-imports", "--no-cache")),
-    Check("stubs", "intertie/api is what proto/ generates", _module("tools.stubs", "--check")),
+    Check("layers", "import rules", _tool("lint-imports", "--no-cache")),
+    Check("stubs", "intertie/api matches proto/", _module("tools.stubs", "--check")),
     Check("protocol-lint", "style of the protocol", _module("tools.protocol", "lint")),
     Check("protocol-break", "no breaking change", _module("tools.protocol", "breaking")),
-    Check("generated", "generated documents are fresh", _module("tools.generated", "--check")),
+    Check("generated", "generated documents are current", _module("tools.generated", "--check")),
 )
 
 _WHEEL = replace(
     _pytest("wheel", "the built package, outside the checkout", "tests/packaging"),
-    beside_others=True,
+    concurrent=True,
 )
 _TESTS = _pytest(
     "tests", "tests that may share the machine", *_PARALLEL, "-m", "not alone and not heavy", *_REST
@@ -99,16 +100,30 @@ _PROPERTIES = replace(
     _pytest("properties", "property tests with new examples", *_PARALLEL, "-m", "hypothesis"),
     environment={"INTERTIE_TEST_EXPLORE": "1"},
 )
+_FAST = _pytest(
+    "tests",
+    "unit tests and one end-to-end task",
+    *_PARALLEL,
+    *("-m", "not heavy", SMOKE_TEST, "tests/unit", "tests/test_architecture.py"),
+)
+_MUTANTS = Check(
+    "mutants",
+    "the simulator detects every mutant",
+    _module("tests.simulation.mutants"),
+    concurrent=False,
+    limit_s=3_600,
+)
 _COVERAGE = Check(
     "coverage",
     "minimum branch coverage",
     _module("tools.coverage_floor"),
-    beside_others=False,
+    concurrent=False,
     environment=_MEASURED,
 )
 
 SUITES: Mapping[str, tuple[Check, ...]] = {
     "lint": _LINT,
+    "fast": (*_LINT, _seeds(20), _FAST),
     "test": (*_LINT, _WHEEL, _seeds(SEEDS), _TESTS, _ALONE, _chaos(seconds=45)),
     "all": (
         *_LINT,
@@ -118,8 +133,9 @@ SUITES: Mapping[str, tuple[Check, ...]] = {
         _with_coverage(_ALONE),
         _with_coverage(_chaos(seconds=180)),
         _HEAVY,
+        _MUTANTS,
         _COVERAGE,
     ),
     "explore": (_PROPERTIES, _seeds(SEEDS, first=secrets.randbelow(10**9))),
 }
-"""The checks of `make lint`, `make test`, `make test-all` and `make explore`."""
+"""The checks of `make lint`, `test-fast`, `test`, `test-all` and `explore`."""

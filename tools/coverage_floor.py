@@ -1,7 +1,7 @@
-"""Hold each package to its floor of branch coverage.
+"""Check the minimum branch coverage of each package.
 
-Reads the data of the test checks and the floors in `[tool.intertie.coverage]` of pyproject.toml:
-package -> percent. A floor rises as coverage grows, and falls only with a reason in the commit.
+The minimums are percentages in `[tool.intertie.coverage]` of pyproject.toml. Raise them as coverage
+grows. Lower one only with a reason in the commit message.
 """
 
 import json
@@ -20,19 +20,19 @@ from tools.environment import ROOT
 
 @dataclass(slots=True)
 class Tally:
-    """Lines and branches of one package: how many there are and how many the tests reached."""
+    """Total and covered lines and branches of one package."""
 
     total: int = 0
     reached: int = 0
 
     @property
     def percent(self) -> float:
-        """Share reached; coverage does not see a package that no test imports, so that is none."""
+        """Covered percentage; 0 for a package that no test imports."""
         return 100.0 * self.reached / self.total if self.total else 0.0
 
 
 def main() -> int:
-    """Combine the data, compare every floor, print a table when one is missed."""
+    """Print the coverage of each package; return 1 if any is below its minimum."""
     configuration = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     floors: dict[str, float] = configuration["tool"]["intertie"]["coverage"]
     tallies = tally(measured_files(), floors)

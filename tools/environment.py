@@ -1,9 +1,8 @@
-"""Make the development environment: `.venv/`, `.tools/`, and the Debian packages that are missing.
+"""Set up the development environment: `.venv/`, `.tools/` and missing Debian packages.
 
-Runs under the system's Python before anything is installed: it imports the standard library only.
-Doing nothing is its normal case: a stamp holds the digest of everything the environment depends on.
-It must never leave a system service running: Debian's etcd and PostgreSQL are installed for their
-programs only.
+This script runs before anything is installed, so it imports only the standard library. A stamp file
+with a digest of its inputs makes repeated runs fast. It installs etcd and PostgreSQL for their
+programs only, and does not start their system services.
 """
 
 import compileall
@@ -29,7 +28,7 @@ BUF = "@bufbuild/buf@1.75.0"
 STAMPED_FILES = ("pyproject.toml", "tools/environment.py", "tools/constraints.txt")
 
 DEMO_PROGRAMS = {"etcd": ("etcd-server",)}
-"""Program looked for on PATH -> Debian packages that bring it."""
+"""The Debian packages that provide each required program."""
 TEST_PROGRAMS = {
     "etcd": ("etcd-server",),
     "gcc": ("gcc", "libc6-dev"),
@@ -38,7 +37,7 @@ TEST_PROGRAMS = {
     "postgres": ("postgresql",),
 }
 DEBIAN_POSTGRES = Path("/usr/lib/postgresql")
-"""Where Debian keeps PostgreSQL's server programs, off the PATH."""
+"""Debian installs PostgreSQL's server programs here, outside PATH."""
 
 INSTALL_SCRIPT = """
 set -eu
@@ -81,11 +80,11 @@ def install_heavy_software() -> None:
     if not (CONDA_PREFIX / "bin" / "grpcurl").exists():
         if shutil.which("micromamba") is None:
             sys.exit("make test-all needs micromamba on PATH: see https://mamba.readthedocs.io")
-        say("installing grpcurl into .tools/")
+        progress("installing grpcurl into .tools/")
         create = ["micromamba", "create", "-qy", "-p", str(CONDA_PREFIX), "-c", "conda-forge"]
         subprocess.run([*create, "grpcurl"], check=True)
     if not ML_VENV.exists():
-        say("installing PyTorch, Transformers and Lightning into .tools/")
+        progress("installing PyTorch, Transformers and Lightning into .tools/")
         # Tasks run under their own user IDs, which cannot reach a Python in a home directory.
         python = shutil.which("python3", path=os.defpath) or sys.executable
         subprocess.run([python, "-m", "venv", "--without-pip", str(ML_VENV)], check=True)
@@ -94,7 +93,7 @@ def install_heavy_software() -> None:
 
 
 def missing_packages(purpose: str) -> list[str]:
-    """Debian packages whose programs are not on PATH; those already there are left alone."""
+    """Return the Debian packages whose programs are not installed."""
     programs = dict(DEMO_PROGRAMS if purpose == "demo" else TEST_PROGRAMS)
     if purpose == "test" and not buf_program().exists():
         programs |= {"node": ("nodejs",), "npm": ("npm",)}
@@ -110,7 +109,7 @@ def missing_packages(purpose: str) -> list[str]:
 
 
 def install_debian_packages(packages: list[str]) -> None:
-    """Install `packages`, asking nothing; name the remedy where that is not possible."""
+    """Install `packages` without prompts, or exit with instructions if that is not possible."""
     if not packages:
         return
     by_hand = f"install these packages by hand and run make again: {' '.join(packages)}"
@@ -121,47 +120,47 @@ def install_debian_packages(packages: list[str]) -> None:
         if shutil.which("sudo") is None:
             sys.exit(f"not root and no sudo; {by_hand}")
         command = ["sudo", *command]
-    say(f"installing Debian packages: {' '.join(packages)}")
+    progress(f"installing Debian packages: {' '.join(packages)}")
     if subprocess.run(command, check=False, stdin=subprocess.DEVNULL).returncode != 0:
         sys.exit(f"apt-get failed; {by_hand}")
 
 
 def install_python_packages() -> None:
-    """Install this project and the pinned tools into `.venv/`, unless the stamp says done.
+    """Install this project and the pinned tools into `.venv/`, unless the stamp is current.
 
-    A `.venv/` of another interpreter is made again: it would keep running that one.
+    A `.venv/` made by another interpreter is recreated.
     """
     stamp = VENV / "intertie.stamp"
-    wanted = environment_digest()
-    if stamp.exists() and stamp.read_text(encoding="ascii") == wanted:
+    expected = environment_digest()
+    if stamp.exists() and stamp.read_text(encoding="ascii") == expected:
         return
-    say("installing Python packages into .venv/")
+    progress("installing Python packages into .venv/")
     python = VENV / "bin" / "python"
     if python.resolve() != Path(sys.executable).resolve():
         subprocess.run([sys.executable, "-m", "venv", "--clear", str(VENV)], check=True)
     subprocess.run([*PIP_INSTALL, PIP], check=True, cwd=ROOT)
     pip_install(["--editable", ".[examples,postgres]", "--group", "dev"])
-    stamp.write_text(wanted, encoding="ascii")
+    stamp.write_text(expected, encoding="ascii")
 
 
 def compile_sources() -> None:
-    """Write our bytecode, which pip skips for an editable install.
+    """Compile the project to bytecode, which pip skips for an editable install.
 
-    Many container images set PYTHONDONTWRITEBYTECODE, and every process would compile it again.
+    Many container images set PYTHONDONTWRITEBYTECODE, so every process would compile it again.
     """
     for package in ("intertie", "federation", "regional", "edge_agent"):
         compileall.compile_dir(ROOT / package, quiet=1)
 
 
 def pip_install(what: list[str]) -> None:
-    """Install into `.venv/` what pip is told, at the pinned versions."""
+    """Run `pip install` in `.venv/` with the pinned versions."""
     constraints = ROOT / "tools" / "constraints.txt"
     pinned = ["--constraint", str(constraints)] if constraints.exists() else []
     subprocess.run([*PIP_INSTALL, *pinned, *what], check=True, cwd=ROOT)
 
 
 def environment_digest() -> str:
-    """SHA-256 over the interpreter's version and the files that say what is installed."""
+    """Return a SHA-256 digest of the interpreter's version and the dependency files."""
     digest = hashlib.sha256(sys.version.encode())
     for name in STAMPED_FILES:
         path = ROOT / name
@@ -170,24 +169,24 @@ def environment_digest() -> str:
 
 
 def buf_program() -> Path:
-    """Where the pinned buf is installed: the version is in the path, so an upgrade reinstalls."""
+    """Return the path of buf. It contains the version, so an upgrade installs it again."""
     version = BUF.rpartition("@")[2]
     return TOOLS / f"buf-{version}" / "node_modules" / ".bin" / "buf"
 
 
 def install_buf() -> None:
-    """Install buf from its npm package, which carries the program itself."""
+    """Install the buf binary from its npm package."""
     if buf_program().exists():
         return
-    say(f"installing {BUF} into .tools/")
+    progress(f"installing {BUF} into .tools/")
     prefix = buf_program().parent.parent.parent
     prefix.mkdir(parents=True, exist_ok=True)
     quiet = ["--silent", "--no-audit", "--no-fund", "--no-save", "--no-package-lock"]
     subprocess.run(["npm", "install", *quiet, "--prefix", str(prefix), BUF], check=True, cwd=prefix)
 
 
-def say(message: str) -> None:
-    """Print one line of progress at once."""
+def progress(message: str) -> None:
+    """Print a progress line without buffering."""
     print(message, flush=True)
 
 

@@ -1,8 +1,4 @@
-"""Documents that are generated from code: write them, or with `--check` say which are stale.
-
-Each entry of GENERATED is a module that prints the document and the file that holds it. A document
-that someone could edit by hand does not belong here.
-"""
+"""Write the generated pages of docs/, or with `--check` report the stale ones."""
 
 import argparse
 import difflib
@@ -16,7 +12,7 @@ from tools.environment import ROOT
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """`python -m module` prints what `path` (below the repository) must hold."""
+    """A page at `path`, relative to the repository, whose content `python -m module` prints."""
 
     path: str
     module: str
@@ -47,7 +43,7 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def refresh(document: Document, *, check: bool) -> bool:
-    """Make one document fresh; with `check` only say whether it is, printing the difference."""
+    """Update one page, or with `check` print its diff. Return whether the page is now current."""
     text = produce(document)
     path = ROOT / document.path
     present = path.read_text(encoding="utf-8") if path.exists() else ""
@@ -69,7 +65,7 @@ def produce(document: Document) -> str:
     command = [sys.executable, "-m", document.module]
     done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True)
     if done.returncode != 0:
-        sys.exit(f"{' '.join(command[1:])} failed, so {document.path} is unknown:\n{done.stderr}")
+        sys.exit(f"{' '.join(command[1:])} failed to generate {document.path}:\n{done.stderr}")
     return done.stdout
 
 

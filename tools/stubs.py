@@ -1,7 +1,7 @@
-"""Generate the Python stubs from `proto/`, or with `--check` say whether the committed ones differ.
+"""Generate the Python stubs from `proto/`, or with `--check` report stale ones.
 
-A proto's path is its Python path: `proto/intertie/api/x/v1/y.proto` becomes
-`intertie/api/x/v1/y_pb2.py`. Stubs for `proto/google` come from googleapis-common-protos.
+`proto/intertie/api/x/v1/y.proto` becomes `intertie/api/x/v1/y_pb2.py`. Stubs for `proto/google`
+come from googleapis-common-protos.
 """
 
 import argparse
@@ -26,11 +26,11 @@ def main(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     with tempfile.TemporaryDirectory() as directory:
         generate(Path(directory))
-        wanted = contents(Path(directory))
+        expected = contents(Path(directory))
     present = contents(ROOT)
     if options.check:
-        return compare(wanted, present)
-    write(wanted, present)
+        return compare(expected, present)
+    write(expected, present)
     return 0
 
 
@@ -49,12 +49,12 @@ def generate(target: Path) -> None:
 
 
 def defines_no_service(grpc_stub: Path) -> bool:
-    """True where protoc wrote a gRPC stub for a file that defines no service."""
+    """Return whether protoc wrote this gRPC stub for a file without a service."""
     return "class " not in grpc_stub.read_text(encoding="utf-8")
 
 
 def contents(base: Path) -> dict[str, str]:
-    """Relative path -> text of the stubs below `base`."""
+    """Return the text of each stub under `base`, by relative path."""
     top = base / "intertie"
     return {
         str(path.relative_to(base)): path.read_text(encoding="utf-8")
@@ -63,15 +63,15 @@ def contents(base: Path) -> dict[str, str]:
     }
 
 
-def compare(wanted: dict[str, str], present: dict[str, str]) -> int:
+def compare(expected: dict[str, str], present: dict[str, str]) -> int:
     """Print every difference; return the exit status."""
     differences = [
-        *(f"missing: {path}" for path in sorted(wanted.keys() - present.keys())),
-        *(f"has no proto: {path}" for path in sorted(present.keys() - wanted.keys())),
+        *(f"missing: {path}" for path in sorted(expected.keys() - present.keys())),
+        *(f"has no proto: {path}" for path in sorted(present.keys() - expected.keys())),
         *(
             f"differs: {path}"
-            for path in sorted(wanted.keys() & present.keys())
-            if wanted[path] != present[path]
+            for path in sorted(expected.keys() & present.keys())
+            if expected[path] != present[path]
         ),
     ]
     if differences:
@@ -79,11 +79,11 @@ def compare(wanted: dict[str, str], present: dict[str, str]) -> int:
     return 1 if differences else 0
 
 
-def write(wanted: dict[str, str], present: dict[str, str]) -> None:
-    """Bring the source tree to `wanted`, touching only files that differ."""
-    for path in present.keys() - wanted.keys():
+def write(expected: dict[str, str], present: dict[str, str]) -> None:
+    """Update the source tree, writing only the files that differ."""
+    for path in present.keys() - expected.keys():
         (ROOT / path).unlink()
-    for path, text in wanted.items():
+    for path, text in expected.items():
         target = ROOT / path
         target.parent.mkdir(parents=True, exist_ok=True)
         if present.get(path) != text:
@@ -93,7 +93,7 @@ def write(wanted: dict[str, str], present: dict[str, str]) -> None:
 
 
 def mark_package(directory: Path) -> None:
-    """Make `directory` a package where it is none yet."""
+    """Add an `__init__.py` to `directory` if it has none."""
     if directory == ROOT or (directory / "__init__.py").exists():
         return
     name = ".".join(directory.relative_to(ROOT).parts)

@@ -1,1 +1,1 @@
-"""Studies in virtual time: what a rule of the router does to tasks, without any real service."""
+"""Studies of routing rules in virtual time, without real services."""

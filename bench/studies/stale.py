@@ -1,19 +1,19 @@
-"""How long tasks wait if routers see old summaries: `python -m bench.studies.stale [-o json]`.
+"""Wait times when routers see stale summaries: `python -m bench.studies.stale [-o json]`.
 
-A study in virtual time: 16 regions of 16 slots, one-slot jobs of mean length 1 (exponential, in
-reality `SERVICE_S`), Poisson arrivals at load 0.9 to four routers, each of which sees summaries
-that are up to one period old. Compared are
+The study runs in virtual time with 16 regions of 16 slots. Jobs need one slot and have exponential
+durations with mean 1. They arrive at four routers as a Poisson process at load 0.9. Each router
+sees summaries that are up to one period old. The policies are:
 
-best      the region that advertises most free slots
-random    any region
-two       of two regions at random, the one that advertises more
-oracle    the region with the shortest queue now, without any delay
-ours      the product's own weights and draw: two regions by free slots less what is under way, a
-          fresh offer of both that is held, the better one taken and the other let go
+- best: the region that advertises the most free slots.
+- random: any region.
+- two: the better of two random regions.
+- oracle: the region with the shortest actual queue, with no delay.
+- intertie: the production weights and sampling. It requests offers from two regions, takes the
+  better one and releases the other.
 
-Messages take half a round trip each; round trips are measured ones between cloud regions if the
-public data set is beside the checkout (`../shared/data`), else drawn from 20 to 250 ms. Wait is
-from arrival at the router to the start of the job, in thousandths of a service time.
+A message takes half a round trip. Round-trip times come from a public data set of cloud regions if
+it is available, and are otherwise uniform from 20 to 250 ms. The wait is the time from arrival to
+start, in thousandths of the mean job duration.
 """
 
 import csv
@@ -37,18 +37,18 @@ from intertie.model.decision import OfferPart
 REGIONS, SLOTS, ROUTERS = 16, 16, 4
 LOAD = 0.9
 SERVICE_S = 60.0
-"""The mean job in seconds: it says how much of a service time a round trip is."""
-LOOK_AGAIN_S = 0.2
-"""As the product: the first pause of a class that got nothing (its later ones are longer)."""
+"""Mean job duration in seconds, used to convert round-trip times."""
+BACKOFF_S = 0.2
+"""The production router's first back-off delay after a round without offers."""
 JOBS, WARM_UP = 60_000, 10_000
 PERIODS = (0.1, 0.5, 2.0)
-POLICIES = ("best", "random", "two", "oracle", "ours")
+POLICIES = ("best", "random", "two", "oracle", "intertie")
 DATA = Path(__file__).resolve().parents[3] / "shared" / "data" / "regions" / "rtt_ms.csv.gz"
 
 
 @dataclass(slots=True)
 class Region:
-    """One region: what runs, what is promised, and who waits (arrival, of a job)."""
+    """A region's free slots, slots held for offers, and the arrival times of its queued jobs."""
 
     free: int = SLOTS
     held: int = 0
@@ -61,7 +61,7 @@ class Region:
 
     @property
     def ahead(self) -> int:
-        """How far a job that comes now is from its start: below 0 there is room."""
+        """Number of jobs ahead of a new one; negative if slots are free."""
         return len(self.queue) + self.held - self.free
 
 
@@ -84,7 +84,7 @@ class Study:
         self._order = count()
 
     def run(self) -> Sequence[float]:
-        """The waits of all jobs after the warm-up."""
+        """Run the study and return the wait of each job after the warm-up."""
         for region in range(REGIONS):
             self.after(self.rng.random() * self.period, partial(self.publish, region))
         self.after(0.0, self.arrive)
@@ -94,36 +94,36 @@ class Study:
         return self.waits[WARM_UP:]
 
     def after(self, delay: float, act: Callable[[], None]) -> None:
-        """Let something happen later."""
+        """Schedule `act` after `delay`."""
         heapq.heappush(self._events, (self.now + delay, next(self._order), act))
 
     def publish(self, region: int) -> None:
-        """A summary leaves; each router has it half a round trip later."""
+        """Send a summary, which each router receives half a round trip later."""
         free = self.regions[region].now
         for router in range(ROUTERS):
 
-            def told(router: int = router) -> None:
+            def deliver(router: int = router) -> None:
                 self.seen[router][region] = free
                 self.inflight[router][region] = 0
 
-            self.after(self.rtts[router][region] / 2, told)
+            self.after(self.rtts[router][region] / 2, deliver)
         self.after(self.period * (0.75 + self.rng.random() / 4), lambda: self.publish(region))
 
     def arrive(self) -> None:
-        """A job comes to a router, and the next one later."""
+        """Route a new job and schedule the next arrival."""
         self.after(self.rng.expovariate(LOAD * REGIONS * SLOTS), self.arrive)
-        router, came = self.rng.randrange(ROUTERS), self.now
+        router, arrived = self.rng.randrange(ROUTERS), self.now
         match self.policy:
             case "oracle":
-                least = min(range(REGIONS), key=lambda r: (self.regions[r].ahead, r))
-                self.start_or_queue(least, came)
-            case "ours":
-                self.ask(router, came)
+                shortest = min(range(REGIONS), key=lambda r: (self.regions[r].ahead, r))
+                self.start_or_queue(shortest, arrived)
+            case "intertie":
+                self.request_offers(router, arrived)
             case _:
-                self.send(router, self.choose(router), came)
+                self.send(router, self.choose(router), arrived)
 
     def choose(self, router: int) -> int:
-        """The region that a policy without offers sends to."""
+        """Choose a region under a policy that uses no offers."""
         seen = self.seen[router]
         if self.policy == "best":
             return max(range(REGIONS), key=lambda r: (seen[r], -r))
@@ -131,85 +131,87 @@ class Study:
             return max(self.rng.sample(range(REGIONS), 2), key=lambda r: seen[r])
         return self.rng.randrange(REGIONS)
 
-    def send(self, router: int, region: int, came: float) -> None:
-        """The job is on its way."""
+    def send(self, router: int, region: int, arrived: float) -> None:
+        """Send a job to a region."""
         delay = self.rtts[router][region] / 2
-        self.after(delay, lambda: self.start_or_queue(region, came))
+        self.after(delay, lambda: self.start_or_queue(region, arrived))
 
-    def start_or_queue(self, region: int, came: float) -> None:
-        """A job is at its region."""
-        place = self.regions[region]
-        place.queue.append(came)
+    def start_or_queue(self, region: int, arrived: float) -> None:
+        """Queue a job at its region and start it if possible."""
+        state = self.regions[region]
+        state.queue.append(arrived)
         self.start(region)
 
     def start(self, region: int) -> None:
-        """What waits starts, as far as there is room that nobody was promised."""
-        place = self.regions[region]
-        while place.queue and place.free > place.held:
-            self.begin(region, place.queue.popleft())
+        """Start queued jobs in the slots that no offer holds."""
+        state = self.regions[region]
+        while state.queue and state.free > state.held:
+            self.run_job(region, state.queue.popleft())
 
-    def begin(self, region: int, came: float) -> None:
-        """A job runs."""
+    def run_job(self, region: int, arrived: float) -> None:
+        """Run a job in a free slot."""
         self.regions[region].free -= 1
-        self.waits.append(self.now - came)
+        self.waits.append(self.now - arrived)
         self.after(self.rng.expovariate(1.0), lambda: self.end(region))
 
     def end(self, region: int) -> None:
-        """A job is done."""
+        """Free the slot of a finished job."""
         self.regions[region].free += 1
         self.start(region)
 
-    # --- ours ------------------------------------------------------------------------------------
+    # The production policy.
 
-    def ask(self, router: int, came: float) -> None:
-        """Draw two regions and ask both for an offer."""
+    def request_offers(self, router: int, arrived: float) -> None:
+        """Sample two regions and request an offer from each."""
         free = np.array(self.seen[router])
         under_way = np.array(self.inflight[router], dtype=float)
-        room = weights.room(free, under_way, np.full(REGIONS, float(SLOTS)))
-        drawn = sampling.draw(room.tolist(), self.rng.getrandbits(sampling.SEED_BITS), 2)
+        free_slots = weights.room(free, under_way, np.full(REGIONS, float(SLOTS)))
+        sampled = sampling.draw(free_slots.tolist(), self.rng.getrandbits(sampling.SEED_BITS), 2)
         offers: dict[int, tuple[bool, int]] = {}
-        for region in drawn:
+        for region in sampled:
             delay = self.rtts[router][region]
-            act = partial(self.offer, region, router, came, offers, len(drawn))
+            act = partial(self.offer, region, router, arrived, offers, len(sampled))
             self.after(delay / 2, act)
 
     def offer(
         self,
         region: int,
         router: int,
-        came: float,
+        arrived: float,
         offers: dict[int, tuple[bool, int]],
         asked: int,
     ) -> None:
-        """A region promises a slot if it has one, and answers."""
-        place = self.regions[region]
-        has_room, ahead = place.now > 0, place.ahead
-        if has_room:
-            place.held += 1
+        """Hold a slot if the region has one, and send the offer."""
+        state = self.regions[region]
+        has_capacity, ahead = state.now > 0, state.ahead
+        if has_capacity:
+            state.held += 1
 
         def answered() -> None:
-            offers[region] = (has_room, ahead)
+            offers[region] = (has_capacity, ahead)
             if len(offers) == asked:
-                self.commit(router, came, offers)
+                self.commit(router, arrived, offers)
 
         self.after(self.rtts[router][region] / 2, answered)
 
-    def commit(self, router: int, came: float, offers: dict[int, tuple[bool, int]]) -> None:
-        """Take the better offer, let the others go."""
-        if not any(has_room for has_room, _ in offers.values()) and not self.is_bearable(offers):
-            self.after(LOOK_AGAIN_S / SERVICE_S, lambda: self.ask(router, came))
+    def commit(self, router: int, arrived: float, offers: dict[int, tuple[bool, int]]) -> None:
+        """Accept the better offer and release the other."""
+        if not any(
+            has_capacity for has_capacity, _ in offers.values()
+        ) and not self.is_wait_acceptable(offers):
+            self.after(BACKOFF_S / SERVICE_S, lambda: self.request_offers(router, arrived))
             return
         best = min(offers, key=lambda r: (not offers[r][0], offers[r][1], self.rtts[router][r]))
         self.inflight[router][best] += 1
         for region, (was_held, _) in offers.items():
             delay = self.rtts[router][region] / 2
             if region != best and was_held:
-                self.after(delay, partial(self.let_go, region))
+                self.after(delay, partial(self.release, region))
         held = offers[best][0]
-        self.after(self.rtts[router][best] / 2, lambda: self.assigned(best, came, held=held))
+        self.after(self.rtts[router][best] / 2, lambda: self.assigned(best, arrived, held=held))
 
-    def is_bearable(self, offers: dict[int, tuple[bool, int]]) -> bool:
-        """Whether the product would take a place in a queue of theirs."""
+    def is_wait_acceptable(self, offers: dict[int, tuple[bool, int]]) -> bool:
+        """Return whether the production router would accept a place in one of these queues."""
         lots = []
         for _, ahead in offers.values():
             wait_ms = round((1.0 + max(0, ahead) / SLOTS) * SERVICE_S * 1000)
@@ -218,26 +220,26 @@ class Study:
             )
         return bool(ranking.bearable(lots, len(offers)))
 
-    def let_go(self, region: int) -> None:
-        """A promise is not needed any more."""
+    def release(self, region: int) -> None:
+        """Release a held slot."""
         self.regions[region].held -= 1
         self.start(region)
 
-    def assigned(self, region: int, came: float, *, held: bool) -> None:
-        """The job comes for the slot that it was promised, or waits like everybody."""
+    def assigned(self, region: int, arrived: float, *, held: bool) -> None:
+        """Start a job in its held slot, or queue it."""
         if held:
             self.regions[region].held -= 1
-            self.begin(region, came)
+            self.run_job(region, arrived)
         else:
-            self.start_or_queue(region, came)
+            self.start_or_queue(region, arrived)
 
 
 def round_trips(seed: int) -> tuple[Sequence[Sequence[float]], str]:
-    """Round trips from each router to each region in service times, and where they are from."""
+    """Return RTTs from each router to each region in mean job durations, and their source."""
     rng = random.Random(seed)
     if not DATA.is_file():
-        drawn = [[rng.uniform(20, 250) for _ in range(REGIONS)] for _ in range(ROUTERS)]
-        return [[ms / 1000 / SERVICE_S for ms in row] for row in drawn], "drawn, 20-250 ms"
+        sampled = [[rng.uniform(20, 250) for _ in range(REGIONS)] for _ in range(ROUTERS)]
+        return [[ms / 1000 / SERVICE_S for ms in row] for row in sampled], "uniform, 20-250 ms"
     table: dict[str, dict[str, float]] = {}
     with gzip.open(DATA, "rt", encoding="utf-8") as file:
         for row in csv.DictReader(file):
@@ -251,7 +253,7 @@ def round_trips(seed: int) -> tuple[Sequence[Sequence[float]], str]:
 
 
 def waits(period: float, rtts: Sequence[Sequence[float]]) -> dict[str, tuple[float, float]]:
-    """Mean and 99th percentile of the wait of every policy, in service times."""
+    """Return the mean and p99 wait of each policy, in mean job durations."""
     found: dict[str, tuple[float, float]] = {}
     for policy in POLICIES:
         waited = np.array(Study(policy, period, rtts, seed=7).run())
@@ -259,17 +261,17 @@ def waits(period: float, rtts: Sequence[Sequence[float]]) -> dict[str, tuple[flo
     return found
 
 
-def measure(to: Report) -> None:
-    """All policies at all periods."""
+def measure(out: Report) -> None:
+    """Report every policy at every period."""
     rtts, source = round_trips(1)
     for period in PERIODS:
         found = waits(period, rtts)
         for policy, (mean, p99) in found.items():
-            aim = "<= 20" if policy == "ours" else ""
-            to.add(Figure(f"{policy}_wait_at_{period:g}", mean * 1000, "milli", aim))
-            to.add(Figure(f"{policy}_wait_at_{period:g}_p99", p99 * 1000, "milli"))
-        worse = (found["ours"][0] - found["two"][0]) * 1000
-        to.add(Figure(f"ours_over_two_at_{period:g}", worse, "1/1000", f"<= 0; RTT {source}"))
+            target = "<= 20" if policy == "intertie" else ""
+            out.add(Figure(f"{policy}_wait_at_{period:g}", mean * 1000, "milli", target))
+            out.add(Figure(f"{policy}_wait_at_{period:g}_p99", p99 * 1000, "milli"))
+        worse = (found["intertie"][0] - found["two"][0]) * 1000
+        out.add(Figure(f"intertie_over_two_at_{period:g}", worse, "1/1000", f"<= 0; RTT {source}"))
 
 
 if __name__ == "__main__":

@@ -1,1 +1,1 @@
-"""One week of real arrivals over real places, with six routers (bench.week.__main__)."""
+"""A study that replays one week of real job arrivals with six routers."""

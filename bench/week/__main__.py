@@ -1,12 +1,13 @@
-"""One week of real arrivals over 50 real places: `python -m bench.week [-o json]`.
+"""Compare six routers on one week of real job arrivals: `python -m bench.week [-o json]`.
 
-Philly's jobs of a week (one node each), the 50 Azure regions with their published round trips and
-prices; sizes, failures, data and bounds are synthetic. Six routers, the same luck for all.
+The jobs are the single-node jobs of one week of the Philly trace. The sites are 50 Azure regions
+with their published round-trip times and prices. Site sizes, failures, data and constraints are
+synthetic, and every router sees the same random events.
 
-illegal    runs at a place where the job may not be; `blind` is the rule without the law's filters
-success    jobs that succeed within 4 runs
-runs       how many runs a job took: what bad places cost
-mean       completion from submission to success, over the jobs that succeed under every router
+- illegal: runs that violate residency. A `blind` router ignores residency.
+- success: share of jobs that succeed within 4 runs.
+- runs: mean number of runs per job.
+- mean: time from submission to success, over the jobs that succeed under every router.
 """
 
 import sys
@@ -14,31 +15,31 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from bench.harness import Figure, Report, quantile, report
-from bench.week.ours import Ours
-from bench.week.simple import Simple
-from bench.week.simulate import Ended, Router, Week
-from bench.week.world import AbsentError, World, load
+from bench.week.baselines import BaselineRouter
+from bench.week.intertie_router import IntertieRouter
+from bench.week.simulate import JobOutcome, Router, Week
+from bench.week.world import MissingDataError, World, load
 
 RULES = ("random", "nearest", "cheapest", "least_loaded", "best_advertised")
 
 
-def results(world: World) -> dict[str, list[Ended]]:
-    """How all jobs ended, by router; `NAME blind` are those that know no law."""
-    makers: dict[str, Callable[[Week], Router]] = {"ours": Ours}
+def results(world: World) -> dict[str, list[JobOutcome]]:
+    """Return the outcome of every job, by router."""
+    makers: dict[str, Callable[[Week], Router]] = {"intertie": IntertieRouter}
     for rule in RULES:
-        makers[rule] = partial(Simple, rule=rule, lawful=True)
-        makers[f"{rule} blind"] = partial(Simple, rule=rule, lawful=False)
+        makers[rule] = partial(BaselineRouter, rule=rule, compliant=True)
+        makers[f"{rule} blind"] = partial(BaselineRouter, rule=rule, compliant=False)
     return {name: Week(world, make).run() for name, make in makers.items()}
 
 
-def both(ended: dict[str, list[Ended]]) -> set[int]:
-    """The jobs that succeeded under every lawful router: their times can be compared."""
-    lawful = [jobs for name, jobs in ended.items() if not name.endswith("blind")]
-    return set.intersection(*({e.job.number for e in jobs if e.succeeded} for jobs in lawful))
+def common_successes(ended: dict[str, list[JobOutcome]]) -> set[int]:
+    """Return the jobs that succeeded under every compliant router, whose times are comparable."""
+    compliant = [jobs for name, jobs in ended.items() if not name.endswith("blind")]
+    return set.intersection(*({e.job.number for e in jobs if e.succeeded} for jobs in compliant))
 
 
-def row(jobs: Sequence[Ended], shared: set[int]) -> dict[str, float]:
-    """The figures of one router."""
+def row(jobs: Sequence[JobOutcome], shared: set[int]) -> dict[str, float]:
+    """Return the figures of one router."""
     times = [e.took_s for e in jobs if e.job.number in shared]
     waits = [e.waited_s for e in jobs]
     return {
@@ -57,43 +58,43 @@ UNITS = {
     "illegal": "runs",
     "too_far": "runs",
     "success": "%",
-    "runs": "runs a job",
+    "runs": "runs per job",
     "mean": "min",
     "p95": "min",
     "wait": "min",
-    "cost": "USD a job",
+    "cost": "USD per job",
 }
 
 
-def table(ended: dict[str, list[Ended]]) -> dict[str, dict[str, float]]:
-    """The figures of all routers."""
-    shared = both(ended)
+def table(ended: dict[str, list[JobOutcome]]) -> dict[str, dict[str, float]]:
+    """Return the figures of all routers."""
+    shared = common_successes(ended)
     return {name: row(jobs, shared) for name, jobs in ended.items()}
 
 
-def tell(to: Report, rows: dict[str, dict[str, float]]) -> None:
-    """Print them."""
+def print_rows(out: Report, rows: dict[str, dict[str, float]]) -> None:
+    """Print the figures."""
     best = min(found["mean"] for name, found in rows.items() if not name.endswith("blind"))
     for name, found in rows.items():
-        told = ("illegal", "too_far") if name.endswith("blind") else tuple(UNITS)
-        for figure in told:
-            to.add(Figure(f"{name} {figure}", found[figure], UNITS[figure]))
-    over = 100 * (rows["ours"]["mean"] / best - 1)
-    to.add(Figure("ours_over_best", over, "% of mean completion", "target <= 2"))
+        metrics = ("illegal", "too_far") if name.endswith("blind") else tuple(UNITS)
+        for figure in metrics:
+            out.add(Figure(f"{name} {figure}", found[figure], UNITS[figure]))
+    over = 100 * (rows["intertie"]["mean"] / best - 1)
+    out.add(Figure("intertie_over_best", over, "% of mean completion", "target <= 2"))
 
 
 def main() -> int:
-    """The study; nothing where its data are absent."""
-    to = report("week", __doc__ or "")
+    """Run the study, or skip it if its data is missing."""
+    out = report("week", __doc__ or "")
     try:
         world = load()
-    except AbsentError as absent:
-        print(f"skipped: {absent}")
+    except MissingDataError as missing:
+        print(f"skipped: {missing}")
         return 0
     nodes = sum(site.nodes for site in world.sites.values())
-    to.add(Figure("jobs", len(world.jobs), f"{nodes} nodes of 8 devices"))
-    to.add(Figure("left_out", 100 * world.left_out, "% of device time: jobs over one node"))
-    tell(to, table(results(world)))
+    out.add(Figure("jobs", len(world.jobs), f"{nodes} nodes of 8 devices"))
+    out.add(Figure("left_out", 100 * world.left_out, "% of device time: jobs over one node"))
+    print_rows(out, table(results(world)))
     return 0
 
 

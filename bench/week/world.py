@@ -1,11 +1,9 @@
-"""What the study of a week rests on: places, jobs, round trips, prices.
+"""Input data of the week study: sites, jobs, round-trip times and prices.
 
-measured     arrivals, durations and devices of the jobs (Philly, Jeon et al., ATC 2019); round
-             trips between Azure regions (published medians); prices of devices there (2026-06-18)
-synthetic    sizes of regions, failures, bandwidths, bounds; where a job is from (one of three homes
-             of its group) and its data (one set for each group)
-
-Everything synthetic follows from one seed.
+- Measured: job arrivals, durations and device counts (Philly, Jeon et al., ATC 2019); published
+  median round-trip times between Azure regions; device prices there on 2026-06-18.
+- Synthetic, from one seed: region sizes, failures, bandwidths, job constraints, job origins (three
+  per group) and data sets (one per group).
 """
 
 import csv
@@ -17,22 +15,22 @@ from pathlib import Path
 
 DATA = Path(__file__).resolve().parents[3] / "shared" / "data"
 WEEK = 5
-"""The week of the trace, counted from 0: the second busiest, and no single person's burst."""
+"""Week of the trace, counted from 0. It is the second busiest and not dominated by one user."""
 WEEK_S = 7 * 86_400
 LOAD = 0.75
 NODE_DEVICES = 8
 EU = ("DE", "ES", "FR", "IE", "IT", "NL", "PL", "SE")
 
 
-class AbsentError(Exception):
-    """The data that the study needs are not at hand."""
+class MissingDataError(Exception):
+    """The study's input data is missing."""
 
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """A region. `price` in USD a device-hour, None = not sold there; the rest is synthetic.
+    """A region. `price` is in USD per device-hour, or None if no devices are sold there.
 
-    `failures_h`: failures of a run an hour; `bad_start`: the share of runs that die at their start.
+    `failures_h` is a run's failures per hour; `bad_start` is the share of runs that fail at start.
     """
 
     name: str
@@ -46,7 +44,7 @@ class Site:
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """A job. `allowed` and `denied` are countries (empty: no bound); `max_rtt_ms` 0 = no bound."""
+    """A job. `allowed` and `denied` list countries. Empty lists and `max_rtt_ms` 0 set no limit."""
 
     number: int
     at_s: float
@@ -62,7 +60,7 @@ class Job:
 
 @dataclass(frozen=True, slots=True)
 class World:
-    """See the module's text. `left_out` is the share of device time of jobs over one node."""
+    """All inputs. `left_out` is the share of device time in multi-node jobs, which are omitted."""
 
     sites: Mapping[str, Site]
     jobs: Sequence[Job]
@@ -71,12 +69,12 @@ class World:
 
 
 def load(seed: int = 1) -> World:
-    """Read the data and make up the rest. Raises AbsentError."""
+    """Read the measured data and generate the rest. Raises MissingDataError if files are missing."""
     needed = ("regions/rtt_ms.csv.gz", "traces/philly_jobs.csv.gz")
-    absent = [name for name in needed if not (DATA / name).is_file()]
-    if absent:
-        message = f"{', '.join(absent)}: not in ../shared/data"
-        raise AbsentError(message)
+    missing = [name for name in needed if not (DATA / name).is_file()]
+    if missing:
+        message = f"{', '.join(missing)}: not in ../shared/data"
+        raise MissingDataError(message)
     rng = random.Random(seed)
     rtt = _round_trips()
     names = sorted({name for pair in rtt for name in pair})
@@ -88,21 +86,21 @@ def load(seed: int = 1) -> World:
 
 
 def _possible(job: Job, world: World) -> Job:
-    """A job that no region may take and is near enough for has no bound on its round trip."""
+    """Drop a job's latency limit if no permitted region could meet it."""
     places = world.sites.values()
-    if any(may_be(job, site) and is_near(job, site, world) for site in places):
+    if any(is_allowed(job, site) and is_near(job, site, world) for site in places):
         return job
     return replace(job, max_rtt_ms=0)
 
 
-def may_be(job: Job, site: Site) -> bool:
-    """Whether the law lets a job be at a site: said by itself, without the product's residency."""
+def is_allowed(job: Job, site: Site) -> bool:
+    """Return whether residency allows a job at a site, independently of the production code."""
     inside = not job.allowed or site.country in job.allowed
     return inside and site.country not in job.denied
 
 
 def is_near(job: Job, site: Site, world: World) -> bool:
-    """Whether a measured round trip holds the job's bound."""
+    """Return whether the measured round-trip time meets the job's limit."""
     known = world.rtt_ms.get((job.origin, site.name))
     return not job.max_rtt_ms or (known is not None and known <= job.max_rtt_ms)
 
@@ -194,7 +192,7 @@ def _countries() -> dict[str, str]:
 
 
 def _prices() -> tuple[dict[str, float], dict[str, int]]:
-    """The cheapest device of each region, and how many kinds of them are sold there."""
+    """Return each region's lowest device price and its number of device types."""
     cheapest: dict[str, float] = {}
     offered: dict[str, int] = {}
     path = DATA / "prices" / "gpu_prices_by_region.csv"

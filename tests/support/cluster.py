@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 from intertie.devcluster import configs
 from intertie.devcluster.cluster import Cluster, supervisor_pids
@@ -25,9 +26,9 @@ from tests.support.waiting import WAIT_TIMEOUT_S, eventually, eventually_sync
 
 SMALL = Resources(cpu=200, memory=64 << 20, disk=64 << 20)
 LARGE = changed(SMALL, cpu=2_000, memory=1 << 30)
-"""All processors of a node."""
+"""All CPUs of a node."""
 FIRST_UID = 200_000
-"""Far above the ranges of other tests: two agents of one machine must not share users."""
+"""Far above the ranges of other tests, because two agents on a machine must not share user IDs."""
 
 Tables = dict[str, configs.Table]
 
@@ -35,11 +36,11 @@ TIMING: Mapping[str, Mapping[str, configs.Table]] = {
     "federation": {"timing": {"heartbeat": "1s", "lease": "8s", "unknown_after": "2s"}},
     "region": {"timing": {"agent_lease": "6s", "unknown_after": "2s"}, "log": {"heartbeat": "1s"}},
 }
-"""Leases as short as their cross-checks allow."""
+"""The shortest leases that configuration validation accepts."""
 
 
 class RealCluster(Cluster):
-    """A development federation whose settings tests may change, and whose processes may freeze."""
+    """A development federation whose settings tests can change and whose processes they can freeze."""
 
     def __init__(self, root: Path, agents: int = 2) -> None:
         super().__init__(root)
@@ -50,15 +51,17 @@ class RealCluster(Cluster):
             name: dict(tables) for name, tables in TIMING.items()
         }
         self.rewire: Callable[[str, Tables], Tables] = lambda _, tables: tables
-        """Has the last word on the settings of a process, to lead its links elsewhere."""
+        """Applied last to a process's settings, for example to route its connections through a
+        proxy.
+        """
 
     def change(self, name: str, table: str, **values: configs.Value) -> None:
-        """Set values of the next start of a process."""
+        """Override settings for the next start of a process."""
         tables = self.changes.setdefault(name, {})
         tables[table] = {**tables.get(table, {}), **values}
 
     def heal(self) -> None:
-        """Let everything run that should run."""
+        """Resume frozen processes and restart dead ones."""
         for process in self.processes.alive().values():
             os.kill(process.pid, signal.SIGCONT)
         self.up(None if self.layout.description_file.exists() else self.agents)
@@ -82,22 +85,22 @@ class RealCluster(Cluster):
         return self.processes.all()[name].pid
 
     def freeze(self, name: str) -> int:
-        """Stop a process without a word; which one it was."""
+        """Freeze a process with SIGSTOP and return its pid."""
         pid = self.pid(name)
         os.kill(pid, signal.SIGSTOP)
         return pid
 
     def thaw(self, name: str, pid: int = 0) -> None:
-        """Let a process go on, unless it has been replaced since."""
+        """Resume a frozen process, unless it has been replaced since."""
         if pid in (0, self.pid(name)):
             os.kill(self.pid(name), signal.SIGCONT)
 
     def crash(self, name: str) -> None:
-        """Kill one process only: an agent's link, but not its supervisor."""
+        """Kill one process. For an agent, its supervisor keeps running."""
         self.processes.stop(name, kill=True)
 
     def crash_supervisor(self, name: str) -> None:
-        """Kill an agent's supervisor, but not its link."""
+        """Kill an agent's supervisor, but not the agent."""
         for pid in self.supervisors(name):
             os.kill(pid, signal.SIGKILL)
 
@@ -117,7 +120,7 @@ class RealCluster(Cluster):
     def _stop_all(self) -> None:
         for process in self.processes.alive().values():
             os.kill(process.pid, signal.SIGCONT)
-            os.kill(process.pid, signal.SIGTERM)  # all at once: each takes its time to end
+            os.kill(process.pid, signal.SIGTERM)  # Signal all first, so that they stop in parallel.
         names = self.description.agents
         for name in names:
             self.processes.stop(name)
@@ -138,8 +141,15 @@ class RealCluster(Cluster):
         return self.rewire(name, tables)
 
 
+def count_metric(port: int, label: str) -> float:
+    """Sum the samples with the label value `label` that a service exports on `port`."""
+    with urlopen(f"http://127.0.0.1:{port}/metrics", timeout=5) as response:
+        lines = response.read().decode().splitlines()
+    return sum(float(line.split()[-1]) for line in lines if f'"{label}"' in line)
+
+
 def processes_of(task: Task) -> set[int]:
-    """The live processes of a task, by the name in their environment."""
+    """Return the pids of a task's live processes, found by their environment."""
     mark = f"INTERTIE_TASK={task.name}\0".encode()
     found = set()
     for path in Path("/proc").glob("[0-9]*/environ"):
@@ -150,14 +160,14 @@ def processes_of(task: Task) -> set[int]:
 
 
 @dataclass
-class Person:
-    """A user of the project: submits shell tasks and waits for what they do."""
+class User:
+    """A project user who submits shell tasks and waits for their results."""
 
     client: Client
     names: list[str] = field(default_factory=list)
 
     async def submit(self, script: str, *argv: str, **fields: Any) -> Task:
-        """A shell task; `fields` as of `spec`."""
+        """Submit a shell script; `fields` are passed to `spec`."""
         return await self.create(self.spec(script, *argv, **fields))
 
     async def create(self, spec: TaskSpec, **options: Any) -> Task:
@@ -178,9 +188,9 @@ class Person:
         env: Mapping[str, str] | None = None,
         **fields: Any,
     ) -> TaskSpec:
-        words = tuple(command) or ("/bin/sh", "-c", script, "sh", *argv)
+        arguments = tuple(command) or ("/bin/sh", "-c", script, "sh", *argv)
         return TaskSpec(
-            run=RunSpec(command=words, timeout=timeout, env=env or {}),
+            run=RunSpec(command=arguments, timeout=timeout, env=env or {}),
             resources=LARGE if large else SMALL,
             outputs=tuple(OutputSpec(path=path) for path in outputs),
             tolerance=Tolerance(
@@ -191,53 +201,57 @@ class Person:
             **fields,
         )
 
-    async def until(
-        self, task: Task, holds: Callable[[Task], bool], what: str, within_s: float = WAIT_TIMEOUT_S
+    async def wait_until(
+        self,
+        task: Task,
+        condition: Callable[[Task], bool],
+        what: str,
+        within_s: float = WAIT_TIMEOUT_S,
     ) -> Task:
-        """The task once something holds of it."""
+        """Poll the task until `condition` is true of it, and return it."""
         seen: list[Task] = [task]
 
-        async def ask() -> bool:
+        async def check() -> bool:
             seen[0] = await self.client.get_task(str(task.name))
-            assert holds(seen[0]), _shown(seen[0])
+            assert condition(seen[0]), _describe(seen[0])
             return True
 
-        await eventually(ask, within_s, 0.1, what=what)
+        await eventually(check, within_s, 0.1, what=what)
         return seen[0]
 
-    async def running(self, task: Task, within_s: float = WAIT_TIMEOUT_S) -> Run:
-        """Its run once its process runs."""
-        found = await self.until(task, is_running, "a running process", within_s)
+    async def wait_running(self, task: Task, within_s: float = WAIT_TIMEOUT_S) -> Run:
+        """Wait until the task's process runs, and return the run."""
+        found = await self.wait_until(task, is_running, "a running process", within_s)
         assert found.run is not None
         return found.run
 
-    async def ended(self, task: Task, within_s: float = WAIT_TIMEOUT_S) -> Task:
+    async def wait(self, task: Task, within_s: float = WAIT_TIMEOUT_S) -> Task:
         return await self.client.wait(str(task.name), timeout_s=within_s)
 
-    async def all_ended(self, tasks: Sequence[Task], within_s: float) -> list[Task]:
-        """All of them once they are final; else what hinders those that are not."""
+    async def wait_all(self, tasks: Sequence[Task], within_s: float) -> list[Task]:
+        """Wait until all tasks are final and return them; fail with the state of any that are not."""
         with contextlib.suppress(IntertieError):
             await self.client.wait_all([str(t.name) for t in tasks], timeout_s=within_s)
         found = [await self.client.get_task(str(task.name)) for task in tasks]
-        assert all(t.is_final for t in found), [_shown(t) for t in found if not t.is_final]
+        assert all(t.is_final for t in found), [_describe(t) for t in found if not t.is_final]
         return found
 
     def processes(self, task: Task) -> set[int]:
-        """Its live processes on this machine."""
+        """Return the pids of the task's live processes."""
         return processes_of(task)
 
-    async def printed(self, task: Task, stream: str = "stdout", **options: Any) -> bytes:
+    async def logs(self, task: Task, stream: str = "stdout", **options: Any) -> bytes:
         chunks = self.client.logs(str(task.name), stream=stream, **options)
         return b"".join([chunk async for chunk in chunks])
 
-    async def until_printed(
+    async def wait_for_log(
         self, task: Task, text: bytes, within_s: float = WAIT_TIMEOUT_S
     ) -> bytes:
         seen = [b""]
 
-        async def ask() -> bool:
+        async def check() -> bool:
             try:
-                seen[0] = await self.printed(task)
+                seen[0] = await self.logs(task)
             except IntertieError as problem:
                 if problem.reason is not Reason.NOT_FOUND:
                     raise
@@ -245,11 +259,11 @@ class Person:
             assert text in seen[0], seen[0][-200:]
             return True
 
-        await eventually(ask, within_s, 0.1, what=f"{text!r} in its log")
+        await eventually(check, within_s, 0.1, what=f"{text!r} in its log")
         return seen[0]
 
     async def clear(self) -> None:
-        """Cancel what a test left."""
+        """Cancel the tasks that a test left unfinished."""
         for name in self.names:
             task = await self.client.get_task(name)
             if not task.is_final and task.state is not TaskState.CANCELLING:
@@ -257,40 +271,46 @@ class Person:
         await self.client.wait_all(self.names, timeout_s=30)
 
 
+def last_run(task: Task) -> Run:
+    """Return the task's latest run, which must exist."""
+    assert task.run is not None, _describe(task)
+    return task.run
+
+
 def is_running(task: Task) -> bool:
     run = task.run
     return task.state is TaskState.RUNNING and run is not None and run.state is RunState.RUNNING
 
 
-def _shown(task: Task) -> object:
+def _describe(task: Task) -> object:
     run = task.run
     return (task.id, task.state, task.wait, task.message, run)
 
 
 def make_cluster(agents: int = 2) -> RealCluster:
-    """A federation below a short path that the users of tasks may enter."""
+    """Create a federation under a short path that the users of tasks can enter."""
     root = Path(tempfile.mkdtemp(prefix="it-"))
     root.chmod(0o711)
     return RealCluster(root, agents)
 
 
 @contextlib.asynccontextmanager
-async def connect(cluster: RealCluster) -> AsyncIterator[Person]:
+async def connect(cluster: RealCluster) -> AsyncIterator[User]:
     async with Client.from_context("dev", config=cluster.layout.context_file) as client:
         await _until_attached(cluster)
-        person = Person(client)
-        yield person
-        await person.clear()
+        user = User(client)
+        yield user
+        await user.clear()
 
 
 async def _until_attached(cluster: RealCluster) -> None:
-    """Until the region has all its nodes, and the federation the region."""
+    """Wait until every node is reachable from the region."""
     async with PoolClient.from_context("dev", config=cluster.layout.context_file) as pool:
 
-        async def ask() -> bool:
+        async def check() -> bool:
             nodes = [node async for node in pool.list_nodes()]
             reached = {n.id for n in nodes if n.reachability is Reachability.REACHABLE}
             assert reached >= set(cluster.description.agents), reached
             return True
 
-        await eventually(ask, WAIT_TIMEOUT_S, 0.1, what="all nodes attached")
+        await eventually(check, WAIT_TIMEOUT_S, 0.1, what="all nodes attached")

@@ -135,7 +135,7 @@ def test_a_mark_that_etcd_kept_is_as_good_as_that_of_a_region(
     restored: tuple[Any, HighWater],
 ) -> None:
     harness, mark = restored
-    assert one(harness.give(EtcdObserved(mark=mark)), FederationAlarm).kind == "store_behind"
+    assert one(harness.release(EtcdObserved(mark=mark)), FederationAlarm).kind == "store_behind"
     assert one(harness.create(), Fail).error.reason is Reason.STORE_BEHIND
 
 

@@ -1,0 +1,218 @@
+"""Checkpoint directories survive evictions, failures and resubmission, on real processes."""
+
+import asyncio
+import hashlib
+import json
+import os
+from pathlib import Path
+
+import pytest
+
+from intertie.devcluster.plan import Plan
+from intertie.errors import IntertieError
+from intertie.model.money import Money
+from intertie.model.retry import RetryLimits
+from intertie.model.spec import Budget, CheckpointSpec, Estimate, Gang, Placement, Residency
+from intertie.model.states import FailureClass, TaskState
+from intertie.model.task import Task
+from intertie.sdk.client import Client
+from intertie.sdk.pool import PoolClient
+from intertie.values import changed
+from tests.support.cluster import LARGE, RealCluster, User, make_cluster
+
+CD = 'cd "$INTERTIE_CHECKPOINT_DIR"\n'
+OFTEN = CheckpointSpec(interval=200, settle=300)
+
+
+async def evict(cluster: RealCluster, task: Task) -> None:
+    async with PoolClient.from_context("dev", config=cluster.layout.context_file) as pool:
+        await pool.evict_run(str(task.name), "test")
+
+
+async def cli(cluster: RealCluster, *arguments: str | Path) -> str:
+    done = await asyncio.to_thread(cluster.cli, *arguments)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+async def output(user: User, task: Task, rank: int = 0) -> list[str]:
+    """Wait for the task to end and return the standard output of its last run, split at whitespace."""
+    await user.wait(task)
+    return (await user.logs(task, rank=rank)).decode().split()
+
+
+async def test_ordinary_names_survive_an_eviction_without_a_checkpoint_section(
+    each_cluster: RealCluster, each_user: User
+) -> None:
+    script = """
+    if [ $INTERTIE_RUN = 2 ]; then
+        echo d >> 500; cat best checkpoint-500/x 500; exec ls -d empty
+    fi
+    mkdir checkpoint-500 empty; echo a > last.pt; echo b > checkpoint-500/x; echo c > 500
+    ln -s "$PWD/last.pt" best; echo ready; sleep 600
+    """
+    task = await each_user.submit(CD + script)
+    await each_user.wait_for_log(task, b"ready")
+    await evict(each_cluster, task)
+    assert await output(each_user, task) == ["a", "b", "c", "d", "empty"]
+
+
+async def test_a_file_that_was_open_when_its_writer_died_does_not_replace_a_good_one(
+    each_cluster: RealCluster, each_user: User
+) -> None:
+    script = """
+    case $INTERTIE_RUN in
+    1) echo good > last.pt; exit 1;;
+    2) exec 3> last.pt; echo half >&3; sleep 2; echo ready; sleep 600;;
+    3) cat last.pt;;
+    esac
+    """
+    task = await each_user.submit(CD + script, checkpoint=OFTEN)
+    await each_user.wait(task)
+    await each_user.client.retry_task(str(task.name))
+    await each_user.wait_for_log(task, b"ready")
+    await evict(each_cluster, task)
+    assert await output(each_user, task) == ["good"]
+    assert "'last.pt' was incomplete" in (await each_user.wait(task)).runs[1].message
+
+
+async def test_every_rank_finds_the_newest_files_of_all_ranks(
+    each_cluster: RealCluster, each_user: User
+) -> None:
+    script = """
+    [ $INTERTIE_RUN = 3 ] && exec cat shard-0 shard-1 same
+    save() { echo $1 > shard-$INTERTIE_NODE_RANK; echo rank$INTERTIE_NODE_RANK > same; }
+    trap 'save final$INTERTIE_RUN; exit 143' TERM
+    save run$INTERTIE_RUN; sleep 600 & wait
+    """
+    task = await each_user.submit(CD + script, gang=Gang(nodes=2), checkpoint=OFTEN)
+
+    def both_have_saved(found: Task) -> bool:
+        ref = found.checkpoint
+        return ref is not None and (ref.token.epoch.n, ref.size) == (run, 2 * len("run1 rank0 "))
+
+    for run in (1, 2):
+        await each_user.wait_until(task, both_have_saved, f"a snapshot of run {run}")
+        await evict(each_cluster, task)
+    for rank in (0, 1):
+        assert await output(each_user, task, rank) == ["final2", "final2", f"rank{rank}"]
+    assert (await each_user.client.get_checkpoint(str(task.name))).shadowed == ("same",)
+
+
+async def test_the_previous_snapshot_is_used_on_request_or_when_the_newest_is_damaged(
+    cluster: RealCluster, user: User
+) -> None:
+    task = await user.submit(CD + "cat state; echo $INTERTIE_RUN $INTERTIE_TASK > state; exit 1")
+    name = str(task.name)
+
+    async def retried(*, previous: bool = False) -> str:
+        await user.wait(task)
+        await user.client.retry_task(name, previous_checkpoint=previous)
+        return (await output(user, task))[0]
+
+    assert await retried() == "1"
+    assert await retried(previous=True) == "1"
+    newest = hashlib.sha256(f"3 {name}\n".encode()).hexdigest()
+    next(cluster.layout.process("region").rglob(newest)).unlink()
+    assert await retried() == "1"
+    assert "could not be restored" in (await user.wait(task)).message
+
+
+async def test_a_timed_out_task_is_retried_downloaded_and_resumed_from_the_command_line(
+    cluster: RealCluster, user: User, tmp_path: Path
+) -> None:
+    script = "[ -e state ] && exec sleep 2.1; echo saved > state; sleep 600"
+    task = await user.submit(CD + script, timeout=2_000)
+    assert (await user.wait(task)).failure_class is FailureClass.TIME_LIMIT
+    with pytest.raises(IntertieError, match=r"run\.timeout"):
+        await user.client.retry_task(str(task.name), limits=RetryLimits(timeout_ms=1))
+    limits = ("--set", "run.timeout=1h", "--set", "resources.memory=128MiB")
+    await cli(cluster, "task", "retry", task.id, "--wait", *limits)
+
+    listed = await cli(cluster, "task", "checkpoint", task.id, "--download", tmp_path, "-o", "json")
+    assert [file["path"] for file in json.loads(listed)["files"]] == ["state"]
+    assert (tmp_path / "state").read_text() == "saved\n"
+
+    file = tmp_path / "task.yaml"
+    file.write_text(json.dumps({"run": {"shell": True, "command": CD + "cat state"}}))
+    assert await cli(cluster, "submit", file, "--resume-from", task.id, "--follow") == "saved\n"
+
+
+async def test_a_checkpoint_stays_in_its_project_and_keeps_its_residency(
+    user: User, tmp_path: Path
+) -> None:
+    restricted = Residency(not_within=("KP",))
+    source = await user.submit(CD + "echo x > state; echo secret", residency=restricted)
+    await user.wait(source)
+    with pytest.raises(IntertieError, match="more restricted"):
+        await user.submit("true", resume_from=source.id)
+    with pytest.raises(IntertieError, match="another project"):
+        await user.submit("true", resume_from=f"projects/other/tasks/{source.id}")
+    resumed = await user.submit(CD + "cat state", resume_from=source.id, residency=restricted)
+    assert await output(user, resumed) == ["x"]
+
+    checkpoint = await user.client.get_checkpoint(str(resumed.name))
+    other = changed(checkpoint.files[0], sha256=hashlib.sha256(b"secret\n").hexdigest(), size=7)
+    with pytest.raises(IntertieError, match="has no blob"):
+        await user.client.download_checkpoint(changed(checkpoint, files=(other,)), tmp_path)
+
+
+@pytest.mark.heavy
+async def test_a_task_that_its_budget_stopped_continues_with_a_higher_one(
+    cluster: RealCluster, user: User
+) -> None:
+    script = (
+        "[ -e state ] && exec cat state; trap 'echo saved > state; exit' TERM; sleep 600 & wait"
+    )
+    budget = Budget(total=Money.of_nanos("EUR", 40_000))
+    task = await user.submit(CD + script, budget=budget, estimate=Estimate(duration=1_000))
+    assert (await user.wait(task)).failure_class is FailureClass.BUDGET
+    await cli(cluster, "task", "retry", task.id, "--wait", "--set", "budget.total=1 EUR")
+    assert await output(user, task) == ["saved"]
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(300)
+async def test_a_checkpoint_reaches_a_region_that_shares_no_storage() -> None:
+    regions = [
+        {"id": id_, "jurisdiction": "DE", "agents": 1, "coordinates": [50, 9]}
+        for id_ in ("north", "south")
+    ]
+    rtt = {"between": ["north", "south"], "ms": 1, "source": "test"}
+    cluster = make_cluster()
+    cluster.changes.clear()
+    try:
+        plan = Plan.model_validate({"federation": "north", "region": regions, "rtt": [rtt]})
+        await asyncio.to_thread(cluster.up, plan=plan)
+        async with Client.from_context("dev", config=cluster.layout.context_file) as client:
+            user = User(client)
+            script = CD + "seq 200000 > big; touch empty; cksum *"
+            source = await user.submit(script, placement=Placement(only=("north",)))
+            expected = await output(user, source)
+            south = Placement(only=("south",))
+            task = await user.submit(CD + "cksum *", placement=south, resume_from=source.id)
+            assert await output(user, task) == expected
+    finally:
+        cluster.end()
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("framework", ["torch", "trainer", "lightning"])
+async def test_a_framework_resumes_with_its_own_option(
+    each_cluster: RealCluster, each_user: User, framework: str
+) -> None:
+    python = os.environ.get("INTERTIE_TEST_ML_PYTHON")
+    if not python:
+        pytest.skip("INTERTIE_TEST_ML_PYTHON names no interpreter with the ML frameworks")
+    program = (Path(__file__).parents[1] / "data/checkpoints" / f"{framework}_job.py").read_text()
+    env = {"OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1", "USER": "task"}
+    spec = each_user.spec("", command=(python, "-uc", program), env=env)
+    task = await each_user.create(changed(spec, resources=LARGE))
+    await each_user.wait_for_log(task, b"step=35 ", 400)
+    await evict(each_cluster, task)
+    ended = await each_user.wait(task, 400)
+    assert ended.state is TaskState.SUCCEEDED, await each_user.logs(task, "stderr")
+    steps = [int(w[5:]) for w in await output(each_user, task) if w.startswith("step=")]
+    assert steps[0] >= 30, [run.message for run in ended.runs]
+    assert (len(ended.runs), steps[-1]) == (2, 99)

@@ -1,0 +1,182 @@
+"""Behaviour of `stay` and `move` runs when processes freeze or die (docs/safety.md).
+
+Agent leases last 6 s here, and the region's lease 8 s. A `move` run stops 3 s before its lease
+expires and may start elsewhere 1 s after.
+"""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from intertie.model.spec import CheckpointSpec
+from intertie.model.states import Outcome, TaskState
+from intertie.model.task import Run, Task
+from tests.support.cluster import RealCluster, User, last_run
+from tests.support.process_log import WITNESS, overlaps, read_lives
+from tests.support.waiting import eventually, let_pass
+
+pytestmark = pytest.mark.alone
+
+AGENT_LEASE_S, REGION_LEASE_S = 6.0, 8.0
+TRAIN = (
+    WITNESS
+    + """
+    cd "$INTERTIE_CHECKPOINT_DIR"
+    step=$(ls | sort -n | tail -n 1); step=${step:-0}
+    echo "from $step"
+    while [ $step -lt $1 ]; do
+        step=$((step + 1))
+        mkdir $step.tmp; echo $step > $step.tmp/state; mv $step.tmp $step
+        [ $step -gt 3 ] && rm -r $((step - 3))
+        log_event alive $$ $own_start
+        sleep 0.2
+    done
+    echo "done $step"
+"""
+)
+
+
+async def training(user: User, liveness_file: Path, *, move: bool, steps: int = 10_000) -> Task:
+    return await user.submit(
+        TRAIN,
+        str(steps),
+        move=move,
+        env={"PROCESS_LOG": str(liveness_file)},
+        checkpoint=CheckpointSpec(interval=1_000),
+    )
+
+
+async def checkpointed(user: User, task: Task, step: int = 2) -> Run:
+    """Wait for a committed checkpoint of at least `step`, and return the run."""
+    found = await user.wait_until(
+        task, lambda t: t.checkpoint is not None and t.checkpoint.step >= step, "a checkpoint"
+    )
+    assert last_run(found).node
+    return found.run
+
+
+def runs_elsewhere_than(run: Run) -> Callable[[Task], bool]:
+    return lambda task: (
+        task.state is TaskState.RUNNING and task.run.started_ms and task.run.token > run.token
+    )
+
+
+def _has_ended(user: User, task: Task) -> bool:
+    return not user.processes(task)
+
+
+async def finish(
+    user: User, cluster: RealCluster, tasks: list[Task], liveness_file: Path
+) -> list[Task]:
+    """Cancel the tasks. Check that no process remains and that no task ever ran twice at once."""
+    for task in tasks:
+        await user.client.cancel_task(str(task.name), "seen enough")
+    ended = [await user.wait(task) for task in tasks]
+    assert [task.state for task in ended] == [TaskState.CANCELLED] * len(tasks)
+    await eventually(lambda: not any(user.processes(task) for task in tasks), 5, what="no process")
+    found, twice = read_lives(liveness_file)
+    assert twice == []
+    assert overlaps(found) == []
+    return ended
+
+
+async def test_move_run_leaves_a_killed_node_after_its_lease_expires(
+    user: User, cluster: RealCluster, liveness_file: Path
+) -> None:
+    task = await training(user, liveness_file, move=True)
+    before = await checkpointed(user, task)
+    cluster.kill(before.node)
+    await eventually(
+        lambda: not user.processes(task), 2, what="the task's exit with its supervisor"
+    )
+    moved = await user.wait_until(task, runs_elsewhere_than(before), "the run elsewhere")
+    assert last_run(moved).node != before.node
+    assert last_run(moved).resumed_step >= before.checkpoint.step
+    printed = await user.wait_for_log(task, b"from ")
+    assert int(printed.split()[1]) >= last_run(moved).resumed_step, "each snapshot has a later step"
+    await finish(user, cluster, [task], liveness_file)
+
+
+async def test_frozen_agent_stops_move_runs_but_not_stay_runs(
+    user: User, cluster: RealCluster, liveness_file: Path
+) -> None:
+    stay = await training(user, liveness_file, move=False)
+    move = await training(user, liveness_file, move=True)
+    stay_run, move_run = await checkpointed(user, stay), await checkpointed(user, move)
+    for node in cluster.description.agents:
+        cluster.freeze(node)
+    await eventually(lambda: not user.processes(move), AGENT_LEASE_S, what="the deadline kill")
+    (pid,) = {life.pid for life in read_lives(liveness_file)[0] if life.task == str(stay.name)}
+    await let_pass(AGENT_LEASE_S, "the agents are frozen for longer than a lease")
+    assert pid in user.processes(stay), "a stay run is not stopped when its agent is unreachable"
+    for node in cluster.description.agents:
+        cluster.thaw(node)
+    resumed = await user.wait_until(move, runs_elsewhere_than(move_run), "the move run again")
+    assert last_run(resumed).resumed_step >= move_run.checkpoint.step
+    after = await user.wait_running(stay)
+    assert (after.token, after.placements) == (stay_run.token, 1)
+    await finish(user, cluster, [stay, move], liveness_file)
+
+
+async def test_run_survives_a_killed_agent_and_ends_once(
+    user: User, cluster: RealCluster, liveness_file: Path
+) -> None:
+    task = await training(user, liveness_file, move=False, steps=15)
+    run = await user.wait_running(task)
+    cluster.crash(run.node)
+    await eventually(
+        lambda: not user.processes(task), 20, what="the end of the task while its agent is down"
+    )
+    cluster.start(run.node)
+    ended = await user.wait(task)
+    assert (ended.state, ended.attempts, len(ended.runs)) == (TaskState.SUCCEEDED, 1, 1)
+    assert last_run(ended).placements == 1
+    assert (await user.logs(ended)).splitlines() == [b"from 0", b"done 15"]
+    assert len(read_lives(liveness_file)[0]) == 1
+
+
+async def test_runs_of_a_killed_supervisor_restart_with_a_new_token(
+    user: User, cluster: RealCluster, liveness_file: Path
+) -> None:
+    task = await training(user, liveness_file, move=False)
+    before = await checkpointed(user, task)
+    cluster.crash_supervisor(before.node)
+    await eventually(lambda: read_lives(liveness_file)[0][0].pid not in user.processes(task), 5)
+    after = await user.wait_until(task, runs_elsewhere_than(before), "a new token")
+    assert last_run(after).resumed_step >= before.checkpoint.step
+    await finish(user, cluster, [task], liveness_file)
+
+
+async def test_partition_from_the_federation_stops_only_move_runs_until_it_heals(
+    user: User, cluster: RealCluster, liveness_file: Path
+) -> None:
+    stay = await training(user, liveness_file, move=False)
+    move = await training(user, liveness_file, move=True)
+    stay_run, move_run = await checkpointed(user, stay), await checkpointed(user, move)
+    cluster.freeze("federation")
+    await eventually(lambda: not user.processes(move), REGION_LEASE_S, what="the deadline kill")
+    (pid,) = {life.pid for life in read_lives(liveness_file)[0] if life.task == str(stay.name)}
+    await let_pass(REGION_LEASE_S / 2, "the partition lasts longer than the lease of the region")
+    assert not user.processes(move)
+    assert pid in user.processes(stay)
+    cluster.thaw("federation")
+    resumed = await user.wait_until(move, runs_elsewhere_than(move_run), "the move run again")
+    assert last_run(resumed).resumed_step >= move_run.checkpoint.step
+    assert (await user.wait_running(stay)).token == stay_run.token
+    ended = await finish(user, cluster, [stay, move], liveness_file)
+    assert last_run(ended[0]).outcome is Outcome.CANCELLED
+
+
+async def test_run_survives_restarts_of_region_and_federation(
+    user: User, cluster: RealCluster, liveness_file: Path
+) -> None:
+    task = await training(user, liveness_file, move=False, steps=40)
+    run = await checkpointed(user, task)
+    for name in ("region", "federation"):
+        cluster.crash(name)
+        cluster.start(name)
+    ended = await user.wait(task)
+    assert ended.state is TaskState.SUCCEEDED
+    assert last_run(ended).token == run.token, "a short absence stops nothing"
+    assert len(read_lives(liveness_file)[0]) == 1

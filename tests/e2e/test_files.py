@@ -1,0 +1,92 @@
+"""Work directories, outputs and logs arrive complete, or the user learns what is missing."""
+
+import json
+import re
+from pathlib import Path
+
+from intertie.model.spec import Gang
+from intertie.model.states import TaskState
+from intertie.values import changed
+from tests.support.cluster import RealCluster, User
+from tests.support.trees import describe, make_tree
+
+OUT = 'cd "$INTERTIE_OUTPUT_DIR"; '
+
+
+async def test_a_tree_makes_the_round_trip_without_declared_outputs(
+    each_cluster: RealCluster, each_user: User, tmp_path: Path
+) -> None:
+    source, target = make_tree(tmp_path / "source"), tmp_path / "target"
+    spec = each_user.spec(f'cp -a . "$INTERTIE_OUTPUT_DIR"; {OUT} mkfifo pipe')
+    task = await each_user.create(changed(spec, run=changed(spec.run, workdir=".")), base=source)
+    ended = await each_user.wait(task)
+    assert ended.state is TaskState.SUCCEEDED
+    assert "'pipe' is a named pipe" in ended.message
+    await each_user.client.download_outputs(str(task.name), target)
+    assert describe(target) == describe(source)
+
+    (target / "zero").write_text("mine")
+    download = ("task", "outputs", task.id, "--download", ".")
+    assert "--force" in each_cluster.cli(*download, cwd=target).stderr
+    assert (target / "zero").read_text() == "mine"
+    assert each_cluster.cli(*download, "--force", cwd=target).returncode == 0
+    assert describe(target) == describe(source)
+
+
+async def test_globs_select_the_outputs_of_a_failed_task(each_user: User, tmp_path: Path) -> None:
+    script = "mkdir -p d/e; echo 9 | tee a.pt d/b.pt d/e/c.json 'x[1]'; ln -s $PWD/d/b.pt last"
+    task = await each_user.submit(
+        f"{OUT}{script}; exit 1", outputs=["*.pt", "**/*.json", "x[1]", "last"], array=2
+    )
+    assert "1 path(s) that `outputs` does not select" in (await each_user.wait(task)).message
+    paths = await each_user.client.download_outputs(str(task.name), tmp_path)
+    assert paths == [tmp_path / name for name in ("a.pt", "d/e/c.json", "last", "x[1]")]
+    assert {path.read_text() for path in paths} == {"9\n"}
+
+
+async def test_every_rank_keeps_its_outputs_however_many(user: User, tmp_path: Path) -> None:
+    script = (
+        "echo $INTERTIE_NODE_RANK > rank; echo x > same; mkdir many; [ $INTERTIE_NODE_RANK = 0 ] ||"
+        " for i in $(seq 1200); do echo $((i % 1000)) > many/$i; done"
+    )
+    task = await user.submit(OUT + script, gang=Gang(nodes=2))
+    await user.wait(task)
+    paths = await user.client.download_outputs(str(task.name), tmp_path)
+    expected = {f"many/{i}": f"{i % 1000}\n" for i in range(1, 1201)}
+    expected |= {"rank": "0\n", "rank-1/rank": "1\n", "same": "x\n"}
+    assert {str(path.relative_to(tmp_path)): path.read_text() for path in paths} == expected
+
+
+async def test_a_gang_fails_only_for_an_output_that_no_rank_wrote(user: User) -> None:
+    script = OUT + "touch $INTERTIE_NODE_RANK"
+    task = await user.submit(script, gang=Gang(nodes=2), outputs=["0", "1", "2"])
+    ended = await user.wait(task)
+    assert ended.state is TaskState.FAILED
+    assert "the output 2 was not written" in ended.message
+
+
+async def test_a_gap_in_a_log_is_marked_with_its_size(cluster: RealCluster, user: User) -> None:
+    task = await user.submit("seq 2500000")
+    await user.wait(task)
+    whole = "".join(f"{i}\n" for i in range(1, 2_500_001))
+    for options in ((), ("--follow",)):
+        printed = cluster.cli("task", "logs", task.id, *options).stdout
+        head, omitted, tail = re.split(r"(?m)^\[intertie: (\d+) bytes omitted.*\n", printed)
+        assert whole.startswith(head.removesuffix("\n"))
+        assert whole.endswith(f"\n{tail}")
+        # A follower on a stalled machine shows the partial line, and a newline after it.
+        added = not whole.startswith(head) if options else 0
+        assert len(head) - added + int(omitted) + len(tail) == len(whole)
+
+
+async def test_a_failure_shows_the_stderr_of_the_rank_that_failed(
+    cluster: RealCluster, user: User, tmp_path: Path
+) -> None:
+    script = "[ $INTERTIE_NODE_RANK = 1 ] || exit 0; printf '%09000d\\n' 7; seq 99 >&2; exit 3"
+    spec = {"run": {"command": ["sh", "-c", script]}, "gang": {"nodes": 2}}
+    (tmp_path / "task.yaml").write_text(json.dumps(spec))
+    submitted = cluster.cli("submit", tmp_path / "task.yaml", "--wait", "-o", "name")
+    assert submitted.returncode == 10
+    assert "--rank 1):\n" + "".join(f"  {i}\n" for i in range(80, 100)) in submitted.stderr
+    logs = cluster.cli("task", "logs", submitted.stdout.strip(), "--rank", "1", "--tail", "1")
+    assert (logs.stdout, logs.stderr) == (f"{7:09000d}\n", "99\n")
