@@ -64,7 +64,7 @@ class QuickRegion(FakeRegion):
             if self._closed_runs.count >= self._closed_runs.wanted:
                 self._closed_runs.all.set()
         if not isinstance(message, LeaseGrant):
-            self.heard.clear()
+            self.received.clear()
 
 
 def main() -> None:

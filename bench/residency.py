@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from bench.harness import Figure, Report
 from intertie.residency import Source, Want, decide
 from intertie.sdk.policy.file import parse_policy
-from tests.support.residency_reference import dumb_ruling, random_cases
+from tests.support.residency_reference import random_cases, reference_decision
 
 CASES = 1_000_000
 PART = 20_000
@@ -39,7 +39,7 @@ def main(arguments: Sequence[str]) -> int:
         started_at = time.perf_counter()
         fast = [decide(*case) for case in cases]
         between = time.perf_counter()
-        reference = [dumb_ruling(*case) for case in cases]
+        reference = [reference_decision(*case) for case in cases]
         reference_s += time.perf_counter() - between
         fast_s += between - started_at
         pairs = zip(cases, fast, reference, strict=True)
@@ -87,7 +87,7 @@ def large_policy(out: Report) -> None:
         actual = [decide(policy, *pair, DAY) for pair in pairs]
         out.add(Figure(name, (time.perf_counter() - started_at) / len(pairs) * 1e6, "us"))
     started_at = time.perf_counter()
-    reference = [dumb_ruling(policy, *pair, DAY) for pair in pairs]
+    reference = [reference_decision(policy, *pair, DAY) for pair in pairs]
     out.add(
         Figure("policy_reference_us", (time.perf_counter() - started_at) / len(pairs) * 1e6, "us")
     )

@@ -30,8 +30,8 @@ def postgres_programs() -> Path | None:
     versions = sorted(_DEBIAN.glob("*/bin/initdb"), key=lambda path: float(path.parts[-3]))
     if versions:
         return versions[-1].parent
-    found = shutil.which("initdb")
-    return Path(found).resolve().parent if found is not None else None
+    initdb = shutil.which("initdb")
+    return Path(initdb).resolve().parent if initdb is not None else None
 
 
 class PostgresServer:
@@ -83,7 +83,7 @@ class PostgresServer:
         self.prepare()
         with (self.directory / "postgres.log").open("ab") as output:
             self._process = subprocess.Popen(
-                [*_dying_with_us(), *self.command()[len(_as_other_user()) :]],
+                [*_die_with_parent(), *self.command()[len(_as_other_user()) :]],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
@@ -100,7 +100,7 @@ class PostgresServer:
         """
         data = self.directory / "data"
         if not data.exists():
-            self._make(data)
+            self._initdb(data)
 
     def command(self) -> list[str]:
         """Return the server's command line, for callers that manage the process themselves."""
@@ -115,7 +115,7 @@ class PostgresServer:
 
     def is_ready(self) -> bool:
         """Return whether the server accepts connections."""
-        return is_taking_connections(self._port)
+        return is_accepting_connections(self._port)
 
     def empty(self) -> None:
         """Drop everything in the default database. This is faster than creating a new one."""
@@ -133,9 +133,9 @@ class PostgresServer:
             *("-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-c", statement),
             self.url(database),
         ]
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        assert done.returncode == 0, done.stderr
-        return done.stdout.strip()
+        result = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert result.returncode == 0, result.stderr
+        return result.stdout.strip()
 
     def make_standby(self, directory: Path) -> "PostgresServer":
         """Start a synchronous standby of this server. From then on, every commit waits for it.
@@ -143,7 +143,7 @@ class PostgresServer:
         To promote the standby, call `sql("SELECT pg_promote()")` on it.
         """
         standby = PostgresServer(directory, fsync=self._fsync)
-        standby.own_directory()
+        standby.create_directory()
         source = f"host=127.0.0.1 port={self._port} user={USER} application_name=standby"
         data = directory / "data"
         self._run(
@@ -160,17 +160,17 @@ class PostgresServer:
 
     def kill(self) -> None:
         """Stop the server immediately, as in a crash. The next start runs recovery."""
-        self._end(signal.SIGQUIT)
+        self._terminate(signal.SIGQUIT)
 
     def stop(self) -> None:
         """Shut down cleanly and close open sessions. Does nothing if the server is not running."""
-        self._end(signal.SIGINT)
+        self._terminate(signal.SIGINT)
 
     def log(self) -> str:
         """Return the server's log."""
         return (self.directory / "postgres.log").read_text("utf-8", "replace")
 
-    def _end(self, number: signal.Signals) -> None:
+    def _terminate(self, number: signal.Signals) -> None:
         if self._process is None:
             return
         process, self._process = self._process, None
@@ -181,7 +181,7 @@ class PostgresServer:
             process.kill()
             process.wait()
 
-    def own_directory(self) -> None:
+    def create_directory(self) -> None:
         """Create the directory and make the server's user its owner."""
         self.directory.mkdir(parents=True, exist_ok=True)
         user = _other_user()
@@ -190,21 +190,21 @@ class PostgresServer:
 
     def _run(self, program: str, *arguments: str) -> None:
         command = [*_as_other_user(), str(self._programs / program), *arguments]
-        done = subprocess.run(
+        result = subprocess.run(
             command, capture_output=True, text=True, check=False, cwd=self.directory
         )
-        if done.returncode != 0:
+        if result.returncode != 0:
             raise error(
                 Reason.CONFIG_INVALID,
-                f"{program} failed in {self.directory}: {done.stderr.strip()}",
+                f"{program} failed in {self.directory}: {result.stderr.strip()}",
                 remedy="Use a directory that the PostgreSQL user can access.",
             )
 
-    def _make(self, data: Path) -> None:
-        self.own_directory()
-        kind = ["-U", USER, "-E", "UTF8", "--locale=C", "-N"]
+    def _initdb(self, data: Path) -> None:
+        self.create_directory()
+        options = ["-U", USER, "-E", "UTF8", "--locale=C", "-N"]
         if not self._password:
-            self._run("initdb", "-D", str(data), *kind, "-A", "trust")
+            self._run("initdb", "-D", str(data), *options, "-A", "trust")
         else:
             secret = self.directory / "password"
             secret.touch(mode=0o600)
@@ -213,8 +213,8 @@ class PostgresServer:
             if user is not None:
                 os.chown(secret, user.pw_uid, user.pw_gid)
             try:
-                kind += ["-A", "scram-sha-256", f"--pwfile={secret}"]
-                self._run("initdb", "-D", str(data), *kind)
+                options += ["-A", "scram-sha-256", f"--pwfile={secret}"]
+                self._run("initdb", "-D", str(data), *options)
             finally:
                 secret.unlink()
         lines = [
@@ -229,12 +229,12 @@ class PostgresServer:
             configuration.write("\n".join(lines) + "\n")
 
 
-def is_taking_connections(port: int) -> bool:
+def is_accepting_connections(port: int) -> bool:
     """Return whether a server on this loopback port accepts connections."""
     programs = postgres_programs()
     assert programs is not None, "PostgreSQL is not installed"
-    asked = [str(programs / "pg_isready"), "-q", "-h", "127.0.0.1", "-p", str(port)]
-    return subprocess.run(asked, check=False).returncode == 0
+    command = [str(programs / "pg_isready"), "-q", "-h", "127.0.0.1", "-p", str(port)]
+    return subprocess.run(command, check=False).returncode == 0
 
 
 @contextlib.contextmanager
@@ -263,8 +263,8 @@ def _other_user() -> pwd.struct_passwd | None:
     """Return the user to run the server as, or None for the current user."""
     if os.geteuid() != 0:
         return None
-    known = {user.pw_name: user for user in pwd.getpwall()}
-    return next(known[name] for name in _USERS if name in known)
+    users = {user.pw_name: user for user in pwd.getpwall()}
+    return next(users[name] for name in _USERS if name in users)
 
 
 def _as_other_user() -> Sequence[str]:
@@ -275,7 +275,7 @@ def _as_other_user() -> Sequence[str]:
     return ["setpriv", *ids]
 
 
-def _dying_with_us() -> Sequence[str]:
+def _die_with_parent() -> Sequence[str]:
     """Return a command prefix that stops the server when its parent process dies."""
     prefix = list(_as_other_user()) or (["setpriv"] if shutil.which("setpriv") else [])
     return [*prefix, "--pdeathsig", "QUIT"] if prefix else []

@@ -22,7 +22,7 @@ from pathlib import Path
 from tenacity import RetryError, retry, retry_if_result, stop_after_delay, wait_fixed
 
 from intertie.devcluster.layout import Layout
-from intertie.devcluster.postgres import is_taking_connections
+from intertie.devcluster.postgres import is_accepting_connections
 from intertie.errors import IntertieError, Reason, error
 
 STOP_S = 15.0
@@ -155,7 +155,7 @@ def _is_healthy(process: Process) -> bool:
     if not process.health:
         return True
     if process.health.startswith(POSTGRES):
-        return is_taking_connections(int(process.health.rpartition(":")[2]))
+        return is_accepting_connections(int(process.health.rpartition(":")[2]))
     address, _, path = process.health.partition("/")
     connection = http.client.HTTPConnection(address, timeout=1)
     with contextlib.closing(connection):

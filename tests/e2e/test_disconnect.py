@@ -13,14 +13,14 @@ from intertie.model.spec import CheckpointSpec
 from intertie.model.states import Outcome, TaskState
 from intertie.model.task import Run, Task
 from tests.support.cluster import RealCluster, User, last_run
-from tests.support.process_log import WITNESS, overlaps, read_lives
+from tests.support.process_log import LOG_SCRIPT, overlaps, read_lifetimes
 from tests.support.waiting import eventually, let_pass
 
 pytestmark = pytest.mark.alone
 
 AGENT_LEASE_S, REGION_LEASE_S = 6.0, 8.0
 TRAIN = (
-    WITNESS
+    LOG_SCRIPT
     + """
     cd "$INTERTIE_CHECKPOINT_DIR"
     step=$(ls | sort -n | tail -n 1); step=${step:-0}
@@ -75,7 +75,7 @@ async def finish(
     ended = [await user.wait(task) for task in tasks]
     assert [task.state for task in ended] == [TaskState.CANCELLED] * len(tasks)
     await eventually(lambda: not any(user.processes(task) for task in tasks), 5, what="no process")
-    found, twice = read_lives(liveness_file)
+    found, twice = read_lifetimes(liveness_file)
     assert twice == []
     assert overlaps(found) == []
     return ended
@@ -107,7 +107,7 @@ async def test_frozen_agent_stops_move_runs_but_not_stay_runs(
     for node in cluster.description.agents:
         cluster.freeze(node)
     await eventually(lambda: not user.processes(move), AGENT_LEASE_S, what="the deadline kill")
-    (pid,) = {life.pid for life in read_lives(liveness_file)[0] if life.task == str(stay.name)}
+    (pid,) = {life.pid for life in read_lifetimes(liveness_file)[0] if life.task == str(stay.name)}
     await let_pass(AGENT_LEASE_S, "the agents are frozen for longer than a lease")
     assert pid in user.processes(stay), "a stay run is not stopped when its agent is unreachable"
     for node in cluster.description.agents:
@@ -133,7 +133,7 @@ async def test_run_survives_a_killed_agent_and_ends_once(
     assert (ended.state, ended.attempts, len(ended.runs)) == (TaskState.SUCCEEDED, 1, 1)
     assert last_run(ended).placements == 1
     assert (await user.logs(ended)).splitlines() == [b"from 0", b"done 15"]
-    assert len(read_lives(liveness_file)[0]) == 1
+    assert len(read_lifetimes(liveness_file)[0]) == 1
 
 
 async def test_runs_of_a_killed_supervisor_restart_with_a_new_token(
@@ -142,7 +142,7 @@ async def test_runs_of_a_killed_supervisor_restart_with_a_new_token(
     task = await training(user, liveness_file, move=False)
     before = await checkpointed(user, task)
     cluster.crash_supervisor(before.node)
-    await eventually(lambda: read_lives(liveness_file)[0][0].pid not in user.processes(task), 5)
+    await eventually(lambda: read_lifetimes(liveness_file)[0][0].pid not in user.processes(task), 5)
     after = await user.wait_until(task, runs_elsewhere_than(before), "a new token")
     assert last_run(after).resumed_step >= before.checkpoint.step
     await finish(user, cluster, [task], liveness_file)
@@ -156,7 +156,7 @@ async def test_partition_from_the_federation_stops_only_move_runs_until_it_heals
     stay_run, move_run = await checkpointed(user, stay), await checkpointed(user, move)
     cluster.freeze("federation")
     await eventually(lambda: not user.processes(move), REGION_LEASE_S, what="the deadline kill")
-    (pid,) = {life.pid for life in read_lives(liveness_file)[0] if life.task == str(stay.name)}
+    (pid,) = {life.pid for life in read_lifetimes(liveness_file)[0] if life.task == str(stay.name)}
     await let_pass(REGION_LEASE_S / 2, "the partition lasts longer than the lease of the region")
     assert not user.processes(move)
     assert pid in user.processes(stay)
@@ -179,4 +179,4 @@ async def test_run_survives_restarts_of_region_and_federation(
     ended = await user.wait(task)
     assert ended.state is TaskState.SUCCEEDED
     assert last_run(ended).token == run.token, "a short absence stops nothing"
-    assert len(read_lives(liveness_file)[0]) == 1
+    assert len(read_lifetimes(liveness_file)[0]) == 1

@@ -144,7 +144,7 @@ async def test_services_survive_renewal_and_start_with_long_certificates(
     long_lived = Forgery(
         [f"spiffe://{TRUST_DOMAIN}/federation/fed-1"],
         [f"federation.{TRUST_DOMAIN}"],
-        ends_in_ms=200 * DAY_MS,
+        expires_in_ms=200 * DAY_MS,
     )
     cluster.crash("federation")
     shutil.copytree(pki.forge(long_lived), layout.identity("federation"), dirs_exist_ok=True)

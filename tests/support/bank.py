@@ -61,7 +61,7 @@ class Close:
 
 
 @dataclass(frozen=True, slots=True)
-class Promise:
+class DelayedTotal:
     """Request the total of all accounts. The response is delayed until `due_ns`."""
 
     correlation_id: int
@@ -102,12 +102,12 @@ class Bank:
         for row in rows:
             if isinstance(row.value, Account) and row.kind == ACCOUNT:
                 self.accounts[row.key] = row.value
-        self._promises: list[Promise] = []
+        self._delayed: list[DelayedTotal] = []
 
     @property
     def deadline(self) -> int | None:
         """See `Core.deadline`."""
-        return min((promise.due_ns for promise in self._promises), default=None)
+        return min((request.due_ns for request in self._delayed), default=None)
 
     def handle(self, event: object, now: Now) -> Sequence[object]:
         """See `Core.handle`."""
@@ -116,25 +116,25 @@ class Bank:
                 return self._move(event)
             case Close():
                 return self._close(event)
-            case Promise():
-                self._promises.append(event)
+            case DelayedTotal():
+                self._delayed.append(event)
                 return []
             case Tick():
-                return self._keep_promises(now)
+                return self._respond_when_due(now)
         raise AssertionError(f"unexpected event {event}")
 
     def _move(self, event: Move) -> Sequence[object]:
         if event.amount <= 0:
-            refusal = error(Reason.INVALID_FIELD, "amount: must be positive.")
-            return [Fail(event.correlation_id, refusal)]
+            rejection = error(Reason.INVALID_FIELD, "amount: must be positive.")
+            return [Fail(event.correlation_id, rejection)]
         effects: list[object] = [
             *self._change(event.source, -event.amount, event.move),
             *self._change(event.target, event.amount, event.move),
         ]
         if event.move:
-            made = f"{event.move} of {event.amount}"
+            result = f"{event.move} of {event.amount}"
             effects.append(
-                Reserve(shard_of(event.target), SPACE, event.move, digest_of(event), made)
+                Reserve(shard_of(event.target), SPACE, event.move, digest_of(event), result)
             )
         effects.append(Notice(event.move, event.amount))
         effects.append(Reply(event.correlation_id, self.accounts[event.target].balance))
@@ -152,8 +152,8 @@ class Bank:
     def _close(self, event: Close) -> Sequence[object]:
         account = self.accounts.pop(event.account, None)
         if account is None:
-            refusal = error(Reason.NOT_FOUND, f"{event.account} is not an account.")
-            return [Fail(event.correlation_id, refusal)]
+            rejection = error(Reason.NOT_FOUND, f"{event.account} is not an account.")
+            return [Fail(event.correlation_id, rejection)]
         shard = shard_of(account.name)
         return [
             Erase(shard, ACCOUNT, account.name),
@@ -161,14 +161,14 @@ class Bank:
             Reply(event.correlation_id, account.balance),
         ]
 
-    def _keep_promises(self, now: Now) -> Sequence[object]:
-        due = [promise for promise in self._promises if promise.due_ns <= now.boot_ns]
-        self._promises = [promise for promise in self._promises if promise.due_ns > now.boot_ns]
+    def _respond_when_due(self, now: Now) -> Sequence[object]:
+        due = [request for request in self._delayed if request.due_ns <= now.boot_ns]
+        self._delayed = [request for request in self._delayed if request.due_ns > now.boot_ns]
         total = sum(account.balance for account in self.accounts.values())
-        return [Reply(promise.correlation_id, total) for promise in due]
+        return [Reply(request.correlation_id, total) for request in due]
 
 
-def bank_drive(max_batch: int = 2_000) -> Runtime:
+def bank_runtime(max_batch: int = 2_000) -> Runtime:
     """Return a runtime for a bank. Its state is not loaded yet."""
     return Runtime(Bank, encode, hidden_kinds=frozenset({CLOSED}), max_batch=max_batch)
 

@@ -21,7 +21,7 @@ from urllib.request import urlopen
 
 from intertie.devcluster.delays import tell_delays
 from intertie.devcluster.ports import free_ports
-from tests.support.chaos.veth import Ether
+from tests.support.chaos.veth import VirtualNetwork
 from tests.support.cluster import RealCluster
 from tests.support.disks.small import SmallDisk
 
@@ -110,7 +110,7 @@ class ChaosCluster:
     history: Path
     proxy: ProxyMesh
     disks: dict[str, SmallDisk] = field(default_factory=dict)
-    networks: dict[str, Ether] = field(default_factory=dict)
+    networks: dict[str, VirtualNetwork] = field(default_factory=dict)
     """The network between each region and the replicas."""
 
     @property
@@ -158,7 +158,7 @@ class ChaosCluster:
         if name in self.networks:
             for direction, expected in (("up", up), ("down", down)):
                 if expected:
-                    self.networks[name].cut(direction, is_cut=is_cut)
+                    self.networks[name].set_partition(direction, is_partitioned=is_cut)
             return
         near = self.cluster.description.near
         for origin, place, expected in ((name, near, up), (near, name, down)):

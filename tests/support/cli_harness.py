@@ -237,7 +237,7 @@ class Place:
 
     def tell(self, task: str, **changes: Any) -> None:
         assert self.region is not None
-        self.background.run(self.region.tell(task, **changes))
+        self.background.run(self.region.report(task, **changes))
 
     def end(
         self,

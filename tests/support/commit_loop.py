@@ -14,7 +14,7 @@ from tests.support.bank import (
     SPACE,
     Account,
     Move,
-    bank_drive,
+    bank_runtime,
     digest_of,
 )
 from tests.support.faulty_store import FaultyStore
@@ -34,7 +34,7 @@ class RunningBank:
 
     def __post_init__(self) -> None:
         self.pump = CommitLoop(
-            bank_drive(self.max_batch),
+            bank_runtime(self.max_batch),
             self.store,
             self.clock,
             shards=range(SHARDS),

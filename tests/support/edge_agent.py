@@ -30,7 +30,7 @@ from intertie.model.states import Outcome, RunState
 from intertie.runtime.effects import Erase, Tick, Write
 from intertie.runtime.runtime import LoadedRow
 from tests.support.clock import FakeClock
-from tests.support.fakes.region_server import start_order
+from tests.support.fakes.region_server import start_command
 
 TASK = "projects/p1/tasks/07-01a22e89-65ab-704c-b12f-be4a9bae32c3"
 BOOT_SUPERVISOR = "k1"
@@ -119,7 +119,7 @@ class Desk:
 
     def order(self, task: str = TASK, **changes: Any) -> StartRun:
         """An order."""
-        return start_order(task, ["true"], **changes)
+        return start_command(task, ["true"], **changes)
 
     def lease(self, seq: int, lease_ms: int) -> list[object]:
         """The region answers a heartbeat."""

@@ -24,7 +24,7 @@ from intertie.model.agent_session import StartRun
 from intertie.model.names import task_id
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import FileRef
-from tests.support.fakes.region_server import ScriptedRegion, start_order
+from tests.support.fakes.region_server import ScriptedRegion, start_command
 from tests.support.pki import FederationPki
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually, eventually_sync
 
@@ -172,7 +172,7 @@ class Site:
 
     def order(self, *command: str, task: str = "", **changes: Any) -> StartRun:
         """The order to start a fresh task."""
-        return start_order(task or self.task(), command, **changes)
+        return start_command(task or self.task(), command, **changes)
 
     def python(self, code: str, **changes: Any) -> StartRun:
         """The order to run a small program."""

@@ -65,7 +65,7 @@ class EtcdNode:
         self._directory.mkdir(parents=True, exist_ok=True)
         with (self._directory / "etcd.log").open("ab") as log:
             self._process = subprocess.Popen(
-                [*_dying_with_us(), binary, *self._flags(initial_cluster)],
+                [*_die_with_parent(), binary, *self._flags(initial_cluster)],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -102,19 +102,19 @@ class EtcdNode:
 
     def is_healthy(self) -> bool:
         """Return whether the member is serving and has a leader."""
-        return b'"health":"true"' in self._ask("/health")
+        return b'"health":"true"' in self._http_get("/health")
 
     def is_leader(self) -> bool:
         """Return whether the member is the leader."""
-        return b"\netcd_server_is_leader 1\n" in self._ask("/metrics")
+        return b"\netcd_server_is_leader 1\n" in self._http_get("/metrics")
 
     def kill(self) -> None:
         """Kill the process and wait for it to exit."""
-        self._end(signal.SIGKILL)
+        self._terminate(signal.SIGKILL)
 
     def stop(self) -> None:
         """Shut down cleanly. Kill the process if it does not exit in time."""
-        self._end(signal.SIGTERM)
+        self._terminate(signal.SIGTERM)
 
     def save(self, copy: Path) -> None:
         """Copy the data directory. The member must be stopped."""
@@ -142,7 +142,7 @@ class EtcdNode:
         assert self._process is not None, f"{self.name} is not running"
         self._process.send_signal(number)
 
-    def _end(self, number: signal.Signals) -> None:
+    def _terminate(self, number: signal.Signals) -> None:
         if self._process is None:
             return
         process, self._process = self._process, None
@@ -153,7 +153,7 @@ class EtcdNode:
             process.kill()
             process.wait()
 
-    def _ask(self, path: str) -> bytes:
+    def _http_get(self, path: str) -> bytes:
         connection = http.client.HTTPConnection("127.0.0.1", self._health_port, timeout=1)
         with contextlib.closing(connection):
             try:
@@ -221,7 +221,7 @@ def running_etcd(
         servers.stop()
 
 
-def _dying_with_us() -> Sequence[str]:
+def _die_with_parent() -> Sequence[str]:
     """Return a command prefix that kills the process when its parent dies, if supported."""
     setpriv = shutil.which("setpriv")
     return [setpriv, "--pdeathsig", "KILL"] if setpriv else []

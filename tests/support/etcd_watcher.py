@@ -9,7 +9,7 @@ from intertie.etcd.port import Delete, Membership, Put, Resync, WatchEvent
 from tests.support.waiting import eventually
 
 
-class Watched:
+class EtcdWatcher:
     """A running watch. `events` has all events, and `rows` has the resulting values by key.
 
     It fails if a change is repeated or out of order, if an unknown key is deleted, or if the first
@@ -22,7 +22,7 @@ class Watched:
         self._membership = membership
         self._prefix = prefix
         self._revision = 0
-        self._told: set[tuple[str, int]] = set()
+        self._seen: set[tuple[str, int]] = set()
         self._task: asyncio.Task[None] | None = None
 
     @property
@@ -38,16 +38,16 @@ class Watched:
     async def until(self, condition: Callable[[Self], bool]) -> None:
         """Wait until the condition is true for this watcher."""
 
-        def holds() -> bool:
+        def check() -> bool:
             if self._task is not None and self._task.done():
                 self._task.result()
             return condition(self)
 
-        await eventually(holds, what=f"watch of {self._prefix}: {self.events[-3:]}")
+        await eventually(check, what=f"watch of {self._prefix}: {self.events[-3:]}")
 
     async def __aenter__(self) -> Self:
         self._task = asyncio.create_task(self._follow())
-        await self.until(lambda told: bool(told.events))
+        await self.until(lambda watcher: bool(watcher.events))
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -59,19 +59,19 @@ class Watched:
     async def _follow(self) -> None:
         async with contextlib.aclosing(self._membership.watch(self._prefix)) as events:
             async for event in events:
-                self._take(event)
+                self._apply(event)
 
-    def _take(self, event: WatchEvent) -> None:
+    def _apply(self, event: WatchEvent) -> None:
         if isinstance(event, Resync):
             self.rows = {entry.key: entry.value for entry in event.entries}
             self._revision = event.revision
-            self._told.clear()
+            self._seen.clear()
         else:
             assert self.events, f"the first event is {event}"
-            self._take_change(event)
+            self._apply_change(event)
         self.events.append(event)
 
-    def _take_change(self, event: Put | Delete) -> None:
+    def _apply_change(self, event: Put | Delete) -> None:
         if isinstance(event, Put):
             key, revision = event.entry.key, event.entry.mod_revision
             self.rows[key] = event.entry.value
@@ -81,6 +81,6 @@ class Watched:
             del self.rows[key]
         assert key.startswith(self._prefix), event
         assert revision >= self._revision, f"{event} after revision {self._revision}"
-        assert (key, revision) not in self._told, f"{event} was delivered twice"
+        assert (key, revision) not in self._seen, f"{event} was delivered twice"
         self._revision = revision
-        self._told.add((key, revision))
+        self._seen.add((key, revision))

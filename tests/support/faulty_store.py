@@ -92,26 +92,26 @@ class FaultyStore:
         if fault is Fault.FENCE:
             for shard in sorted({commit.shard for commit in commits}):
                 await self.inner.acquire(shard)
-        await self._reach().commit(commits)
+        await self._reachable_store().commit(commits)
         if fault is Fault.FAIL_AFTER:
             raise StoreUnavailableError("injected: failed after the commit")
 
     async def acquire(self, shard: int, held: int = 0) -> ShardHead:
         """See `Store.acquire`."""
-        return await self._reach().acquire(shard, held)
+        return await self._reachable_store().acquire(shard, held)
 
     async def get(self, shard: int, kind: str, key: str) -> bytes | None:
         """See `Store.get`."""
-        return await self._reach().get(shard, kind, key)
+        return await self._reachable_store().get(shard, kind, key)
 
     async def scan(self, shard: int, kind: str) -> AsyncIterator[Row]:
         """See `Store.scan`."""
-        async for row in self._reach().scan(shard, kind):
+        async for row in self._reachable_store().scan(shard, kind):
             yield row
 
     async def count_rows(self, kinds: tuple[str, str], scope: str) -> int:
         """See `Store.count_rows`."""
-        return await self._reach().count_rows(kinds, scope)
+        return await self._reachable_store().count_rows(kinds, scope)
 
     async def list_rows(
         self,
@@ -124,7 +124,7 @@ class FaultyStore:
         descending: bool = False,
     ) -> Sequence[Row]:
         """See `Store.list_rows`."""
-        return await self._reach().list_rows(
+        return await self._reachable_store().list_rows(
             kind, scope, after=after, before=before, limit=limit, descending=descending
         )
 
@@ -132,29 +132,29 @@ class FaultyStore:
         self, shard: int, after: int, *, limit: int, key: str | None = None
     ) -> Sequence[StoredEvent]:
         """See `Store.events`."""
-        return await self._reach().events(shard, after, limit=limit, key=key)
+        return await self._reachable_store().events(shard, after, limit=limit, key=key)
 
     async def last_seq(self, shard: int) -> int:
         """See `Store.last_seq`."""
-        return await self._reach().last_seq(shard)
+        return await self._reachable_store().last_seq(shard)
 
     async def claims(self, names: Sequence[tuple[str, str]]) -> Mapping[tuple[str, str], Claim]:
         """See `Store.claims`."""
-        return await self._reach().claims(names)
+        return await self._reachable_store().claims(names)
 
     async def forget_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
         """See `Store.forget_claims`."""
-        return await self._reach().forget_claims(space, before_utc_ms, limit=limit)
+        return await self._reachable_store().forget_claims(space, before_utc_ms, limit=limit)
 
     async def forget_events(self, shard: int, through: int, *, limit: int) -> int:
         """See `Store.forget_events`."""
-        return await self._reach().forget_events(shard, through, limit=limit)
+        return await self._reachable_store().forget_events(shard, through, limit=limit)
 
     async def close(self) -> None:
         """Close the inner store."""
         await self.inner.close()
 
-    def _reach(self) -> Store:
+    def _reachable_store(self) -> Store:
         if self.unreachable:
             raise StoreUnavailableError("injected: unreachable")
         return self.inner

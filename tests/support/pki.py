@@ -48,7 +48,7 @@ class Forgery:
     common_name: str = "Forger"
     ca: bool = False
     starts_in_ms: int = -BACKDATE_MS
-    ends_in_ms: int = HOUR_MS
+    expires_in_ms: int = HOUR_MS
     purposes: Sequence[x509.ObjectIdentifier] = (
         ExtendedKeyUsageOID.SERVER_AUTH,
         ExtendedKeyUsageOID.CLIENT_AUTH,
@@ -104,7 +104,7 @@ class FederationPki:
             hosts=LOOPBACK_HOSTS if serves else (),
             life_ms=life_ms,
         )
-        return self._written(key, issued, path)
+        return self._write(key, issued, path)
 
     def identity(self, text: str) -> IdentityDirectory:
         """Issue an identity and load it."""
@@ -125,13 +125,13 @@ class FederationPki:
             not_after_ms=0,
             region_trust_pem=region_trust_pem(authority),
         )
-        return self._written(key, issued, None)
+        return self._write(key, issued, None)
 
     def check(self) -> PeerCheck:
         """Return a peer check that uses this federation's ban list."""
         return PeerCheck(self.trust_domain, self.bans)
 
-    def _written(self, key: ec.EllipticCurvePrivateKey, issued: Issued, path: Path | None) -> Path:
+    def _write(self, key: ec.EllipticCurvePrivateKey, issued: Issued, path: Path | None) -> Path:
         if path is None:
             self._count += 1
             path = self.path / f"identity-{self._count}"
@@ -181,7 +181,7 @@ def _forged(
         .public_key(public_key)
         .serial_number(x509.random_serial_number())
         .not_valid_before(utc(utc_ms + forgery.starts_in_ms))
-        .not_valid_after(utc(utc_ms + forgery.ends_in_ms))
+        .not_valid_after(utc(utc_ms + forgery.expires_in_ms))
         .add_extension(x509.BasicConstraints(ca=forgery.ca, path_length=None), critical=True)
         .add_extension(usage, critical=True)
         .add_extension(x509.ExtendedKeyUsage(list(forgery.purposes)), critical=False)

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-WITNESS = r"""
+LOG_SCRIPT = r"""
 log_event() {
     read -r up rest < /proc/uptime
     echo "$1 $INTERTIE_TASK $2 $3 $up $INTERTIE_WORK_DIR" >> "$PROCESS_LOG"
@@ -34,7 +34,7 @@ The variable PROCESS_LOG must contain the absolute path of a file that every use
 
 
 @dataclass(frozen=True, slots=True)
-class Life:
+class Lifetime:
     """The first and last time at which a process is known to have been running.
 
     `directory` is its work directory, whose path contains the node and the token.
@@ -42,34 +42,34 @@ class Life:
 
     task: str
     pid: int
-    began_s: float
-    seen_s: float
+    started_s: float
+    last_seen_s: float
     directory: str = ""
 
 
-def read_lives(path: Path) -> tuple[list[Life], list[str]]:
+def read_lifetimes(path: Path) -> tuple[list[Lifetime], list[str]]:
     """Return the lifetimes in a process log, and the lines that report a duplicate."""
-    lives: dict[tuple[str, str, str], Life] = {}
-    twice = []
+    lifetimes: dict[tuple[str, str, str], Lifetime] = {}
+    duplicates = []
     for line in path.read_text(encoding="ascii").splitlines():
-        word, task, pid, born, at, *directory = line.split()
-        if word == "duplicate":
-            twice.append(line)
+        event, task, pid, start_time, at, *directory = line.split()
+        if event == "duplicate":
+            duplicates.append(line)
             continue
-        key = (task, pid, born)
-        began_s = lives[key].began_s if key in lives else float(at)
-        lives[key] = Life(task, int(pid), began_s, float(at), "".join(directory))
-    return list(lives.values()), twice
+        key = (task, pid, start_time)
+        started_s = lifetimes[key].started_s if key in lifetimes else float(at)
+        lifetimes[key] = Lifetime(task, int(pid), started_s, float(at), "".join(directory))
+    return list(lifetimes.values()), duplicates
 
 
-def overlaps(lives: Iterable[Life]) -> list[tuple[Life, Life]]:
+def overlaps(lifetimes: Iterable[Lifetime]) -> list[tuple[Lifetime, Lifetime]]:
     """Return the pairs of processes of the same task that ran at the same time."""
-    found = []
-    last: dict[str, Life] = {}
-    for life in sorted(lives, key=lambda each: each.began_s):
-        before = last.get(life.task)
-        if before is not None and life.began_s < before.seen_s:
-            found.append((before, life))
-        if before is None or life.seen_s > before.seen_s:
-            last[life.task] = life
-    return found
+    pairs = []
+    last: dict[str, Lifetime] = {}
+    for lifetime in sorted(lifetimes, key=lambda each: each.started_s):
+        before = last.get(lifetime.task)
+        if before is not None and lifetime.started_s < before.last_seen_s:
+            pairs.append((before, lifetime))
+        if before is None or lifetime.last_seen_s > before.last_seen_s:
+            last[lifetime.task] = lifetime
+    return pairs

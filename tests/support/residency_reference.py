@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from intertie.model.spec import TransferBasis
 from intertie.residency import Policy, Source, TransferRule, Want, Zone
 
-Said = tuple[bool, str]
+Decision = tuple[bool, str]
 """Whether the placement is allowed, and the rule that decided."""
 
 _COUNTRIES = ("CN", "DE", "FR", "US")
@@ -21,32 +21,32 @@ _BASES = ("scc", "bcr")
 _DAYS = ("2026-01-01", "2026-06-01", "2026-12-31")
 
 
-def dumb_ruling(policy: Policy, want: Want, path: str, on: str) -> Said:
+def reference_decision(policy: Policy, want: Want, path: str, on: str) -> Decision:
     """Decide whether a task may run at the valid jurisdiction `path` on the date `on`."""
     if not want.within and not want.not_within and not want.sources:
         return True, "any"
-    said: list[str] = []
+    rules: list[str] = []
     if want.within or want.not_within:
         allowed, rule = _bounds(policy, want, path)
         if not allowed:
             return False, rule
-        said.append(rule)
+        rules.append(rule)
     for source in want.sources:
         if path in source.copies:
-            said.append("same place")
+            rules.append("same place")
             continue
-        answers = [
+        decisions = [
             _transfer(policy, source.data_class, want.basis, place, path, on)
             for place in source.places
         ]
-        good = [rule for allowed, rule in answers if allowed]
-        if not good:
-            return False, answers[0][1]
-        said.append(good[0])
-    return True, "; ".join(dict.fromkeys(said))
+        allowing = [rule for allowed, rule in decisions if allowed]
+        if not allowing:
+            return False, decisions[0][1]
+        rules.append(allowing[0])
+    return True, "; ".join(dict.fromkeys(rules))
 
 
-def _bounds(policy: Policy, want: Want, path: str) -> Said:
+def _bounds(policy: Policy, want: Want, path: str) -> Decision:
     for area in want.not_within:
         if any(_is_below(path, member) for member in _members(policy, area)):
             return False, f"not_within {area}"
@@ -63,7 +63,7 @@ def _bounds(policy: Policy, want: Want, path: str) -> Said:
 
 def _transfer(
     policy: Policy, data_class: str, basis: TransferBasis, source: str, to: str, on: str
-) -> Said:
+) -> Decision:
     if source == to:
         return True, "same place"
     missed = ""
@@ -76,10 +76,10 @@ def _transfer(
             continue
         if any(_touches(policy, to, area) for area in rule.outside):
             continue
-        is_late = bool(rule.expires) and on > rule.expires
+        is_expired = bool(rule.expires) and on > rule.expires
         claimed = basis.basis in rule.bases and bool(basis.reference)
-        claim_is_late = bool(basis.expires) and on > basis.expires
-        if not is_late and (not rule.bases or (claimed and not claim_is_late)):
+        is_claim_expired = bool(basis.expires) and on > basis.expires
+        if not is_expired and (not rule.bases or (claimed and not is_claim_expired)):
             return True, f"transfer {rule.name}"
         missed = missed or f"transfer {rule.name}"
     return False, missed or "no transfer rule"
@@ -101,8 +101,8 @@ def _touches(policy: Policy, path: str, area: str) -> bool:
 
 
 def _is_below(path: str, area: str) -> bool:
-    mine, its = path.split("/"), area.split("/")
-    return mine[: len(its)] == its
+    parts, prefix = path.split("/"), area.split("/")
+    return parts[: len(prefix)] == prefix
 
 
 # --- Test case generation ---
@@ -131,7 +131,7 @@ def random_cases(rng: random.Random, count: int) -> Iterator[tuple[Policy, Want,
 def random_want(rng: random.Random, zones: tuple[str, ...]) -> Want:
     """Return random residency constraints of a task."""
     sources = tuple(
-        Source(f"s{i}", _some(rng, (), 1, 2), rng.choice(_CLASSES))
+        Source(f"s{i}", _random_areas(rng, (), 1, 2), rng.choice(_CLASSES))
         for i in range(rng.randint(0, 2))
     )
     basis = TransferBasis(
@@ -140,8 +140,8 @@ def random_want(rng: random.Random, zones: tuple[str, ...]) -> Want:
         expires=rng.choice(("", *_DAYS)),
     )
     return Want(
-        within=_some(rng, zones, 0, 2),
-        not_within=_some(rng, zones, 0, 2),
+        within=_random_areas(rng, zones, 0, 2),
+        not_within=_random_areas(rng, zones, 0, 2),
         basis=basis,
         sources=sources,
     )
@@ -165,15 +165,17 @@ def _random_rule(rng: random.Random, name: str, zones: tuple[str, ...]) -> Trans
     return TransferRule(
         name=name,
         data_classes=tuple(rng.sample(_CLASSES, rng.randint(1, 2))),
-        source=_some(rng, wild, 1, 2),
-        to=_some(rng, wild, 1, 2),
-        outside=_some(rng, zones, 0, 2),
+        source=_random_areas(rng, wild, 1, 2),
+        to=_random_areas(rng, wild, 1, 2),
+        outside=_random_areas(rng, zones, 0, 2),
         bases=tuple(rng.sample(_BASES, rng.randint(0, 2))),
         expires=rng.choice(("", "", *_DAYS)),
     )
 
 
-def _some(rng: random.Random, names: tuple[str, ...], least: int, most: int) -> tuple[str, ...]:
-    count = rng.randint(least, most)
+def _random_areas(
+    rng: random.Random, names: tuple[str, ...], min_count: int, max_count: int
+) -> tuple[str, ...]:
+    count = rng.randint(min_count, max_count)
     named = (rng.choice(names) if names and rng.random() < 0.6 else "" for _ in range(count))
     return tuple(dict.fromkeys(name or random_path(rng) for name in named))

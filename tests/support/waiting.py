@@ -11,7 +11,7 @@ from typing import TypeVar, overload
 
 T = TypeVar("T")
 
-PAUSE_S = 0.01
+POLL_INTERVAL_S = 0.01
 WAIT_TIMEOUT_S = 60.0
 """Default timeout. It only protects against hangs and is not a performance requirement.
 
@@ -19,7 +19,7 @@ A test that asserts a duration passes its own timeout and is marked `alone`.
 """
 
 
-class NeverHappenedError(AssertionError):
+class WaitTimeoutError(AssertionError):
     """The condition did not become true before the timeout."""
 
     def __init__(self, what: str, within_s: float, last: object) -> None:
@@ -41,7 +41,7 @@ async def eventually(
 async def eventually(
     condition: Callable[[], object],
     within_s: float = WAIT_TIMEOUT_S,
-    every_s: float = PAUSE_S,
+    every_s: float = POLL_INTERVAL_S,
     *,
     what: str = "the condition",
 ) -> object:
@@ -53,49 +53,49 @@ async def eventually(
     Raises:
         WaitTimeoutError: `within_s` seconds have passed.
     """
-    give_up_at = time.perf_counter() + within_s
+    deadline = time.perf_counter() + within_s
     while True:
         try:
-            answer = condition()
-            value = await answer if inspect.isawaitable(answer) else answer
-        except AssertionError as not_yet:
-            last: object = not_yet
+            result = condition()
+            value = await result if inspect.isawaitable(result) else result
+        except AssertionError as error:
+            last: object = error
         else:
             if value:
                 return value
             last = value
-        if time.perf_counter() >= give_up_at:
-            raise NeverHappenedError(what, within_s, last)
+        if time.perf_counter() >= deadline:
+            raise WaitTimeoutError(what, within_s, last)
         await asyncio.sleep(every_s)
 
 
 def eventually_sync(
     condition: Callable[[], T],
     within_s: float = WAIT_TIMEOUT_S,
-    every_s: float = PAUSE_S,
+    every_s: float = POLL_INTERVAL_S,
     *,
     what: str = "the condition",
 ) -> T:
     """Blocking version of `eventually`."""
-    give_up_at = time.perf_counter() + within_s
+    deadline = time.perf_counter() + within_s
     while True:
         try:
             value = condition()
-        except AssertionError as not_yet:
-            last: object = not_yet
+        except AssertionError as error:
+            last: object = error
         else:
             if value:
                 return value
             last = value
-        if time.perf_counter() >= give_up_at:
-            raise NeverHappenedError(what, within_s, last)
+        if time.perf_counter() >= deadline:
+            raise WaitTimeoutError(what, within_s, last)
         time.sleep(every_s)
 
 
 async def consistently(
     condition: Callable[[], object],
     for_s: float,
-    every_s: float = PAUSE_S,
+    every_s: float = POLL_INTERVAL_S,
     *,
     what: str = "the condition",
 ) -> None:

@@ -18,15 +18,15 @@ from intertie.devcluster.delay.proxy import DelayProxy
 
 
 async def _run(routes: Path, control: Path) -> None:
-    asked = json.loads(routes.read_text(encoding="utf-8"))
+    config = json.loads(routes.read_text(encoding="utf-8"))
     rng = random.Random()
-    proxy = DelayProxy(Table.of_rows(asked["paths"]), rng)
-    told = asyncio.Event()
+    proxy = DelayProxy(Table.from_rows(config["paths"]), rng)
+    stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, told.set)
-    await proxy.open(Route(**route) for route in asked["routes"])
+        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    await proxy.open(Route(**route) for route in config["routes"])
     server = await serve_control(proxy, control)
-    await told.wait()
+    await stop.wait()
     server.close()
     await proxy.close()
     control.unlink(missing_ok=True)
@@ -37,10 +37,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="Add latency to loopback connections.")
     parser.add_argument("--routes", type=Path, required=True)
     parser.add_argument("--control", type=Path, required=True)
-    asked = parser.parse_args()
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # One socket per pair of regions.
-    asyncio.run(_run(asked.routes, asked.control))
+    options = parser.parse_args()
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(
+        resource.RLIMIT_NOFILE, (hard_limit, hard_limit)
+    )  # One socket per pair of regions.
+    asyncio.run(_run(options.routes, options.control))
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ async def serve_control(proxy: DelayProxy, socket: File) -> asyncio.Server:
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while line := await reader.readline():
-            writer.write(json.dumps(await _answer(proxy, line)).encode() + b"\n")
+            writer.write(json.dumps(await _handle(proxy, line)).encode() + b"\n")
             await writer.drain()
         writer.close()
 
@@ -31,26 +31,28 @@ async def serve_control(proxy: DelayProxy, socket: File) -> asyncio.Server:
     return server
 
 
-async def _answer(proxy: DelayProxy, line: bytes) -> dict[str, Any]:
+async def _handle(proxy: DelayProxy, line: bytes) -> dict[str, Any]:
     try:
         command = json.loads(line)
         if command:
-            await _obey(proxy, command)
-    except (ValueError, KeyError, TypeError, AttributeError) as wrong:
-        return {"error": f"{type(wrong).__name__}: {wrong}"}
+            await _apply(proxy, command)
+    except (ValueError, KeyError, TypeError, AttributeError) as error:
+        return {"error": f"{type(error).__name__}: {error}"}
     return {"paths": proxy.table.rows()}
 
 
-async def _obey(proxy: DelayProxy, command: dict[str, Any]) -> None:
+async def _apply(proxy: DelayProxy, command: dict[str, Any]) -> None:
     first, second = str(command["from"]), str(command["to"])
-    ways = [(first, second)]
+    directions = [(first, second)]
     if "rtt_ms" in command:
         rtt_ms = float(command["rtt_ms"])
         if not 0 <= rtt_ms <= 2 * MAX_DELAY_MS:
             message = f"rtt_ms: {rtt_ms} is not in 0..{2 * MAX_DELAY_MS:g}"
             raise ValueError(message)
         command = {**command, "delay_ms": rtt_ms / 2}
-        ways.append((second, first))
-    made = [(way, proxy.table.path(*way).changed(command)) for way in ways]
-    for way, path in made:
-        await proxy.change(*way, path)
+        directions.append((second, first))
+    updates = [
+        (direction, proxy.table.path(*direction).changed(command)) for direction in directions
+    ]
+    for direction, path in updates:
+        await proxy.change(*direction, path)

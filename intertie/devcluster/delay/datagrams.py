@@ -16,14 +16,14 @@ from intertie.devcluster.delay.paths import Route, Table
 
 Address = tuple[str, int]
 
-LARGEST = 65_535
-MOST_SENDERS = 64
+MAX_DATAGRAM_BYTES = 65_535
+MAX_SENDERS = 64
 """Maximum senders tracked per listener. The least recently active one is evicted first."""
-ANSWER_S = 2.0
+RESPONSE_TIMEOUT_S = 2.0
 """How long responses are forwarded to a sender after its last datagram."""
 
 
-class DatagramDoor:
+class UdpListener:
     """Forwards the datagrams of one route, with the delays that `table` has when each is sent."""
 
     def __init__(self, route: Route, table: Table, rng: random.Random) -> None:
@@ -34,72 +34,78 @@ class DatagramDoor:
         host, _, port = route.target.rpartition(":")
         self._target = host, int(port)
         self._senders: OrderedDict[Address, socket.socket] = OrderedDict()
-        self._ends: dict[Address, asyncio.TimerHandle] = {}
-        self._door = _open()
-        self._door.bind(("127.0.0.1", route.listen))
-        self._loop.add_reader(self._door, self._from_senders)
+        self._timers: dict[Address, asyncio.TimerHandle] = {}
+        self._socket = _udp_socket()
+        self._socket.bind(("127.0.0.1", route.listen))
+        self._loop.add_reader(self._socket, self._from_senders)
 
     @property
     def port(self) -> int:
         """The listening port."""
-        return int(self._door.getsockname()[1])
+        return int(self._socket.getsockname()[1])
 
     def close(self) -> None:
         """Stop forwarding. Datagrams in flight are dropped."""
         for sender in list(self._senders):
-            self._forget(sender)
-        self._loop.remove_reader(self._door)
-        self._door.close()
+            self._remove_sender(sender)
+        self._loop.remove_reader(self._socket)
+        self._socket.close()
 
     def _from_senders(self) -> None:
         with contextlib.suppress(OSError):
-            data, sender = self._door.recvfrom(LARGEST)
-            self._depart(self._route.origin, self._route.place, lambda: self._ask(sender, data))
+            data, sender = self._socket.recvfrom(MAX_DATAGRAM_BYTES)
+            self._schedule(
+                self._route.origin, self._route.place, lambda: self._send_to_target(sender, data)
+            )
 
-    def _ask(self, sender: Address, data: bytes) -> None:
+    def _send_to_target(self, sender: Address, data: bytes) -> None:
         """Send a datagram to the target from a socket dedicated to its sender."""
-        if self._door.fileno() < 0:
+        if self._socket.fileno() < 0:
             return
         if sender not in self._senders:
-            self._remember(sender)
+            self._add_sender(sender)
         self._senders.move_to_end(sender)
-        if (end := self._ends.pop(sender, None)) is not None:
-            end.cancel()
-        self._ends[sender] = self._loop.call_later(ANSWER_S, self._forget, sender)
+        if (timer := self._timers.pop(sender, None)) is not None:
+            timer.cancel()
+        self._timers[sender] = self._loop.call_later(
+            RESPONSE_TIMEOUT_S, self._remove_sender, sender
+        )
         with contextlib.suppress(OSError):
             self._senders[sender].send(data)
 
-    def _from_target(self, sender: Address, back: socket.socket) -> None:
+    def _from_target(self, sender: Address, upstream: socket.socket) -> None:
         with contextlib.suppress(OSError):
-            data = back.recv(LARGEST)
-            self._depart(self._route.place, self._route.origin, lambda: self._answer(sender, data))
+            data = upstream.recv(MAX_DATAGRAM_BYTES)
+            self._schedule(
+                self._route.place, self._route.origin, lambda: self._send_to_sender(sender, data)
+            )
 
-    def _answer(self, sender: Address, data: bytes) -> None:
-        if self._door.fileno() >= 0:
+    def _send_to_sender(self, sender: Address, data: bytes) -> None:
+        if self._socket.fileno() >= 0:
             with contextlib.suppress(OSError):
-                self._door.sendto(data, sender)
+                self._socket.sendto(data, sender)
 
-    def _depart(self, origin: str, place: str, arrive: Callable[[], None]) -> None:
-        path = self._table.given(origin, place)
+    def _schedule(self, origin: str, place: str, arrive: Callable[[], None]) -> None:
+        path = self._table.configured(origin, place)
         if path is not None and not path.cut:
-            self._loop.call_later(path.draw_s(self._rng), arrive)
+            self._loop.call_later(path.sample_delay_s(self._rng), arrive)
 
-    def _remember(self, sender: Address) -> None:
-        if len(self._senders) >= MOST_SENDERS:
-            self._forget(next(iter(self._senders)))
-        back = _open()
-        back.connect(self._target)
-        self._senders[sender] = back
-        self._loop.add_reader(back, self._from_target, sender, back)
+    def _add_sender(self, sender: Address) -> None:
+        if len(self._senders) >= MAX_SENDERS:
+            self._remove_sender(next(iter(self._senders)))
+        upstream = _udp_socket()
+        upstream.connect(self._target)
+        self._senders[sender] = upstream
+        self._loop.add_reader(upstream, self._from_target, sender, upstream)
 
-    def _forget(self, sender: Address) -> None:
-        back = self._senders.pop(sender)
-        self._ends.pop(sender).cancel()
-        self._loop.remove_reader(back)
-        back.close()
+    def _remove_sender(self, sender: Address) -> None:
+        upstream = self._senders.pop(sender)
+        self._timers.pop(sender).cancel()
+        self._loop.remove_reader(upstream)
+        upstream.close()
 
 
-def _open() -> socket.socket:
-    made = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-    made.setblocking(False)
-    return made
+def _udp_socket() -> socket.socket:
+    sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    sock.setblocking(False)
+    return sock

@@ -25,7 +25,7 @@ class Path:
                 message = f"{name}: {value} is not in 0..{MAX_DELAY_MS:g}"
                 raise ValueError(message)
 
-    def draw_s(self, rng: random.Random) -> float:
+    def sample_delay_s(self, rng: random.Random) -> float:
         """Return a random delay in seconds."""
         return (self.delay_ms + self.jitter_ms * rng.random()) / 1000.0
 
@@ -38,8 +38,8 @@ class Path:
                 jitter_ms=float(values.get("jitter_ms", self.jitter_ms)),
                 cut=bool(values.get("cut", self.cut)),
             )
-        except TypeError as wrong:
-            raise ValueError(str(wrong)) from None
+        except TypeError as error:
+            raise ValueError(str(error)) from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ class Table:
         """Return the current path. The default has no delay."""
         return self._paths.get((origin, place), Path())
 
-    def given(self, origin: str, place: str) -> Path | None:
+    def configured(self, origin: str, place: str) -> Path | None:
         """Return the current path, or None if it is not configured."""
         return self._paths.get((origin, place))
 
@@ -88,6 +88,6 @@ class Table:
         ]
 
     @classmethod
-    def of_rows(cls, rows: Iterable[Mapping[str, Any]]) -> Self:
+    def from_rows(cls, rows: Iterable[Mapping[str, Any]]) -> Self:
         """Build a table from the output of `rows`."""
         return cls({(row["from"], row["to"]): Path().changed(row) for row in rows})

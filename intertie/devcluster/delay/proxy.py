@@ -8,11 +8,11 @@ import asyncio
 import random
 from collections.abc import Iterable
 
-from intertie.devcluster.delay.datagrams import DatagramDoor
+from intertie.devcluster.delay.datagrams import UdpListener
 from intertie.devcluster.delay.paths import Path, Route, Table
 
 CHUNK = 65_536
-IN_FLIGHT = 256
+MAX_IN_FLIGHT = 256
 """Maximum chunks in flight per direction before the sender is blocked."""
 
 
@@ -24,7 +24,7 @@ class DelayProxy:
         self._rng = rng
         self._changed = asyncio.Condition()
         self._servers: list[asyncio.Server] = []
-        self._doors: list[DatagramDoor] = []
+        self._udp_listeners: list[UdpListener] = []
         self._connections: set[asyncio.Task[None]] = set()
 
     async def open(self, routes: Iterable[Route]) -> list[int]:
@@ -32,9 +32,9 @@ class DelayProxy:
         ports = []
         for route in routes:
             if route.udp:
-                door = DatagramDoor(route, self.table, self._rng)
-                self._doors.append(door)
-                ports.append(door.port)
+                listener = UdpListener(route, self.table, self._rng)
+                self._udp_listeners.append(listener)
+                ports.append(listener.port)
             else:
                 ports.append(await self._listen(route))
         return ports
@@ -55,8 +55,8 @@ class DelayProxy:
 
     async def close(self) -> None:
         """Close all listeners and connections."""
-        for door in self._doors:
-            door.close()
+        for listener in self._udp_listeners:
+            listener.close()
         for server in self._servers:
             server.close()
         connections = list(self._connections)
@@ -72,64 +72,66 @@ class DelayProxy:
         task = asyncio.current_task()
         assert task is not None, "must run in a task"
         self._connections.add(task)
-        back: asyncio.StreamWriter | None = None
+        upstream: asyncio.StreamWriter | None = None
         try:
-            await self._open(route.origin, route.place)
+            await self._wait_until_open(route.origin, route.place)
             host, _, port = route.target.rpartition(":")
-            there, back = await asyncio.open_connection(host, int(port))
-            async with asyncio.TaskGroup() as ways:
-                ways.create_task(self._way(route.origin, route.place, reader, back))
-                ways.create_task(self._way(route.place, route.origin, there, writer))
+            target_reader, upstream = await asyncio.open_connection(host, int(port))
+            async with asyncio.TaskGroup() as directions:
+                directions.create_task(self._forward(route.origin, route.place, reader, upstream))
+                directions.create_task(
+                    self._forward(route.place, route.origin, target_reader, writer)
+                )
         except* OSError:
             pass  # If one side fails, close both.
         finally:
             self._connections.discard(task)
             writer.close()
-            if back is not None:
-                back.close()
+            if upstream is not None:
+                upstream.close()
 
-    async def _way(
+    async def _forward(
         self, origin: str, place: str, source: asyncio.StreamReader, sink: asyncio.StreamWriter
     ) -> None:
-        flight: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(IN_FLIGHT)
-        async with asyncio.TaskGroup() as both:
-            both.create_task(self._depart(origin, place, source, flight))
-            both.create_task(self._arrive(origin, place, flight, sink))
+        in_flight: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(MAX_IN_FLIGHT)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._read_chunks(origin, place, source, in_flight))
+            group.create_task(self._write_chunks(origin, place, in_flight, sink))
 
-    async def _depart(
+    async def _read_chunks(
         self,
         origin: str,
         place: str,
         source: asyncio.StreamReader,
-        flight: asyncio.Queue[tuple[float, bytes]],
+        in_flight: asyncio.Queue[tuple[float, bytes]],
     ) -> None:
         loop, last = asyncio.get_running_loop(), 0.0
         while True:
             data = await source.read(CHUNK)
-            last = max(last, loop.time() + self.table.path(origin, place).draw_s(self._rng))
-            await flight.put((last, data))
+            last = max(last, loop.time() + self.table.path(origin, place).sample_delay_s(self._rng))
+            await in_flight.put((last, data))
             if not data:
                 return
 
-    async def _arrive(
+    async def _write_chunks(
         self,
         origin: str,
         place: str,
-        flight: asyncio.Queue[tuple[float, bytes]],
+        in_flight: asyncio.Queue[tuple[float, bytes]],
         sink: asyncio.StreamWriter,
     ) -> None:
         loop = asyncio.get_running_loop()
         while True:
-            due, data = await flight.get()
+            due, data = await in_flight.get()
             await asyncio.sleep(due - loop.time())
-            await self._open(origin, place)
+            await self._wait_until_open(origin, place)
             if not data:
                 sink.close()
                 return
             sink.write(data)
             await sink.drain()
 
-    async def _open(self, origin: str, place: str) -> None:
+    async def _wait_until_open(self, origin: str, place: str) -> None:
         """Wait until the path is not partitioned."""
         if not self.table.path(origin, place).cut:
             return

@@ -3,7 +3,7 @@
 import contextlib
 
 from intertie.etcd.port import Delete, Membership, Put, Remove, Resync, Write
-from tests.support.etcd_watcher import Watched
+from tests.support.etcd_watcher import EtcdWatcher
 
 
 async def test_a_watch_begins_with_everything_that_stands(
@@ -27,7 +27,7 @@ async def test_a_watch_of_an_empty_prefix_says_so_at_once(
 
 
 async def test_each_change_is_told_once_and_in_order(membership: Membership, root: str) -> None:
-    async with Watched(membership, root) as told:
+    async with EtcdWatcher(membership, root) as told:
         for n in range(50):
             await membership.txn((), (Write(root + "a", str(n).encode()),))
         await membership.txn((), (Remove(root + "a"),))
@@ -40,7 +40,7 @@ async def test_each_change_is_told_once_and_in_order(membership: Membership, roo
 async def test_changes_outside_of_the_prefix_are_not_told(
     membership: Membership, root: str
 ) -> None:
-    async with Watched(membership, root + "k/") as told:
+    async with EtcdWatcher(membership, root + "k/") as told:
         await membership.txn((), (Write(root + "k", b"no"), Write(root + "k0", b"no")))
         await membership.txn((), (Write(root + "k/1", b"yes"),))
         await told.until(lambda told: len(told.events) > 1)
@@ -49,7 +49,7 @@ async def test_changes_outside_of_the_prefix_are_not_told(
 
 async def test_all_changes_of_one_transaction_are_told(membership: Membership, root: str) -> None:
     await membership.txn((), (Write(root + "a", b"1"),))
-    async with Watched(membership, root) as told:
+    async with EtcdWatcher(membership, root) as told:
         await membership.txn((), (Remove(root + "a"), Write(root + "b", b"2")))
         await told.until(lambda told: told.rows == {root + "b": b"2"})
 
@@ -57,7 +57,7 @@ async def test_all_changes_of_one_transaction_are_told(membership: Membership, r
 async def test_the_end_of_a_lease_is_told_as_a_deletion(membership: Membership, root: str) -> None:
     lease = await membership.grant(1)
     await membership.txn((), (Write(root + "a", b"1", lease.lease),))
-    async with Watched(membership, root) as told:
+    async with EtcdWatcher(membership, root) as told:
         await told.until(lambda told: isinstance(told.events[-1], Delete))
     assert told.rows == {}
 
@@ -65,7 +65,7 @@ async def test_the_end_of_a_lease_is_told_as_a_deletion(membership: Membership, 
 async def test_two_watches_of_one_prefix_are_told_the_same(
     membership: Membership, root: str
 ) -> None:
-    async with Watched(membership, root) as one, Watched(membership, root) as two:
+    async with EtcdWatcher(membership, root) as one, EtcdWatcher(membership, root) as two:
         await membership.txn((), (Write(root + "a", b"1"),))
         await one.until(lambda told: len(told.events) == 2)
         await two.until(lambda told: len(told.events) == 2)
@@ -75,6 +75,6 @@ async def test_two_watches_of_one_prefix_are_told_the_same(
 async def test_a_watch_ends_when_the_membership_is_closed(
     membership: Membership, root: str
 ) -> None:
-    async with Watched(membership, root) as told:
+    async with EtcdWatcher(membership, root) as told:
         await membership.close()
         await told.until(lambda told: told.ended)

@@ -23,11 +23,11 @@ from tests.support.bank import (
     SHARDS,
     SPACE,
     Account,
+    DelayedTotal,
     Move,
     Notice,
-    Promise,
     balances_after,
-    bank_drive,
+    bank_runtime,
     decode_moved,
     digest_of,
 )
@@ -77,7 +77,7 @@ class BankOnAFaultyStore(RuleBasedStateMachine):
 
     def start(self) -> None:
         self.life += 1
-        self.drive = bank_drive(max_batch=4)
+        self.drive = bank_runtime(max_batch=4)
         self.waiting: dict[int, object] = {}
         self.commits: Sequence[ShardCommit] | None = None
         self.load()
@@ -96,7 +96,7 @@ class BankOnAFaultyStore(RuleBasedStateMachine):
             async for row in self.inner.scan(shard, ACCOUNT)
         ]
 
-    def push(self, event: Move | Promise, request: Request | None = None) -> None:
+    def push(self, event: Move | DelayedTotal, request: Request | None = None) -> None:
         self.waiting[event.correlation_id] = event
         self.drive.push(event, request)
 
@@ -130,7 +130,7 @@ class BankOnAFaultyStore(RuleBasedStateMachine):
 
     @rule(delay_ns=st.integers(0, 50))
     def a_caller_waits_for_a_promise(self, delay_ns: int) -> None:
-        self.push(Promise(self.next_ticket(), self.clock.now().boot_ns + delay_ns))
+        self.push(DelayedTotal(self.next_ticket(), self.clock.now().boot_ns + delay_ns))
 
     @rule(duration_ns=st.integers(1, 50))
     def time_passes(self, duration_ns: int) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from intertie.devcluster.cluster import Store
 from intertie.devcluster.plan import Plan
-from tests.support.chaos.veth import Ether
+from tests.support.chaos.veth import VirtualNetwork
 from tests.support.chaos_cluster import (
     DISK,
     INSTRUMENTED,
@@ -54,9 +54,9 @@ def make_chaos_cluster() -> Iterator[Callable[..., ChaosCluster]]:
             cluster.describe(plan=plan, store=store)
             chaos_cluster.proxy.start()
             for name, region in cluster.description.regions.items():
-                network = Ether.lay(list(region.uplinks.values()))
+                network = VirtualNetwork.create(list(region.uplinks.values()))
                 if network is not None:
-                    stack.callback(network.end)
+                    stack.callback(network.close)
                     chaos_cluster.networks[name] = network
             cluster.rewire = chaos_cluster.reroute
             cluster.up()

@@ -37,11 +37,11 @@ from intertie.twin.checkers.all import all_checkers
 from intertie.twin.checkers.base import CheckerSet, Violation
 from intertie.twin.engine.history import ClusterHealed, Entry, NodeJoined, TaskAcknowledged
 from regional.adapters.rows import DECODERS as REGION_ROWS
-from tests.support.chaos.guarantees import check_promises
+from tests.support.chaos.guarantees import check_guarantees
 from tests.support.chaos_cluster import ChaosCluster
 from tests.support.cluster import User
-from tests.support.commit_log.history import Bodies, in_order, lived, read_commits
-from tests.support.process_log import WITNESS, read_lives
+from tests.support.commit_log.history import Decoders, in_order, process_events, read_commits
+from tests.support.process_log import LOG_SCRIPT, read_lifetimes
 from tests.support.waiting import eventually, let_pass
 
 SEED = int(os.environ.get("INTERTIE_TEST_SEED", "20261201"))
@@ -60,7 +60,9 @@ MAX_CLOCK_OFFSET_MS = 240_000
 """Maximum clock offset. Any two clocks stay within the tolerated skew of 10 minutes."""
 FULL_S = 4.0
 LONG_TIMEOUTS = Patience(retry_s=180.0)
-WORK = WITNESS + "for _ in $(seq $1); do sleep 0.1; log_event alive $$ $own_start; done; echo done"
+WORK = (
+    LOG_SCRIPT + "for _ in $(seq $1); do sleep 0.1; log_event alive $$ $own_start; done; echo done"
+)
 CPU, MEMORY = 200, 64 << 20
 """Resources of a task made by `User.spec`."""
 NODE = NodeCapability(cpu=2_000, memory=2 << 30, disk=4 << 30, architecture="")
@@ -291,9 +293,9 @@ class HistoryChecker:
             *acknowledged,
             *read_commits(self.chaos_cluster.history, bodies),
         ]
-        for life in read_lives(self.liveness_file)[0]:
-            begin, end = lived(life, region_of, CPU, MEMORY)
-            every += [(round(life.began_s * 1e9), begin), (round(life.seen_s * 1e9), end)]
+        for life in read_lifetimes(self.liveness_file)[0]:
+            begin, end = process_events(life, region_of, CPU, MEMORY)
+            every += [(round(life.started_s * 1e9), begin), (round(life.last_seen_s * 1e9), end)]
         every += [(self.started_ns, entry) for entry in joined] + [(self.healed_ns, healed)]
         return in_order(every)
 
@@ -314,12 +316,12 @@ def event_of(body: bytes) -> object:
     return decode_event(body) if "after" in found else found
 
 
-def bodies(store: str) -> Bodies:
+def bodies(store: str) -> Decoders:
     """Return the decoders for the rows and events of a store."""
     if store == "federation":
         task = FEDERATION_ROWS["task"]
-        return Bodies({**FEDERATION_ROWS, "done": task}, event_of)
-    return Bodies({**REGION_ROWS, "done": REGION_ROWS["run"]}, json.loads)
+        return Decoders({**FEDERATION_ROWS, "done": task}, event_of)
+    return Decoders({**REGION_ROWS, "done": REGION_ROWS["run"]}, json.loads)
 
 
 @pytest.fixture
@@ -377,7 +379,7 @@ async def test_guarantees_hold_under_kills_freezes_and_partitions(
     ended = await user.wait_all(work.acked, within_s=SETTLE_S)
     shifted = any(fault.kind == "clock" for fault in chaos.injected)
     print(
-        await check_promises(
+        await check_guarantees(
             ended, liveness_file, billing_client, tmp_path, TRUST_DOMAIN, wrong_clocks=shifted
         )
     )

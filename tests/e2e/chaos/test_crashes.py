@@ -19,9 +19,9 @@ from intertie.devcluster.layout import TRUST_DOMAIN
 from intertie.model.task import Task
 from intertie.sdk.client import Client
 from intertie.sdk.connection import Patience
-from tests.support.chaos.guarantees import check_promises
+from tests.support.chaos.guarantees import check_guarantees
 from tests.support.cluster import RealCluster, User
-from tests.support.process_log import WITNESS
+from tests.support.process_log import LOG_SCRIPT
 from tests.support.waiting import let_pass
 
 pytestmark = [pytest.mark.alone, pytest.mark.timeout(240)]
@@ -30,11 +30,13 @@ SEED = int(os.environ.get("INTERTIE_TEST_SEED", "20261130"))
 KINDS = ("federation", "region", "agent", "supervisor", "node", "etcd")
 ROUNDS = 1
 LONG_TIMEOUTS = Patience(retry_s=60.0)
-SHORT = WITNESS + "sleep 0.2; log_event alive $$ $own_start; echo done"
+SHORT = LOG_SCRIPT + "sleep 0.2; log_event alive $$ $own_start; echo done"
 COMMITS = {"federation": 4, "region": 4, "agent": 2, "supervisor": 1}
 """Minimum number of commits that each process makes for a short task, even with batching."""
 EVERY_COMMIT = os.environ.get("INTERTIE_TEST_COMMITS") == "all"
-WORK = WITNESS + "for _ in $(seq $1); do sleep 0.1; log_event alive $$ $own_start; done; echo done"
+WORK = (
+    LOG_SCRIPT + "for _ in $(seq $1); do sleep 0.1; log_event alive $$ $own_start; done; echo done"
+)
 
 
 @dataclass
@@ -155,7 +157,7 @@ class Guarantees:
     async def check(self, acked: Sequence[Task]) -> None:
         """Wait until the acknowledged tasks have ended, then check them."""
         ended = await self.user.wait_all(acked, within_s=40)
-        summary = await check_promises(
+        summary = await check_guarantees(
             ended, self.liveness_file, self.billing_client, self.directory, TRUST_DOMAIN
         )
         print(summary)

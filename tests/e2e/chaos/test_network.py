@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.chaos.veth import Ether
+from tests.support.chaos.veth import VirtualNetwork
 
 
 def _echo(listener: socket.socket) -> None:
@@ -16,34 +16,34 @@ def _echo(listener: socket.socket) -> None:
 
 
 @pytest.fixture
-def echo_server() -> Iterator[tuple[Ether, int]]:
+def echo_server() -> Iterator[tuple[VirtualNetwork, int]]:
     """Start an echo server behind the network."""
     listener = socket.create_server(("127.0.0.1", 0))
     port = listener.getsockname()[1]
-    network = Ether.lay([port])
+    network = VirtualNetwork.create([port])
     if network is None:
         listener.close()
         pytest.skip("needs root and network namespaces")
     echo = threading.Thread(target=_echo, args=(listener,))
     echo.start()
     yield network, port
-    network.end()
+    network.close()
     echo.join(10)
 
 
 @pytest.mark.parametrize("direction", ["up", "down"])
 def test_data_sent_during_a_partition_arrives_after_it_heals(
-    echo_server: tuple[Ether, int], direction: str
+    echo_server: tuple[VirtualNetwork, int], direction: str
 ) -> None:
     network, port = echo_server
     with socket.create_connection((network.address, port), 10) as connection:
         connection.sendall(b"a")
         assert connection.recv(10) == b"a"
-        network.cut(direction, is_cut=True)
+        network.set_partition(direction, is_partitioned=True)
         connection.sendall(b"b")
         connection.settimeout(0.5)
         with pytest.raises(TimeoutError):
             connection.recv(10)
-        network.cut(direction, is_cut=False)
+        network.set_partition(direction, is_partitioned=False)
         connection.settimeout(20)
         assert connection.recv(10) == b"b"

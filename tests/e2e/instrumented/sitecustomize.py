@@ -40,10 +40,10 @@ def install(module: str, name: str) -> None:
     if module == "edge_agent":
         return
     from intertie.store.chained import ChainedStore
-    from tests.support.commit_log.commits import Pen, record
+    from tests.support.commit_log.commits import CommitLogWriter, record
 
     store = "federation" if module == "federation" else name  # Replicas share one store.
-    record(ChainedStore, Pen(Path(DIRECTORY, f"{store}@{name}-{os.getpid()}")))
+    record(ChainedStore, CommitLogWriter(Path(DIRECTORY, f"{store}@{name}-{os.getpid()}")))
 
 
 if DIRECTORY and "-m" in sys.orig_argv:

@@ -20,7 +20,7 @@ from intertie.sdk.specfile import spec_of
 from intertie.sdk.sync import SyncClient
 from intertie.values import changed
 from tests.support.cli_harness import Place
-from tests.support.cut_proxy import CutProxy
+from tests.support.fault_proxy import FaultProxy
 from tests.support.pki import Forgery
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
@@ -34,15 +34,15 @@ async def task_names(client: Client, name: str) -> list[str]:
 
 
 @pytest.fixture
-def proxy(place: Place) -> Iterator[CutProxy]:
+def proxy(place: Place) -> Iterator[FaultProxy]:
     """A proxy before the federation, on the servers' loop."""
-    proxy = CutProxy(place.port)
+    proxy = FaultProxy(place.port)
     place.background.run(proxy.open())
     yield proxy
-    place.background.run(proxy.cut())
+    place.background.run(proxy.disconnect())
 
 
-def through(place: Place, proxy: CutProxy, **options: Any) -> Client:
+def through(place: Place, proxy: FaultProxy, **options: Any) -> Client:
     """A client that dials the proxy."""
     direct = place.contexts().get("test").federation()
     options.setdefault("patience", Patience(retry_s=15.0, stream_s=20.0))
@@ -50,7 +50,7 @@ def through(place: Place, proxy: CutProxy, **options: Any) -> Client:
 
 
 async def test_a_create_whose_answer_was_lost_is_retried_into_the_same_task(
-    place: Place, proxy: CutProxy
+    place: Place, proxy: FaultProxy
 ) -> None:
     retried: list[IntertieError] = []
     async with through(place, proxy, on_retry=retried.append) as client, place.client() as direct:
@@ -58,7 +58,7 @@ async def test_a_create_whose_answer_was_lost_is_retried_into_the_same_task(
         proxy.muted = True
         creating = asyncio.create_task(client.create_task(spec("answer-lost")))
         await eventually(lambda: task_names(direct, "answer-lost"))
-        await asyncio.to_thread(place.background.run, proxy.cut())
+        await asyncio.to_thread(place.background.run, proxy.disconnect())
         proxy.muted = False
         await asyncio.to_thread(place.background.run, proxy.open())
         task = await creating
@@ -67,7 +67,7 @@ async def test_a_create_whose_answer_was_lost_is_retried_into_the_same_task(
         assert retried[0].entry.code == "UNAVAILABLE"
 
 
-async def test_a_watch_sees_every_change_once_over_cuts(place: Place, proxy: CutProxy) -> None:
+async def test_a_watch_sees_every_change_once_over_cuts(place: Place, proxy: FaultProxy) -> None:
     async with through(place, proxy) as client, place.client() as direct:
         task = await direct.create_task(spec("watched-over-cuts"))
         name = str(task.name)
@@ -76,7 +76,7 @@ async def test_a_watch_sees_every_change_once_over_cuts(place: Place, proxy: Cut
         async with aclosing(watching) as batches:
             first = await anext(batches)
             assert [str(task.name) for task in first.tasks] == [name]
-            await asyncio.to_thread(place.background.run, proxy.cut())
+            await asyncio.to_thread(place.background.run, proxy.disconnect())
             await asyncio.to_thread(place.end, name)
             await eventually(lambda: _is_final(direct, name))
             await asyncio.to_thread(place.background.run, proxy.open())
@@ -114,7 +114,7 @@ async def _is_running(client: Client, name: str) -> bool:
 
 
 async def test_a_followed_log_goes_on_at_the_next_byte_after_a_cut(
-    place: Place, proxy: CutProxy
+    place: Place, proxy: FaultProxy
 ) -> None:
     async with through(place, proxy) as client:
         name = str((await client.create_task(spec("log-over-cuts"))).name)
@@ -127,7 +127,7 @@ async def test_a_followed_log_goes_on_at_the_next_byte_after_a_cut(
                 assert chunk.offset == len(got)
                 got += chunk.data
                 if len(got) == 300_000:
-                    await asyncio.to_thread(place.background.run, proxy.cut())
+                    await asyncio.to_thread(place.background.run, proxy.disconnect())
                     place.write(name, "stdout", data)
                     await asyncio.to_thread(place.end, name)
                     await asyncio.to_thread(place.background.run, proxy.open())
@@ -135,7 +135,7 @@ async def test_a_followed_log_goes_on_at_the_next_byte_after_a_cut(
 
 
 async def test_an_upload_goes_on_after_a_cut_and_skips_what_is_there(
-    place: Place, proxy: CutProxy, tmp_path: Path
+    place: Place, proxy: FaultProxy, tmp_path: Path
 ) -> None:
     file = tmp_path / "weights.bin"
     file.write_bytes(hashlib.sha256(b"seed").digest() * 250_000)
@@ -148,7 +148,7 @@ async def test_an_upload_goes_on_after_a_cut_and_skips_what_is_there(
             nonlocal cut
             if not cut and progress.done > 2_000_000:
                 cut = True
-                place.background.run(proxy.cut())
+                place.background.run(proxy.disconnect())
                 place.background.run(proxy.open())
 
         uploader = Uploader(client.connection, on_progress)
@@ -221,7 +221,7 @@ async def test_an_unreachable_server_is_told_after_the_patience_with_a_remedy(pl
 
 async def test_an_ended_certificate_is_named_before_any_call(place: Place) -> None:
     uri = f"spiffe://{place.pki.trust_domain}/project/demo/old"
-    path = place.pki.forge(Forgery([uri], starts_in_ms=-7_200_000, ends_in_ms=-3_600_000))
+    path = place.pki.forge(Forgery([uri], starts_in_ms=-7_200_000, expires_in_ms=-3_600_000))
     endpoint = replace(place.contexts().get("test").federation(), identity=path)
     with pytest.raises(IntertieError) as caught:
         Client(endpoint)

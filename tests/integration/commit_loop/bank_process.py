@@ -18,7 +18,7 @@ from tests.support.bank import (
     DECODERS,
     SHARDS,
     SPACE,
-    bank_drive,
+    bank_runtime,
     digest_of,
     numbered_move,
 )
@@ -31,7 +31,7 @@ async def serve(url: str, first: int) -> None:
         """Nothing is told to anybody but the callers."""
 
     pump = CommitLoop(
-        bank_drive(max_batch=8),
+        bank_runtime(max_batch=8),
         open_store(url),
         SystemClock(),
         shards=range(SHARDS),

@@ -8,7 +8,7 @@ import pytest
 
 from intertie.clock import SystemClock
 from intertie.errors import IntertieError, Reason
-from tests.support.bank import Break, Promise
+from tests.support.bank import Break, DelayedTotal
 from tests.support.commit_loop import RunningBank, StartBank
 from tests.support.waiting import WAIT_TIMEOUT_S, consistently
 
@@ -38,7 +38,7 @@ async def test_stopping_finishes_the_batch_that_runs(bank: RunningBank) -> None:
 
 
 async def test_stopping_refuses_those_who_are_owed_an_answer(bank: RunningBank) -> None:
-    owed = bank.pump.submit(lambda correlation_id: Promise(correlation_id, far()))
+    owed = bank.pump.submit(lambda correlation_id: DelayedTotal(correlation_id, far()))
     await bank.move(1)
     await bank.pump.stop()
     await refused(owed, Reason.SHUTTING_DOWN)
@@ -89,7 +89,7 @@ async def test_whoever_waits_for_the_end_does_not_bring_it_about(bank: RunningBa
 
 
 async def test_a_failed_assertion_of_the_core_ends_the_pump_loudly(bank: RunningBank) -> None:
-    owed = bank.pump.submit(lambda correlation_id: Promise(correlation_id, far()))
+    owed = bank.pump.submit(lambda correlation_id: DelayedTotal(correlation_id, far()))
     await bank.move(1)
     ended = asyncio.ensure_future(bank.pump.wait_stopped())
     with_it = bank.move(2)
@@ -125,7 +125,7 @@ async def test_whoever_waits_for_room_is_let_go_when_the_pump_breaks(start_bank:
     bank = await start_bank(max_batch=1)
     bank.pump.post(Break())
     for _ in range(5):
-        bank.pump.post(Promise(0, far()))
+        bank.pump.post(DelayedTotal(0, far()))
     await asyncio.wait_for(bank.pump.wait_for_backlog(1), WAIT_TIMEOUT_S)
     with pytest.raises(AssertionError):
         await bank.pump.wait_stopped()

@@ -10,7 +10,7 @@ from intertie.errors import IntertieError, Reason
 from intertie.ports import FencedError
 from intertie.runtime import ownership
 from intertie.runtime.effects import Replayed
-from tests.support.bank import SHARDS, Move, Notice, Promise
+from tests.support.bank import SHARDS, DelayedTotal, Move, Notice
 from tests.support.commit_loop import RunningBank, StartBank
 from tests.support.faulty_store import Fault, FaultyStore
 from tests.support.waiting import consistently, eventually
@@ -65,7 +65,7 @@ async def test_all_callers_of_a_failed_batch_are_told(bank: RunningBank) -> None
 
 async def test_a_caller_that_the_core_still_owes_an_answer_is_told(bank: RunningBank) -> None:
     far = SystemClock().now().boot_ns + 3_600 * 10**9
-    owed = bank.pump.submit(lambda correlation_id: Promise(correlation_id, far))
+    owed = bank.pump.submit(lambda correlation_id: DelayedTotal(correlation_id, far))
     await bank.move(1)
     bank.store.inject(Fault.FAIL_BEFORE)
     await unconfirmed(bank.move(1))

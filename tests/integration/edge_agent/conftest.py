@@ -37,7 +37,7 @@ async def site(root: Path, tmp_path: Path) -> AsyncIterator[Site]:
     for agent in site.agents:
         await asyncio.to_thread(agent.clean)
     await site.region.down()
-    assert not site.region.faults
+    assert not site.region.errors
 
 
 @pytest.fixture

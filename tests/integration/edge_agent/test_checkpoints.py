@@ -41,7 +41,7 @@ async def test_checkpoints_are_committed_while_the_task_runs(site: Site, agent: 
     newest = manifest.files[-1]
     content = await site.region.blobs.get(newest.sha256, 100)
     assert content == f"state {newest.path.split('/')[0].removesuffix('.tmp')}".encode()
-    offers = site.region.book(order).offers
+    offers = site.region.record(order).offers
     assert [o.step for o in offers] == sorted({o.step for o in offers})
     assert all(a.written_boot_ms < b.written_boot_ms for a, b in pairwise(offers))
     site.region.stop_run("n1", order)
@@ -57,11 +57,11 @@ async def test_the_last_checkpoint_of_a_stopped_task_is_told_before_its_end(
     site.region.stop_run("n1", order, notice_ms=20_000)
     end = await site.region.ended(order)
     assert end.exit_code == 143
-    book = site.region.book(order)
+    book = site.region.record(order)
     assert book.checkpoint is not None
     assert b"1000000/state" in await site.region.blobs.get(book.checkpoint.manifest, 1 << 20)
     assert 0 < book.offers[-1].written_boot_ms <= end.boot_ms
-    kinds = [type(m).__name__ for m in site.region.heard if getattr(m, "task", "") == order.task]
+    kinds = [type(m).__name__ for m in site.region.received if getattr(m, "task", "") == order.task]
     assert kinds.index("CheckpointOffer") < len(kinds) - 1
 
 
@@ -79,16 +79,16 @@ async def test_an_entry_that_vanishes_while_it_is_read_costs_nothing(
     await site.print_of("n1", order, b"\n500\n")
     site.region.stop_run("n1", order, notice_ms=10_000)
     await site.region.ended(order)
-    manifest = site.region.book(order).checkpoint.manifest
+    manifest = site.region.record(order).checkpoint.manifest
     assert b"1000000/state" in await site.region.blobs.get(manifest, 1 << 20)
 
 
 async def test_an_offer_without_a_verdict_is_made_again(site: Site, agent: Agent) -> None:
-    site.region.settles_checkpoints = False
+    site.region.commits_checkpoints = False
     order = site.python(writer(1), checkpoint_interval_ms=100)
     site.region.send("n1", order)
-    await eventually(lambda: len(site.region.book(order).offers) >= 2)
-    site.region.settles_checkpoints = True
+    await eventually(lambda: len(site.region.record(order).offers) >= 2)
+    site.region.commits_checkpoints = True
     assert (await site.region.committed(order, 1)).step == 1
     site.region.stop_run("n1", order)
     await site.region.ended(order)

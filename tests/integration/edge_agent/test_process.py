@@ -44,7 +44,7 @@ async def test_a_metrics_port_that_is_taken_is_named(site: Site, agent: Agent) -
 async def test_metrics_and_health_are_served(site: Site, agent: Agent) -> None:
     order = site.order("sleep", "60")
     site.region.send("n1", order)
-    await site.region.told(order, RunState.RUNNING)
+    await site.region.reported(order, RunState.RUNNING)
 
     def look(path: str) -> str:
         url = f"http://127.0.0.1:{agent.live.metrics_port}/{path}"
@@ -130,7 +130,7 @@ async def test_a_full_disk_accepts_nothing_new_keeps_running_and_recovers(
     site.region.send("n1", during)
     await let_pass(1.0, "the disk is full")
     assert alive(pid)
-    assert not site.region.book(during).updates
+    assert not site.region.record(during).updates
     ballast.unlink()
     assert (await site.region.ended(before)).exit_code == 0
     await site.region.attached("n1")

@@ -18,7 +18,7 @@ async def test_a_task_runs_and_its_end_is_told_after_its_samples(site: Site, age
     site.region.send("n1", order)
     end = await site.region.ended(order)
     assert (end.exit_code, end.signal, dict(end.evidence)) == (0, 0, {})
-    book = site.region.book(order)
+    book = site.region.record(order)
     assert book.samples[-1].final
     assert book.run_ms == end.boot_ms
     assert book.states[-1] is RunState.ENDED
@@ -96,7 +96,7 @@ async def test_a_stop_gives_a_task_its_notice_first(site: Site, agent: Agent) ->
     end = await site.region.ended(order)
     assert end.exit_code == 3
     assert b'"by": "STOP"' in await site.output(order)
-    assert RunState.STOPPING in site.region.book(order).states
+    assert RunState.STOPPING in site.region.record(order).states
 
 
 async def test_a_stop_of_an_unknown_run_is_answered_by_its_end(site: Site, agent: Agent) -> None:

@@ -21,7 +21,7 @@ async def test_files_arrive_with_their_modes_and_belong_to_the_task(
     end = await site.region.ended(order)
     assert end.exit_code == 0
     assert await site.output(order) == b"script ran\nline\nmore\n"
-    assert RunState.STAGING in site.region.book(order).states
+    assert RunState.STAGING in site.region.record(order).states
 
 
 async def test_read_only_files_are_links_into_the_cache_and_stay_intact(
@@ -117,11 +117,11 @@ async def test_a_run_that_is_still_staged_can_be_stopped(site: Site, agent: Agen
     order = site.order("/bin/true", **site.files(("a", "cd" * 32, 5, 0o644)))
     site.hold_blobs("cd" * 32)
     site.region.send("n1", order)
-    await site.region.told(order, RunState.STAGING)
+    await site.region.reported(order, RunState.STAGING)
     site.region.stop_run("n1", order, outcome=Outcome.CANCELLED)
     end = await site.region.ended(order)
     assert "stopped" in end.evidence
-    assert RunState.RUNNING not in site.region.book(order).states
+    assert RunState.RUNNING not in site.region.record(order).states
 
 
 async def test_a_node_outside_of_the_tasks_bounds_refuses_it(site: Site, agent: Agent) -> None:
@@ -130,7 +130,7 @@ async def test_a_node_outside_of_the_tasks_bounds_refuses_it(site: Site, agent: 
     end = await site.region.ended(order)
     assert end.outcome is Outcome.REJECTED
     assert "FR" in end.evidence["residency"]
-    assert RunState.RUNNING not in site.region.book(order).states
+    assert RunState.RUNNING not in site.region.record(order).states
 
 
 async def test_the_cache_stays_within_its_bound(site: Site) -> None:

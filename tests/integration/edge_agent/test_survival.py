@@ -38,7 +38,7 @@ async def test_a_run_goes_on_over_the_death_of_its_link(site: Site, alive: Any) 
     site.region.stop_run("n1", order, notice_ms=2_000)
     end = await site.region.ended(order)
     assert end.pid == pid
-    book = site.region.book(order)
+    book = site.region.record(order)
     assert book.run_ms == end.boot_ms > 0
     assert [sample.interval for sample in book.samples] == list(range(1, len(book.samples) + 1))
 
@@ -75,7 +75,7 @@ async def test_a_killed_link_loses_no_run_whatever_it_was_doing(site: Site) -> N
         await site.region.attached("n1")
         held = {run.task for run in site.region.hellos[-1].runs}
         for order in orders:
-            if site.region.book(order).end is None and order.task not in held:
+            if site.region.record(order).end is None and order.task not in held:
                 site.region.send("n1", order)
     for order in orders:
         end = await site.region.ended(order)
@@ -123,7 +123,7 @@ async def test_the_death_of_link_and_supervisor_together_loses_runs_but_no_word(
 async def test_ends_and_samples_wait_for_a_region_that_is_away(site: Site, agent: Agent) -> None:
     order = site.order("sleep 0.5; echo done", shell=True)
     site.region.send("n1", order)
-    await site.region.told(order, RunState.RUNNING)
+    await site.region.reported(order, RunState.RUNNING)
     await site.region.down()
     await let_pass(1.0, "the task ends while the region is away")
     await site.region.up()
@@ -137,8 +137,8 @@ async def test_what_is_not_acknowledged_is_told_again(site: Site, agent: Agent) 
     site.region.acknowledges = False
     order = site.order("/bin/true")
     site.region.send("n1", order)
-    await eventually(lambda: any(_is_end(m, order) for m in site.region.heard))
-    site.region.faults.clear()
+    await eventually(lambda: any(_is_end(m, order) for m in site.region.received))
+    site.region.errors.clear()
     site.region.acknowledges = True
     await site.region.attached("n1")
     end = await site.region.ended(order)
@@ -153,17 +153,17 @@ async def test_an_end_that_waits_when_the_agent_is_told_to_stop_is_told_by_its_n
     site.region.acknowledges = False
     order = site.order("echo done", shell=True)
     site.region.send("n1", order)
-    await eventually(lambda: any(_is_end(m, order) for m in site.region.heard))
+    await eventually(lambda: any(_is_end(m, order) for m in site.region.received))
     agent.process.terminate()
     assert await asyncio.to_thread(agent.process.wait, 20) == 0
-    site.region.faults.clear()
-    site.region.heard.clear()
+    site.region.errors.clear()
+    site.region.received.clear()
     site.region.acknowledges = True
     agent.spawn()
-    await eventually(lambda: any(_is_end(m, order) for m in site.region.heard))
+    await eventually(lambda: any(_is_end(m, order) for m in site.region.received))
     assert (await site.region.ended(order)).exit_code == 0
     assert await site.output(order) == b"done\n"
-    assert [sample.interval for sample in site.region.book(order).samples] == [1]
+    assert [sample.interval for sample in site.region.record(order).samples] == [1]
 
 
 async def test_a_move_run_is_stopped_when_its_lease_is_over_and_a_stay_run_goes_on(
@@ -203,15 +203,15 @@ async def test_the_lease_ends_a_move_run_though_its_link_is_frozen(site: Site, a
 
 
 async def test_a_move_run_does_not_start_before_a_heartbeat_was_answered(site: Site) -> None:
-    site.region.answers_heartbeats = False
+    site.region.grants_leases = False
     agent = site.agent()
     await agent.up()
     await site.region.attached("n1")
     order = site.order("/bin/true", is_move=True, lease_ms=6_000)
     site.region.send("n1", order)
-    await site.region.told(order, RunState.STARTING)
-    await consistently(lambda: RunState.RUNNING not in site.region.book(order).states, 0.5)
-    site.region.answers_heartbeats = True
+    await site.region.reported(order, RunState.STARTING)
+    await consistently(lambda: RunState.RUNNING not in site.region.record(order).states, 0.5)
+    site.region.grants_leases = True
     assert (await site.region.ended(order)).exit_code == 0
 
 
@@ -263,7 +263,7 @@ async def test_a_stop_that_came_before_a_restart_is_carried_out_after_it(site: S
     site.region.send("n1", order)
     await site.print_of("n1", order, b"1\n")
     site.region.stop_run("n1", order, outcome=Outcome.EVICTED, notice_ms=3_000)
-    await site.region.told(order, RunState.STOPPING)
+    await site.region.reported(order, RunState.STOPPING)
     agent.kill_link()
     agent.spawn()
     end = await site.region.ended(order)

@@ -8,8 +8,8 @@ import pytest
 
 from intertie.etcd.channels import Limits, Tls
 from intertie.etcd.client import EtcdClient
-from tests.support.cut_proxy import CutProxy
 from tests.support.etcd_server import EtcdServers, etcd_binary, running_etcd
+from tests.support.fault_proxy import FaultProxy
 
 LIMITS = Limits(call_s=3.0, attempt_s=0.5, heartbeat_s=0.2, silence_s=0.8, backoff_max_s=0.2)
 
@@ -53,12 +53,12 @@ async def connect() -> AsyncIterator[Connect]:
 
 
 @pytest.fixture
-async def proxy(lone_etcd: EtcdServers) -> AsyncIterator[CutProxy]:
+async def proxy(lone_etcd: EtcdServers) -> AsyncIterator[FaultProxy]:
     """A proxy before the lone member."""
-    proxy = CutProxy(lone_etcd.endpoints[0])
+    proxy = FaultProxy(lone_etcd.endpoints[0])
     await proxy.open()
     yield proxy
-    await proxy.cut()
+    await proxy.disconnect()
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from intertie.etcd.errors import EtcdUnavailableError
 from intertie.etcd.port import Write
 from intertie.etcd.registration import Registration, Standing, register
 from tests.support.etcd_server import EtcdNode, EtcdServers
-from tests.support.etcd_watcher import Watched
+from tests.support.etcd_watcher import EtcdWatcher
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually, let_pass
 
 CLOCK = SystemClock()
@@ -52,7 +52,7 @@ async def writer(three_etcds: EtcdServers, connect: Connect, root: str) -> Async
 
 
 async def check_that_all_goes_on(
-    told: Watched, writer: Writer, registration: Registration, what: str
+    told: EtcdWatcher, writer: Writer, registration: Registration, what: str
 ) -> None:
     """Some more writes are written and told; the key is held; nothing was told again."""
     goal = writer.written + 20
@@ -79,7 +79,7 @@ async def harmed(
     registration = await register(
         client, CLOCK, root + "s", incarnation="one", ttl_s=4, on_change=standings.append
     )
-    async with Watched(client, root + "w/") as told:
+    async with EtcdWatcher(client, root + "w/") as told:
         await told.until(lambda told: writer.written >= 5)
         harm(leader)
         await check_that_all_goes_on(told, writer, registration, harm.__name__)

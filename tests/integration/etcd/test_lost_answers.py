@@ -12,15 +12,15 @@ from intertie.etcd.claims import claim
 from intertie.etcd.client import EtcdClient
 from intertie.etcd.errors import EtcdRefusedError, EtcdUnavailableError, OutcomeUnknownError
 from intertie.etcd.port import Absent, Write
-from tests.support.cut_proxy import CutProxy
 from tests.support.etcd_server import EtcdServers
+from tests.support.fault_proxy import FaultProxy
 from tests.support.waiting import eventually
 
 Connect = Callable[..., EtcdClient]
 
 
 async def test_a_write_whose_answer_is_lost_is_in_doubt_and_may_have_been_applied(
-    lone_etcd: EtcdServers, proxy: CutProxy, connect: Connect, root: str
+    lone_etcd: EtcdServers, proxy: FaultProxy, connect: Connect, root: str
 ) -> None:
     through, direct = connect(proxy.endpoint), connect(*lone_etcd.endpoints)
     assert await through.get(root + "a") is None
@@ -34,7 +34,7 @@ async def test_a_write_whose_answer_is_lost_is_in_doubt_and_may_have_been_applie
 
 
 async def test_a_write_in_doubt_is_not_repeated_at_another_member(
-    lone_etcd: EtcdServers, proxy: CutProxy, connect: Connect, root: str
+    lone_etcd: EtcdServers, proxy: FaultProxy, connect: Connect, root: str
 ) -> None:
     both, direct = connect(proxy.endpoint, *lone_etcd.endpoints), connect(*lone_etcd.endpoints)
     assert await both.get(root + "a") is None
@@ -47,7 +47,7 @@ async def test_a_write_in_doubt_is_not_repeated_at_another_member(
 
 
 async def test_a_repeatable_claim_whose_answer_is_lost_finds_that_it_won(
-    lone_etcd: EtcdServers, proxy: CutProxy, connect: Connect, root: str
+    lone_etcd: EtcdServers, proxy: FaultProxy, connect: Connect, root: str
 ) -> None:
     both = connect(proxy.endpoint, *lone_etcd.endpoints)
     lease = (await both.grant(30)).lease

@@ -13,8 +13,8 @@ from intertie.clock import SystemClock
 from intertie.etcd.client import EtcdClient
 from intertie.etcd.errors import SessionTakenError
 from intertie.etcd.registration import Registration, Standing, register
-from tests.support.cut_proxy import CutProxy
 from tests.support.etcd_server import EtcdServers
+from tests.support.fault_proxy import FaultProxy
 from tests.support.waiting import eventually
 
 CLOCK = SystemClock()
@@ -41,12 +41,12 @@ async def held(
 
 
 async def test_a_cut_off_holder_stops_before_the_server_drops_its_key(
-    lone_etcd: EtcdServers, proxy: CutProxy, connect: Connect, root: str
+    lone_etcd: EtcdServers, proxy: FaultProxy, connect: Connect, root: str
 ) -> None:
     through, direct = connect(proxy.endpoint), connect(*lone_etcd.endpoints)
     standings: list[Standing] = []
     async with held(through, root + "s", "one", standings) as registration:
-        await proxy.cut()
+        await proxy.disconnect()
 
         async def dropped() -> bool:
             return await direct.get(root + "s") is None
@@ -62,11 +62,11 @@ async def test_a_cut_off_holder_stops_before_the_server_drops_its_key(
 
 
 async def test_a_rival_may_come_in_only_after_the_fence_and_then_stays(
-    lone_etcd: EtcdServers, proxy: CutProxy, connect: Connect, root: str
+    lone_etcd: EtcdServers, proxy: FaultProxy, connect: Connect, root: str
 ) -> None:
     through, direct = connect(proxy.endpoint), connect(*lone_etcd.endpoints)
     async with held(through, root + "s", "one") as first:
-        await proxy.cut()
+        await proxy.disconnect()
 
         async def rival() -> Registration | None:
             try:
@@ -168,11 +168,11 @@ async def test_a_process_that_wakes_from_a_freeze_knows_at_once_that_it_lost_its
 
 
 async def test_closing_does_not_wait_for_a_server_that_is_away(
-    lone_etcd: EtcdServers, proxy: CutProxy, connect: Connect, root: str
+    lone_etcd: EtcdServers, proxy: FaultProxy, connect: Connect, root: str
 ) -> None:
     through = connect(proxy.endpoint)
     async with held(through, root + "s", "one") as registration:
-        await proxy.cut()
+        await proxy.disconnect()
         start_ns = CLOCK.now().boot_ns
         await registration.close(within_s=0.3)
         assert CLOCK.now().boot_ns - start_ns < 1_000_000_000

@@ -17,7 +17,7 @@ from intertie.etcd.client import EtcdClient
 from intertie.etcd.errors import EtcdUnavailableError
 from intertie.etcd.port import Write
 from tests.support.etcd_server import EtcdServers, ServerTls, etcd_binary, running_etcd
-from tests.support.etcd_watcher import Watched
+from tests.support.etcd_watcher import EtcdWatcher
 
 Connect = Callable[..., EtcdClient]
 
@@ -96,7 +96,7 @@ async def test_a_client_with_a_certificate_of_the_root_is_let_in(
 ) -> None:
     client = connect(*tls_etcd.endpoints, tls=client_tls(authority, authority))
     await client.txn((), (Write(root + "a", b"1"),))
-    async with Watched(client, root) as told:
+    async with EtcdWatcher(client, root) as told:
         await client.txn((), (Write(root + "a", b"2"),))
         await told.until(lambda told: told.rows == {root + "a": b"2"})
 
@@ -130,7 +130,7 @@ async def test_new_certificates_are_taken_up_without_a_gap_in_a_watch(
     tls_etcd: EtcdServers, authority: Authority, connect: Connect, root: str
 ) -> None:
     client = connect(*tls_etcd.endpoints, tls=client_tls(authority, authority))
-    async with Watched(client, root) as told:
+    async with EtcdWatcher(client, root) as told:
         await client.txn((), (Write(root + "a", b"1"),))
         await client.replace_tls(client_tls(authority, authority))
         await client.txn((), (Write(root + "a", b"2"),))

@@ -9,9 +9,9 @@ import structlog.testing
 
 from intertie.etcd.client import EtcdClient
 from intertie.etcd.port import Put, Resync, Write
-from tests.support.cut_proxy import CutProxy
 from tests.support.etcd_server import EtcdServers
-from tests.support.etcd_watcher import Watched
+from tests.support.etcd_watcher import EtcdWatcher
+from tests.support.fault_proxy import FaultProxy
 from tests.support.waiting import eventually, let_pass
 
 Connect = Callable[..., EtcdClient]
@@ -26,7 +26,7 @@ async def put(client: EtcdClient, key: str, *values: int) -> int:
     return revision
 
 
-def values(told: Watched) -> list[int]:
+def values(told: EtcdWatcher) -> list[int]:
     return [int(event.entry.value) for event in told.events if isinstance(event, Put)]
 
 
@@ -34,7 +34,7 @@ async def test_a_watch_goes_on_after_the_server_was_killed_and_restarted(
     lone_etcd: EtcdServers, connect: Connect, root: str
 ) -> None:
     client, node = connect(*lone_etcd.endpoints), lone_etcd.nodes[0]
-    async with Watched(client, root) as told:
+    async with EtcdWatcher(client, root) as told:
         await put(client, root + "a", 0, 1)
         node.kill()
         lone_etcd.start_node(node)
@@ -49,7 +49,7 @@ async def test_a_watch_goes_on_after_the_server_was_frozen(
     lone_etcd: EtcdServers, connect: Connect, root: str
 ) -> None:
     client, node = connect(*lone_etcd.endpoints), lone_etcd.nodes[0]
-    async with Watched(client, root) as told:
+    async with EtcdWatcher(client, root) as told:
         await put(client, root + "a", 0)
         node.freeze()
         with structlog.testing.capture_logs() as logs:
@@ -62,13 +62,13 @@ async def test_a_watch_goes_on_after_the_server_was_frozen(
 
 
 async def test_what_happened_during_a_cut_is_told_in_order_afterwards(
-    lone_etcd: EtcdServers, proxy: CutProxy, connect: Connect, root: str
+    lone_etcd: EtcdServers, proxy: FaultProxy, connect: Connect, root: str
 ) -> None:
     through, direct = connect(proxy.endpoint), connect(*lone_etcd.endpoints)
-    async with Watched(through, root) as told:
+    async with EtcdWatcher(through, root) as told:
         await put(direct, root + "a", 0)
         await told.until(lambda told: values(told) == [0])
-        await proxy.cut()
+        await proxy.disconnect()
         await put(direct, root + "a", *range(1, 20))
         await proxy.open()
         await told.until(lambda told: told.rows == {root + "a": b"19"})
@@ -77,13 +77,13 @@ async def test_what_happened_during_a_cut_is_told_in_order_afterwards(
 
 
 async def test_everything_is_told_anew_when_the_missed_history_was_compacted(
-    lone_etcd: EtcdServers, proxy: CutProxy, connect: Connect, root: str
+    lone_etcd: EtcdServers, proxy: FaultProxy, connect: Connect, root: str
 ) -> None:
     through, direct = connect(proxy.endpoint), connect(*lone_etcd.endpoints)
-    async with Watched(through, root) as told:
+    async with EtcdWatcher(through, root) as told:
         await put(direct, root + "gone", 0)
         await told.until(lambda told: values(told) == [0])
-        await proxy.cut()
+        await proxy.disconnect()
         await put(direct, root + "a", 1, 2)
         await direct.compact(await put(direct, root + "a", 3))
         await proxy.open()
@@ -112,12 +112,12 @@ async def test_everything_is_told_anew_when_an_older_copy_was_restored(
     node.kill()
     node.save(tmp_path / "copy")
     await start()
-    proxy = CutProxy(lone_etcd.endpoints[0])
+    proxy = FaultProxy(lone_etcd.endpoints[0])
     await proxy.open()
-    async with Watched(connect(proxy.endpoint), root) as told:
+    async with EtcdWatcher(connect(proxy.endpoint), root) as told:
         await put(client, root + "a", 1, 2, 3)
         await told.until(lambda told: told.rows == {root + "a": b"3"})
-        await proxy.cut()
+        await proxy.disconnect()
         node.kill()
         node.restore(tmp_path / "copy")
         await start()
@@ -127,14 +127,14 @@ async def test_everything_is_told_anew_when_an_older_copy_was_restored(
         await told.until(lambda told: told.rows[root + "a"] == b"0")
         resync = [event for event in told.events if isinstance(event, Resync)][-1]
         assert resync.is_older
-    await proxy.cut()
+    await proxy.disconnect()
 
 
 async def test_a_connection_that_falls_silent_is_given_up_for_another(
-    lone_etcd: EtcdServers, proxy: CutProxy, connect: Connect, root: str
+    lone_etcd: EtcdServers, proxy: FaultProxy, connect: Connect, root: str
 ) -> None:
     client, direct = connect(proxy.endpoint, *lone_etcd.endpoints), connect(*lone_etcd.endpoints)
-    async with Watched(client, root) as told:
+    async with EtcdWatcher(client, root) as told:
         await put(direct, root + "a", 0)
         await told.until(lambda told: values(told) == [0])
         proxy.muted = True
@@ -148,7 +148,7 @@ async def test_an_idle_watch_outlives_many_signs_of_life(
 ) -> None:
     client = connect(*lone_etcd.endpoints)
     with structlog.testing.capture_logs() as logs:
-        async with Watched(client, root) as told:
+        async with EtcdWatcher(client, root) as told:
             await let_pass(1.5, "no changes for longer than a watch tolerates silence")
             await put(client, root + "a", 0)
             await told.until(lambda told: values(told) == [0])

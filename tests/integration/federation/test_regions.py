@@ -60,7 +60,7 @@ async def test_a_task_runs_at_a_region_and_its_end_is_closed(
 
 
 async def test_a_lease_is_granted_as_configured(eu: FakeRegion) -> None:
-    granted = await eventually(lambda: eu.heard_of(LeaseGrant))
+    granted = await eventually(lambda: eu.received_of(LeaseGrant))
     leases = [(grant.seq, grant.lease_ms) for grant in granted if isinstance(grant, LeaseGrant)]
     assert leases == [(1, 3_000)]
 
@@ -78,7 +78,7 @@ async def test_many_tasks_that_are_assigned_together_have_one_signature(
     )
     for result in made.results:
         await eu.run_of(result.task)
-    envelopes = {m.envelope for m in eu.heard_of(Assign) if isinstance(m, Assign)}
+    envelopes = {m.envelope for m in eu.received_of(Assign) if isinstance(m, Assign)}
     assert len(envelopes) <= 2
     assert len({run.grant_sha256 for run in eu.runs.values()}) == 50
 
@@ -101,11 +101,11 @@ async def test_an_assignment_that_was_lost_is_repaired_after_the_link_broke(
     tasks: TaskServiceStub,
     eu: FakeRegion,
 ) -> None:
-    eu.silent = {Assign}
+    eu.ignored = {Assign}
     made = await tasks.CreateTask(make_create())
     await reaches(tasks, made.name, "ASSIGNED")
     await eu.detach()
-    eu.silent = set()
+    eu.ignored = set()
     await eu.attach()
     run = await eu.run_of(made.name)
     assert run.token.epoch == Epoch(1, 1)
@@ -156,8 +156,8 @@ async def test_a_task_that_may_move_runs_elsewhere_after_the_lease_and_never_twi
     await us.run_of(made.name, 2)
     await reaches(tasks, made.name, "RUNNING")
     await eu.attach()
-    await eventually(lambda: eu.heard_of(CancelRun))
-    (stop,) = eu.heard_of(CancelRun)
+    await eventually(lambda: eu.received_of(CancelRun))
+    (stop,) = eu.received_of(CancelRun)
     assert isinstance(stop, CancelRun)
     assert stop.superseded
     await eventually(lambda: made.name in eu.closed)
@@ -177,7 +177,7 @@ async def test_a_refusal_for_residency_is_remembered(
         return list(task.excluded) == ["eu"]
 
     await eventually(refused)
-    assert len(eu.heard_of(Assign)) == 1
+    assert len(eu.received_of(Assign)) == 1
 
 
 async def test_a_plan_shows_every_region_with_its_checks(
@@ -451,7 +451,7 @@ async def test_updates_of_another_regions_run_change_nothing(
     await us.attach()
     us.runs[made.name] = replace(run, state=RunState.RUNNING)
     await us.end(made.name, Outcome.FAILED, failure=FailureClass.USER)
-    await eventually(lambda: us.heard_of(RunClosed))
+    await eventually(lambda: us.received_of(RunClosed))
     task = await tasks.GetTask(pb.GetTaskRequest(name=made.name))
     assert (task.region, len(task.runs)) == ("eu", 1)
 

@@ -71,5 +71,5 @@ async def test_a_region_that_speaks_of_beacons_hears_where_they_are(
 ) -> None:
     us = place.region(replica.address, "us", features=("beacons",))
     await us.attach()
-    await eventually(lambda: us.heard_of(Beacons), what="the beacons")
-    assert us.heard_of(Beacons)[0] == Beacons(beacons=())
+    await eventually(lambda: us.received_of(Beacons), what="the beacons")
+    assert us.received_of(Beacons)[0] == Beacons(beacons=())

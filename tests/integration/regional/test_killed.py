@@ -36,7 +36,7 @@ async def test_an_acknowledged_assignment_survives(place: Place, spec: TaskSpec)
     await _restart(place, started)
     agent = await place.agent()
     await eventually(lambda: agent.runs, what="the start")
-    assert agent.run_of(task).order.token.sub == 1
+    assert agent.run_of(task).command.token.sub == 1
 
 
 async def test_a_running_task_is_adopted_and_ends_once(place: Place, spec: TaskSpec) -> None:
@@ -65,7 +65,7 @@ async def test_a_running_task_is_adopted_and_ends_once(place: Place, spec: TaskS
 
 
 async def test_usage_that_waits_for_the_log_survives(place: Place, spec: TaskSpec) -> None:
-    place.witness.is_away = True
+    place.witness.is_unavailable = True
     started = await place.spawn()
     agent = await place.agent()
     await place.attached()
@@ -74,7 +74,7 @@ async def test_usage_that_waits_for_the_log_survives(place: Place, spec: TaskSpe
     agent.end(task)
     await eventually(lambda: not agent.runs, what="the agent may forget")
     await started.kill()
-    place.witness.is_away = False
+    place.witness.is_unavailable = False
     await place.spawn()
     await eventually(lambda: _ends(place), what="the record")
 

@@ -117,7 +117,7 @@ async def test_a_reclaim_sends_a_guest_away_and_says_when_it_has_gone(
         return bool(found.state == lending_pb2.RECLAIM_STATE_RECLAIMED)
 
     await eventually(gone, what="the guest to be gone")
-    stops = [message for message in agent.heard if isinstance(message, StopRun)]
+    stops = [message for message in agent.received if isinstance(message, StopRun)]
     assert {(stop.task, stop.outcome) for stop in stops} == {(task, Outcome.RECLAIMED)}
     listed = await pool.ListReclaims(pb.ListReclaimsRequest())
     assert [found.name for found in listed.reclaims] == [made.name]

@@ -61,10 +61,10 @@ async def test_a_second_agent_with_a_node_id_is_refused_while_the_first_lives(pl
 
 
 async def test_a_refusal_that_every_dial_repeats_is_logged_once(place: Place) -> None:
-    place.federation.refuses_links = error(Reason.PERMISSION_DENIED, "eu left the federation.")
+    place.federation.session_error = error(Reason.PERMISSION_DENIED, "eu left the federation.")
     with capture_logs() as logs:
         await place.start()
-        await eventually(lambda: place.federation.refused_links >= 4, what="more dials")
+        await eventually(lambda: place.federation.refused_sessions >= 4, what="more dials")
     endings = [line for line in logs if line["event"] == "federation link ended"]
     assert ["left the federation" in line["problem"] for line in endings] == [True]
 
@@ -134,13 +134,13 @@ async def test_a_region_dials_again_when_its_link_breaks(place: Place) -> None:
 
 
 async def test_a_region_that_is_refused_keeps_asking_and_serves_its_nodes(place: Place) -> None:
-    place.federation.refuses_links = error(
+    place.federation.session_error = error(
         Reason.SESSION_TAKEN, "Another process is attached as eu."
     )
     await place.start()
     agent = await place.agent()
     await consistently(lambda: not place.federation.hellos, 0.3)
-    place.federation.refuses_links = None
+    place.federation.session_error = None
     await place.attached()
     assert agent.is_attached
 

@@ -42,7 +42,7 @@ async def test_a_scheduler_tells_its_way_up_its_log_and_its_nodes(
 async def test_what_waits_for_a_cosignature_and_a_node_that_is_away_do_not_hold(
     place: Place, spec: TaskSpec
 ) -> None:
-    place.witness.is_away = True
+    place.witness.is_unavailable = True
     await place.start()
     agent = await place.agent()
     await place.attached()
@@ -60,12 +60,12 @@ async def test_a_restored_region_says_so_until_it_knows_what_became_of_its_runs(
 ) -> None:
     place.state.mkdir()
     (place.state / RESTORED).touch()
-    place.witness.is_away = True
+    place.witness.is_unavailable = True
     await place.start()
     waits = (await conditions(place))["eu", "runs"]
     assert (waits.passed, waits.runbook) == (False, "A restored region")
     assert "guests wait for the metering log" in waits.have
-    place.witness.is_away = False
+    place.witness.is_unavailable = False
 
     async def is_known() -> bool:
         return bool((await conditions(place))["eu", "runs"].passed)

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from intertie.devcluster.postgres import PostgresServer
-from tests.support.cut_proxy import CutProxy
+from tests.support.fault_proxy import FaultProxy
 from tests.support.replicas_harness import Replicas
 from tests.support.waiting import eventually
 
@@ -13,7 +13,7 @@ from tests.support.waiting import eventually
 class Behind:
     """The database, as a replica behind the proxy reaches it."""
 
-    def __init__(self, proxy: CutProxy) -> None:
+    def __init__(self, proxy: FaultProxy) -> None:
         self._proxy = proxy
 
     def url(self) -> str:
@@ -21,11 +21,11 @@ class Behind:
 
 
 @pytest.fixture
-async def way(postgres: PostgresServer) -> AsyncIterator[CutProxy]:
-    proxy = CutProxy(f"127.0.0.1:{postgres.port}")
+async def way(postgres: PostgresServer) -> AsyncIterator[FaultProxy]:
+    proxy = FaultProxy(f"127.0.0.1:{postgres.port}")
     await proxy.open()
     yield proxy
-    await proxy.cut()
+    await proxy.disconnect()
 
 
 def _gave_up(replicas: Replicas, name: str) -> bool:
@@ -34,7 +34,7 @@ def _gave_up(replicas: Replicas, name: str) -> bool:
 
 @pytest.mark.parametrize("is_silent", [True, False], ids=["silent", "refused"])
 async def test_an_owner_that_the_database_does_not_answer_is_followed_by_one_that_it_answers(
-    replicas: Replicas, postgres: PostgresServer, way: CutProxy, is_silent: bool
+    replicas: Replicas, postgres: PostgresServer, way: FaultProxy, is_silent: bool
 ) -> None:
     replicas.postgres = Behind(way)
     await replicas.spawn("r1")
@@ -46,7 +46,7 @@ async def test_an_owner_that_the_database_does_not_answer_is_followed_by_one_tha
     if is_silent:
         way.muted = True
     else:
-        await way.cut()
+        await way.disconnect()
     assert await replicas.owner(not_="r1") == "r2"
     before = len(load.acked)
     await eventually(lambda: len(load.acked) >= before + 20, what="tasks afterwards")
@@ -55,7 +55,7 @@ async def test_an_owner_that_the_database_does_not_answer_is_followed_by_one_tha
 
 
 async def test_a_database_that_answers_nobody_for_a_while_is_served_again_when_it_is_back(
-    replicas: Replicas, way: CutProxy
+    replicas: Replicas, way: FaultProxy
 ) -> None:
     replicas.postgres = Behind(way)
     await replicas.spawn("r1")
@@ -65,7 +65,7 @@ async def test_a_database_that_answers_nobody_for_a_while_is_served_again_when_i
     way.muted = True
     await eventually(lambda: _gave_up(replicas, "r1") and _gave_up(replicas, "r2"))
     way.muted = False
-    await way.cut()
+    await way.disconnect()
     await way.open()
     before = len(load.acked)
     await eventually(lambda: len(load.acked) >= before + 20, what="tasks afterwards")

@@ -109,7 +109,7 @@ async def test_a_region_finds_its_runs_known_at_the_next_owner(
 
     await eventually(has_ended, 10.0, what="the end, told to the next owner")
     # What it was given may be repeated; another run would have another epoch.
-    epochs = {assign.assignment.epoch for assign in region.heard_of(Assign)}
+    epochs = {assign.assignment.epoch for assign in region.received_of(Assign)}
     assert len(epochs) == 1, "the run was given out again"
 
 

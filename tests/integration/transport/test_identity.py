@@ -83,8 +83,8 @@ async def test_a_leaf_outside_its_ca_s_name_constraint_fails_the_handshake(
 @pytest.mark.parametrize(
     "forgery",
     [
-        Forgery(uris=(ADMIN,), ends_in_ms=-MINUTE_MS),
-        Forgery(uris=(ADMIN,), starts_in_ms=HOUR_MS, ends_in_ms=2 * HOUR_MS),
+        Forgery(uris=(ADMIN,), expires_in_ms=-MINUTE_MS),
+        Forgery(uris=(ADMIN,), starts_in_ms=HOUR_MS, expires_in_ms=2 * HOUR_MS),
     ],
     ids=["expired", "not yet valid"],
 )

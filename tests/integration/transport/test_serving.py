@@ -112,7 +112,7 @@ async def test_a_broken_rotation_keeps_the_old_certificate(bench: Bench, call: S
 
 async def test_a_server_starts_with_a_certificate_of_200_days(bench: Any) -> None:
     uris = ["spiffe://intertie.example/federation/r1"]
-    identity = bench.pki.forge(Forgery(uris, [SERVER_NAME], ends_in_ms=200 * DAY_MS))
+    identity = bench.pki.forge(Forgery(uris, [SERVER_NAME], expires_in_ms=200 * DAY_MS))
     channel = bench.channel(await bench.serve(identity))
     assert (await channel.unary_unary("/test.Echo/Say")(b"hello")).startswith(b"hello")
 

@@ -61,13 +61,13 @@ class Logs:
         """Wait until each of these runs has an end record, and return all records."""
         seen: list[Record] = []
 
-        async def ask() -> bool:
+        async def check() -> bool:
             seen[:] = await self.pull()
             missing = runs - {run_of(record) for record in seen if record["kind"] == "run_end"}
             assert not missing, missing
             return True
 
-        await eventually(ask, WITHIN_S, 0.5, what="the end of every run in a log")
+        await eventually(check, WITHIN_S, 0.5, what="the end of every run in a log")
         return seen
 
     async def verify(self, expected: frozenset[Fault]) -> None:
@@ -101,9 +101,9 @@ def check_usage(records: Sequence[Record], runs: Mapping[RunKey, Run]) -> None:
     metered: Counter[RunKey] = Counter()
     for record in records:
         if record["kind"] == "usage" and ".held_" in record["meter"]:
-            thing = (record["task"], record["rank"], record["meter"])
+            key = (record["task"], record["rank"], record["meter"])
             if record["start_ms"] < record["end_ms"]:
-                assert held.add(thing, record["start_ms"], record["end_ms"]) is None, record
+                assert held.add(key, record["start_ms"], record["end_ms"]) is None, record
             metered[run_of(record)] += record["boot_ms"] if "cpu" in record["meter"] else 0
     for record in records:
         if record["kind"] != "run_end" or run_of(record) not in runs:
@@ -119,10 +119,10 @@ def check_usage(records: Sequence[Record], runs: Mapping[RunKey, Run]) -> None:
 
 def check_statement(statement: Mapping[str, Any], records: Sequence[Record]) -> None:
     """Check that a statement's lines add up to its total and match the quantities in the logs."""
-    (stated,) = statement["totals"]
-    total = stated["amount"]
+    (totals,) = statement["totals"]
+    total = totals["amount"]
     assert _nanos(total) == sum(_nanos(line["amount"]) for line in statement["lines"])
-    assert sum(Decimal(line["cost"]) for line in statement["lines"]) == Decimal(stated["exact"])
+    assert sum(Decimal(line["cost"]) for line in statement["lines"]) == Decimal(totals["exact"])
     quantities: Counter[str] = Counter()
     for record in records:
         if record["kind"] == "usage":

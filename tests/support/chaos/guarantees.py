@@ -10,14 +10,14 @@ from intertie.model.states import Outcome, TaskState
 from intertie.model.task import Task
 from intertie.sdk.client import Client
 from tests.support.chaos.billing import Logs, check_statement, check_usage
-from tests.support.process_log import overlaps, read_lives
+from tests.support.process_log import overlaps, read_lifetimes
 
 DONE = frozenset({TaskState.SUCCEEDED, TaskState.CANCELLED})
 
 
-async def check_promises(
+async def check_guarantees(
     ended: Sequence[Task],
-    lives: Path,
+    process_log: Path,
     biller: Client,
     directory: Path,
     trust_domain: str,
@@ -37,11 +37,11 @@ async def check_promises(
     Returns:
         A one-line summary of what was checked.
     """
-    unlike = [(task.id, task.state, task.message) for task in ended if task.state not in DONE]
-    assert unlike == [], unlike
-    found, twice = read_lives(lives)
-    assert twice == [], twice
-    assert overlaps(found) == []
+    unexpected = [(task.id, task.state, task.message) for task in ended if task.state not in DONE]
+    assert unexpected == [], unexpected
+    lifetimes, duplicates = read_lifetimes(process_log)
+    assert duplicates == [], duplicates
+    assert overlaps(lifetimes) == []
     runs = {
         (task.id, str(run.token.epoch)): run
         for task in ended
@@ -58,6 +58,6 @@ async def check_promises(
     check_statement(json.loads(statement.statement), await logs.pull())
     states = ", ".join(f"{n} {state}" for state, n in Counter(t.state.value for t in ended).items())
     return (
-        f"{states}; {len(runs)} runs, {len(found)} processes, {len(records)} records in"
+        f"{states}; {len(runs)} runs, {len(lifetimes)} processes, {len(records)} records in"
         f" {len(origins)} log(s)"
     )

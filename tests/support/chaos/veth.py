@@ -21,28 +21,28 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address
 
-from tests.support.cut_proxy import CutProxy
+from tests.support.fault_proxy import FaultProxy
 
 _NEW_NETWORK = 0x40000000  # CLONE_NEWNET
 _FIRST = IPv4Address("100.64.0.0")  # RFC 6598 shared address space.
 _NETS = 1 << 20
-_CARDS = {"up": "02:00:00:00:00:01", "down": "02:00:00:00:00:02"}
+_MACS = {"up": "02:00:00:00:00:01", "down": "02:00:00:00:00:02"}
 """MAC addresses of the relay's interface ("up") and of the test's interface ("down")."""
-_NOBODY = "02:00:00:00:00:03"
+_UNUSED_MAC = "02:00:00:00:00:03"
 
 
 @dataclass(frozen=True)
-class Ether:
+class VirtualNetwork:
     """A virtual network to a set of loopback ports. Connect to `address`, and `close` it at the
     end.
     """
 
     address: str
     relay: "subprocess.Popen[str]"
-    _asking: threading.Lock = field(default_factory=threading.Lock, repr=False)
+    _lock: threading.Lock = field(default_factory=threading.Lock, repr=False)
 
     @classmethod
-    def lay(cls, ports: Sequence[int]) -> "Ether | None":
+    def create(cls, ports: Sequence[int]) -> "VirtualNetwork | None":
         """Create the network. Return None if this machine does not permit it."""
         relay = subprocess.Popen(
             [sys.executable, "-m", "tests.support.chaos.veth", *map(str, ports)],
@@ -51,21 +51,23 @@ class Ether:
             stderr=subprocess.DEVNULL,
             text=True,
         )
-        made = cls(_line(relay), relay)
-        if made.address:
-            return made
-        made.end()
+        network = cls(_line(relay), relay)
+        if network.address:
+            return network
+        network.close()
         return None
 
-    def cut(self, way: str, *, is_cut: bool) -> None:
+    def set_partition(self, direction: str, *, is_partitioned: bool) -> None:
         """Drop or pass all packets in one direction: "up" to the relay, or "down" from it."""
         assert self.relay.stdin is not None, "a pipe"
-        with self._asking:
-            self.relay.stdin.write(f"{way} {_NOBODY if is_cut else _CARDS[way]}\n")
+        with self._lock:
+            self.relay.stdin.write(
+                f"{direction} {_UNUSED_MAC if is_partitioned else _MACS[direction]}\n"
+            )
             self.relay.stdin.flush()
-            assert _line(self.relay) == way, "the relay has ended"
+            assert _line(self.relay) == direction, "the relay has ended"
 
-    def end(self) -> None:
+    def close(self) -> None:
         """Stop the relay, which removes the network."""
         self.relay.communicate()
 
@@ -83,7 +85,7 @@ class _Namespace:
 
     def enter(self) -> None:
         """Move the calling thread into the namespace."""
-        _called("setns", self._file, _NEW_NETWORK)
+        _libc_call("setns", self._file, _NEW_NETWORK)
 
     def ip(self, command: str) -> None:
         """Enter the namespace and run an `ip` command."""
@@ -91,7 +93,7 @@ class _Namespace:
         subprocess.run(["ip", *command.split()], check=True, stdout=subprocess.DEVNULL)
 
 
-def _called(name: str, *arguments: int) -> None:
+def _libc_call(name: str, *arguments: int) -> None:
     libc = ctypes.CDLL(None, use_errno=True)
     if getattr(libc, name)(*arguments):
         raise OSError(ctypes.get_errno(), name)
@@ -99,36 +101,36 @@ def _called(name: str, *arguments: int) -> None:
 
 async def _relay(ports: Sequence[int]) -> None:
     pid = os.getpid()
-    ours, theirs = (str(_FIRST + 4 * (pid % _NETS) + n) for n in (1, 2))
-    card = f"it{pid}"
+    test_address, relay_address = (str(_FIRST + 4 * (pid % _NETS) + n) for n in (1, 2))
+    interface = f"it{pid}"
     outside = _Namespace()
-    _called("unshare", _NEW_NETWORK)
+    _libc_call("unshare", _NEW_NETWORK)
     inside = _Namespace()
     inside.ip(
-        f"link add {card} address {_CARDS['up']} type veth"
-        f" peer name {card} address {_CARDS['down']} netns {os.getppid()}"
+        f"link add {interface} address {_MACS['up']} type veth"
+        f" peer name {interface} address {_MACS['down']} netns {os.getppid()}"
     )
-    for space, address in ((inside, theirs), (outside, ours)):
-        space.ip(f"address add {address}/30 dev {card}")
-        space.ip(f"link set {card} up")
-        if space is inside:
-            listeners = [socket.create_server((theirs, port)) for port in ports]
-    neighbour = {"up": (outside, theirs), "down": (inside, ours)}
+    for namespace, address in ((inside, relay_address), (outside, test_address)):
+        namespace.ip(f"address add {address}/30 dev {interface}")
+        namespace.ip(f"link set {interface} up")
+        if namespace is inside:
+            listeners = [socket.create_server((relay_address, port)) for port in ports]
+    neighbour = {"up": (outside, relay_address), "down": (inside, test_address)}
 
-    def lead(way: str, to: str) -> None:
-        space, address = neighbour[way]
-        space.ip(f"neighbour replace {address} lladdr {to} dev {card} nud permanent")
+    def route(direction: str, to: str) -> None:
+        namespace, address = neighbour[direction]
+        namespace.ip(f"neighbour replace {address} lladdr {to} dev {interface} nud permanent")
         outside.enter()
 
-    for way, to in _CARDS.items():
-        lead(way, to)
+    for direction, to in _MACS.items():
+        route(direction, to)
     for port, listener in zip(ports, listeners, strict=True):
-        await CutProxy(f"127.0.0.1:{port}").open(listener)
-    print(theirs, flush=True)
+        await FaultProxy(f"127.0.0.1:{port}").open(listener)
+    print(relay_address, flush=True)
     while line := await asyncio.to_thread(sys.stdin.readline):
-        way, to = line.split()
-        lead(way, to)
-        print(way, flush=True)
+        direction, to = line.split()
+        route(direction, to)
+        print(direction, flush=True)
 
 
 if __name__ == "__main__":

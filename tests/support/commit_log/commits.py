@@ -15,7 +15,7 @@ import msgspec
 from intertie.clock import SystemClock
 from intertie.ports import Clock, Delete, Put, ShardCommit
 
-TOOK, TRIES, DID = "acquired", "attempted", "committed"
+ACQUIRED, ATTEMPTED, COMMITTED = "acquired", "attempted", "committed"
 _SIZE = struct.Struct("<I")
 
 Head = tuple[int, int, int]
@@ -30,14 +30,14 @@ class Line(msgspec.Struct, frozen=True, array_like=True):
     """
 
     at_ns: int
-    word: str
+    event: str
     number: int
     heads: tuple[Head, ...] = ()
     rows: tuple[tuple[str, str, bytes | None], ...] = ()
     events: tuple[bytes, ...] = ()
 
 
-class Pen:
+class CommitLogWriter:
     """Appends lines to a file. Each line is one system call, so a kill cannot truncate it."""
 
     def __init__(self, path: Path, clock: Clock | None = None) -> None:
@@ -46,11 +46,11 @@ class Pen:
         self._encode = msgspec.msgpack.Encoder().encode
         self._number = 0
 
-    def took(self, head: Head) -> None:
+    def log_acquired(self, head: Head) -> None:
         """Log that a shard was acquired."""
-        self._write(Line(self._clock.now().boot_ns, TOOK, 0, (head,)))
+        self._write(Line(self._clock.now().boot_ns, ACQUIRED, 0, (head,)))
 
-    def tries(self, commits: Sequence[ShardCommit]) -> int:
+    def log_attempt(self, commits: Sequence[ShardCommit]) -> int:
         """Log a commit attempt and return its number."""
         self._number += 1
         heads = tuple((c.shard, c.epoch, c.first_seq + len(c.events) - 1) for c in commits)
@@ -62,32 +62,32 @@ class Pen:
         )
         events = tuple(event.body for commit in commits for event in commit.events)
         now = self._clock.now()
-        self._write(Line(now.boot_ns, TRIES, self._number, heads, rows, events))
+        self._write(Line(now.boot_ns, ATTEMPTED, self._number, heads, rows, events))
         return self._number
 
-    def did(self, number: int) -> None:
+    def log_committed(self, number: int) -> None:
         """Log that a commit is durable."""
-        self._write(Line(self._clock.now().boot_ns, DID, number))
+        self._write(Line(self._clock.now().boot_ns, COMMITTED, number))
 
     def _write(self, line: Line) -> None:
         data = self._encode(line)
         os.write(self._file, _SIZE.pack(len(data)) + data)
 
 
-def record(store: Any, pen: Pen) -> None:
+def record(store: Any, writer: CommitLogWriter) -> None:
     """Patch a store class so that it logs all acquisitions and commits in this process."""
     acquire: Callable[..., Any] = store.acquire
     commit: Callable[..., Any] = store.commit
 
     async def acquired(self: Any, shard: int, held: int = 0) -> Any:
         head = await acquire(self, shard, held)
-        pen.took((head.shard, head.epoch, head.last_seq))
+        writer.log_acquired((head.shard, head.epoch, head.last_seq))
         return head
 
     async def committed(self: Any, commits: Sequence[ShardCommit]) -> None:
-        number = pen.tries(commits)
+        number = writer.log_attempt(commits)
         await commit(self, commits)
-        pen.did(number)
+        writer.log_committed(number)
 
     store.acquire, store.commit = acquired, committed
 

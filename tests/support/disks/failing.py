@@ -28,11 +28,11 @@ class FailingDisk:
 
     def refuse(self, files: Path) -> None:
         """Make writes and syncs fail with EIO for paths with this prefix."""
-        self._tell(f"eio {files}")
+        self._set_fault(f"eio {files}")
 
     def slow_down(self, files: Path, sync_s: int) -> None:
         """Delay each sync by `sync_s` seconds for paths with this prefix."""
-        self._tell(f"slow {files} {sync_s}")
+        self._set_fault(f"slow {files} {sync_s}")
 
     def heal(self) -> None:
         """Remove the fault. Syncs that are already delayed still take their full time."""
@@ -42,7 +42,7 @@ class FailingDisk:
     def _faults(self) -> Path:
         return self.directory / "faults"
 
-    def _tell(self, fault: str) -> None:
+    def _set_fault(self, fault: str) -> None:
         new = self._faults.with_suffix(".new")
         new.write_text(f"{fault}\n", encoding="utf-8")
         new.replace(self._faults)

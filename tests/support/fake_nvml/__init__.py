@@ -92,13 +92,13 @@ class FakeGpu:
             values[f"mig{mig.slot}.attributes"] = shape
         values |= {f"error.{function}": code for function, code in self.errors.items()}
         return [
-            f"gpu{index}.{key} = {_written(value)}"
+            f"gpu{index}.{key} = {_format(value)}"
             for key, value in values.items()
             if value is not None
         ]
 
 
-def _written(value: object) -> str:
+def _format(value: object) -> str:
     if isinstance(value, Sequence) and not isinstance(value, str):
         return " ".join(str(part) for part in value)
     return str(value)

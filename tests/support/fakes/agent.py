@@ -50,10 +50,10 @@ Call = grpc.aio.StreamStreamCall[pb.AttachRequest, pb.AttachResponse]
 
 
 @dataclass(slots=True)
-class Held:
+class FakeAgentRun:
     """A run on the fake agent. It is kept until its end is acknowledged."""
 
-    order: StartRun
+    command: StartRun
     state: RunState = RunState.STARTING
     started_ms: int = 0
     intervals: int = 0
@@ -89,9 +89,9 @@ class FakeAgent:
         self.supervisor = "k1"
         self.boot_id = "boot-1"
         self.site = ""
-        self.runs: dict[Run, Held] = {}
+        self.runs: dict[Run, FakeAgentRun] = {}
         self.logs: dict[str, bytes] = {}
-        self.heard: list[FromRegionToAgent] = []
+        self.received: list[FromRegionToAgent] = []
         self.verdicts: list[CheckpointVerdict] = []
         self.welcome: AgentWelcome | None = None
         self.problem: IntertieError | None = None
@@ -128,22 +128,22 @@ class FakeAgent:
 
     # --- Actions ---
 
-    def run_of(self, task: str) -> Held:
+    def run_of(self, task: str) -> FakeAgentRun:
         """Return the newest run of a task on this node."""
         return max(
-            (held for (name, _), held in self.runs.items() if name == task),
-            key=lambda held: held.order.token,
+            (run for (name, _), run in self.runs.items() if name == task),
+            key=lambda run: run.command.token,
         )
 
     def sample(self, task: str, ran_ms: int = 1_000, *, final: bool = False) -> None:
         """Report one usage interval of a run."""
-        held = self.run_of(task)
-        held.intervals += 1
+        run = self.run_of(task)
+        run.intervals += 1
         now_ms = self._clock.now().utc_ms
         sample = UsageSample(
             task=task,
-            token=held.order.token,
-            interval=held.intervals,
+            token=run.command.token,
+            interval=run.intervals,
             start_ms=now_ms - ran_ms,
             end_ms=now_ms,
             boot_ms=ran_ms,
@@ -151,7 +151,7 @@ class FakeAgent:
             memory_peak=1 << 20,
             final=final,
         )
-        held.unacked.append(sample)
+        run.unacked.append(sample)
         self._out.put_nowait(sample)
 
     def end(
@@ -167,12 +167,12 @@ class FakeAgent:
     ) -> None:
         """Report a run's final sample and its end."""
         self.sample(task, ran_ms, final=True)
-        held = self.run_of(task)
-        held.end = AgentRunUpdate(
+        run = self.run_of(task)
+        run.end = AgentRunUpdate(
             task=task,
-            token=held.order.token,
+            token=run.command.token,
             state=RunState.ENDED,
-            started_ms=held.started_ms,
+            started_ms=run.started_ms,
             ended_ms=self._clock.now().utc_ms,
             boot_ms=ran_ms,
             exit_code=exit_code,
@@ -181,19 +181,19 @@ class FakeAgent:
             outputs=outputs,
             logs=logs,
         )
-        held.state = RunState.ENDED
-        self._out.put_nowait(held.end)
+        run.state = RunState.ENDED
+        self._out.put_nowait(run.end)
 
     def checkpoint(self, task: str, step: int, manifest: str = "ab" * 32) -> None:
         """Report a checkpoint."""
-        held = self.run_of(task)
+        run = self.run_of(task)
         self._out.put_nowait(
             CheckpointOffer(
-                task=task, token=held.order.token, step=step, manifest=manifest, size=10
+                task=task, token=run.command.token, step=step, manifest=manifest, size=10
             )
         )
 
-    def say(self, message: FromAgent) -> None:
+    def send(self, message: FromAgent) -> None:
         """Send any message."""
         self._out.put_nowait(message)
 
@@ -221,10 +221,10 @@ class FakeAgent:
             async for response in call:
                 for envelope in response.messages:
                     message = scheduler_message_from_pb(envelope)
-                    self.heard.append(message)
+                    self.received.append(message)
                     if isinstance(message, AgentWelcome):
                         self.welcome = message
-                        self._again()
+                        self._resend()
                         writer = asyncio.create_task(self._write(call))
                         heartbeats = asyncio.create_task(
                             self._heartbeat(message.heartbeat_ms / 1000)
@@ -249,19 +249,19 @@ class FakeAgent:
             protocol_max=1,
             capability=self.capability,
             runs=tuple(
-                AgentRun(task=task, token=token, state=held.state)
-                for (task, token), held in self.runs.items()
+                AgentRun(task=task, token=token, state=run.state)
+                for (task, token), run in self.runs.items()
             ),
             supervisor_incarnation=self.supervisor,
         )
 
-    def _again(self) -> None:
+    def _resend(self) -> None:
         """Queue all unacknowledged messages again, in order."""
         self._out = asyncio.Queue()
-        for held in self.runs.values():
-            for sample in held.unacked:
+        for run in self.runs.values():
+            for sample in run.unacked:
                 self._out.put_nowait(sample)
-            self._out.put_nowait(held.end or self._update(held))
+            self._out.put_nowait(run.end or self._update(run))
 
     async def _write(self, call: Call) -> None:
         with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
@@ -284,9 +284,9 @@ class FakeAgent:
             case StopRun():
                 self._stop(message)
             case AckUsage():
-                held = self.runs.get((message.task, message.token))
-                if held is not None:
-                    held.unacked = [s for s in held.unacked if s.interval > message.interval]
+                run = self.runs.get((message.task, message.token))
+                if run is not None:
+                    run.unacked = [s for s in run.unacked if s.interval > message.interval]
             case AckRun():
                 self.runs.pop((message.task, message.token), None)
             case CheckpointVerdict():
@@ -294,35 +294,35 @@ class FakeAgent:
             case AgentRead():
                 self._out.put_nowait(self._chunk(message))
 
-    def _start(self, order: StartRun) -> None:
-        held = self.runs.get((order.task, order.token))
-        if held is None:
-            held = self.runs[order.task, order.token] = Held(order)
+    def _start(self, command: StartRun) -> None:
+        run = self.runs.get((command.task, command.token))
+        if run is None:
+            run = self.runs[command.task, command.token] = FakeAgentRun(command)
             if self.starts_runs:
-                held.state = RunState.RUNNING
-                held.started_ms = self._clock.now().utc_ms
-        self._out.put_nowait(held.end or self._update(held))
+                run.state = RunState.RUNNING
+                run.started_ms = self._clock.now().utc_ms
+        self._out.put_nowait(run.end or self._update(run))
 
-    def _stop(self, order: StopRun) -> None:
-        held = self.runs.get((order.task, order.token))
-        if held is None:
+    def _stop(self, command: StopRun) -> None:
+        run = self.runs.get((command.task, command.token))
+        if run is None:
             self._out.put_nowait(
                 AgentRunUpdate(
-                    task=order.task,
-                    token=order.token,
+                    task=command.task,
+                    token=command.token,
                     state=RunState.ENDED,
                     evidence={"lost": "this node does not have it"},
                 )
             )
-        elif held.end is None:
-            self.end(order.task, exit_code=None, signal=15, evidence={"stopped": order.reason})
+        elif run.end is None:
+            self.end(command.task, exit_code=None, signal=15, evidence={"stopped": command.reason})
 
-    def _update(self, held: Held) -> AgentRunUpdate:
+    def _update(self, run: FakeAgentRun) -> AgentRunUpdate:
         return AgentRunUpdate(
-            task=held.order.task,
-            token=held.order.token,
-            state=held.state,
-            started_ms=held.started_ms,
+            task=run.command.task,
+            token=run.command.token,
+            state=run.state,
+            started_ms=run.started_ms,
         )
 
     def _chunk(self, read: AgentRead) -> AgentByteChunk:

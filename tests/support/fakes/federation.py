@@ -69,11 +69,11 @@ class FakeFederation(pb_grpc.FederationSessionServiceServicer):
         self.signer = StatementSigner.from_seed(bytes(range(1, 33)))
         self.lease_ms = lease_ms
         self.closes_runs = True
-        self.refuses_links: IntertieError | None = None
-        self.refused_links = 0
+        self.session_error: IntertieError | None = None
+        self.refused_sessions = 0
         self.shard_epoch = 1
         self.hellos: list[RegionHello] = []
-        self.heard: list[FromRegion] = []
+        self.received: list[FromRegion] = []
         self.updates: dict[str, RunUpdate] = {}
         self._clock = clock
         self._out: dict[str, asyncio.Queue[FromFederation | None]] = {}
@@ -169,11 +169,11 @@ class FakeFederation(pb_grpc.FederationSessionServiceServicer):
 
     def last(self, of_type: type[M]) -> M | None:
         """Return the newest received message of a type."""
-        return next((m for m in reversed(self.heard) if isinstance(m, of_type)), None)
+        return next((m for m in reversed(self.received) if isinstance(m, of_type)), None)
 
     def ack(self, task: str) -> AssignAck | None:
         """Return the newest acknowledgement of a task's assignment."""
-        acks = [m for m in self.heard if isinstance(m, AssignAck) and m.task == task]
+        acks = [m for m in self.received if isinstance(m, AssignAck) and m.task == task]
         return acks[-1] if acks else None
 
     @property
@@ -195,9 +195,9 @@ class FakeFederation(pb_grpc.FederationSessionServiceServicer):
         del context
         requests = aiter(request_iterator)
         first = await anext(requests)
-        if self.refuses_links is not None:
-            self.refused_links += 1
-            raise self.refuses_links
+        if self.session_error is not None:
+            self.refused_sessions += 1
+            raise self.session_error
         hello = region_message_from_pb(first.messages[0])
         assert isinstance(hello, RegionHello), "the first message is the hello"
         region = caller().region
@@ -214,7 +214,7 @@ class FakeFederation(pb_grpc.FederationSessionServiceServicer):
                 shard_epoch=self.shard_epoch,
             )
         )
-        reader = asyncio.create_task(self._hear(requests, queue))
+        reader = asyncio.create_task(self._receive(requests, queue))
         try:
             while (message := await queue.get()) is not None:
                 yield pb.AttachResponse(messages=[federation_message_to_pb(message)])
@@ -224,7 +224,7 @@ class FakeFederation(pb_grpc.FederationSessionServiceServicer):
             if self._out.get(region) is queue:
                 del self._out[region]
 
-    async def _hear(
+    async def _receive(
         self,
         requests: AsyncIterator[pb.AttachRequest],
         queue: "asyncio.Queue[FromFederation | None]",
@@ -232,12 +232,12 @@ class FakeFederation(pb_grpc.FederationSessionServiceServicer):
         try:
             async for request in requests:
                 for envelope in request.messages:
-                    self._one(queue, region_message_from_pb(envelope))
+                    self._handle(queue, region_message_from_pb(envelope))
         finally:
             queue.put_nowait(None)
 
-    def _one(self, queue: "asyncio.Queue[FromFederation | None]", message: FromRegion) -> None:
-        self.heard.append(message)
+    def _handle(self, queue: "asyncio.Queue[FromFederation | None]", message: FromRegion) -> None:
+        self.received.append(message)
         match message:
             case LeaseRenew(seq=seq):
                 if self.lease_ms:

@@ -55,7 +55,7 @@ from intertie.wire.federation_session import federation_message_from_pb, region_
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 HEARTBEAT_S = 0.1
-ROOMY = NodeClass(
+LARGE_POOL = NodeClass(
     architecture="x86_64",
     nodes=100,
     max_cpu=64_000,
@@ -107,12 +107,12 @@ class FakeRegion:
     grant_keys: tuple[StatementKey, ...] = ()
     runs_at_once: bool = True
     refusal: str = ""
-    silent: set[type] = field(default_factory=set)
+    ignored: set[type] = field(default_factory=set)
     logs: dict[tuple[str, str], bytes] = field(default_factory=dict)
-    classes: tuple[NodeClass, ...] = (ROOMY,)
+    classes: tuple[NodeClass, ...] = (LARGE_POOL,)
     protocol: tuple[int, int] = (PROTOCOL_MIN, PROTOCOL_MAX)
     runs: dict[str, FakeRun] = field(default_factory=dict)
-    heard: list[FromFederation] = field(default_factory=list)
+    received: list[FromFederation] = field(default_factory=list)
     closed: set[str] = field(default_factory=set)
     welcome: FederationHello | None = None
     high_water: HighWater | None = None
@@ -120,7 +120,7 @@ class FakeRegion:
     _writing: asyncio.Lock = field(default_factory=asyncio.Lock)
     _call: "grpc.aio.StreamStreamCall[pb.AttachRequest, pb.AttachResponse] | None" = None
     _reader: "asyncio.Task[None] | None" = None
-    _beating: "asyncio.Task[None] | None" = None
+    _heartbeat_task: "asyncio.Task[None] | None" = None
 
     # --- Session ---
 
@@ -141,16 +141,16 @@ class FakeRegion:
         await self.summarise()
         await self.send(LeaseRenew(seq=1))
         await eventually(self._is_settled, WAIT_TIMEOUT_S, what="the lease after the hello")
-        self._beating = asyncio.create_task(
+        self._heartbeat_task = asyncio.create_task(
             self._heartbeat(call), name=f"heartbeat of {self.region}"
         )
 
     async def detach(self) -> None:
         """Cancel the stream, if there is one."""
-        if self._beating is not None:
-            self._beating.cancel()
-            await asyncio.gather(self._beating, return_exceptions=True)
-            self._beating = None
+        if self._heartbeat_task is not None:
+            self._heartbeat_task.cancel()
+            await asyncio.gather(self._heartbeat_task, return_exceptions=True)
+            self._heartbeat_task = None
         if self._call is not None:
             self._call.cancel()
         if self._reader is not None:
@@ -193,22 +193,22 @@ class FakeRegion:
         Also wait for its automatic RUNNING update, which would otherwise overwrite later changes.
         """
 
-        def here() -> FakeRun | None:
+        def find() -> FakeRun | None:
             run = self.runs.get(task)
             if run is None or n not in (0, run.token.epoch.n):
                 return None
             begins = self.runs_at_once and run.state is RunState.QUEUED
             return None if begins else run
 
-        found = await eventually(here, WAIT_TIMEOUT_S, what=f"a run of {task}")
+        found = await eventually(find, WAIT_TIMEOUT_S, what=f"a run of {task}")
         assert found is not None, "eventually returns a true value"
         return found
 
-    async def tell(self, task: str, **changes: object) -> FakeRun:
+    async def report(self, task: str, **changes: object) -> FakeRun:
         """Change a run's fields and report its new state."""
         run = replace(self.runs[task], **changes)  # type: ignore[arg-type] # checked by replace
         self.runs[task] = run
-        await self._tell(run)
+        await self._send_update(run)
         return run
 
     async def end(
@@ -226,11 +226,11 @@ class FakeRegion:
             files.append(StoredFile(path=path, sha256="0" * 64, size=len(data)))
         run = replace(self.runs[task], state=RunState.ENDED, outcome=outcome, outputs=tuple(files))
         self.runs[task] = run
-        await self._tell(run, failure)
+        await self._send_update(run, failure)
 
-    def heard_of(self, kind: type[FromFederation]) -> list[FromFederation]:
+    def received_of(self, kind: type[FromFederation]) -> list[FromFederation]:
         """Return all received messages of a type."""
-        return [message for message in self.heard if isinstance(message, kind)]
+        return [message for message in self.received if isinstance(message, kind)]
 
     # --- Internals ---
 
@@ -241,7 +241,7 @@ class FakeRegion:
         server's status.
         """
         over = self._reader is None or self._reader.done()
-        answered = bool(self.heard_of(LeaseGrant)) and not self._writing.locked()
+        answered = bool(self.received_of(LeaseGrant)) and not self._writing.locked()
         return over or answered
 
     def _hello(self) -> RegionHello:
@@ -279,11 +279,11 @@ class FakeRegion:
         while isinstance(response := await call.read(), pb.AttachResponse):
             for envelope in response.messages:
                 message = federation_message_from_pb(envelope)
-                if type(message) not in self.silent:
+                if type(message) not in self.ignored:
                     await self._on(message)
 
     async def _on(self, message: FromFederation) -> None:
-        self.heard.append(message)
+        self.received.append(message)
         match message:
             case FederationHello():
                 self.welcome = message
@@ -294,7 +294,7 @@ class FakeRegion:
             case CancelRun():
                 await self._cancel(message)
             case InventoryRequest():
-                await self._digest(message)
+                await self._send_inventory(message)
             case RunClosed():
                 self.closed.add(message.task)
                 self.runs.pop(message.task, None)
@@ -317,10 +317,10 @@ class FakeRegion:
 
     async def _assigned(self, message: Assign) -> None:
         assignment = message.assignment
-        standing = self.runs.get(assignment.task)
-        if standing is not None and standing.token.epoch == assignment.epoch:
+        existing = self.runs.get(assignment.task)
+        if existing is not None and existing.token.epoch == assignment.epoch:
             await self._ack(message, "")
-            await self._tell(standing)
+            await self._send_update(existing)
             return
         signed = SignedGrant(message.grant, message.grant_index, message.proof, message.envelope)
         grant = verify_grant(signed, self.grant_keys) if self.grant_keys else None
@@ -340,9 +340,9 @@ class FakeRegion:
         )
         self.runs[run.task] = run
         await self._ack(message, "")
-        await self._tell(run)
+        await self._send_update(run)
         if self.runs_at_once:
-            await self.tell(run.task, state=RunState.RUNNING)
+            await self.report(run.task, state=RunState.RUNNING)
 
     async def _ack(self, message: Assign, reason: str) -> None:
         await self.send(
@@ -361,20 +361,20 @@ class FakeRegion:
                 AssignAck(task=cancel.task, epoch=cancel.epoch, accepted=False, reason="CANCELLED")
             )
         elif run.state is RunState.ENDED:
-            await self._tell(run)
+            await self._send_update(run)
         else:
             outcome = Outcome.EVICTED if cancel.evict else Outcome.CANCELLED
             outcome = Outcome.SUPERSEDED if cancel.superseded else outcome
             await self.end(cancel.task, outcome)
 
-    async def _digest(self, request: InventoryRequest) -> None:
+    async def _send_inventory(self, request: InventoryRequest) -> None:
         entries = tuple(
             InventoryEntry(task=run.task, token=run.token, state=run.state, revision=1)
             for run in self.runs.values()
         )
         await self.send(RunInventory(id=request.id, entries=entries, last=True))
 
-    async def _tell(self, run: FakeRun, failure: FailureClass | None = None) -> None:
+    async def _send_update(self, run: FakeRun, failure: FailureClass | None = None) -> None:
         self._revision += 1
         await self.send(
             RunUpdate(

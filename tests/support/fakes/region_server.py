@@ -3,7 +3,7 @@
     region = ScriptedRegion(pki, tmp_path / "blobs")
     await region.up()
     await region.attached("n1")
-    command = start_order("projects/p/tasks/...", ["true"])
+    command = start_command("projects/p/tasks/...", ["true"])
     region.send("n1", command)
     end = await region.ended(command)
 
@@ -64,7 +64,7 @@ _BLOBS = "/intertie.api.federation.v1.BlobService/"
 
 
 @dataclass(slots=True)
-class Books:
+class RunRecord:
     """Everything that the fake region has received about one run."""
 
     updates: list[AgentRunUpdate] = field(default_factory=list)
@@ -87,7 +87,7 @@ class Books:
 
 
 @dataclass(slots=True)
-class _Link:
+class _Session:
     hello: AgentHello
     outbox: Outbox[session_pb2.SchedulerMessage]
 
@@ -116,24 +116,24 @@ class ScriptedRegion(pb_grpc.AgentSessionServiceServicer):
     ) -> None:
         self.blobs = BlobStore(str(blobs))
         self.lease_ms = lease_ms
-        self.answers_heartbeats = True
+        self.grants_leases = True
         self.acknowledges = True
-        self.settles_checkpoints = True
-        self.faults: list[str] = []
+        self.commits_checkpoints = True
+        self.errors: list[str] = []
         self.hellos: list[AgentHello] = []
-        self.heard: list[FromAgent] = []
-        self.books: dict[tuple[str, Token], Books] = {}
+        self.received: list[FromAgent] = []
+        self.records: dict[tuple[str, Token], RunRecord] = {}
         self._pki = pki
         self._identity = pki.directory(f"{region}:scheduler")
         self._region = region
         self._jurisdiction = jurisdiction
         self._heartbeat_ms = heartbeat_ms
-        self._links: dict[str, _Link] = {}
+        self._sessions: dict[str, _Session] = {}
         self._reads: dict[int, asyncio.Future[AgentByteChunk]] = {}
         self._ids = itertools.count(1)
-        self._lives = itertools.count(1)
+        self._incarnations = itertools.count(1)
         self._server: Server | None = None
-        self._life = 0
+        self._incarnation = 0
         self.port = 0
 
     # --- Lifecycle ---
@@ -164,13 +164,13 @@ class ScriptedRegion(pb_grpc.AgentSessionServiceServicer):
         self.port = server.listen(f"127.0.0.1:{self.port}")
         await server.start()
         self._server = server
-        self._life = next(self._lives)
+        self._incarnation = next(self._incarnations)
 
     async def down(self) -> None:
         """Stop serving abruptly, but keep the run records."""
         if self._server is not None:
-            for link in self._links.values():
-                link.outbox.close(error(Reason.SHUTTING_DOWN, "The region is stopping."))
+            for session in self._sessions.values():
+                session.outbox.close(error(Reason.SHUTTING_DOWN, "The region is stopping."))
             await self._server.stop(0)
             self._server = None
 
@@ -178,34 +178,36 @@ class ScriptedRegion(pb_grpc.AgentSessionServiceServicer):
 
     def send(self, node: str, message: FromRegionToAgent) -> None:
         """Send one message to an attached node."""
-        self._links[node].outbox.put(scheduler_message_to_pb(message))
+        self._sessions[node].outbox.put(scheduler_message_to_pb(message))
 
     def stop_run(
         self,
         node: str,
-        order: StartRun,
+        command: StartRun,
         *,
         outcome: Outcome = Outcome.CANCELLED,
         notice_ms: int = 5_000,
     ) -> None:
         """Stop a run."""
         stop = StopRun(
-            task=order.task,
-            token=order.token,
+            task=command.task,
+            token=command.token,
             outcome=outcome,
             reason="the test says so",
             notice_ms=notice_ms,
         )
         self.send(node, stop)
 
-    async def read(self, node: str, order: StartRun, stream: str, **changes: int) -> AgentByteChunk:
+    async def read(
+        self, node: str, command: StartRun, stream: str, **changes: int
+    ) -> AgentByteChunk:
         """Read a chunk of a live log."""
         number = next(self._ids)
         future: asyncio.Future[AgentByteChunk] = asyncio.get_running_loop().create_future()
         self._reads[number] = future
         bounds = {"offset": 0, "limit": 65_536, "wait_ms": 0, **changes}
         self.send(
-            node, AgentRead(id=number, task=order.task, run=order.run, stream=stream, **bounds)
+            node, AgentRead(id=number, task=command.task, run=command.run, stream=stream, **bounds)
         )
         async with asyncio.timeout(WAIT_TIMEOUT_S):
             return await future
@@ -214,8 +216,8 @@ class ScriptedRegion(pb_grpc.AgentSessionServiceServicer):
 
     def is_attached(self, node: str) -> bool:
         """Return whether a node has an open session."""
-        link = self._links.get(node)
-        return link is not None and not link.outbox.is_closed
+        session = self._sessions.get(node)
+        return session is not None and not session.outbox.is_closed
 
     async def attached(self, node: str) -> None:
         """Wait until a node has connected."""
@@ -227,41 +229,41 @@ class ScriptedRegion(pb_grpc.AgentSessionServiceServicer):
             lambda: not self.is_attached(node), WAIT_TIMEOUT_S, what=f"{node} detaches"
         )
 
-    def book(self, order: StartRun) -> Books:
+    def record(self, command: StartRun) -> RunRecord:
         """Return the record of a run."""
-        return self.books.setdefault((order.task, order.token), Books())
+        return self.records.setdefault((command.task, command.token), RunRecord())
 
-    async def told(self, order: StartRun, state: RunState) -> AgentRunUpdate:
+    async def reported(self, command: StartRun, state: RunState) -> AgentRunUpdate:
         """Wait until a run is reported in this state."""
 
         def found() -> AgentRunUpdate | None:
-            updates = self.book(order).updates
+            updates = self.record(command).updates
             return next((update for update in updates if update.state is state), None)
 
         update = await eventually(
-            found, WAIT_TIMEOUT_S, what=f"{order.task} is reported as {state}"
+            found, WAIT_TIMEOUT_S, what=f"{command.task} is reported as {state}"
         )
         assert update is not None, "eventually returns a true value"
         return update
 
-    async def ended(self, order: StartRun, within_s: float = WAIT_TIMEOUT_S) -> AgentRunUpdate:
+    async def ended(self, command: StartRun, within_s: float = WAIT_TIMEOUT_S) -> AgentRunUpdate:
         """Wait for the end of a run."""
-        book = self.book(order)
-        end = await eventually(lambda: book.end, within_s, what=f"{order.task} ends")
+        record = self.record(command)
+        end = await eventually(lambda: record.end, within_s, what=f"{command.task} ends")
         assert end is not None, "eventually returns a true value"
-        assert not self.faults, self.faults
+        assert not self.errors, self.errors
         return end
 
-    async def committed(self, order: StartRun, step: int) -> CheckpointRef:
+    async def committed(self, command: StartRun, step: int) -> CheckpointRef:
         """Wait until a checkpoint of this step or a later one is committed."""
-        book = self.book(order)
+        record = self.record(command)
         await eventually(
-            lambda: book.checkpoint is not None and book.checkpoint.step >= step,
+            lambda: record.checkpoint is not None and record.checkpoint.step >= step,
             WAIT_TIMEOUT_S,
-            what=f"{order.task} commits step {step}",
+            what=f"{command.task} commits step {step}",
         )
-        assert book.checkpoint is not None, "checked above"
-        return book.checkpoint
+        assert record.checkpoint is not None, "checked above"
+        return record.checkpoint
 
     # --- Session ---
 
@@ -274,64 +276,64 @@ class ScriptedRegion(pb_grpc.AgentSessionServiceServicer):
         first = await anext(requests)
         hello = agent_message_from_pb(first.messages[0])
         assert isinstance(hello, AgentHello), "the first message is the hello"
-        link = self._open(hello)
-        reader = asyncio.create_task(self._read(link, first, requests))
+        session = self._open(hello)
+        reader = asyncio.create_task(self._read(session, first, requests))
         try:
-            async for batch in link.outbox.batches():
+            async for batch in session.outbox.batches():
                 yield pb.AttachResponse(messages=batch)
         finally:
             reader.cancel()
             await asyncio.gather(reader, return_exceptions=True)
-            link.outbox.close()
-        if link.outbox.fault is not None:
-            raise link.outbox.fault
+            session.outbox.close()
+        if session.outbox.fault is not None:
+            raise session.outbox.fault
 
-    def _open(self, hello: AgentHello) -> _Link:
-        before = self._links.get(hello.node)
+    def _open(self, hello: AgentHello) -> _Session:
+        before = self._sessions.get(hello.node)
         if before is not None and not before.outbox.is_closed:
             if before.hello.incarnation != hello.incarnation:
                 raise error(Reason.SESSION_TAKEN, f"{hello.node} is attached already.")
             before.outbox.close()
-        link = _Link(hello, Outbox())
-        self._links[hello.node] = link
+        session = _Session(hello, Outbox())
+        self._sessions[hello.node] = session
         self.hellos.append(hello)
         welcome = AgentWelcome(
             region=self._region,
-            incarnation=f"r{self._life}",
+            incarnation=f"r{self._incarnation}",
             software="1",
             protocol=1,
             heartbeat_ms=self._heartbeat_ms,
             jurisdiction=self._jurisdiction,
         )
-        link.outbox.put(scheduler_message_to_pb(welcome))
-        return link
+        session.outbox.put(scheduler_message_to_pb(welcome))
+        return session
 
     async def _read(
-        self, link: _Link, first: pb.AttachRequest, requests: AsyncIterator[pb.AttachRequest]
+        self, session: _Session, first: pb.AttachRequest, requests: AsyncIterator[pb.AttachRequest]
     ) -> None:
         try:
             for envelope in first.messages[1:]:
-                self._hear(link, agent_message_from_pb(envelope))
+                self._receive(session, agent_message_from_pb(envelope))
             async for request in requests:
                 for envelope in request.messages:
-                    self._hear(link, agent_message_from_pb(envelope))
+                    self._receive(session, agent_message_from_pb(envelope))
         except AssertionError as fault:
-            self.faults.append(str(fault))
+            self.errors.append(str(fault))
         finally:
-            link.outbox.close()
+            session.outbox.close()
 
-    def _hear(self, link: _Link, message: FromAgent) -> None:
-        self.heard.append(message)
+    def _receive(self, session: _Session, message: FromAgent) -> None:
+        self.received.append(message)
         match message:
             case Heartbeat(seq=seq):
-                if self.answers_heartbeats:
-                    self._say(link, AgentLease(seq=seq, lease_ms=self.lease_ms))
+                if self.grants_leases:
+                    self._send(session, AgentLease(seq=seq, lease_ms=self.lease_ms))
             case AgentRunUpdate():
-                self._updated(link, message)
+                self._updated(session, message)
             case UsageSample():
-                self._sampled(link, message)
+                self._sampled(session, message)
             case CheckpointOffer():
-                self._offered(link, message)
+                self._offered(session, message)
             case AgentByteChunk(id=number):
                 future = self._reads.pop(number, None)
                 if future is not None and not future.done():
@@ -339,62 +341,62 @@ class ScriptedRegion(pb_grpc.AgentSessionServiceServicer):
             case _:
                 raise AssertionError(f"unexpected {type(message).__name__}")
 
-    def _say(self, link: _Link, message: FromRegionToAgent) -> None:
-        link.outbox.put(scheduler_message_to_pb(message))
+    def _send(self, session: _Session, message: FromRegionToAgent) -> None:
+        session.outbox.put(scheduler_message_to_pb(message))
 
-    def _updated(self, link: _Link, update: AgentRunUpdate) -> None:
-        book = self.books.setdefault((update.task, update.token), Books())
-        book.updates.append(update)
+    def _updated(self, session: _Session, update: AgentRunUpdate) -> None:
+        record = self.records.setdefault((update.task, update.token), RunRecord())
+        record.updates.append(update)
         if update.state is not RunState.ENDED:
-            assert book.end is None, f"{update.task} is {update.state} after its end"
+            assert record.end is None, f"{update.task} is {update.state} after its end"
             return
-        book.ends += 1
-        assert book.end in (None, update), f"{update.task} has two different ends"
-        assert book.samples, f"{update.task} ended without a sample"
-        assert book.samples[-1].final, f"{update.task} ended before its last sample"
-        assert book.run_ms == update.boot_ms, (
-            f"{update.task}: samples of {book.run_ms} ms, run time {update.boot_ms} ms"
+        record.ends += 1
+        assert record.end in (None, update), f"{update.task} has two different ends"
+        assert record.samples, f"{update.task} ended without a sample"
+        assert record.samples[-1].final, f"{update.task} ended before its last sample"
+        assert record.run_ms == update.boot_ms, (
+            f"{update.task}: samples of {record.run_ms} ms, run time {update.boot_ms} ms"
         )
         if self.acknowledges:
-            book.end = update
-            self._say(link, AckRun(task=update.task, token=update.token))
+            record.end = update
+            self._send(session, AckRun(task=update.task, token=update.token))
 
-    def _sampled(self, link: _Link, sample: UsageSample) -> None:
-        book = self.books.setdefault((sample.task, sample.token), Books())
-        if sample.interval <= len(book.samples):
-            assert book.samples[sample.interval - 1] == sample, f"{sample} changed"
+    def _sampled(self, session: _Session, sample: UsageSample) -> None:
+        record = self.records.setdefault((sample.task, sample.token), RunRecord())
+        if sample.interval <= len(record.samples):
+            assert record.samples[sample.interval - 1] == sample, f"{sample} changed"
         else:
-            assert sample.interval == len(book.samples) + 1, f"a gap before {sample}"
+            assert sample.interval == len(record.samples) + 1, f"a gap before {sample}"
             if not self.acknowledges:
                 return
-            before = book.samples[-1] if book.samples else None
+            before = record.samples[-1] if record.samples else None
             assert before is None or before.end_ms == sample.start_ms, f"{sample} does not follow"
-            book.samples.append(sample)
+            record.samples.append(sample)
         if self.acknowledges:
             ack = AckUsage(task=sample.task, token=sample.token, interval=sample.interval)
-            self._say(link, ack)
+            self._send(session, ack)
 
-    def _offered(self, link: _Link, offer: CheckpointOffer) -> None:
-        book = self.books.setdefault((offer.task, offer.token), Books())
-        book.offers.append(offer)
-        if not self.settles_checkpoints:
+    def _offered(self, session: _Session, offer: CheckpointOffer) -> None:
+        record = self.records.setdefault((offer.task, offer.token), RunRecord())
+        record.offers.append(offer)
+        if not self.commits_checkpoints:
             return
-        old = book.checkpoint
+        old = record.checkpoint
         if old is None or offer.step > old.step:
-            book.checkpoint = CheckpointRef(
+            record.checkpoint = CheckpointRef(
                 step=offer.step,
                 manifest=offer.manifest,
                 size=offer.size,
                 token=offer.token,
                 committed_ms=SystemClock().now().utc_ms,
             )
-        self._say(
-            link,
+        self._send(
+            session,
             CheckpointVerdict(task=offer.task, token=offer.token, step=offer.step, committed=True),
         )
 
 
-def start_order(
+def start_command(
     task: str,
     command: list[str] | tuple[str, ...],
     *,

@@ -15,7 +15,7 @@ from intertie.metering.log.witness import WitnessState, decide
 from intertie.ports import Clock
 from intertie.transport.call import Context
 
-PIECE = 500
+PAGE_SIZE = 500
 
 
 class FakeWitness(pb_grpc.MeteringServiceServicer):
@@ -32,8 +32,8 @@ class FakeWitness(pb_grpc.MeteringServiceServicer):
         self.logs: dict[str, list[Key]] = {}
         self.mirror: dict[str, list[bytes]] = {}
         self.faults: deque[pb.AddLogCheckpointResponse] = deque()
-        self.asked = 0
-        self.is_away = False
+        self.checkpoint_requests = 0
+        self.is_unavailable = False
         self._clock = clock
 
     def size(self, origin: str) -> int:
@@ -41,7 +41,7 @@ class FakeWitness(pb_grpc.MeteringServiceServicer):
         return self.states.get(origin, WitnessState()).size
 
     def _check(self) -> None:
-        if self.is_away:
+        if self.is_unavailable:
             raise error(Reason.STORE_UNAVAILABLE, "The witness is unavailable.")
 
     async def GetWitnessed(
@@ -72,7 +72,7 @@ class FakeWitness(pb_grpc.MeteringServiceServicer):
         """Cosign, unless a fault is queued."""
         del context
         self._check()
-        self.asked += 1
+        self.checkpoint_requests += 1
         if self.faults:
             return self.faults.popleft()
         now_s = self._clock.now().utc_ms // 1000
@@ -91,7 +91,9 @@ class FakeWitness(pb_grpc.MeteringServiceServicer):
         del context
         entries = self.mirror.get(request.origin, [])
         end = request.end or len(entries)
-        for start in range(request.start, end, PIECE):
+        for start in range(request.start, end, PAGE_SIZE):
             yield pb.PullEntriesResponse(
-                origin=request.origin, start=start, entries=entries[start : min(start + PIECE, end)]
+                origin=request.origin,
+                start=start,
+                entries=entries[start : min(start + PAGE_SIZE, end)],
             )

@@ -9,7 +9,7 @@ from intertie.etcd.model.memory import MemoryEtcd
 from intertie.etcd.port import Absent, Delete, Write
 from intertie.ports import Now
 from tests.support.clock import FakeClock
-from tests.support.etcd_watcher import Watched
+from tests.support.etcd_watcher import EtcdWatcher
 
 
 @pytest.fixture
@@ -53,7 +53,7 @@ async def test_claims_survive_a_lost_answer(etcd: MemoryEtcd) -> None:
 
 async def test_leases_end_by_the_given_clock(etcd: MemoryEtcd, clock: FakeClock) -> None:
     lease = (await etcd.grant(10)).lease
-    async with Watched(etcd, "a") as told:
+    async with EtcdWatcher(etcd, "a") as told:
         await etcd.txn((), (Write("a", b"1", lease),))
         clock.advance(9)
         await etcd.renew(lease, timeout_s=1)
@@ -68,7 +68,7 @@ async def test_leases_end_by_the_given_clock(etcd: MemoryEtcd, clock: FakeClock)
 
 async def test_lost_history_makes_a_watch_start_over(etcd: MemoryEtcd) -> None:
     await etcd.txn((), (Write("a", b"1"),))
-    async with Watched(etcd, "a") as told:
+    async with EtcdWatcher(etcd, "a") as told:
         etcd.lose_history()
         await told.until(lambda told: told.resyncs == 2)
     assert told.rows == {"a": b"1"}
@@ -83,7 +83,7 @@ async def test_a_lease_ends_by_itself_though_the_process_stalled_while_it_was_gr
             return now
 
     etcd, stall_ns = MemoryEtcd(Stalling()), 20_000_000
-    async with Watched(etcd, "a") as told:
+    async with EtcdWatcher(etcd, "a") as told:
         lease = await etcd.grant(1)
         stall_ns = 0
         await etcd.txn((), (Write("a", b"1", lease.lease),))

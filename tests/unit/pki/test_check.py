@@ -88,7 +88,7 @@ def test_a_clock_nine_minutes_off_passes_and_eleven_is_named(pki: FederationPki,
 
 
 def test_a_leaf_that_starts_later_names_the_clocks(pki: FederationPki, now: Now) -> None:
-    pem = leaf(pki.forge(Forgery(uris=(NODE,), starts_in_ms=HOUR_MS, ends_in_ms=2 * HOUR_MS)))
+    pem = leaf(pki.forge(Forgery(uris=(NODE,), starts_in_ms=HOUR_MS, expires_in_ms=2 * HOUR_MS)))
     assert refused(pki, pem, now) is Reason.CLOCK_SKEW
     assert BACKDATE_MS > 10 * MINUTE_MS
 

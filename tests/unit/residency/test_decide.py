@@ -10,7 +10,7 @@ from intertie.model.spec import DataItem, Residency, TransferBasis
 from intertie.residency import NONE, Policy, Stop, TransferRule, Zone, decide, may_leave, want
 from intertie.residency.days import day_of
 from intertie.residency.paths import allowed
-from tests.support.residency_reference import dumb_ruling, random_cases, random_path
+from tests.support.residency_reference import random_cases, random_path, reference_decision
 
 CASES = 20_000
 POLICY = Policy(
@@ -36,7 +36,7 @@ def test_the_fast_and_the_dumb_evaluator_agree_on_generated_cases() -> None:
     allowed_count = 0
     for policy, wanted, path, on in random_cases(random.Random(7), CASES):
         fast = decide(policy, wanted, path, on)
-        assert (fast.allowed, fast.rule) == dumb_ruling(policy, wanted, path, on), (
+        assert (fast.allowed, fast.rule) == reference_decision(policy, wanted, path, on), (
             policy.to_fields(),
             wanted,
             path,

@@ -6,13 +6,13 @@ import pytest
 
 from intertie.ports import Put, ShardCommit
 from intertie.runtime.effects import Fail, Reply
-from tests.support.bank import bank_drive
+from tests.support.bank import bank_runtime
 from tests.support.runtime import Crank
 
 
 @pytest.fixture
 def crank() -> Crank:
-    made = Crank(bank_drive())
+    made = Crank(bank_runtime())
     made.load()
     return made
 
@@ -20,7 +20,7 @@ def crank() -> Crank:
 @pytest.fixture
 def small() -> Crank:
     """Batches of at most three events."""
-    made = Crank(bank_drive(max_batch=3))
+    made = Crank(bank_runtime(max_batch=3))
     made.load()
     return made
 

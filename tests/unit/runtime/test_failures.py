@@ -7,7 +7,7 @@ import pytest
 
 from intertie.errors import Reason
 from intertie.runtime.effects import Fail, Tick
-from tests.support.bank import ACCOUNT, Account, Promise
+from tests.support.bank import ACCOUNT, Account, DelayedTotal
 from tests.support.runtime import Crank
 
 
@@ -54,9 +54,9 @@ def test_a_batch_may_fail_before_it_is_decided(crank: Crank) -> None:
 def test_callers_who_are_owed_an_answer_are_told_when_their_core_dies(
     crank: Crank, answers: Callable[[Sequence[object]], Mapping[int, object]]
 ) -> None:
-    crank.drive.push(Promise(1, crank.now.boot_ns + 50))
+    crank.drive.push(DelayedTotal(1, crank.now.boot_ns + 50))
     crank.turn()
-    crank.drive.push(Promise(2, crank.now.boot_ns))
+    crank.drive.push(DelayedTotal(2, crank.now.boot_ns))
     crank.turn()
     crank.drive.push(Tick())
     assert answers(crank.turn().effects) == {2: 0}
@@ -66,7 +66,7 @@ def test_callers_who_are_owed_an_answer_are_told_when_their_core_dies(
 
 
 def test_callers_are_told_of_a_failure_once(crank: Crank) -> None:
-    crank.drive.push(Promise(1, crank.now.boot_ns + 50))
+    crank.drive.push(DelayedTotal(1, crank.now.boot_ns + 50))
     crank.turn()
     for correlation_id in (2, 3):
         crank.move(correlation_id, 5)
@@ -111,13 +111,13 @@ def test_without_a_core_callers_are_refused_and_messages_kept(crank: Crank) -> N
 
 
 def test_a_tick_that_died_with_its_batch_can_be_queued_again(crank: Crank) -> None:
-    crank.drive.push(Promise(1, crank.now.boot_ns))
+    crank.drive.push(DelayedTotal(1, crank.now.boot_ns))
     crank.turn()
     crank.drive.tick(crank.now)
     crank.begin()
     crank.drive.on_commit_failed()
     crank.load()
-    crank.drive.push(Promise(2, crank.now.boot_ns))
+    crank.drive.push(DelayedTotal(2, crank.now.boot_ns))
     crank.turn()
     crank.drive.tick(crank.now)
     assert crank.drive.backlog == 1

@@ -15,9 +15,9 @@ from tests.support.bank import (
     SHARDS,
     Account,
     Close,
+    DelayedTotal,
     Moved,
     Notice,
-    Promise,
     shard_of,
 )
 from tests.support.clock import FakeClock
@@ -271,7 +271,7 @@ def test_a_tick_is_queued_once_when_the_deadline_is_reached(
     drive = crank.drive
     drive.tick(crank.now)
     assert drive.backlog == 0
-    drive.push(Promise(1, crank.now.boot_ns + 50))
+    drive.push(DelayedTotal(1, crank.now.boot_ns + 50))
     crank.turn()
     assert drive.deadline == crank.now.boot_ns + 50
     drive.tick(crank.clock.advance_ns(49))
@@ -286,7 +286,7 @@ def test_a_tick_is_queued_once_when_the_deadline_is_reached(
 def test_a_tick_stands_behind_the_events_that_came_before_it(
     small: Crank, answers: Callable[[Sequence[object]], Mapping[int, object]]
 ) -> None:
-    small.drive.push(Promise(99, small.now.boot_ns))
+    small.drive.push(DelayedTotal(99, small.now.boot_ns))
     small.turn()
     for correlation_id in range(1, 5):
         small.move(correlation_id, 1)
@@ -296,7 +296,7 @@ def test_a_tick_stands_behind_the_events_that_came_before_it(
     small.drive.tick(small.now)
     assert small.drive.backlog == 3
     assert 99 in answers(small.turn().effects)
-    small.drive.push(Promise(100, small.now.boot_ns))
+    small.drive.push(DelayedTotal(100, small.now.boot_ns))
     small.turn()
     small.drive.tick(small.now)
     assert answers(small.turn().effects) == {100: 0}

@@ -23,7 +23,7 @@ from intertie.store.sql.migrations import MIGRATIONS
 from intertie.store.sql.postgres.errors import UnknownOutcomeError
 from intertie.store.sql.postgres.server import PostgresServer as Database
 from intertie.store.sql.postgres.store import PostgresStore
-from tests.support.cut_proxy import CutProxy
+from tests.support.fault_proxy import FaultProxy
 from tests.support.waiting import WAIT_TIMEOUT_S, consistently, eventually
 
 SLOW_COMMIT = """
@@ -53,14 +53,14 @@ async def store(postgres_url: str) -> AsyncIterator[Store]:
 
 
 @pytest.fixture
-async def proxy(postgres: PostgresServer) -> AsyncIterator[CutProxy]:
-    proxy = CutProxy(f"127.0.0.1:{postgres.port}")
+async def proxy(postgres: PostgresServer) -> AsyncIterator[FaultProxy]:
+    proxy = FaultProxy(f"127.0.0.1:{postgres.port}")
     await proxy.open()
     yield proxy
-    await proxy.cut()
+    await proxy.disconnect()
 
 
-def _through(proxy: CutProxy) -> PostgresStore:
+def _through(proxy: FaultProxy) -> PostgresStore:
     database = Database(f"postgresql://intertie@{proxy.endpoint}/postgres")
     return PostgresStore(database, None)
 
@@ -103,11 +103,11 @@ async def test_a_commit_that_was_rolled_back_looks_the_same_to_its_caller(
 
 
 async def test_a_store_that_is_cut_off_goes_on_when_the_way_is_back(
-    store: Store, proxy: CutProxy
+    store: Store, proxy: FaultProxy
 ) -> None:
     far = _through(proxy)
     assert (await far.acquire(0)).epoch == 2
-    await proxy.cut()
+    await proxy.disconnect()
     with pytest.raises(StoreUnavailableError):
         await far.commit([_change(1, epoch=2)])
     await proxy.open()

@@ -14,7 +14,7 @@ from intertie.ports import Event, FencedError, Put, ShardCommit, Store, StoreUna
 from intertie.store.open import open_store
 from intertie.store.sql.postgres.server import PostgresServer as Database
 from intertie.store.sql.postgres.store import PostgresStore
-from tests.support.cut_proxy import CutProxy
+from tests.support.fault_proxy import FaultProxy
 from tests.support.realtime_twin_store import PacedDatabase
 from tests.support.waiting import consistently, eventually
 
@@ -59,7 +59,7 @@ class _Postgres:
     def __init__(self, server: PostgresServer, url: str) -> None:
         self._server = server
         self._url = url
-        self._proxy = CutProxy(f"127.0.0.1:{server.port}")
+        self._proxy = FaultProxy(f"127.0.0.1:{server.port}")
         self._has_clients = False
 
     async def client(self) -> Store:
@@ -79,14 +79,14 @@ class _Postgres:
         await eventually(lambda: self._server.sql(COMMITTING), what="COMMIT running")
 
     async def lose_answer(self) -> None:
-        await self._proxy.cut()
+        await self._proxy.disconnect()
 
     def crash(self) -> None:
         self._server.kill()
         self._server.start()
 
     async def close(self) -> None:
-        await self._proxy.cut()
+        await self._proxy.disconnect()
 
 
 class _Simulated:

@@ -114,7 +114,7 @@ async def test_a_region_is_told_marks_and_a_false_one_halts_nothing(
     eu: FakeRegion,
     tasks: TaskServiceStub,
 ) -> None:
-    granted = await eventually(lambda: eu.heard_of(LeaseGrant))
+    granted = await eventually(lambda: eu.received_of(LeaseGrant))
     (mark,) = {grant.high_water for grant in granted[:1] if isinstance(grant, LeaseGrant)}
     assert mark is not None
     assert (mark.generation, bool(mark.proof)) == (1, True)
@@ -151,13 +151,13 @@ def test_a_restore_is_in_the_audit_log_with_who_and_why(tmp_path: Path) -> None:
 async def test_a_planned_stop_first_makes_the_leases_longer(
     replica: Application, eu: FakeRegion
 ) -> None:
-    await eventually(lambda: eu.heard_of(LeaseGrant))
+    await eventually(lambda: eu.received_of(LeaseGrant))
     await replica.stop()
 
     def longer() -> bool:
         return any(
             isinstance(grant, LeaseGrant) and grant.lease_ms == 6_000
-            for grant in eu.heard_of(LeaseGrant)
+            for grant in eu.received_of(LeaseGrant)
         )
 
     await eventually(longer, what="a lease of twice its length")

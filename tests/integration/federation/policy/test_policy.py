@@ -144,12 +144,12 @@ async def test_a_region_hears_the_policy_and_a_grant_cites_it(
     await change(EU, 1)
     region = place.region(replica.address, features=("policy",))
     await region.attach()
-    (update,) = await eventually(lambda: region.heard_of(PolicyUpdate))
+    (update,) = await eventually(lambda: region.received_of(PolicyUpdate))
     assert (update.revision, update.sha256, update.body) == (1, EU.sha256, EU.canonical)
     await change(ONLY_FR, 2)
-    await eventually(lambda: len(region.heard_of(PolicyUpdate)) == 2)
+    await eventually(lambda: len(region.received_of(PolicyUpdate)) == 2)
     await tasks.CreateTask(make_create())
-    (assign,) = await eventually(lambda: region.heard_of(Assign))
+    (assign,) = await eventually(lambda: region.received_of(Assign))
     assert parse_grant(assign.grant).policy_sha256 == ONLY_FR.sha256
 
 

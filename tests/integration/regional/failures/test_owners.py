@@ -11,7 +11,7 @@ async def test_a_replica_that_was_followed_by_another_is_not_listened_to(place: 
     application = await place.start()
     await eventually(lambda: federation.summary, what="the link to the owner")
     federation.shard_epoch = 6
-    federation.heard.clear()
+    federation.received.clear()
     federation.cut("eu")
     refused = application.metrics.counter(ALARMS, "owner_replaced")
     await eventually(refused._value.get, what="the alarm")

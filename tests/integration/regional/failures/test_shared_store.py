@@ -6,7 +6,7 @@ import pytest
 
 from intertie.devcluster.postgres import PostgresServer, postgres_programs, running_postgres
 from intertie.model.agent_session import AgentLease
-from tests.support.cut_proxy import CutProxy
+from tests.support.fault_proxy import FaultProxy
 from tests.support.regional_harness import Place
 from tests.support.waiting import consistently, eventually
 
@@ -22,7 +22,7 @@ def postgres() -> Iterator[PostgresServer]:
 async def test_a_scheduler_that_is_cut_off_from_its_database_renews_no_lease(
     postgres: PostgresServer, place: Place
 ) -> None:
-    way = CutProxy(f"127.0.0.1:{postgres.port}")
+    way = FaultProxy(f"127.0.0.1:{postgres.port}")
     await way.open()
     place.overrides["store"] = f"postgresql://intertie@{way.endpoint}/postgres"
     await place.spawn()
@@ -30,12 +30,12 @@ async def test_a_scheduler_that_is_cut_off_from_its_database_renews_no_lease(
     agent = await place.agent()
 
     def renewed() -> int:
-        return max((said.seq for said in agent.heard if isinstance(said, AgentLease)), default=0)
+        return max((said.seq for said in agent.received if isinstance(said, AgentLease)), default=0)
 
     await eventually(lambda: renewed() > 2, what="leases before the cut")
-    await way.cut()
+    await way.disconnect()
     asked_before = agent._heartbeats
     await consistently(lambda: renewed() <= asked_before, 1.0)
     await way.open()
     await eventually(lambda: renewed() > asked_before, what="leases when the database is back")
-    await way.cut()
+    await way.disconnect()

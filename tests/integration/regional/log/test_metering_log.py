@@ -70,9 +70,9 @@ async def test_a_fork_stops_all_signing_and_raises_an_alarm(
     task = await _finish_one(place, spec, agent)
     await eventually(lambda: application.publisher.is_forked, what="the alarm")
     assert application.metrics.counter(ALARMS, "log_fork")._value.get() == 1
-    asked = place.witness.asked
+    asked = place.witness.checkpoint_requests
     again = await _finish_one(place, spec, agent)
-    await consistently(lambda: place.witness.asked == asked, 0.3)
+    await consistently(lambda: place.witness.checkpoint_requests == asked, 0.3)
     assert not _has_end(place, task)
     assert not _has_end(place, again)
 
@@ -80,14 +80,14 @@ async def test_a_fork_stops_all_signing_and_raises_an_alarm(
 async def test_usage_stays_pending_until_the_witness_was_asked(
     place: Place, spec: TaskSpec
 ) -> None:
-    place.witness.is_away = True
+    place.witness.is_unavailable = True
     application, agent = await _ready(place)
     task = await _finish_one(place, spec, agent)
     await eventually(lambda: not agent.runs, what="the agent may forget")
     pending = [row.key async for row in application._store.scan(0, "pending")]
     assert any(key.endswith("/run_end") for key in pending)
     assert [row async for row in application._store.scan(1, "leaves")] == []
-    place.witness.is_away = False
+    place.witness.is_unavailable = False
     await eventually(lambda: _has_end(place, task), what="the leaf")
     assert [row async for row in application._store.scan(0, "pending")] == []
 
@@ -96,7 +96,7 @@ async def test_the_log_grows_while_the_federation_is_away(place: Place, spec: Ta
     application, agent = await _ready(place)
     first = await _finish_one(place, spec, agent)
     await eventually(lambda: _has_end(place, first), what="the first leaf")
-    place.witness.is_away = True
+    place.witness.is_unavailable = True
     second = await _finish_one(place, spec, agent)
 
     async def none_pending() -> bool:
@@ -104,7 +104,7 @@ async def test_the_log_grows_while_the_federation_is_away(place: Place, spec: Ta
 
     await eventually(none_pending, what="sequenced")
     assert not _has_end(place, second)
-    place.witness.is_away = False
+    place.witness.is_unavailable = False
     await eventually(lambda: _has_end(place, second), what="the second leaf")
 
 
@@ -112,7 +112,7 @@ async def test_a_log_key_that_nobody_believes_yet_is_no_fork(place: Place, spec:
     application, agent = await _ready(place)
     place.witness.logs.clear()
     task = await _finish_one(place, spec, agent)
-    await eventually(lambda: place.witness.asked > 1, what="asking again")
+    await eventually(lambda: place.witness.checkpoint_requests > 1, what="asking again")
     assert not application.publisher.is_forked
     place.believe_log_key()
     await eventually(lambda: _has_end(place, task), what="the leaf")
@@ -193,7 +193,7 @@ async def test_an_idle_log_says_that_it_lives(place: Place) -> None:
 
 async def test_a_damaged_leaf_on_disk_is_found_before_signing(place: Place, spec: TaskSpec) -> None:
     application, agent = await _ready(place)
-    place.witness.is_away = True
+    place.witness.is_unavailable = True
     log = application.publisher._log
     real = log.leaves
 
@@ -202,7 +202,7 @@ async def test_a_damaged_leaf_on_disk_is_found_before_signing(place: Place, spec
             yield [piece[0].replace(b"vision", b"audiox"), *piece[1:]]
 
     log.leaves = damaged
-    place.witness.is_away = False
+    place.witness.is_unavailable = False
     task = await _finish_one(place, spec, agent)
     await consistently(lambda: not _has_end(place, task), 0.5)
     log.leaves = real

@@ -50,7 +50,7 @@ async def test_a_region_restored_before_the_federation_is_back_runs_and_ends_not
     await application.stop()
 
     away = error(Reason.UNREACHABLE, "The federation is away.")
-    place.federation.refuses_links, place.witness.is_away = away, True
+    place.federation.session_error, place.witness.is_unavailable = away, True
     shutil.rmtree(place.state)
     restore(backup, place.state)
     application = await place.start()
@@ -58,7 +58,7 @@ async def test_a_region_restored_before_the_federation_is_back_runs_and_ends_not
     await consistently(lambda: not agent.runs, 1.0)
     assert _core(application).restore.in_progress
 
-    place.federation.refuses_links, place.witness.is_away = None, False
+    place.federation.session_error, place.witness.is_unavailable = None, False
     await eventually(lambda: not _core(application).restore.in_progress, what="the comparison")
     third = place.federation.assign("eu", WHOLE_NODE).task
     await _run_to_its_end(agent, place, third)

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.waiting import (
-    NeverHappenedError,
+    WaitTimeoutError,
     consistently,
     eventually,
     eventually_sync,
@@ -43,7 +43,7 @@ async def test_eventually_retries_after_a_failed_assertion() -> None:
 
 
 async def test_timeout_names_the_condition_and_the_last_value() -> None:
-    with pytest.raises(NeverHappenedError, match=r"the lease did not happen within 0 s.*\[\]"):
+    with pytest.raises(WaitTimeoutError, match=r"the lease did not happen within 0 s.*\[\]"):
         await eventually(list, within_s=0, what="the lease")
 
 
@@ -61,7 +61,7 @@ def test_eventually_sync_behaves_like_eventually() -> None:
         return number - 1
 
     assert eventually_sync(asserted, within_s=5) == 1
-    with pytest.raises(NeverHappenedError, match="last seen: 0"):
+    with pytest.raises(WaitTimeoutError, match="last seen: 0"):
         eventually_sync(lambda: 0, within_s=0)
 
 

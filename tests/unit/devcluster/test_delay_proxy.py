@@ -23,7 +23,7 @@ async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
     writer.close()
 
 
-class Line:
+class TcpClient:
     """A TCP connection through the proxy to an echo server."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -31,32 +31,32 @@ class Line:
 
     async def round_trip_s(self) -> float:
         loop = asyncio.get_running_loop()
-        began = loop.time()
+        started = loop.time()
         self.writer.write(b"x")
         await asyncio.wait_for(self.reader.readexactly(1), WAIT_TIMEOUT_S)
-        return loop.time() - began
+        return loop.time() - started
 
 
 @pytest.fixture
 async def proxy() -> AsyncIterator[DelayProxy]:
-    made = DelayProxy(Table({}), random.Random(1))
-    yield made
-    await made.close()
+    created = DelayProxy(Table({}), random.Random(1))
+    yield created
+    await created.close()
 
 
 @pytest.fixture
-async def line(proxy: DelayProxy) -> AsyncIterator[Line]:
+async def line(proxy: DelayProxy) -> AsyncIterator[TcpClient]:
     server = await asyncio.start_server(echo, "127.0.0.1", 0)
     target = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
     (port,) = await proxy.open([Route(0, target, "a", "b")])
-    line = Line(*await asyncio.open_connection("127.0.0.1", port))
+    line = TcpClient(*await asyncio.open_connection("127.0.0.1", port))
     yield line
     line.writer.close()
     server.close()
 
 
 async def test_round_trip_includes_both_delays_and_changes_apply_immediately(
-    proxy: DelayProxy, line: Line
+    proxy: DelayProxy, line: TcpClient
 ) -> None:
     await proxy.change("a", "b", Path(delay_ms=30))
     await proxy.change("b", "a", Path(delay_ms=10))
@@ -66,7 +66,7 @@ async def test_round_trip_includes_both_delays_and_changes_apply_immediately(
     assert min([await line.round_trip_s() for _ in range(5)]) < 0.04
 
 
-class Post:
+class UdpClient:
     """A UDP socket that sends through the proxy to an echo server."""
 
     def __init__(self, port: int) -> None:
@@ -76,17 +76,17 @@ class Post:
 
     async def round_trip_s(self, data: bytes, within_s: float = WAIT_TIMEOUT_S) -> float:
         loop = asyncio.get_running_loop()
-        began = loop.time()
+        started = loop.time()
         await loop.sock_sendall(self._socket, data)
         while await asyncio.wait_for(loop.sock_recv(self._socket, 100), within_s) != data:
             pass
-        return loop.time() - began
+        return loop.time() - started
 
     def close(self) -> None:
         self._socket.close()
 
 
-class Mirror(asyncio.DatagramProtocol):
+class UdpEcho(asyncio.DatagramProtocol):
     """Echoes datagrams and records their senders."""
 
     def __init__(self) -> None:
@@ -102,43 +102,43 @@ class Mirror(asyncio.DatagramProtocol):
 
 
 @pytest.fixture
-async def mirror(proxy: DelayProxy) -> AsyncIterator[tuple[Mirror, int]]:
+async def udp_echo(proxy: DelayProxy) -> AsyncIterator[tuple[UdpEcho, int]]:
     loop = asyncio.get_running_loop()
-    transport, mirror = await loop.create_datagram_endpoint(Mirror, local_addr=("127.0.0.1", 0))
+    transport, udp_echo = await loop.create_datagram_endpoint(UdpEcho, local_addr=("127.0.0.1", 0))
     target = f"127.0.0.1:{transport.get_extra_info('sockname')[1]}"
     (port,) = await proxy.open([Route(0, target, "a", "b", udp=True)])
-    yield mirror, port
+    yield udp_echo, port
     transport.close()
 
 
 async def test_datagrams_are_delayed_both_ways_and_return_to_their_sender(
-    proxy: DelayProxy, mirror: tuple[Mirror, int]
+    proxy: DelayProxy, udp_echo: tuple[UdpEcho, int]
 ) -> None:
     await proxy.change("a", "b", Path(delay_ms=30))
     await proxy.change("b", "a", Path(delay_ms=10))
-    posts = [Post(mirror[1]) for _ in range(3)]
-    took = await asyncio.gather(*(p.round_trip_s(b"%d" % n) for n, p in enumerate(posts)))
-    assert min(took) >= 0.04
-    assert len(mirror[0].senders) == 3
+    clients = [UdpClient(udp_echo[1]) for _ in range(3)]
+    durations = await asyncio.gather(*(p.round_trip_s(b"%d" % n) for n, p in enumerate(clients)))
+    assert min(durations) >= 0.04
+    assert len(udp_echo[0].senders) == 3
     await proxy.change("a", "b", Path())
-    assert min([await posts[0].round_trip_s(b"%d" % n) for n in range(5)]) < 0.04
-    for post in posts:
-        post.close()
+    assert min([await clients[0].round_trip_s(b"%d" % n) for n in range(5)]) < 0.04
+    for client in clients:
+        client.close()
 
 
 async def test_datagrams_are_dropped_on_partitioned_and_undefined_paths(
-    proxy: DelayProxy, mirror: tuple[Mirror, int]
+    proxy: DelayProxy, udp_echo: tuple[UdpEcho, int]
 ) -> None:
-    post = Post(mirror[1])
-    for ways in ({}, {("a", "b"): Path(), ("b", "a"): Path(cut=True)}):
-        for way, path in ways.items():
-            await proxy.change(*way, path)
+    client = UdpClient(udp_echo[1])
+    for paths in ({}, {("a", "b"): Path(), ("b", "a"): Path(cut=True)}):
+        for direction, path in paths.items():
+            await proxy.change(*direction, path)
         with pytest.raises(TimeoutError):
-            await post.round_trip_s(b"lost", 0.05)
-    assert mirror[0].senders, "it came as far as there is a way"
+            await client.round_trip_s(b"lost", 0.05)
+    assert udp_echo[0].senders, "it came as far as there is a way"
     await proxy.change("b", "a", Path())
-    assert await post.round_trip_s(b"found") < WAIT_TIMEOUT_S
-    post.close()
+    assert await client.round_trip_s(b"found") < WAIT_TIMEOUT_S
+    client.close()
 
 
 async def test_udp_listener_survives_a_missing_target(proxy: DelayProxy) -> None:
@@ -147,14 +147,14 @@ async def test_udp_listener_survives_a_missing_target(proxy: DelayProxy) -> None
         target = f"127.0.0.1:{closed.getsockname()[1]}"
     (port,) = await proxy.open([Route(0, target, "a", "b", udp=True)])
     await proxy.change("a", "b", Path())
-    post = Post(port)
+    client = UdpClient(port)
     for _ in range(2):
         with pytest.raises(TimeoutError):
-            await post.round_trip_s(b"lost", 0.05)
-    post.close()
+            await client.round_trip_s(b"lost", 0.05)
+    client.close()
 
 
-async def test_jitter_preserves_byte_order(proxy: DelayProxy, line: Line) -> None:
+async def test_jitter_preserves_byte_order(proxy: DelayProxy, line: TcpClient) -> None:
     await proxy.change("a", "b", Path(jitter_ms=5))
     await proxy.change("b", "a", Path(jitter_ms=5))
     sent = bytes(range(256)) * 2_000
@@ -163,15 +163,15 @@ async def test_jitter_preserves_byte_order(proxy: DelayProxy, line: Line) -> Non
 
 
 async def test_buffered_bytes_are_delivered_when_the_partition_heals(
-    proxy: DelayProxy, line: Line
+    proxy: DelayProxy, line: TcpClient
 ) -> None:
     await line.round_trip_s()
     await proxy.change("b", "a", Path(cut=True))
-    answer = asyncio.create_task(line.round_trip_s())
-    done, _ = await asyncio.wait({answer}, timeout=0.1)
+    response = asyncio.create_task(line.round_trip_s())
+    done, _ = await asyncio.wait({response}, timeout=0.1)
     assert not done, "the answer does not pass"
     await proxy.change("b", "a", Path())
-    assert await answer > 0
+    assert await response > 0
 
 
 async def test_control_commands_change_delays_and_invalid_ones_are_rejected(
@@ -180,15 +180,15 @@ async def test_control_commands_change_delays_and_invalid_ones_are_rejected(
     server = await serve_control(proxy, tmp_path / "c")
     reader, writer = await asyncio.open_unix_connection(str(tmp_path / "c"))
 
-    async def ask(line: bytes) -> dict[str, object]:
+    async def send(line: bytes) -> dict[str, object]:
         writer.write(line + b"\n")
-        answer: dict[str, object] = json.loads(await reader.readline())
-        return answer
+        response: dict[str, object] = json.loads(await reader.readline())
+        return response
 
-    assert "paths" in await ask(b'{"from": "a", "to": "b", "rtt_ms": 20}')
+    assert "paths" in await send(b'{"from": "a", "to": "b", "rtt_ms": 20}')
     assert proxy.table.path("a", "b") == proxy.table.path("b", "a") == Path(delay_ms=10)
     before = proxy.table.rows()
-    for faulty in (
+    for invalid in (
         b"{",
         b"[1]",
         b'{"from": "a"}',
@@ -196,8 +196,8 @@ async def test_control_commands_change_delays_and_invalid_ones_are_rejected(
         b'{"from": "a", "to": "b", "rtt_ms": NaN}',
         b'{"from": "a", "to": "b", "delay_ms": [1]}',
     ):
-        assert "error" in await ask(faulty)
-    assert await ask(b"{}") == {"paths": before}
+        assert "error" in await send(invalid)
+    assert await send(b"{}") == {"paths": before}
     writer.close()
     server.close()
 

@@ -5,11 +5,11 @@ from pathlib import Path
 
 from intertie.ports import Event, Put, ShardCommit
 from tests.support.clock import FakeClock
-from tests.support.commit_log.commits import Pen
-from tests.support.commit_log.history import Bodies, in_order, lived, read_commits
-from tests.support.process_log import Life
+from tests.support.commit_log.commits import CommitLogWriter
+from tests.support.commit_log.history import Decoders, in_order, process_events, read_commits
+from tests.support.process_log import Lifetime
 
-BODIES = Bodies({"task": bytes.decode}, bytes.decode)
+BODIES = Decoders({"task": bytes.decode}, bytes.decode)
 
 
 def commit(seq: int, epoch: int = 1) -> Sequence[ShardCommit]:
@@ -25,16 +25,16 @@ def test_unacknowledged_commit_counts_if_the_next_leader_found_its_events(
     tmp_path: Path,
 ) -> None:
     clock = FakeClock()
-    first = Pen(tmp_path / "federation@r1-10", clock)
-    first.took((0, 1, 0))
-    first.did(first.tries(commit(1)))
-    first.tries(commit(2))  # Killed before the response arrived.
+    first = CommitLogWriter(tmp_path / "federation@r1-10", clock)
+    first.log_acquired((0, 1, 0))
+    first.log_committed(first.log_attempt(commit(1)))
+    first.log_attempt(commit(2))  # Killed before the response arrived.
     clock.advance(1)
-    second = Pen(tmp_path / "federation@r2-11", clock)
-    second.took((0, 2, 2))
-    second.tries(commit(3, epoch=2))  # Killed before the commit was applied.
+    second = CommitLogWriter(tmp_path / "federation@r2-11", clock)
+    second.log_acquired((0, 2, 2))
+    second.log_attempt(commit(3, epoch=2))  # Killed before the commit was applied.
     clock.advance(1)
-    Pen(tmp_path / "federation@r3-12", clock).took((0, 3, 2))
+    CommitLogWriter(tmp_path / "federation@r3-12", clock).log_acquired((0, 3, 2))
     assert events(tmp_path) == ["v1", "v2"]
 
 
@@ -42,22 +42,22 @@ def test_commit_of_a_paused_leader_is_ordered_before_the_next_leader(
     tmp_path: Path,
 ) -> None:
     clock = FakeClock()
-    sleeper = Pen(tmp_path / "federation@r1-10", clock)
-    sleeper.took((0, 1, 0))
-    number = sleeper.tries(commit(1))
+    sleeper = CommitLogWriter(tmp_path / "federation@r1-10", clock)
+    sleeper.log_acquired((0, 1, 0))
+    number = sleeper.log_attempt(commit(1))
     clock.advance(1)
-    owner = Pen(tmp_path / "federation@r2-11", clock)
-    owner.took((0, 2, 1))
-    owner.did(owner.tries(commit(2, epoch=2)))
+    owner = CommitLogWriter(tmp_path / "federation@r2-11", clock)
+    owner.log_acquired((0, 2, 1))
+    owner.log_committed(owner.log_attempt(commit(2, epoch=2)))
     clock.advance(1)
-    sleeper.did(number)
+    sleeper.log_committed(number)
     assert events(tmp_path) == ["v1", "v2"]
 
 
 def test_node_and_token_are_parsed_from_the_work_directory() -> None:
     id_ = "3f-01a2a7fe-05c7-733a-9335-5129b3a7cf54"
-    life = Life(f"projects/demo/tasks/{id_}", 7, 1.5, 2.5, f"/dev/n1/runs/{id_}-1-2.3/work")
-    begin, end = lived(life, {"n1": "eu"}, cpu=100, memory=1)
+    life = Lifetime(f"projects/demo/tasks/{id_}", 7, 1.5, 2.5, f"/dev/n1/runs/{id_}-1-2.3/work")
+    begin, end = process_events(life, {"n1": "eu"}, cpu=100, memory=1)
     assert (begin.region, begin.node, str(begin.token)) == ("eu", "n1", "1-2.3")
     ordered = in_order([(2_500_000_000, end), (1_500_000_000, begin)])
     assert [(entry.at_ms, getattr(entry, "kind", "")) for entry in ordered] == [
