@@ -44,7 +44,7 @@ class Site:
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """A job. `allowed` and `denied` list countries. Empty lists and `max_rtt_ms` 0 set no limit."""
+    """A job. `allowed` and `denied` list countries. Empty or zero values set no limit."""
 
     number: int
     at_s: float

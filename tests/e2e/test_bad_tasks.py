@@ -77,6 +77,7 @@ async def test_exceeded_disk_quota_holds_the_task(user: User) -> None:
     ended = await user.wait(await user.submit(script, attempts=1, large=True))
     assert (ended.state, ended.failure_class) == (TaskState.HELD, FailureClass.IO)
     assert "disk quota" in ended.message
+    assert ended.held is not None
     assert "resources.disk" in ended.held.remedy
     again = await user.client.retry_task(str(ended.name), "a try")
     assert (again.state, again.attempts) == (TaskState.PENDING, 0)
@@ -186,7 +187,9 @@ async def test_a_task_is_cancelled_while_its_files_are_staged(user: User, tmp_pa
         resources=changed(spec.resources, disk=4 * LARGE_FILE_BYTES),
     )
     task = await user.create(spec, base=tmp_path)
-    await user.wait_until(task, lambda t: t.run and t.run.state is RunState.STAGING, "staging")
+    await user.wait_until(
+        task, lambda t: t.run is not None and t.run.state is RunState.STAGING, "staging"
+    )
     ended = await cancelled(user, task)
     assert not last_run(ended).started_ms
 
@@ -211,7 +214,9 @@ async def test_cancel_is_idempotent_and_cannot_change_a_final_state(user: User) 
     slow = await user.submit("trap '' TERM; echo ready; while :; do sleep 0.1; done")
     await user.wait_for_log(slow, b"ready")
     await user.client.cancel_task(str(slow.name), "no longer needed")
-    await user.wait_until(slow, lambda t: t.run.state is RunState.STOPPING or t.is_final, "a stop")
+    await user.wait_until(
+        slow, lambda t: last_run(t).state is RunState.STOPPING or t.is_final, "a stop"
+    )
     ended = await cancelled(user, slow)
     assert last_run(ended).outcome is Outcome.CANCELLED
     again = await user.client.cancel_task(str(ended.name), "again")

@@ -36,7 +36,7 @@ async def cli(cluster: RealCluster, *arguments: str | Path) -> str:
 
 
 async def output(user: User, task: Task, rank: int = 0) -> list[str]:
-    """Wait for the task to end and return the standard output of its last run, split at whitespace."""
+    """Wait for the task to end and return the words of its last run's standard output."""
     await user.wait(task)
     return (await user.logs(task, rank=rank)).decode().split()
 

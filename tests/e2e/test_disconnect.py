@@ -53,12 +53,19 @@ async def checkpointed(user: User, task: Task, step: int = 2) -> Run:
         task, lambda t: t.checkpoint is not None and t.checkpoint.step >= step, "a checkpoint"
     )
     assert last_run(found).node
-    return found.run
+    return last_run(found)
+
+
+def saved_step(run: Run) -> int:
+    assert run.checkpoint is not None
+    return run.checkpoint.step
 
 
 def runs_elsewhere_than(run: Run) -> Callable[[Task], bool]:
     return lambda task: (
-        task.state is TaskState.RUNNING and task.run.started_ms and task.run.token > run.token
+        task.state is TaskState.RUNNING
+        and last_run(task).started_ms > 0
+        and last_run(task).token > run.token
     )
 
 
@@ -92,7 +99,7 @@ async def test_move_run_leaves_a_killed_node_after_its_lease_expires(
     )
     moved = await user.wait_until(task, runs_elsewhere_than(before), "the run elsewhere")
     assert last_run(moved).node != before.node
-    assert last_run(moved).resumed_step >= before.checkpoint.step
+    assert last_run(moved).resumed_step >= saved_step(before)
     printed = await user.wait_for_log(task, b"from ")
     assert int(printed.split()[1]) >= last_run(moved).resumed_step, "each snapshot has a later step"
     await finish(user, cluster, [task], liveness_file)
@@ -113,7 +120,7 @@ async def test_frozen_agent_stops_move_runs_but_not_stay_runs(
     for node in cluster.description.agents:
         cluster.thaw(node)
     resumed = await user.wait_until(move, runs_elsewhere_than(move_run), "the move run again")
-    assert last_run(resumed).resumed_step >= move_run.checkpoint.step
+    assert last_run(resumed).resumed_step >= saved_step(move_run)
     after = await user.wait_running(stay)
     assert (after.token, after.placements) == (stay_run.token, 1)
     await finish(user, cluster, [stay, move], liveness_file)
@@ -144,7 +151,7 @@ async def test_runs_of_a_killed_supervisor_restart_with_a_new_token(
     cluster.crash_supervisor(before.node)
     await eventually(lambda: read_lifetimes(liveness_file)[0][0].pid not in user.processes(task), 5)
     after = await user.wait_until(task, runs_elsewhere_than(before), "a new token")
-    assert last_run(after).resumed_step >= before.checkpoint.step
+    assert last_run(after).resumed_step >= saved_step(before)
     await finish(user, cluster, [task], liveness_file)
 
 
@@ -162,7 +169,7 @@ async def test_partition_from_the_federation_stops_only_move_runs_until_it_heals
     assert pid in user.processes(stay)
     cluster.thaw("federation")
     resumed = await user.wait_until(move, runs_elsewhere_than(move_run), "the move run again")
-    assert last_run(resumed).resumed_step >= move_run.checkpoint.step
+    assert last_run(resumed).resumed_step >= saved_step(move_run)
     assert (await user.wait_running(stay)).token == stay_run.token
     ended = await finish(user, cluster, [stay, move], liveness_file)
     assert last_run(ended[0]).outcome is Outcome.CANCELLED

@@ -39,8 +39,10 @@ def fetch(port: int, path: str) -> str:
 def ports(cluster: RealCluster) -> dict[str, int]:
     description = cluster.description
     agents = {name: ports.telemetry for name, ports in description.agents.items()}
-    servers = {"federation": description.federation.telemetry, "region": description.region}
-    return agents | servers | {"region": description.region.telemetry}
+    return agents | {
+        "federation": description.federation.telemetry,
+        "region": description.region.telemetry,
+    }
 
 
 async def test_every_metric_of_every_process_is_documented(

@@ -1,4 +1,4 @@
-"""The ground of ADR 1: the `etcd3` package cannot be imported beside a protobuf of today.
+"""The reason for ADR 1: the `etcd3` package cannot be imported with current protobuf.
 
 Downloads that package into a temporary directory, installs nothing, and skips without an index.
 """

@@ -1,4 +1,4 @@
-"""What a person gets who installs Intertie from the package index."""
+"""The wheel works when installed outside the checkout."""
 
 import tomllib
 import zipfile
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.timeout(500)  # building and installing downloads the d
 
 IMPORT_EVERYTHING = """
 import importlib, pkgutil
-EXTRA = "intertie.store.sql.postgres."  # what it needs comes with the extra of that name
+EXTRA = "intertie.store.sql.postgres."  # needs the `postgres` extra
 for package in ("intertie", "federation", "regional", "edge_agent"):
     for found in pkgutil.walk_packages(importlib.import_module(package).__path__, package + "."):
         if not found.name.endswith("__main__") and not found.name.startswith(EXTRA):
@@ -57,7 +57,7 @@ def test_every_module_imports_without_the_development_tools(installed: Installed
     assert {name.split(".")[0] for name in imported} == PACKAGES
 
 
-def test_a_postgres_store_without_its_extra_says_what_to_install(installed: Installed) -> None:
+def test_a_postgres_store_without_its_extra_names_the_extra(installed: Installed) -> None:
     told = installed.run(installed.python, "-I", "-c", OPEN_POSTGRES)
     assert told.startswith("CONFIG_INVALID")
     assert "intertie[postgres]" in told
@@ -73,7 +73,7 @@ def test_importing_the_installed_library_loads_no_grpc(installed: Installed) -> 
     assert installed.run(installed.python, "-I", "-c", HEAVY_MODULES).split() == []
 
 
-def test_the_installed_command_tells_its_version(installed: Installed) -> None:
+def test_the_installed_command_prints_its_version(installed: Installed) -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     said = installed.run(installed.directory / "bin" / "intertie", "version")
     assert project["version"] in said

@@ -40,7 +40,7 @@ TIMING: Mapping[str, Mapping[str, configs.Table]] = {
 
 
 class RealCluster(Cluster):
-    """A development federation whose settings tests can change and whose processes they can freeze."""
+    """A development federation in which tests can change settings and freeze processes."""
 
     def __init__(self, root: Path, agents: int = 2) -> None:
         super().__init__(root)
@@ -229,7 +229,7 @@ class User:
         return await self.client.wait(str(task.name), timeout_s=within_s)
 
     async def wait_all(self, tasks: Sequence[Task], within_s: float) -> list[Task]:
-        """Wait until all tasks are final and return them; fail with the state of any that are not."""
+        """Return the tasks once all are final, or fail and show those that are not."""
         with contextlib.suppress(IntertieError):
             await self.client.wait_all([str(t.name) for t in tasks], timeout_s=within_s)
         found = [await self.client.get_task(str(task.name)) for task in tasks]

@@ -26,7 +26,7 @@ from tests.support.disks.small import SmallDisk
 
 @pytest.fixture(scope="module")
 def make_chaos_cluster() -> Iterator[Callable[..., ChaosCluster]]:
-    """Return a factory that starts a chaos cluster from a plan, a store and per-process settings."""
+    """Return a factory that starts a cluster from a plan, a store and per-process settings."""
     with contextlib.ExitStack() as stack:
 
         def make(plan: Plan, store: Store, changes: dict[str, Any]) -> ChaosCluster:
@@ -53,8 +53,8 @@ def make_chaos_cluster() -> Iterator[Callable[..., ChaosCluster]]:
                     cluster.change(region.id, "", store=f"sqlite:///{disk.path / 'store.sqlite'}")
             cluster.describe(plan=plan, store=store)
             chaos_cluster.proxy.start()
-            for name, region in cluster.description.regions.items():
-                network = VirtualNetwork.create(list(region.uplinks.values()))
+            for name, described in cluster.description.regions.items():
+                network = VirtualNetwork.create(list(described.uplinks.values()))
                 if network is not None:
                     stack.callback(network.close)
                     chaos_cluster.networks[name] = network

@@ -10,9 +10,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from crash_point import (
-    CrashPoint,  # type: ignore[import-not-found] # beside this file, at run time only
-)
+from crash_point import CrashPoint  # type: ignore[import-not-found] # beside this file
 
 DIRECTORY = os.environ.get("INTERTIE_COMMIT_POINTS", "")
 

@@ -9,7 +9,7 @@ from intertie.errors import IntertieError
 from intertie.model.states import Reachability, TaskState
 from intertie.model.task import Task
 from intertie.sdk.connection import Patience
-from tests.support.cluster import RealCluster, User, connect
+from tests.support.cluster import RealCluster, User, connect, last_run
 from tests.support.disks.small import SmallDisk
 from tests.support.waiting import let_pass
 
@@ -61,7 +61,7 @@ async def test_full_federation_disk_stops_only_acknowledgements(disks: SmallDisk
             await submit_all(user, 2_000)
         assert refused.value.entry.code == "UNAVAILABLE"
         acked = len(user.names)
-        assert (await user.client.get_task(str(task.name))).run.token == run.token
+        assert last_run(await user.client.get_task(str(task.name))).token == run.token
         assert user.processes(task)
         disks.federation.free()
         user.client.connection.patience = patience

@@ -1,4 +1,4 @@
-"""The runner of the checks: what it counts, what it prints, when it fails."""
+"""Counts, output and exit status of the check runner."""
 
 import sys
 
@@ -35,7 +35,7 @@ def test_a_failing_command_fails_its_check_and_keeps_its_output() -> None:
     assert result.output == "why\n"
 
 
-def test_a_check_beyond_its_limit_is_stopped_and_says_so() -> None:
+def test_a_check_over_its_timeout_is_stopped() -> None:
     result = run_one(python_check("import signal; signal.pause()", limit_s=1))
     assert not result.ok
     assert "ran longer than 1 s" in result.output
@@ -49,6 +49,6 @@ def test_the_closing_line_is_a_plain_count(capsys: pytest.CaptureFixture[str]) -
     assert capsys.readouterr().out.splitlines()[-1] == "1 passed, 1 failed"
 
 
-def test_every_check_has_a_name_of_its_own() -> None:
+def test_every_check_has_a_unique_name() -> None:
     for checks in SUITES.values():
         assert len({check.name for check in checks}) == len(checks)

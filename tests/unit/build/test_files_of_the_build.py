@@ -1,4 +1,4 @@
-"""The tools that compare what is committed with what would be made now."""
+"""Code generators and environment set-up."""
 
 from pathlib import Path
 
@@ -47,7 +47,7 @@ def test_nothing_is_installed_where_every_program_is_present() -> None:
     assert missing_packages("demo") == []
 
 
-def test_the_stamp_depends_on_the_files_that_say_what_to_install() -> None:
+def test_the_stamp_depends_on_the_dependency_files() -> None:
     assert environment_digest() == environment_digest()
     assert "pyproject.toml" in STAMPED_FILES
 
