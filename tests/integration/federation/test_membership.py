@@ -172,7 +172,7 @@ async def test_tasks_of_a_restored_copy_wait_for_a_region_that_joined_since(
     replica = await over(place, etcd.endpoints[0]).start()
     made = await place.tasks(replica.address).CreateTask(make_create())
     await replica.stop()
-    await have_left(replica.config.store_url, upstream=1, gone=3)
+    await have_left(replica.config.store_url, back=1, gone=3)
     client = EtcdClient(etcd.endpoints)
     keys: Any = dict.fromkeys(("subject", "key_sha256", "key_pem", "secret_sha256"), "")
     for region in ("back", "gone", "late", "refused"):

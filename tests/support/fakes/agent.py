@@ -41,6 +41,7 @@ from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
 from intertie.transport.rpc_errors import error_from_rpc, told_why
 from intertie.wire.agent import agent_message_to_pb, scheduler_message_from_pb
+from tests.support.fakes.peer import Peer, byte_range, cancel
 
 RETRY_S = 0.05
 SMALL = NodeCapability(cpu=4_000, memory=8 << 30, disk=64 << 30, architecture="x86_64")
@@ -61,7 +62,7 @@ class FakeAgentRun:
     end: AgentRunUpdate | None = None
 
 
-class FakeAgent:
+class FakeAgent(Peer[FromRegionToAgent]):
     """An agent that obeys commands and reports what the test requests.
 
     Args:
@@ -115,10 +116,8 @@ class FakeAgent:
 
     async def stop(self) -> None:
         """Disconnect but keep the runs, as after a crash of the agent process."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-            self._task = None
+        await cancel(self._task)
+        self._task = None
         self.welcome = None
 
     def lose_everything(self) -> None:
@@ -233,10 +232,7 @@ class FakeAgent:
                         self._handle(message)
         finally:
             call.cancel()
-            for task in (writer, heartbeats):
-                if task is not None:
-                    task.cancel()
-                    await asyncio.gather(task, return_exceptions=True)
+            await cancel(writer, heartbeats)
 
     def _hello(self) -> AgentHello:
         return AgentHello(
@@ -326,9 +322,7 @@ class FakeAgent:
         )
 
     def _chunk(self, read: AgentRead) -> AgentByteChunk:
-        log = self.logs.get(read.stream, b"")
-        start = read.offset if read.offset >= 0 else max(0, len(log) + read.offset)
-        data = log[start : start + read.limit]
+        start, data = byte_range(self.logs.get(read.stream, b""), read.offset, read.limit)
         return AgentByteChunk(
             id=read.id,
             data=data,

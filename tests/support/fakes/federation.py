@@ -6,7 +6,6 @@ It grants leases and closes ended runs automatically. Grants have real signature
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from intertie.api.federation.v1 import session_service_pb2 as pb
 from intertie.api.federation.v1 import session_service_pb2_grpc as pb_grpc
@@ -41,12 +40,11 @@ from intertie.transport.call import Context, caller
 from intertie.values import changed
 from intertie.wire.canonical import encode_spec, spec_sha256
 from intertie.wire.federation_session import federation_message_to_pb, region_message_from_pb
+from tests.support.fakes.peer import Peer, PendingReads, cancel
 
 NEVER_MS = 1 << 50
 PROJECT = "vision"
 Altered = Callable[[Assign], Assign]
-
-M = TypeVar("M")
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +55,7 @@ class Submitted:
     assign: Assign
 
 
-class FakeFederation(pb_grpc.FederationSessionServiceServicer):
+class FakeFederation(Peer[FromRegion], pb_grpc.FederationSessionServiceServicer):
     """Sends the assignments that the test requests, and records all received messages.
 
     Args:
@@ -77,7 +75,7 @@ class FakeFederation(pb_grpc.FederationSessionServiceServicer):
         self.updates: dict[str, RunUpdate] = {}
         self._clock = clock
         self._out: dict[str, asyncio.Queue[FromFederation | None]] = {}
-        self._reads: dict[int, asyncio.Future[ByteChunk]] = {}
+        self._reads = PendingReads[ByteChunk]()
         self._count = 0
 
     # --- Actions ---
@@ -158,22 +156,13 @@ class FakeFederation(pb_grpc.FederationSessionServiceServicer):
 
     async def read(self, region: str, request: ReadBytes) -> ByteChunk:
         """Send a read request and return the response."""
-        self._count += 1
-        future: asyncio.Future[ByteChunk] = asyncio.get_running_loop().create_future()
-        self._reads[self._count] = future
-        self.send(region, changed(request, id=self._count))
-        async with asyncio.timeout(20):
-            return await future
+        return await self._reads.request(lambda id_: self.send(region, changed(request, id=id_)))
 
     # --- Queries ---
 
-    def last(self, of_type: type[M]) -> M | None:
-        """Return the newest received message of a type."""
-        return next((m for m in reversed(self.received) if isinstance(m, of_type)), None)
-
     def ack(self, task: str) -> AssignAck | None:
         """Return the newest acknowledgement of a task's assignment."""
-        acks = [m for m in self.received if isinstance(m, AssignAck) and m.task == task]
+        acks = [m for m in self.received_of(AssignAck) if m.task == task]
         return acks[-1] if acks else None
 
     @property
@@ -219,8 +208,7 @@ class FakeFederation(pb_grpc.FederationSessionServiceServicer):
             while (message := await queue.get()) is not None:
                 yield pb.AttachResponse(messages=[federation_message_to_pb(message)])
         finally:
-            reader.cancel()
-            await asyncio.wait([reader])
+            await cancel(reader)
             if self._out.get(region) is queue:
                 del self._out[region]
 
@@ -246,7 +234,5 @@ class FakeFederation(pb_grpc.FederationSessionServiceServicer):
                 self.updates[message.task] = message
                 if message.state is RunState.ENDED and self.closes_runs:
                     queue.put_nowait(RunClosed(task=message.task, token=message.token))
-            case ByteChunk() as chunk:
-                future = self._reads.pop(chunk.id, None)
-                if future is not None and not future.done():
-                    future.set_result(chunk)
+            case ByteChunk():
+                self._reads.resolve(message)

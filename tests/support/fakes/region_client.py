@@ -52,6 +52,7 @@ from intertie.transport.rpc_errors import told_why
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
 from intertie.wire.canonical import decode_spec
 from intertie.wire.federation_session import federation_message_from_pb, region_message_to_pb
+from tests.support.fakes.peer import Peer, byte_range, cancel
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 HEARTBEAT_S = 0.1
@@ -83,7 +84,7 @@ class FakeRun:
 
 
 @dataclass(slots=True)
-class FakeRegion:
+class FakeRegion(Peer[FromFederation]):
     """A region that responds automatically and reports what the test requests.
 
     Attributes:
@@ -147,10 +148,8 @@ class FakeRegion:
 
     async def detach(self) -> None:
         """Cancel the stream, if there is one."""
-        if self._heartbeat_task is not None:
-            self._heartbeat_task.cancel()
-            await asyncio.gather(self._heartbeat_task, return_exceptions=True)
-            self._heartbeat_task = None
+        await cancel(self._heartbeat_task)
+        self._heartbeat_task = None
         if self._call is not None:
             self._call.cancel()
         if self._reader is not None:
@@ -227,10 +226,6 @@ class FakeRegion:
         run = replace(self.runs[task], state=RunState.ENDED, outcome=outcome, outputs=tuple(files))
         self.runs[task] = run
         await self._send_update(run, failure)
-
-    def received_of(self, kind: type[FromFederation]) -> list[FromFederation]:
-        """Return all received messages of a type."""
-        return [message for message in self.received if isinstance(message, kind)]
 
     # --- Internals ---
 
@@ -354,18 +349,20 @@ class FakeRegion:
             )
         )
 
-    async def _cancel(self, cancel: CancelRun) -> None:
-        run = self.runs.get(cancel.task)
-        if run is None or run.token.epoch != cancel.epoch:
+    async def _cancel(self, request: CancelRun) -> None:
+        run = self.runs.get(request.task)
+        if run is None or run.token.epoch != request.epoch:
             await self.send(
-                AssignAck(task=cancel.task, epoch=cancel.epoch, accepted=False, reason="CANCELLED")
+                AssignAck(
+                    task=request.task, epoch=request.epoch, accepted=False, reason="CANCELLED"
+                )
             )
         elif run.state is RunState.ENDED:
             await self._send_update(run)
         else:
-            outcome = Outcome.EVICTED if cancel.evict else Outcome.CANCELLED
-            outcome = Outcome.SUPERSEDED if cancel.superseded else outcome
-            await self.end(cancel.task, outcome)
+            outcome = Outcome.EVICTED if request.evict else Outcome.CANCELLED
+            outcome = Outcome.SUPERSEDED if request.superseded else outcome
+            await self.end(request.task, outcome)
 
     async def _send_inventory(self, request: InventoryRequest) -> None:
         entries = tuple(
@@ -396,8 +393,7 @@ class FakeRegion:
         data = self.logs.get((request.task, request.path or request.stream))
         if data is None:
             return _no_bytes(request)
-        start = request.offset if request.offset >= 0 else max(0, len(data) + request.offset)
-        chunk = data[start : start + request.limit]
+        start, chunk = byte_range(data, request.offset, request.limit)
         run = self.runs.get(request.task)
         over = run is None or run.state is RunState.ENDED
         return ByteChunk(

@@ -56,7 +56,9 @@ from intertie.transport.call import Context
 from intertie.transport.methods import METHODS
 from intertie.transport.outbox import Outbox
 from intertie.transport.server import Server
+from intertie.values import changed
 from intertie.wire.agent import agent_message_from_pb, scheduler_message_to_pb
+from tests.support.fakes.peer import Peer, PendingReads, cancel
 from tests.support.pki import FederationPki
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
@@ -92,7 +94,7 @@ class _Session:
     outbox: Outbox[session_pb2.SchedulerMessage]
 
 
-class ScriptedRegion(pb_grpc.AgentSessionServiceServicer):
+class ScriptedRegion(Peer[FromAgent], pb_grpc.AgentSessionServiceServicer):
     """Sends the commands that the test requests, and validates the agents' messages.
 
     Args:
@@ -129,8 +131,7 @@ class ScriptedRegion(pb_grpc.AgentSessionServiceServicer):
         self._jurisdiction = jurisdiction
         self._heartbeat_ms = heartbeat_ms
         self._sessions: dict[str, _Session] = {}
-        self._reads: dict[int, asyncio.Future[AgentByteChunk]] = {}
-        self._ids = itertools.count(1)
+        self._reads = PendingReads[AgentByteChunk]()
         self._incarnations = itertools.count(1)
         self._server: Server | None = None
         self._incarnation = 0
@@ -202,15 +203,9 @@ class ScriptedRegion(pb_grpc.AgentSessionServiceServicer):
         self, node: str, command: StartRun, stream: str, **changes: int
     ) -> AgentByteChunk:
         """Read a chunk of a live log."""
-        number = next(self._ids)
-        future: asyncio.Future[AgentByteChunk] = asyncio.get_running_loop().create_future()
-        self._reads[number] = future
         bounds = {"offset": 0, "limit": 65_536, "wait_ms": 0, **changes}
-        self.send(
-            node, AgentRead(id=number, task=command.task, run=command.run, stream=stream, **bounds)
-        )
-        async with asyncio.timeout(WAIT_TIMEOUT_S):
-            return await future
+        read = AgentRead(id=0, task=command.task, run=command.run, stream=stream, **bounds)
+        return await self._reads.request(lambda id_: self.send(node, changed(read, id=id_)))
 
     # --- Queries ---
 
@@ -282,8 +277,7 @@ class ScriptedRegion(pb_grpc.AgentSessionServiceServicer):
             async for batch in session.outbox.batches():
                 yield pb.AttachResponse(messages=batch)
         finally:
-            reader.cancel()
-            await asyncio.gather(reader, return_exceptions=True)
+            await cancel(reader)
             session.outbox.close()
         if session.outbox.fault is not None:
             raise session.outbox.fault
@@ -334,10 +328,8 @@ class ScriptedRegion(pb_grpc.AgentSessionServiceServicer):
                 self._sampled(session, message)
             case CheckpointOffer():
                 self._offered(session, message)
-            case AgentByteChunk(id=number):
-                future = self._reads.pop(number, None)
-                if future is not None and not future.done():
-                    future.set_result(message)
+            case AgentByteChunk():
+                self._reads.resolve(message)
             case _:
                 raise AssertionError(f"unexpected {type(message).__name__}")
 
@@ -403,7 +395,7 @@ def start_command(
     n: int = 1,
     sub: int = 1,
     env: Mapping[str, str] | None = None,
-    **changes: Any,  # noqa: ANN401 - fields of StartRun
+    **changes: Any,
 ) -> StartRun:
     """Return a start command for a small task, like those that the real region builds."""
     fields: dict[str, Any] = {
