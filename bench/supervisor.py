@@ -72,7 +72,7 @@ class Peer:
     def _forget(self, view: RunView) -> None:
         assert view.ended is not None
         assert view.ended.code == 0, view.ended
-        self._send("forget", {"run": view.run, "token": list(view.token)})
+        self._send("purge", {"run": view.run, "token": list(view.token)})
         self.done += 1
 
     def _spec(self, number: int) -> StartSpec:

@@ -1,4 +1,4 @@
-"""The edge agent of a node: `link` talks to the region, `supervisor` parents the tasks.
+"""The software on a node: the agent talks to the region, and the supervisor runs the tasks.
 
-This file stays empty of imports: the supervisor imports the standard library only.
+This file must not import anything, because the supervisor may load only the standard library.
 """

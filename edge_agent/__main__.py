@@ -1,8 +1,7 @@
-"""Runs an edge agent's link: `python -m edge_agent --config FILE [--check]`.
+"""Run an agent: `python -m edge_agent --config FILE [--check]`.
 
-The configuration is read and checked first; then this process becomes the link by executing itself
-again with the plain values, so that the libraries that read configuration do not stay in its
-memory.
+The process validates the configuration and then re-executes itself with the plain values. This
+keeps the configuration libraries out of the memory of the running agent.
 """
 
 import os
@@ -24,17 +23,17 @@ _SETTINGS_FD = "--settings-fd"
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run until a signal; the exit code is that of the error catalogue."""
-    words = list(sys.argv[1:] if arguments is None else arguments)
-    if words[:1] == [_SETTINGS_FD]:
-        return _link(msgspec.json.decode(Path(f"/dev/fd/{words[1]}").read_bytes(), type=Settings))
+    """Run until a signal arrives. Return an exit code from the error catalog."""
+    argv = list(sys.argv[1:] if arguments is None else arguments)
+    if argv[:1] == [_SETTINGS_FD]:
+        return _serve(msgspec.json.decode(Path(f"/dev/fd/{argv[1]}").read_bytes(), type=Settings))
     from edge_agent.config import Config
     from intertie.runtime.process import command
 
-    return command.main("edge_agent", Config, _become_link, words)
+    return command.main("edge_agent", Config, _exec_agent, argv)
 
 
-def _become_link(config: "Config") -> NoReturn:
+def _exec_agent(config: "Config") -> NoReturn:
     with tempfile.TemporaryFile(buffering=0) as file:
         file.write(msgspec.json.encode(config.as_settings()))
         file.seek(0)
@@ -44,10 +43,10 @@ def _become_link(config: "Config") -> NoReturn:
         os.execv(sys.executable, command)  # noqa: S606 - our own interpreter, no shell is the point
 
 
-def _link(settings: Settings) -> int:
+def _serve(settings: Settings) -> int:
     from edge_agent.app import Application
     from intertie.runtime.process import (
-        serving,  # before `app`: it refuses libraries that `app` would load
+        serving,  # before `app`: it blocks optional libraries
     )
 
     return serving.run(Application(settings), "agent", settings.log_level)

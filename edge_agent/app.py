@@ -1,8 +1,7 @@
-"""An edge agent's link, wired: core, journal, supervisor, region. In-process in tests, else
-`__main__`.
+"""Build and run an agent: its core, journal, task driver and region session.
 
-The supervisor comes first, so that the hello to the region names the runs that really are here.
-Must not hold any rule of its own, and must not stop the supervisor when it stops: tasks go on.
+The agent connects to the supervisor first, so that its hello to the region lists the runs that
+actually exist. Stopping the agent leaves the supervisor and its tasks running.
 """
 
 import asyncio
@@ -11,25 +10,27 @@ import random
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from edge_agent.adapters.dispatcher import Outward, Parts, TaskSettings
+from edge_agent.adapters.dispatcher import EffectDispatcher
 from edge_agent.adapters.region.connection import Connection
 from edge_agent.adapters.region.logs import LogReads
-from edge_agent.adapters.region.session import Dialling, RegionLink
-from edge_agent.domain.core import COMMAND, RUN, SAMPLE, SHARD, AgentCore, NodeSettings
-from edge_agent.domain.events import RunKey
+from edge_agent.adapters.region.session import Backoff, RegionSession
+from edge_agent.domain.core import AgentCore, NodeSettings
+from edge_agent.domain.events import Event, EventSink, ExternalEffect, RunKey
 from edge_agent.domain.lease import LeaseMargin
 from edge_agent.domain.run import REPORTED_STATE, NodeRun
 from edge_agent.domain.settings import Settings
-from edge_agent.drivers.supervised import Supervision
+from edge_agent.domain.state import COMMAND, RUN, SAMPLE, SHARD
+from edge_agent.drivers.process import ProcessDriver, TaskSettings
 from edge_agent.drivers.supervisor_process import SupervisorProcess
+from edge_agent.drivers.supervisor_session import SupervisorSession
 from edge_agent.fingerprint.machine_id import machine_id
-from edge_agent.fingerprint.runner import bounded, probe
+from edge_agent.fingerprint.runner import apply_limits, probe
 from edge_agent.staging.cache import BlobCache
 from edge_agent.staging.checkpoints import Checkpoints
 from edge_agent.staging.collector import Collector
 from edge_agent.staging.directories import Directories, RunDirectories
 from edge_agent.staging.stager import Stager
-from edge_agent.staging.tree_pool import Trees
+from edge_agent.staging.tree_pool import TreePool
 from intertie.clock import SystemClock, SystemIds
 from intertie.enrollment.renewal import Renewal
 from intertie.model.agent_session import AgentHello, AgentRun, StartRun, UsageSample
@@ -51,13 +52,13 @@ _log = logger(__name__)
 
 
 class Application:
-    """One agent.
+    """One agent. `__main__` runs it as a process, and tests run it in their event loop.
 
     Args:
-        settings: from `Config.as_settings`.
-        capability: what the node has; probed if absent.
-        clock: time.
-        ids: ids and secrets.
+        settings: The result of `Config.as_settings`.
+        capability: The node's resources. By default the node is fingerprinted.
+        clock: Defaults to the system clock.
+        ids: Source of IDs and random seeds.
     """
 
     def __init__(
@@ -79,22 +80,20 @@ class Application:
         self._boot_id = self._clock.now().boot_id
         self.directories = Directories(Path(settings.state_dir), settings.first_uid)
         self._store: JournalStore | None = None
-        self._pump: CommitLoop | None = None
+        self._commit_loop: CommitLoop[Event, ExternalEffect] | None = None
         self._channels: Channels | None = None
         self._renewal: Renewal | None = None
         self._telemetry: TelemetryServer | None = None
-        self._outward: Outward | None = None
+        self._dispatcher: EffectDispatcher | None = None
         self._process: SupervisorProcess | None = None
-        self._trees: Trees | None = None
-        self.keeping: Supervision | None = None
-        self.link: RegionLink | None = None
-
-    # --- life ------------------------------------------------------------------------------------
+        self._trees: TreePool | None = None
+        self.supervisor: SupervisorSession | None = None
+        self.session: RegionSession | None = None
 
     async def start(self) -> None:
-        """Open everything and dial; what was opened before an error is closed again.
+        """Start all components, or stop them again if one fails.
 
-        Returns when the supervisor serves; the region may still be away.
+        Returns once the supervisor is connected. The region may still be unreachable.
         """
         try:
             await self._start()
@@ -104,15 +103,19 @@ class Application:
 
     @property
     def ports(self) -> dict[str, object]:
-        """Where it serves."""
+        """The ports that the agent listens on."""
         return {"metrics_port": self.metrics_port}
 
     async def ended(self) -> None:
-        """Return when a part has stopped; raises what broke it."""
-        assert self._pump is not None, "not started"
-        assert self.keeping is not None, "not started"
-        assert self._outward is not None, "not started"
-        parts = (self._pump.wait_stopped(), self.keeping.ended(), self._outward.ended())
+        """Wait until a component stops, and raise its error if it failed."""
+        assert self._commit_loop is not None, "not started"
+        assert self.supervisor is not None, "not started"
+        assert self._dispatcher is not None, "not started"
+        parts = (
+            self._commit_loop.wait_stopped(),
+            self.supervisor.wait_stopped(),
+            self._dispatcher.wait_stopped(),
+        )
         waits = [asyncio.ensure_future(part) for part in parts]
         try:
             done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
@@ -123,14 +126,14 @@ class Application:
                 wait.cancel()
 
     async def stop(self) -> None:
-        """Hang up and close the store; the supervisor and its tasks go on. Idempotent."""
+        """Disconnect and close the journal. The supervisor and its tasks keep running. Idempotent."""
         for part in (
             self._renewal,
-            self.link,
-            self._outward,
-            self.keeping,
+            self.session,
+            self._dispatcher,
+            self.supervisor,
             self._telemetry,
-            self._pump,
+            self._commit_loop,
         ):
             if part is not None:
                 await part.stop()
@@ -139,47 +142,48 @@ class Application:
         for closing in (self._channels, self._store):
             if closing is not None:
                 await closing.close()
-        self.link = self.keeping = self._outward = self._telemetry = self._pump = None
+        self.session = self.supervisor = self._dispatcher = self._telemetry = self._commit_loop = (
+            None
+        )
         self._channels = self._store = self._trees = None
 
     async def _start(self) -> None:
         settings, directories = self.settings, self.directories
         await asyncio.to_thread(directories.prepare)
-        self._store = await asyncio.to_thread(JournalStore, directories.link)
+        self._store = await asyncio.to_thread(JournalStore, directories.journal)
         if self._capability is None:
             self._capability = await asyncio.to_thread(probe, directories.state)
-        self._capability = bounded(
+        self._capability = apply_limits(
             self._capability,
             cpu=settings.cpu,
             memory=settings.memory,
             disk=settings.disk,
             own_users=settings.first_uid is not None,
         )
-        await self._wire(self._store, self._capability)
-        assert self._pump is not None, "wired"
-        assert self.keeping is not None, "wired"
-        assert self.link is not None, "wired"
-        assert self._trees is not None, "wired"
-        await self._pump.start()
-        self.keeping.start()
-        await self.keeping.ready()
-        await self._pump.wait_for_backlog(
-            0
-        )  # the core has heard what the supervisor has: the hello names it
-        kept = {run.key for run in self._runs()} | self.keeping.known
-        await asyncio.to_thread(self._trees.discard_unknown, kept)
-        self.link.start()
+        await self._build(self._store, self._capability)
+        assert self._commit_loop is not None, "not started"
+        assert self.supervisor is not None, "not started"
+        assert self.session is not None, "not started"
+        assert self._trees is not None, "not started"
+        await self._commit_loop.start()
+        self.supervisor.start()
+        await self.supervisor.wait_ready()
+        # The core must reconcile with the supervisor before the hello lists its runs.
+        await self._commit_loop.wait_for_backlog(0)
+        known_runs = {run.key for run in self._runs()} | self.supervisor.listed_runs
+        await asyncio.to_thread(self._trees.discard_unknown, known_runs)
+        self.session.start()
         self._telemetry = TelemetryServer(self.metrics.registry, self._is_healthy)
         self.metrics_port = await self._telemetry.start(settings.metrics_port)
-        self._measure()
+        self._register_gauges()
         _log.info("serving", node=settings.node, metrics_port=self.metrics_port)
 
-    async def _wire(self, store: JournalStore, capability: NodeCapability) -> None:
+    async def _build(self, store: JournalStore, capability: NodeCapability) -> None:
         settings, directories = self.settings, self.directories
         identity = IdentityDirectory(Path(settings.identity_dir), settings.trust_domain)
         channels = self._channels = Channels(identity, self._clock, self.metrics)
         channels.start()
-        pump = self._pump = CommitLoop(
+        commit_loop = self._commit_loop = CommitLoop(
             Runtime(self._make_core, encode),
             store,
             self._clock,
@@ -190,7 +194,7 @@ class Application:
                 SAMPLE: decoder(UsageSample),
             },
             release=self._release,
-            before_load=self._begin_anew,
+            before_load=self._before_reload,
         )
         process = SupervisorProcess(
             directories.supervisor,
@@ -199,7 +203,7 @@ class Application:
             node=f"{settings.trust_domain}/{settings.region}/{settings.node}@{settings.scheduler}",
         )
         self._process = process
-        self.keeping = Supervision(process, pump.post, directories.slot, directories.has_outputs)
+        self.supervisor = SupervisorSession(process, directories, commit_loop.post)
         connection = Connection(
             channels,
             scheduler=settings.scheduler,
@@ -209,48 +213,49 @@ class Application:
         if settings.renew:
             self._renewal = Renewal(identity, connection.renew, self._clock, self._rng)
             self._renewal.start()
-        self.link = self._make_link(connection, capability, pump)
+        self.session = self._make_session(connection, capability, commit_loop.post)
         blobs = connection.blobs(self._rng)
-        trees = self._trees = Trees(directories)
+        trees = self._trees = TreePool(directories)
         await asyncio.to_thread(trees.start)
         cache = BlobCache(directories.cache, settings.cache_bytes)
         await asyncio.to_thread(cache.load)
         checkpoints = Checkpoints(directories, blobs, self._clock)
-        parts = Parts(
-            directories=directories,
-            keeping=self.keeping,
-            link=self.link,
+        task_settings = self._task_settings(capability)
+        self._dispatcher = EffectDispatcher(
+            session=self.session,
+            driver=ProcessDriver(
+                self.supervisor, directories, trees, task_settings, commit_loop.post
+            ),
             trees=trees,
             stager=Stager(directories, trees, cache, blobs),
             checkpoints=checkpoints,
             collector=Collector(directories, blobs, checkpoints),
+            post=commit_loop.post,
         )
-        devices = {device.index: device for device in capability.devices}
-        self._outward = Outward(parts, self._task_settings(), devices, pump.post)
 
-    def _make_link(
-        self, connection: Connection, capability: NodeCapability, pump: CommitLoop
-    ) -> RegionLink:
+    def _make_session(
+        self, connection: Connection, capability: NodeCapability, post: EventSink
+    ) -> RegionSession:
         settings = self.settings
-        link = RegionLink(
-            connection.link,
-            connection.told,
+        session = RegionSession(
+            connection.session_stub,
+            connection.to_error,
             lambda: self._hello(capability),
-            pump.post,
+            post,
             free_disk=self._free_disk,
-            reserve=self._reserve,
+            margin=self._margin,
             clock=self._clock,
             rng=self._rng,
-            dialling=Dialling(settings.reconnect_ms / 1000, settings.reconnect_max_ms / 1000),
+            backoff=Backoff(settings.reconnect_ms / 1000, settings.reconnect_max_ms / 1000),
         )
-        link.serve_logs(LogReads(self._find_logs, link.answer))
-        return link
+        session.serve_logs(LogReads(self._find_logs, session.reply))
+        return session
 
     @property
-    def _reserve(self) -> LeaseMargin:
+    def _margin(self) -> LeaseMargin:
         return LeaseMargin(self.settings.kill_ms, self.settings.delta_ms)
 
-    def _task_settings(self) -> TaskSettings:
+    def _task_settings(self, capability: NodeCapability) -> TaskSettings:
         settings = self.settings
         return TaskSettings(
             task_path=settings.task_path,
@@ -258,48 +263,45 @@ class Application:
             log_bytes=settings.log_bytes,
             pids=settings.pids,
             grace_ms=settings.grace_ms,
+            devices={device.index: device for device in capability.devices},
         )
 
-    # --- the core --------------------------------------------------------------------------------
-
-    def _begin_anew(self) -> None:
-        """A fresh core knows its rows only: everything else introduces itself again."""
-        if self._outward is not None:
-            self._outward.drop_work()
-        if self.keeping is not None:
-            self.keeping.resync()
-        if self.link is not None:
-            self.link.reconnect()
+    def _before_reload(self) -> None:
+        """Reconnect, so that a reloaded core receives `SupervisorUp` and `RegionUp` again."""
+        if self._dispatcher is not None:
+            self._dispatcher.reset()
+        if self.session is not None:
+            self.session.reconnect()
 
     def _make_core(self, loaded: Iterable[LoadedRow], now: Now) -> AgentCore:
         settings = self.settings
         node = NodeSettings(
             site=settings.site,
             slots=settings.uid_count,
-            margin=self._reserve,
+            margin=self._margin,
             resend_ms=settings.resend_ms,
         )
         return AgentCore(loaded, now, node=node)
 
-    def _release(self, effects: Sequence[object], _logged: Sequence[LogEntry]) -> None:
-        assert self._outward is not None, "effects before anything is wired"
-        self._outward(effects)
+    def _release(self, effects: Sequence[ExternalEffect], _logged: Sequence[LogEntry]) -> None:
+        assert self._dispatcher is not None, "not started"
+        self._dispatcher.dispatch(effects)
 
     def _runs(self) -> list[NodeRun]:
-        assert self._pump is not None, "not started"
-        runs = self._pump.runtime.view.values(RUN)
+        assert self._commit_loop is not None, "not started"
+        runs = self._commit_loop.runtime.view.values(RUN)
         return [run for run in runs if isinstance(run, NodeRun)]
 
     def _hello(self, capability: NodeCapability) -> AgentHello:
-        assert self.keeping is not None, "not started"
-        assert self._pump is not None, "not started"
-        core = self._pump.runtime.core
+        assert self.supervisor is not None, "not started"
+        assert self._commit_loop is not None, "not started"
+        core = self._commit_loop.runtime.core
         listed = [
             AgentRun(task=run.key.task, token=run.key.token, state=REPORTED_STATE[run.phase])
             for run in self._runs()
         ]
         if isinstance(core, AgentCore):
-            listed += core.processes.lacking_orders
+            listed += core.orphans.inventory
         return AgentHello(
             node=self.settings.node,
             incarnation=self.incarnation,
@@ -310,9 +312,9 @@ class Application:
             protocol_max=PROTOCOL_MAX,
             capability=capability,
             runs=tuple(listed),
-            supervisor_incarnation=self.keeping.incarnation,
+            supervisor_incarnation=self.supervisor.incarnation,
             address=self.settings.address,
-            machine=machine_id(self.keeping.journal),
+            machine=machine_id(self.supervisor.journal),
         )
 
     def _find_logs(self, task: str, n: int) -> tuple[RunDirectories, bool] | None:
@@ -320,27 +322,29 @@ class Application:
         if not runs:
             return None
         run = max(runs, key=lambda each: each.key.token)
-        return self.directories.of(RunKey(task, run.key.token)), run.is_live
-
-    # --- what is shown ---------------------------------------------------------------------------
+        return self.directories.for_run(RunKey(task, run.key.token)), run.is_live
 
     def _free_disk(self) -> int:
         status = os.statvfs(self.settings.state_dir)
         return status.f_bavail * status.f_frsize
 
     def _is_healthy(self) -> bool:
-        loaded = self._pump is not None and self._pump.is_loaded
-        return loaded and self.keeping is not None and self.keeping.is_up.is_set()
+        loaded = self._commit_loop is not None and self._commit_loop.is_loaded
+        return loaded and self.supervisor is not None and self.supervisor.is_up.is_set()
 
-    def _measure(self) -> None:
-        """Gauges that are read when somebody looks, so that they cost nothing in between."""
-        link, process = self.link, self._process
-        assert link is not None, "wired"
-        assert process is not None, "wired"
+    def _register_gauges(self) -> None:
+        """Register gauges that are computed on each scrape."""
+        session, process = self.session, self._process
+        assert session is not None, "not started"
+        assert process is not None, "not started"
         self.metrics.gauge(BUILD, software(), "agent").set(1)
         self.metrics.gauge(AGENT_RUNS).set_function(self._count_runs)
-        self.metrics.gauge(AGENT_ATTACHED).set_function(lambda: float(link.is_up.is_set()))
+        self.metrics.gauge(AGENT_ATTACHED).set_function(lambda: float(session.is_up.is_set()))
         self.metrics.gauge(AGENT_SUPERVISOR_STARTS).set_function(lambda: float(process.starts))
 
     def _count_runs(self) -> float:
-        return float(self._pump.runtime.view.count(RUN)) if self._pump is not None else 0.0
+        return (
+            float(self._commit_loop.runtime.view.count(RUN))
+            if self._commit_loop is not None
+            else 0.0
+        )

@@ -1,6 +1,7 @@
-"""The configuration of an edge agent: every setting with its unit, default and meaning.
+"""The agent's configuration.
 
-TOML file < environment `INTERTIE_AGENT_*` < flags; see `intertie.config`.
+Flags override `INTERTIE_AGENT_*` environment variables, which override the TOML file. See
+`intertie.config`.
 """
 
 import os
@@ -35,87 +36,94 @@ def _region_id(text: str) -> str:
 
 
 def _site(text: str) -> str:
-    fault = path_fault(text) if text else ""
-    if fault:
-        raise ValueError(fault)
+    problem = path_fault(text) if text else ""
+    if problem:
+        raise ValueError(problem)
     return text
 
 
 def _cores(text: str) -> str:
     try:
         parse_milli(text)
-    except IntertieError as fault:
-        raise ValueError(fault.fields[0].description) from None
+    except IntertieError as error:
+        raise ValueError(error.fields[0].description) from None
     return text
 
 
 class Capacity(Section):
-    """Bounds on what the node offers, for a machine that has other work; 0 = all that was found."""
+    """Limits on the advertised resources, for a machine that has other work. 0 means no limit."""
 
     cpu: Annotated[str, AfterValidator(_cores)] = Field(
-        default="0", description="Cores, such as `2` or `0.5`."
+        default="0", description="CPU cores for all tasks together, such as `2` or `0.5`."
     )
-    memory: Bytes = Field(default=0, ge=0, description="Memory of all tasks together.")
-    disk: Bytes = Field(default=0, ge=0, description="Disk of all tasks together.")
+    memory: Bytes = Field(default=0, ge=0, description="Memory for all tasks together.")
+    disk: Bytes = Field(default=0, ge=0, description="Disk space for all tasks together.")
 
     @property
     def cpu_millis(self) -> int:
-        """Thousandths of a core."""
+        """The CPU limit in thousandths of a core."""
         return parse_milli(self.cpu)
 
 
 class TimingSection(Section):
-    """How long things last. Durations such as `90s` or `5m`."""
+    """Timeouts and intervals, written as durations such as `90s` or `5m`."""
 
     kill: Millis = Field(
         default=of_text("10s"),
         gt=0,
-        description="Within which a kill is verified; the region's `timing.kill` may not be less.",
+        description=(
+            "Maximum time to kill a run and verify its death. Must not exceed the region's "
+            "`timing.kill`."
+        ),
     )
     delta: Millis = Field(
         default=of_text("1s"),
         ge=0,
-        description="Margin of every lease; that of the region counts where it is more.",
+        description=(
+            "Safety margin subtracted from each lease. The region's value applies if it is larger."
+        ),
     )
     resend: Millis = Field(
         default=of_text("5s"),
         gt=0,
-        description="After which what the region did not acknowledge is told again.",
+        description="Interval at which unacknowledged updates are resent to the region.",
     )
     grace: Millis = Field(
         default=of_text("10s"),
         ge=0,
-        description="Between SIGTERM and SIGKILL at a task's own timeout.",
+        description="Time between SIGTERM and SIGKILL when a task reaches its timeout.",
     )
     reconnect: Millis = Field(
         default=of_text("200ms"),
         gt=0,
-        description="First pause before the region is dialled again.",
+        description="Initial delay before reconnecting to the region.",
     )
-    reconnect_most: Millis = Field(
-        default=of_text("5s"), gt=0, description="Longest such pause; it doubles up to this."
+    reconnect_max: Millis = Field(
+        default=of_text("5s"),
+        gt=0,
+        description="Maximum reconnect delay. The delay doubles after each failed attempt.",
     )
 
     @model_validator(mode="after")
-    def _fit_together(self) -> Self:
-        if self.reconnect_most < self.reconnect:
-            raise ValueError("reconnect_most must be at least reconnect")
+    def _check_reconnect(self) -> Self:
+        if self.reconnect_max < self.reconnect:
+            raise ValueError("reconnect_max must be at least reconnect")
         return self
 
 
 class TaskSection(Section):
-    """Bounds of each task beyond those of its spec."""
+    """Limits that apply to every task in addition to its spec."""
 
     log_bytes: Bytes = Field(
         default=16 << 20,
         ge=65_536,
-        description="Of each stream that are kept: its beginning and its end.",
+        description="Bytes kept of each log stream. A longer log keeps its beginning and its end.",
     )
-    pids: int = Field(default=4_096, ge=1, description="Processes and threads at once.")
+    pids: int = Field(default=4_096, ge=1, description="Maximum number of processes and threads.")
     cgroup: str = Field(
         default="auto",
         pattern="^(auto|none)$",
-        description="`auto`: cgroups where the machine has them; `none`: limits by sampling.",
+        description="`auto` uses cgroups if they are available. `none` enforces limits by sampling.",
     )
 
 
@@ -127,65 +135,78 @@ class Config(Settings):
     )
 
     node: Annotated[str, AfterValidator(_node_id)] = Field(
-        description="Id of this node, the same as in its certificate."
+        description="ID of this node. Must match its certificate."
     )
     region: Annotated[str, AfterValidator(_region_id)] = Field(
-        description="Id of the region that the node belongs to."
+        description="ID of the region that the node belongs to."
     )
     scheduler: str = Field(pattern=r"^\S+:\d+$", description="host:port of the region's scheduler.")
     trust_domain: str = Field(description="The federation's trust domain.")
     site: Annotated[str, AfterValidator(_site)] = Field(
-        default="", description="Jurisdiction path of the node; empty: the region's."
+        default="", description="Jurisdiction path of the node. Defaults to the region's."
     )
     address: str = Field(
         default="",
         pattern=r"^[A-Za-z0-9.:-]{0,253}$",
-        description="Host name or IP address by which the other nodes of the region reach this one;"
-        " empty: the one that its region sees it come from.",
+        description=(
+            "Host name or IP address at which other nodes of the region reach this one. Defaults to "
+            "the source address that the region sees."
+        ),
     )
-    state_dir: Path = Field(description="Where the agent keeps runs, logs and blobs. Absolute.")
+    state_dir: Path = Field(
+        description="Absolute path of the directory for runs, logs and cached blobs."
+    )
     identity_dir: Path = Field(
         description="Directory with key.pem, cert.pem, trust.pem and region-trust.pem."
     )
     renew: bool = Field(
         default=False,
-        description="Have the region renew our certificate; only it can that issued it.",
+        description="Renew the certificate through the region. Works only if the region issued it.",
     )
     metrics_port: int = Field(
-        default=0, ge=0, le=65_535, description="Loopback port of /metrics; 0: any free one."
+        default=0, ge=0, le=65_535, description="Loopback port for /metrics. 0 picks a free port."
     )
     log_level: str = Field(default="INFO", pattern="^(DEBUG|INFO|WARNING|ERROR)$")
     task_path: str = Field(
         default="",
-        description="Directories that come first in the PATH of tasks, separated by colons. Users of "
-        "tasks must be able to enter them.",
+        description=(
+            "Colon-separated directories that come first in the PATH of tasks. The users of tasks "
+            "must be able to enter them."
+        ),
     )
     uid_base: int = Field(
         default=60_000,
         ge=0,
-        description="First user id of the tasks; agents of one machine need disjoint ranges. 0, or "
-        "an agent that is not root: tasks run as the agent's user, and are not kept apart.",
+        description=(
+            "First user ID for tasks. Agents on one machine need disjoint ranges. If it is 0 or the "
+            "agent is not root, tasks run as the agent's user and are not isolated from each other."
+        ),
     )
     uid_count: int = Field(
-        default=1_000, ge=1, le=20_000, description="How many: so many runs at once, at most."
+        default=1_000,
+        ge=1,
+        le=20_000,
+        description="Number of user IDs, which is also the maximum number of concurrent runs.",
     )
     cache: Bytes = Field(
-        default=4 << 30, ge=0, description="Blobs kept for later tasks, in `state_dir`/cache."
+        default=4 << 30, ge=0, description="Size of the blob cache in `state_dir`/cache."
     )
     capacity: Capacity = Capacity()
     timing: TimingSection = TimingSection()
     task: TaskSection = TaskSection()
 
     @model_validator(mode="after")
-    def _can_work(self) -> Self:
+    def _check_paths_and_uids(self) -> Self:
         if not self.state_dir.is_absolute():
-            raise ValueError("state_dir must be an absolute path: tasks are told it")
+            raise ValueError(
+                "state_dir must be an absolute path, because tasks receive paths below it"
+            )
         if self.uid_base + self.uid_count > LAST_UID:
             raise ValueError(f"uid_base + uid_count must be at most {LAST_UID}")
         return self
 
     def as_settings(self) -> AgentSettings:
-        """The same for code, with what this process may do."""
+        """Convert to plain values. Tasks get their own user IDs only if this process is root."""
         may_change_users = os.geteuid() == 0
         return AgentSettings(
             node=self.node,
@@ -212,7 +233,7 @@ class Config(Settings):
             resend_ms=self.timing.resend,
             grace_ms=self.timing.grace,
             reconnect_ms=self.timing.reconnect,
-            reconnect_max_ms=self.timing.reconnect_most,
+            reconnect_max_ms=self.timing.reconnect_max,
             log_bytes=self.task.log_bytes,
             pids=self.task.pids,
             cgroup=self.task.cgroup,

@@ -1,1 +1,1 @@
-"""The agent's way to the world: the region link, the supervisor, probes, files."""
+"""I/O around the agent's core: the effect dispatcher and the connection to the region."""

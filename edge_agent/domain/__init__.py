@@ -1,1 +1,1 @@
-"""What an agent decides, as pure code: runs, fences, samples."""
+"""The agent's decision logic, without I/O. Start with `core`."""

@@ -1,10 +1,9 @@
 """Schedule snapshots of running tasks: request one, offer it, wait for the verdict, repeat.
 
-The first is requested at the start, and each further one an interval after the last verdict. The
-ranks of a gang get their verdicts together, so they take their next snapshots together too.
+The first snapshot is requested when the run starts. Each later one is requested one interval after
+the last verdict. The ranks of a gang receive their verdicts together, so they also take their next
+snapshots together.
 """
-
-from typing import TYPE_CHECKING
 
 from edge_agent.domain.events import (
     RunKey,
@@ -13,75 +12,77 @@ from edge_agent.domain.events import (
     TakeSnapshot,
     checkpoint_offer,
 )
-from edge_agent.domain.run import MS, NodeRun, Phase
-from edge_agent.domain.timers import TimerKind
+from edge_agent.domain.outbox import Outbox
+from edge_agent.domain.run import NodeRun, Phase
+from edge_agent.domain.state import RunStore, Step
+from edge_agent.domain.timers import TimerKind, TimerQueue
 from intertie.model.agent_session import CheckpointVerdict
+from intertie.ports import NS_PER_MS
 from intertie.values import changed
-
-if TYPE_CHECKING:
-    from edge_agent.domain.core import AgentCore
 
 
 class CheckpointScheduler:
-    """See the module's text."""
+    """Keeps at most one snapshot per run in progress or waiting for the region's verdict."""
 
-    def __init__(self, core: "AgentCore") -> None:
-        self._core = core
-        self._looking: set[RunKey] = set()
+    def __init__(self, step: Step, store: RunStore, outbox: Outbox, timers: TimerQueue) -> None:
+        self._step = step
+        self._store = store
+        self._outbox = outbox
+        self._timers = timers
+        self._in_progress: set[RunKey] = set()
 
-    def begin(self, run: NodeRun) -> None:
-        """A run that saves its state is running."""
+    def on_running(self, run: NodeRun) -> None:
+        """Request the first snapshot if the run uses checkpoints."""
         if run.checkpoint_interval_ms:
-            self.due(run)
+            self.request_snapshot(run)
 
-    def _again(self, run: NodeRun) -> None:
-        assert run.checkpoint_interval_ms > 0, f"{run.key} saves nothing"
-        due_ns = self._core.now.boot_ns + run.checkpoint_interval_ms * MS
-        self._core.agenda.add(due_ns, TimerKind.CHECKPOINT, run.key)
+    def on_exit(self, key: RunKey) -> None:
+        """Stop tracking a run. Its final snapshot is collected with its outputs."""
+        self._in_progress.discard(key)
 
-    def due(self, run: NodeRun) -> None:
-        """Request a snapshot, unless one is in progress."""
-        if run.phase is not Phase.RUNNING or run.key in self._looking:
+    def request_snapshot(self, run: NodeRun) -> None:
+        """Request a snapshot, unless one is in progress or waits for its verdict."""
+        if run.phase is not Phase.RUNNING or run.key in self._in_progress:
             return
-        if not self._core.telling.is_unsettled(run.key):
-            self._looking.add(run.key)
-            self._core.emit(self.request(run))
+        if not self._outbox.awaits_verdict(run.key):
+            self._in_progress.add(run.key)
+            self._step.emit(self.next_request(run))
 
-    def request(self, run: NodeRun) -> TakeSnapshot:
-        """Describe the next snapshot of a run."""
-        order, offered = self._core.orders[run.key], run.offer.manifest if run.offer else ""
-        return TakeSnapshot(run.key, run.slot, run.saved_step, order, offered)
+    def next_request(self, run: NodeRun) -> TakeSnapshot:
+        """Return the request for the next snapshot of a run."""
+        command, offered = self._store.commands[run.key], run.offer.manifest if run.offer else ""
+        return TakeSnapshot(run.key, run.slot, run.saved_step, command, offered)
 
-    def looked(self, event: SnapshotTaken) -> None:
-        """What was found."""
-        self._looking.discard(event.key)
-        run = self._core.runs.get(event.key)
+    def on_snapshot(self, event: SnapshotTaken) -> None:
+        """Offer a new snapshot to the region, or schedule another attempt."""
+        self._in_progress.discard(event.key)
+        run = self._store.runs.get(event.key)
         if run is None or not run.is_live:
             return
         if event.saved is None or event.saved.step <= run.saved_step:
-            # A core before this one may have asked, whose commit failed meanwhile.
-            self._again(run)
+            # An old step can be the answer to an earlier core, discarded after a failed commit.
+            self._schedule_next(run)
             return
-        after = self.with_offer(run, event.saved)
-        self._core.put(after)
-        self._core.telling.offered(after)
+        updated = with_offer(run, event.saved)
+        self._store.put(updated)
+        self._outbox.send_offer(updated)
 
-    def with_offer(self, run: NodeRun, saved: SavedCheckpoint) -> NodeRun:
-        """The run with a newer checkpoint to offer."""
-        assert saved.step > run.saved_step, f"{run.key}: step {saved.step} is no news"
-        offer = checkpoint_offer(
-            run.key, saved, run.ran_ms(saved.written_ns), final=not run.is_live
-        )
-        return changed(run, offer=offer)
-
-    def verdict(self, verdict: CheckpointVerdict) -> None:
-        """The region has committed it, or never will: the next one may come."""
-        run = self._core.runs.get(RunKey(verdict.task, verdict.token))
-        if run is None or not self._core.telling.settled(run, verdict.step):
+    def on_verdict(self, verdict: CheckpointVerdict) -> None:
+        """Schedule the next snapshot after the region committed or rejected the last one."""
+        run = self._store.runs.get(RunKey(verdict.task, verdict.token))
+        if run is None or not self._outbox.on_verdict(run, verdict.step):
             return
         if run.phase is Phase.RUNNING:
-            self._again(run)
+            self._schedule_next(run)
 
-    def over(self, key: RunKey) -> None:
-        """The run has ended: its last checkpoint is collected with the rest."""
-        self._looking.discard(key)
+    def _schedule_next(self, run: NodeRun) -> None:
+        assert run.checkpoint_interval_ms > 0, f"{run.key} has no checkpoint interval"
+        due_ns = self._step.now.boot_ns + run.checkpoint_interval_ms * NS_PER_MS
+        self._timers.add(due_ns, TimerKind.CHECKPOINT, run.key)
+
+
+def with_offer(run: NodeRun, saved: SavedCheckpoint) -> NodeRun:
+    """Return the run with an offer for a newer checkpoint."""
+    assert saved.step > run.saved_step, f"{run.key}: step {saved.step} is not new"
+    offer = checkpoint_offer(run.key, saved, run.ran_ms(saved.written_ns), final=not run.is_live)
+    return changed(run, offer=offer)

@@ -1,36 +1,38 @@
-"""What happens to an agent: events in, outward effects out. Values only.
+"""The events that the agent's core handles, and the external effects that it returns.
 
-Instants end in `_ns` and count on the boot clock; `_ms` are durations, or UTC where it is said.
+Fields that end in `_ns` are times on the boot clock. Fields that end in `_ms` are durations, unless
+they are documented as UTC.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from edge_agent.domain.lease import LeaseMargin
 from edge_agent.domain.snapshot import Exit
 from intertie.model.agent_session import CheckpointOffer, FromAgent, FromRegionToAgent, StartRun
 from intertie.model.task import StoredFile
 from intertie.model.token import Token
+from intertie.runtime.effects import Erase, Write
 from intertie.values import Value, field
 
 
 class RunKey(Value, frozen=True, order=True):
-    """One run under one token."""
+    """Identifies one placement of a run: its task and its fencing token."""
 
     task: str
     token: Token
 
     def __hash__(self) -> int:
-        return hash(self.task)  # kept by the text itself; tokens of one task are few
+        return hash(self.task)  # Strings cache their hash, and a task has few tokens.
 
     def __str__(self) -> str:
         return f"{self.task}@{self.token}"
 
 
-# --- the region ----------------------------------------------------------------------------------
+# --- events from the region session ---------------------------------------------------------------
 
 
 class RegionUp(Value, frozen=True, kw_only=True):
-    """The region said welcome on a link."""
+    """A session with the region was opened. `session` numbers the sessions of this process."""
 
     session: int
     jurisdiction: str
@@ -39,35 +41,33 @@ class RegionUp(Value, frozen=True, kw_only=True):
 
 
 class RegionDown(Value, frozen=True, kw_only=True):
-    """The link broke."""
+    """A session with the region was closed."""
 
     session: int
 
 
 class RegionMessage(Value, frozen=True, kw_only=True):
-    """A message by a link (welcomes and log reads are the shell's)."""
+    """A message from the region. The session adapter handles welcomes and log reads itself."""
 
     session: int
     message: FromRegionToAgent
 
 
 class HeartbeatSent(Value, frozen=True, kw_only=True):
-    """The shell sends heartbeat `seq`; `sent_ns` was read before it left, so no lease counts
-    longer.
-    """
+    """Heartbeat `seq` was sent. `sent_ns` is read before sending, so it cannot lengthen a lease."""
 
     seq: int
     sent_ns: int
 
 
-# --- the supervisor
-# ----------------------------------------------------------------------------------
+# --- events from the task driver ------------------------------------------------------------------
 
 
 class ProcessEnd(Value, frozen=True, kw_only=True):
-    """How a run's processes ended: death is verified. `evidence` is for the region to classify.
+    """How the processes of a run ended. Their death has been verified.
 
-    `lost` marks an end that nobody saw: the processes lived no longer than `at_ns`.
+    The region classifies the failure from `evidence`. `lost` means that the exit was not observed,
+    and `at_ns` is only an upper bound.
     """
 
     at_ns: int
@@ -83,7 +83,7 @@ class ProcessEnd(Value, frozen=True, kw_only=True):
 
 
 class Process(Value, frozen=True, kw_only=True):
-    """What the supervisor says of a run. `started_ns` is None until there was a process."""
+    """The observed state of a run. `started_ns` is None until a process has been created."""
 
     key: RunKey
     n: int
@@ -94,28 +94,28 @@ class Process(Value, frozen=True, kw_only=True):
     unkillable: bool = False
     end: ProcessEnd | None = None
     slot: int | None = None
-    """Whose user it runs as; None if that is not known."""
+    """The slot whose user ID the run uses, or None if it is unknown."""
 
 
 class SupervisorUp(Value, frozen=True, kw_only=True):
-    """A supervisor answers; these are all runs that it knows."""
+    """The agent connected to a supervisor. `processes` lists all of its runs."""
 
     incarnation: str
     processes: tuple[Process, ...]
 
 
 class SupervisorDown(Value, frozen=True):
-    """The supervisor is gone or does not answer. Its tasks die with it."""
+    """The supervisor exited or stopped responding. If it exited, its tasks are killed."""
 
 
 class ProcessUpdated(Value, frozen=True):
-    """A reply or a notification of the supervisor."""
+    """The supervisor reported the state of a run."""
 
     process: Process
 
 
 class StartRejected(Value, frozen=True, kw_only=True):
-    """The supervisor did not start a run. `retry` = it may later; else `evidence` says why never."""
+    """A run was not started. Either `retry` is set, or `evidence` describes a permanent failure."""
 
     key: RunKey
     retry: bool
@@ -123,13 +123,13 @@ class StartRejected(Value, frozen=True, kw_only=True):
 
 
 class StopTargetMissing(Value, frozen=True):
-    """The supervisor has no run to stop under this key."""
+    """A stop request failed because the supervisor has no such run."""
 
     key: RunKey
 
 
 class UsageMeasured(Value, frozen=True, kw_only=True):
-    """What a run has used up to an instant."""
+    """The total usage of a run up to `at_ns`. `memory_peak` is in bytes."""
 
     key: RunKey
     at_ns: int
@@ -137,27 +137,25 @@ class UsageMeasured(Value, frozen=True, kw_only=True):
     memory_peak: int
 
 
-# --- files ---------------------------------------------------------------------------------------
+# --- events from file transfers -------------------------------------------------------------------
 
 
 class Staged(Value, frozen=True, kw_only=True):
-    """Files and checkpoint are in place."""
+    """The run's files and checkpoint are in its directories."""
 
     key: RunKey
     resumed_step: int
 
 
 class StagingFailed(Value, frozen=True, kw_only=True):
-    """Files or checkpoint cannot be brought here."""
+    """The run's files or checkpoint could not be staged."""
 
     key: RunKey
     message: str
 
 
 class SavedCheckpoint(Value, frozen=True, kw_only=True):
-    """A complete checkpoint of a run is in the region's blob root; `written_ns` is when it was
-    complete.
-    """
+    """A complete checkpoint in the region's blob store. The task finished it at `written_ns`."""
 
     step: int
     manifest: str
@@ -167,39 +165,59 @@ class SavedCheckpoint(Value, frozen=True, kw_only=True):
 
 
 class SnapshotTaken(Value, frozen=True, kw_only=True):
-    """The answer to TakeSnapshot: what was found and uploaded, if anything."""
+    """The result of `TakeSnapshot`. `saved` is None if nothing was uploaded."""
 
     key: RunKey
     saved: SavedCheckpoint | None
 
 
 class Collected(Value, frozen=True, kw_only=True):
-    """What an ended run left is in the region's blob root."""
+    """The outputs, logs and final snapshot of an ended run are in the region's blob store."""
 
     key: RunKey
     outputs: tuple[StoredFile, ...] = ()
     logs: tuple[StoredFile, ...] = ()
     saved: SavedCheckpoint | None = None
     output_error: str = ""
-    """Why an output is missing, empty if none is."""
+    """Why an output is missing. Empty if all outputs were stored."""
     warning: str = ""
     """What was left out of the outputs or logs; does not fail the run."""
     tail: str = ""
-    """The digest of its last words, for the signature of a failure; empty if it said nothing."""
+    """Digest of the end of the log, used to recognize repeated failures. Empty without output."""
 
 
-# --- effects -------------------------------------------------------------------------------------
+Event = (
+    RegionUp
+    | RegionDown
+    | RegionMessage
+    | HeartbeatSent
+    | SupervisorUp
+    | SupervisorDown
+    | ProcessUpdated
+    | StartRejected
+    | StopTargetMissing
+    | UsageMeasured
+    | Staged
+    | StagingFailed
+    | SnapshotTaken
+    | Collected
+)
+EventSink = Callable[[Event], None]
+"""Queues an event for the core."""
+
+
+# --- external effects -----------------------------------------------------------------------------
 
 
 class ToRegion(Value, frozen=True, kw_only=True):
-    """Outward: a message by this link; lost if it is no more."""
+    """Send a message in this session. The message is dropped if the session has closed."""
 
     session: int
     message: FromAgent
 
 
 class Stage(Value, frozen=True):
-    """Outward: bring files and checkpoint here. Answered by Staged or StagingFailed."""
+    """Download the run's files and checkpoint. Results in `Staged` or `StagingFailed`."""
 
     key: RunKey
     command: StartRun
@@ -207,14 +225,14 @@ class Stage(Value, frozen=True):
 
 
 class CancelStaging(Value, frozen=True):
-    """Outward: end all work on a run's files; its answers are no longer wanted."""
+    """Cancel the file transfer of a run."""
 
     key: RunKey
 
 
 class StartProcess(Value, frozen=True):
-    """Outward: start the process, under a deadline for `move` runs. Answered by ProcessUpdated or
-    StartRejected.
+    """Start a run. Only `move` runs have a deadline. Results in `ProcessUpdated` or
+    `StartRejected`.
     """
 
     key: RunKey
@@ -222,12 +240,14 @@ class StartProcess(Value, frozen=True):
     slot: int
     deadline_ns: int | None
     supervisor: str
-    """The life that it is for. A later one must not get it: the run is lost by then."""
+    """Only this supervisor incarnation may start the run. For a later one, the run counts as lost.
+    """
 
 
 class StopProcess(Value, frozen=True, kw_only=True):
-    """Outward: SIGTERM now, SIGKILL after `notice_ms`. Answered by ProcessUpdated or
-    StopTargetMissing.
+    """Send SIGTERM now and SIGKILL after `notice_ms`.
+
+    Results in `ProcessUpdated` or `StopTargetMissing`.
     """
 
     key: RunKey
@@ -237,22 +257,22 @@ class StopProcess(Value, frozen=True, kw_only=True):
 
 
 class ExtendDeadline(Value, frozen=True):
-    """Outward: the deadline of all live `move` runs is now this."""
+    """Set the deadline of all live `move` runs."""
 
     deadline_ns: int
 
 
 class MeasureUsage(Value, frozen=True):
-    """Outward: ask what a run has used. Answered by Measured, or not."""
+    """Measure the usage of a run. Results in `UsageMeasured`, or in no event if it fails."""
 
     key: RunKey
     n: int
 
 
 class TakeSnapshot(Value, frozen=True):
-    """Outward: upload the next snapshot, once there is one. Answered by SnapshotTaken.
+    """Wait for the next complete snapshot and upload it. Results in `SnapshotTaken`.
 
-    `above_step` numbers the last snapshot; `offered` is its manifest, if this run took it.
+    `above_step` is the number of the last snapshot. `offered` is its manifest, if this run took it.
     """
 
     key: RunKey
@@ -263,7 +283,7 @@ class TakeSnapshot(Value, frozen=True):
 
 
 class Collect(Value, frozen=True):
-    """Outward: upload outputs, logs and the final snapshot. Answered by Collected."""
+    """Upload the outputs, logs and final snapshot of a run. Results in `Collected`."""
 
     key: RunKey
     command: StartRun
@@ -273,18 +293,31 @@ class Collect(Value, frozen=True):
 
 
 class PurgeRun(Value, frozen=True):
-    """Outward: nothing of the run is needed here any longer: supervisor's record, directories,
-    logs.
-    """
+    """Delete the supervisor's record of a run, its directories and its logs."""
 
     key: RunKey
     n: int
 
 
+ExternalEffect = (
+    ToRegion
+    | Stage
+    | CancelStaging
+    | StartProcess
+    | StopProcess
+    | ExtendDeadline
+    | MeasureUsage
+    | TakeSnapshot
+    | Collect
+    | PurgeRun
+)
+Effect = Write | Erase | ExternalEffect
+
+
 def checkpoint_offer(
     key: RunKey, saved: SavedCheckpoint, written_boot_ms: int, *, final: bool
 ) -> CheckpointOffer:
-    """The offer of a saved checkpoint; `written_boot_ms` counts from the run's start."""
+    """Build the offer for a saved checkpoint. `written_boot_ms` counts from the run's start."""
     return CheckpointOffer(
         task=key.task,
         token=key.token,

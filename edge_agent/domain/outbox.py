@@ -1,30 +1,30 @@
-"""What the region still has to be told, and again until it acknowledges.
+"""Outbox of run updates, resent until the region acknowledges them.
 
-The order on a link is what the region's books rest on: samples by number, then the newest
-checkpoint, then the end. A window bounds what is on its way for one run; a link that comes back
-starts over from what was acknowledged. Must not decide what is true, only who has heard it.
+The region's accounting depends on the order of a run's messages in a session: usage samples by
+interval number, then the newest checkpoint offer, then the final update. A new session resends
+everything that is not acknowledged.
 """
 
 from collections import deque
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from edge_agent.domain.events import RunKey, ToRegion
-from edge_agent.domain.run import NodeRun, Phase, run_update
-from intertie.model.agent_session import FromAgent, UsageSample
+from edge_agent.domain.run import NodeRun, Phase, rejection_update, run_update
+from edge_agent.domain.state import SAMPLE, SHARD, Step
+from intertie.model.agent_session import AckUsage, FromAgent, UsageSample
 from intertie.model.states import RunState
+from intertie.ports import NS_PER_MS
+from intertie.runtime.effects import Erase, Write
 from intertie.values import changed
 
-if TYPE_CHECKING:
-    from edge_agent.domain.core import AgentCore
-
 WINDOW = 64
-"""Samples of one run that may be unacknowledged on a link."""
+"""Maximum number of unacknowledged samples of one run that are sent in a session."""
 
 
 @dataclass(slots=True)
-class _Told:
-    """What one run's region has been sent on this link."""
+class _Sent:
+    """The messages about one run that were sent in the current session."""
 
     state: RunState | None = None
     samples: int = 0
@@ -35,153 +35,193 @@ class _Told:
 
 
 class Outbox:
-    """See the module's text."""
+    """Tracks which messages the region has received, and stores unacknowledged usage samples."""
 
-    def __init__(self, core: "AgentCore", *, resend_ms: int) -> None:
-        self._core = core
-        self._resend_ns = resend_ms * 1_000_000
-        self._told: dict[RunKey, _Told] = {}
-        self._open: set[RunKey] = set()
-        self._unsettled: set[RunKey] = set()
-        self.samples: dict[RunKey, deque[UsageSample]] = {}
-        """Samples that are not acknowledged, by run."""
-        self.link = 0
+    def __init__(self, step: Step, runs: Mapping[RunKey, NodeRun], *, resend_ms: int) -> None:
+        self._step = step
+        self._runs = runs
+        self._resend_ns = resend_ms * NS_PER_MS
+        self._sent: dict[RunKey, _Sent] = {}
+        self._awaiting_reply: set[RunKey] = set()
+        self._awaiting_verdict: set[RunKey] = set()
+        self._samples: dict[RunKey, deque[UsageSample]] = {}
+        self.session = 0
+        """Number of the open session with the region, or 0 if there is none."""
         self.next_ns: int | None = None
+        """Boot-clock time at which `resend_overdue` is due."""
 
-    def attached(self, link: int) -> None:
-        """The region listens: tell everything that it may lack."""
-        assert link > self.link, f"link {link} is not newer than {self.link}"
-        self.link = link
-        self._told.clear()
-        for run in list(self._core.runs.values()):
+    def on_session_opened(self, session: int) -> None:
+        """Send everything that the region may be missing."""
+        assert session > self.session, f"session {session} is not newer than {self.session}"
+        self.session = session
+        self._sent.clear()
+        for run in list(self._runs.values()):
             self.flush(run)
 
-    def detached(self) -> None:
-        """Nobody listens; what is unacknowledged stays."""
-        self.link = 0
-        self._open.clear()
+    def on_session_closed(self) -> None:
+        """Stop sending. Unacknowledged messages are kept for the next session."""
+        self.session = 0
+        self._awaiting_reply.clear()
         self.next_ns = None
 
-    def say(self, message: FromAgent) -> None:
-        """Send one message; lost if nobody listens."""
-        if self.link:
-            self._core.emit(ToRegion(session=self.link, message=message))
+    def send_rejection(self, key: RunKey, evidence: Mapping[str, str]) -> None:
+        """Report a run that is not stored here as ended, with an empty final sample. Not resent."""
+        now_ms = self._step.now.utc_ms
+        self._send(
+            UsageSample(
+                task=key.task,
+                token=key.token,
+                interval=1,
+                start_ms=now_ms,
+                end_ms=now_ms,
+                boot_ms=0,
+                cpu_used_ms=0,
+                memory_peak=0,
+                final=True,
+            )
+        )
+        self._send(rejection_update(key.task, key.token, now_ms, evidence))
 
-    def unkillable(self, run: NodeRun) -> None:
-        """Say once on a link that a run cannot be killed: the region may answer by ordering it."""
-        told = self._told.setdefault(run.key, _Told())
-        if not told.unkillable:
-            told.unkillable = True
-            self.say(changed(run_update(run), evidence={"unkillable": "1"}))
+    def send_unkillable(self, run: NodeRun) -> None:
+        """Report that a run cannot be killed.
 
-    def kept(self, sample: UsageSample, key: RunKey) -> None:
-        """There is one more sample."""
-        waiting = self.samples.setdefault(key, deque())
-        assert not waiting or sample.interval == waiting[-1].interval + 1, f"{key}: a gap"
-        waiting.append(sample)
+        This is sent once per session. The region may reply with a stop command, so repeating the
+        report would cause an endless exchange.
+        """
+        sent = self._sent.setdefault(run.key, _Sent())
+        if not sent.unkillable:
+            sent.unkillable = True
+            self._send(changed(run_update(run), evidence={"unkillable": "1"}))
 
-    def offered(self, run: NodeRun) -> None:
-        """A checkpoint waits for its verdict."""
-        assert run.offer is not None, f"{run.key} offers nothing"
-        assert run.key not in self._unsettled, f"{run.key}: two checkpoints are on their way"
-        self._unsettled.add(run.key)
+    def send_offer(self, run: NodeRun) -> None:
+        """Send the run's checkpoint offer, and resend it until the verdict arrives."""
+        assert run.offer is not None, f"{run.key} has no checkpoint offer"
+        assert run.key not in self._awaiting_verdict, f"{run.key} already waits for a verdict"
+        self._awaiting_verdict.add(run.key)
         self.flush(run)
 
-    def flush(self, run: NodeRun, *, again: bool = False) -> None:
-        """Send what the region was not sent; `again` also what it did not acknowledge."""
-        if not self.link:
-            return
-        if again:
-            self._told.pop(run.key, None)
-        told = self._told.setdefault(run.key, _Told())
-        before = len(self._core.effects)
-        self._flush_samples(run, told)
-        self._flush_offer(run, told)
-        self._flush_state(run, told)
-        if len(self._core.effects) > before:
-            told.sent_ns = self._core.now.boot_ns
-        self._watch(run)
-
-    def _flush_samples(self, run: NodeRun, told: _Told) -> None:
-        waiting = self.samples.get(run.key)
-        if not waiting:
-            return
-        last = waiting[0].interval - 1 + WINDOW
-        assert waiting[-1].interval <= run.intervals, f"{run.key}: a sample that was never cut"
-        for sample in waiting:
-            if sample.interval > last:
-                return
-            if sample.interval > told.samples:
-                self.say(sample)
-                told.samples = sample.interval
-
-    def _flush_offer(self, run: NodeRun, told: _Told) -> None:
-        offer = run.offer
-        # Also after a restart of the agent, which does not remember whether the verdict came.
-        if offer is not None and offer.step > told.offer_step:
-            self.say(offer)
-            told.offer_step = offer.step
-
-    def _flush_state(self, run: NodeRun, told: _Told) -> None:
-        update = run_update(run)
-        if update.state is not RunState.ENDED:
-            if told.state is not update.state:
-                self.say(update)
-                told.state = update.state
-            return
-        waiting = self.samples.get(run.key)
-        assert not waiting or waiting[-1].final, f"{run.key} ended without a last sample"
-        if not told.end and (not waiting or told.samples >= run.intervals):
-            self.say(update)
-            told.end = True
-
-    def _watch(self, run: NodeRun) -> None:
-        """Look again after a while if an answer is due."""
-        due = run.phase is Phase.ENDED or run.key in self._unsettled or run.key in self.samples
-        if not due:
-            self._open.discard(run.key)
-            return
-        self._open.add(run.key)
-        if self.next_ns is None:
-            self.next_ns = self._core.now.boot_ns + self._resend_ns
-
-    def usage_acked(self, run: NodeRun, interval: int) -> list[UsageSample]:
-        """Samples that are durable at the region: they may go."""
-        waiting = self.samples.get(run.key)
-        gone: list[UsageSample] = []
-        while waiting and waiting[0].interval <= interval:
-            gone.append(waiting.popleft())
-        if not waiting:
-            self.samples.pop(run.key, None)
-        return gone
-
-    def settled(self, run: NodeRun, step: int) -> bool:
-        """The verdict on a checkpoint came; False if it was not waited for."""
-        if run.offer is None or run.offer.step != step or run.key not in self._unsettled:
+    def on_verdict(self, run: NodeRun, step: int) -> bool:
+        """Record the verdict on a checkpoint. Return False if no offer was waiting for it."""
+        if run.offer is None or run.offer.step != step or run.key not in self._awaiting_verdict:
             return False
-        self._unsettled.discard(run.key)
+        self._awaiting_verdict.discard(run.key)
         return True
 
-    def is_unsettled(self, key: RunKey) -> bool:
-        """Whether a checkpoint of a run waits for its verdict."""
-        return key in self._unsettled
+    def awaits_verdict(self, key: RunKey) -> bool:
+        """Return whether a checkpoint offer of the run is waiting for its verdict."""
+        return key in self._awaiting_verdict
 
-    def forgotten(self, key: RunKey) -> list[UsageSample]:
-        """The region needs nothing more of a run."""
-        self._told.pop(key, None)
-        self._open.discard(key)
-        self._unsettled.discard(key)
-        return list(self.samples.pop(key, ()))
+    def add_samples(self, samples: Iterable[UsageSample]) -> None:
+        """Write new samples to the journal and queue them. They stay there until acknowledged."""
+        for sample in samples:
+            self.queue_sample(sample)
+            self._step.emit(Write(SHARD, SAMPLE, _row_key(sample), sample))
 
-    def tick(self) -> None:
-        """Tell again what was not answered in time."""
-        now_ns = self._core.now.boot_ns
+    def queue_sample(self, sample: UsageSample) -> None:
+        """Queue a sample for the next `flush`, without writing it to the journal."""
+        key = RunKey(sample.task, sample.token)
+        queue = self._samples.setdefault(key, deque())
+        assert not queue or sample.interval == queue[-1].interval + 1, f"{key}: gap in the samples"
+        queue.append(sample)
+
+    def on_usage_ack(self, ack: AckUsage) -> None:
+        """Delete the samples that the region has stored, and send the next ones."""
+        run = self._runs.get(RunKey(ack.task, ack.token))
+        if run is None:
+            return
+        queue = self._samples.get(run.key)
+        while queue and queue[0].interval <= ack.interval:
+            self._step.emit(Erase(SHARD, SAMPLE, _row_key(queue.popleft())))
+        if not queue:
+            self._samples.pop(run.key, None)
+        self.flush(run)
+
+    def purge(self, key: RunKey) -> None:
+        """Delete everything about a run whose end the region has acknowledged."""
+        self._sent.pop(key, None)
+        self._awaiting_reply.discard(key)
+        self._awaiting_verdict.discard(key)
+        for sample in self._samples.pop(key, ()):
+            self._step.emit(Erase(SHARD, SAMPLE, _row_key(sample)))
+
+    def flush(self, run: NodeRun, *, resend: bool = False) -> None:
+        """Send the run's unsent messages. With `resend`, also repeat the unacknowledged ones."""
+        if not self.session:
+            return
+        if resend:
+            self._sent.pop(run.key, None)
+        sent = self._sent.setdefault(run.key, _Sent())
+        effects_before = len(self._step.effects)
+        self._flush_samples(run, sent)
+        self._flush_offer(run, sent)
+        self._flush_state(run, sent)
+        if len(self._step.effects) > effects_before:
+            sent.sent_ns = self._step.now.boot_ns
+        self._schedule_resend(run)
+
+    def resend_overdue(self) -> None:
+        """Resend the messages that were not acknowledged within the resend interval."""
+        now_ns = self._step.now.boot_ns
         if self.next_ns is None or now_ns < self.next_ns:
             return
         self.next_ns = None
-        for key in sorted(self._open):
-            run, told = self._core.runs.get(key), self._told.get(key)
-            if run is None or told is None:
-                self._open.discard(key)
+        for key in sorted(self._awaiting_reply):
+            run, sent = self._runs.get(key), self._sent.get(key)
+            if run is None or sent is None:
+                self._awaiting_reply.discard(key)
                 continue
-            self.flush(run, again=told.sent_ns + self._resend_ns <= now_ns)
+            self.flush(run, resend=sent.sent_ns + self._resend_ns <= now_ns)
+
+    def _send(self, message: FromAgent) -> None:
+        if self.session:
+            self._step.emit(ToRegion(session=self.session, message=message))
+
+    def _flush_samples(self, run: NodeRun, sent: _Sent) -> None:
+        queue = self._samples.get(run.key)
+        if not queue:
+            return
+        window_end = queue[0].interval - 1 + WINDOW
+        assert queue[-1].interval <= run.intervals, f"{run.key}: sample beyond the last interval"
+        for sample in queue:
+            if sample.interval > window_end:
+                return
+            if sample.interval > sent.samples:
+                self._send(sample)
+                sent.samples = sample.interval
+
+    def _flush_offer(self, run: NodeRun, sent: _Sent) -> None:
+        offer = run.offer
+        # The offer is also resent after an agent restart, because verdicts are not stored.
+        if offer is not None and offer.step > sent.offer_step:
+            self._send(offer)
+            sent.offer_step = offer.step
+
+    def _flush_state(self, run: NodeRun, sent: _Sent) -> None:
+        update = run_update(run)
+        if update.state is not RunState.ENDED:
+            if sent.state is not update.state:
+                self._send(update)
+                sent.state = update.state
+            return
+        queue = self._samples.get(run.key)
+        assert not queue or queue[-1].final, f"{run.key} ended without a final sample"
+        if not sent.end and (not queue or sent.samples >= run.intervals):
+            self._send(update)
+            sent.end = True
+
+    def _schedule_resend(self, run: NodeRun) -> None:
+        key = run.key
+        expects_reply = (
+            run.phase is Phase.ENDED or key in self._awaiting_verdict or key in self._samples
+        )
+        if not expects_reply:
+            self._awaiting_reply.discard(key)
+            return
+        self._awaiting_reply.add(key)
+        if self.next_ns is None:
+            self.next_ns = self._step.now.boot_ns + self._resend_ns
+
+
+def _row_key(sample: UsageSample) -> str:
+    """Return the journal key of a sample. The keys of one run sort by interval."""
+    return f"{sample.task}@{sample.token}/{sample.interval:08d}"

@@ -1,13 +1,7 @@
-"""A run as its node keeps it, and how it moves: pure functions from a run to the changed run.
+"""The node's record of a run, and pure functions that change it.
 
-**Phases.** STAGING: accepted, files and checkpoint are on their way. STARTING: handed to the
-supervisor, or (`move`) waiting for a lease to start under. RUNNING: the supervisor has seen the
-program run. STOPPING: a stop was ordered. COLLECTING: every process is dead, that is verified;
-outputs and logs go to the region's blob root. ENDED: the region is told until it acknowledges; then
-the row is erased.
-
-What is persisted is what the supervisor cannot tell again: the order, the stop, the samples, the
-end.
+The journal stores what the supervisor cannot report again: the start command, the stop reason, the
+usage samples and the result.
 """
 
 from collections.abc import Mapping
@@ -18,16 +12,23 @@ from intertie.model.agent_session import AgentRunUpdate, CheckpointOffer, StartR
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import StoredFile
 from intertie.model.token import Token
+from intertie.ports import NS_PER_MS
 from intertie.values import Value, changed, field
 
-MS = 1_000_000
-
 _HARMLESS = frozenset({"leftovers"})
-"""Evidence that is no cause of a failure: processes that outlived the first one were killed."""
+"""Evidence that does not indicate a failure: processes that outlived the main one were killed."""
 
 
 class Phase(StrEnum):
-    """See the module's text."""
+    """The phase of a run on its node.
+
+    - STAGING: accepted; its files and checkpoint are being downloaded.
+    - STARTING: sent to the supervisor, or waiting for a heartbeat acknowledgement or a lease.
+    - RUNNING: the supervisor has executed the program.
+    - STOPPING: a stop was requested.
+    - COLLECTING: all processes are verified dead; outputs and logs are being uploaded.
+    - ENDED: reported to the region until it acknowledges, then deleted.
+    """
 
     STAGING = "STAGING"
     STARTING = "STARTING"
@@ -54,7 +55,7 @@ REPORTED_STATE: Mapping[Phase, RunState] = {
     Phase.COLLECTING: RunState.STOPPING,
     Phase.ENDED: RunState.ENDED,
 }
-"""What the region is told; only an end that has been collected is an end."""
+"""The state that is reported to the region. A run is ENDED only after it has been collected."""
 
 
 class Stop(Value, frozen=True, kw_only=True):
@@ -64,9 +65,15 @@ class Stop(Value, frozen=True, kw_only=True):
     reason: str
     notice_ms: int
 
+    @property
+    def evidence(self) -> Mapping[str, str]:
+        """The evidence for a run that this stop ends before it has a process."""
+        name = "superseded" if self.outcome is Outcome.SUPERSEDED else "stopped"
+        return {name: self.reason or "1"}
+
 
 class End(Value, frozen=True, kw_only=True):
-    """How a run ended; `run_ms` by the boot clock, `at_ms` UTC."""
+    """How a run ended. `run_ms` is measured on the boot clock, and `at_ms` is UTC."""
 
     at_ms: int
     run_ms: int
@@ -79,16 +86,18 @@ class End(Value, frozen=True, kw_only=True):
 
     @property
     def succeeded(self) -> bool:
-        """Whether it did its work: exit code 0, and nothing seen that says otherwise."""
+        """Whether the exit code is 0 and no evidence indicates a failure."""
         return self.exit_code == 0 and self.evidence.keys() <= _HARMLESS
 
 
 class NodeRun(Value, frozen=True, kw_only=True):
-    """One run. `slot` names its user and ports on this node, `supervisor` the life it is meant for.
+    """One run on this node.
 
-    Time runs on a line of its own: UTC at the start plus the boot clock since, so that no step of
-    the wall clock makes an interval longer, shorter or twice. `sampled_ms` and `sampled_cpu_ms` are
-    what samples up to `intervals` have told.
+    `slot` determines its user ID and port. `supervisor` is the incarnation that may start it.
+    `sampled_ms` and `sampled_cpu_ms` are the totals of the first `intervals` usage samples.
+
+    A run's timestamps are its UTC start time plus elapsed boot-clock time. A step of the wall clock
+    therefore cannot stretch, shorten or repeat an interval.
     """
 
     key: RunKey
@@ -113,59 +122,54 @@ class NodeRun(Value, frozen=True, kw_only=True):
 
     @property
     def is_live(self) -> bool:
-        """Whether it may have a process, now or later."""
+        """Whether the run has a process or may still get one."""
         return self.phase not in (Phase.COLLECTING, Phase.ENDED)
 
     @property
     def saved_step(self) -> int:
-        """The step above which a checkpoint is news."""
+        """The newest checkpoint step that was restored or offered."""
         return max(self.resumed_step, self.offer.step if self.offer is not None else 0)
 
     def ran_ms(self, at_ns: int) -> int:
-        """Run time up to an instant of the boot that it runs in."""
-        return max(0, at_ns - self.started_ns) // MS if self.started_ns else 0
-
-    def with_end(self, end: End, *, started_ms: int) -> "NodeRun":
-        """An ended run that never started: with its end, and the start that it is told to have."""
-        assert self.phase is Phase.ENDED, f"{self.key} is {self.phase}"
-        return changed(self, end=end, started_ms=started_ms)
+        """Return the run time up to `at_ns`, which must be from the boot that started the run."""
+        return max(0, at_ns - self.started_ns) // NS_PER_MS if self.started_ns else 0
 
 
 def after_boot(run: NodeRun, boot_id: str) -> NodeRun:
-    """The run as it is told of under a boot: what could not be killed under an earlier one is dead.
+    """Remove the `unkillable` evidence from a run of an earlier boot.
 
-    Without this the region would wait for ever for a death that the boot has proven.
+    A reboot proves that the processes are dead. Otherwise the region would wait forever.
     """
     end = run.end
     if end is None or run.boot_id in ("", boot_id) or "unkillable" not in end.evidence:
         return run
-    left = {name: seen for name, seen in end.evidence.items() if name != "unkillable"}
-    return changed(run, end=changed(end, evidence=left))
+    evidence = {name: value for name, value in end.evidence.items() if name != "unkillable"}
+    return changed(run, end=changed(end, evidence=evidence))
 
 
-def new_run(order: StartRun, slot: int, supervisor: str) -> NodeRun:
-    """A run as it begins here. Without files and checkpoint there is nothing to stage."""
-    bare = not order.execution.files and order.checkpoint is None
+def new_run(command: StartRun, slot: int, supervisor: str) -> NodeRun:
+    """Create the record of an accepted run. It skips STAGING if it has no files or checkpoint."""
+    nothing_to_stage = not command.execution.files and command.checkpoint is None
     return NodeRun(
-        key=RunKey(order.task, order.token),
-        n=order.run,
+        key=RunKey(command.task, command.token),
+        n=command.run,
         slot=slot,
         supervisor=supervisor,
-        is_move=order.is_move,
-        checkpoint_interval_ms=order.checkpoint_interval_ms,
-        phase=Phase.STARTING if bare else Phase.STAGING,
+        is_move=command.is_move,
+        checkpoint_interval_ms=command.checkpoint_interval_ms,
+        phase=Phase.STARTING if nothing_to_stage else Phase.STAGING,
     )
 
 
 def transition(run: NodeRun, phase: Phase, **changes: object) -> NodeRun:
-    """The run in another phase; a move that the table lacks is our own bug."""
+    """Return the run in a new phase. The transition must be in `TRANSITIONS`."""
     assert phase in TRANSITIONS[run.phase], f"{run.key}: {run.phase} -> {phase}"
-    assert run.end is None or phase is Phase.ENDED, f"{run.key}: moved on after its end"
+    assert run.end is None or phase is Phase.ENDED, f"{run.key} has already ended"
     return changed(run, phase=phase, **changes)
 
 
 def run_update(run: NodeRun) -> AgentRunUpdate:
-    """What the region is told of a run."""
+    """Build the status update for the region."""
     end = run.end if run.phase is Phase.ENDED else None
     if end is None:
         return AgentRunUpdate(
@@ -199,7 +203,7 @@ def run_update(run: NodeRun) -> AgentRunUpdate:
 def rejection_update(
     task: str, token: Token, at_ms: int, evidence: Mapping[str, str]
 ) -> AgentRunUpdate:
-    """The end of a run that never was one here."""
+    """Build the final update for a run that this node did not accept."""
     return AgentRunUpdate(
         task=task, token=token, state=RunState.ENDED, ended_ms=at_ms, evidence=evidence
     )

@@ -1,17 +1,17 @@
-"""What an agent is told at its start, in the units that code counts in.
+"""The agent's settings as plain values, built by `edge_agent.config`.
 
-Plain values, apart from how people write them: the link's process holds these and not the library
-that checked them, which would be a seventh of its memory. `edge_agent.config` makes them.
+The agent process uses these so that it need not load the validation library, which would take a
+seventh of its memory.
 """
 
 from intertie.values import Value
 
 
 class Settings(Value, frozen=True, kw_only=True):
-    """See `edge_agent.config` for what each is for. Durations in ms, sizes in bytes.
+    """Durations are in ms and sizes in bytes. `edge_agent.config` describes each field.
 
-    `first_uid` None = tasks run as the agent's own user. `cpu`, `memory` and `disk` bound what is
-    offered; 0 = all that was found.
+    If `first_uid` is None, tasks run as the agent's own user. `cpu`, `memory` and `disk` limit the
+    advertised capacity; 0 means no limit.
     """
 
     node: str

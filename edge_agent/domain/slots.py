@@ -1,21 +1,21 @@
-"""Slots: small numbers that tell the live runs of a node apart (users, ports).
+"""Allocate slots: small numbers that give each run of a node its own user ID and port.
 
-Given out round robin, so that what a run may have left under its user's name outside of its own
-directories is not the next run's at once.
+Slots are allocated round robin. This delays the reuse of a user ID, which may still own files that
+an earlier run left outside its directories.
 """
 
 
 class Slots:
-    """Numbers 0 to count-1; a number is free again when its run is forgotten."""
+    """The numbers 0 to `count - 1`. A slot is released when its run is purged."""
 
     def __init__(self, count: int) -> None:
-        assert count > 0, "a node without slots can run nothing"
+        assert count > 0, "a node needs at least one slot"
         self._count = count
         self._taken: set[int] = set()
         self._last = -1
 
     def allocate(self) -> int | None:
-        """Take a free slot, None if there is none."""
+        """Take the next free slot, or return None if all are taken."""
         for step in range(1, self._count + 1):
             slot = (self._last + step) % self._count
             if slot not in self._taken:
@@ -24,20 +24,22 @@ class Slots:
         return None
 
     def claim(self, slot: int | None) -> int | None:
-        """Take the slot that a run has, or any if that is not known; None if there is none."""
+        """Take `slot` if it is given and free, or else the next free slot. Return None if all are
+        taken.
+        """
         if slot is None or slot in self._taken:
             return self.allocate()
         self.take(slot)
         return slot
 
     def take(self, slot: int) -> None:
-        """Take a given slot, of a run that was loaded; it may be of a larger pool than today's."""
-        assert slot >= 0, f"slot {slot} is none"
-        assert slot not in self._taken, f"slot {slot} is taken twice"
+        """Take a specific slot. It may exceed `count` if the configuration has changed."""
+        assert slot >= 0, f"slot {slot} is negative"
+        assert slot not in self._taken, f"slot {slot} is already taken"
         self._taken.add(slot)
         self._last = slot
 
     def release(self, slot: int) -> None:
-        """The run is forgotten."""
+        """Make a slot available again."""
         assert slot in self._taken, f"slot {slot} is not taken"
         self._taken.remove(slot)

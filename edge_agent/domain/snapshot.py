@@ -56,9 +56,9 @@ class Exit(Value, frozen=True, kw_only=True):
 
 
 class Selection(Value, frozen=True, kw_only=True):
-    """What to save. `files` is None if nothing may be saved; `warning` is for the user.
+    """The files to save, or None if nothing may be saved. `warning` is shown to the user.
 
-    A `provisional` snapshot had not settled. It is kept only for lack of a better one.
+    A `provisional` snapshot had not settled. It is kept only because there is no better one.
     """
 
     files: tuple[Observed, ...] | None
@@ -67,7 +67,7 @@ class Selection(Value, frozen=True, kw_only=True):
 
 
 def is_log(path: str) -> bool:
-    """Whether a file is typically open or growing all the time, and so delays no snapshot."""
+    """Return whether a file looks like a log. Logs change constantly and do not delay snapshots."""
     return _LOG.search(path) is not None
 
 
@@ -131,20 +131,20 @@ class SnapshotPolicy(Value, frozen=True, kw_only=True):
                 return Selection(files=None, warning=f"{_paths(torn)} was incomplete")
             omitted, recent = omitted | torn, (recent | torn) - temporary
             warning = f"left out the incomplete {_paths(omitted)}"
-        kept = tuple(file for file in files if file not in omitted)
+        selected = tuple(file for file in files if file not in omitted)
         # Lightning keeps the whole state in each .ckpt file.
         recent = {f for f in recent if not (f.intact and f.entry.path.endswith(".ckpt"))}
         # A link such as `last.ckpt` appears atomically, so only its target has to settle.
-        recent = {f for f in recent if not _links_into(f.entry, kept)}
+        recent = {f for f in recent if not _links_into(f.entry, selected)}
         others = {f for f in state if f.intact or (f.entry.is_file and not killed)}
         others = others.difference(omitted, *steps)
         is_single_file = recent == others and len(recent) == 1 and all(f.intact for f in recent)
         if not is_deleting and (not recent or is_single_file):
-            return Selection(files=kept, warning=warning)
+            return Selection(files=selected, warning=warning)
         unsettled = "the task was killed less than checkpoint.settle after the last change"
         if killed and not self.has_good:
             warning = "; ".join(filter(None, (warning, f"it may be incomplete: {unsettled}")))
-            return Selection(files=kept, warning=warning, provisional=True)
+            return Selection(files=selected, warning=warning, provisional=True)
         return Selection(files=None, warning=unsettled)
 
 
@@ -177,17 +177,17 @@ def _wrote_after(state: Sequence[Observed], stopped_ms: float) -> bool:
 
 
 def _steps(state: Sequence[Observed]) -> list[set[Observed]]:
-    """Group entries such as `checkpoint-500/*` by their step number, last written last."""
+    """Group entries such as `checkpoint-500/*` by step number, in the order they were written."""
     steps: dict[int, set[Observed]] = {}
     for file in state:
-        if found := _STEP.findall(file.entry.path + "/" * file.entry.directory):
-            steps.setdefault(int("".join(found[-1])), set()).add(file)
+        if numbers := _STEP.findall(file.entry.path + "/" * file.entry.directory):
+            steps.setdefault(int("".join(numbers[-1])), set()).add(file)
     order = sorted(steps, key=lambda n: (max(f.changed_ms for f in steps[n]), n))
     return [steps[n] for n in order]
 
 
 def _is_partial(step: set[Observed], earlier: Sequence[set[Observed]], is_recent: bool) -> bool:
-    """Whether a step lacks what all earlier steps have."""
+    """Return whether a step lacks files or bytes that all earlier steps have."""
 
     def names(files: set[Observed]) -> Counter[str]:
         return Counter(re.sub(r"\d+", "", f.entry.path) for f in files if f.entry.is_file)
@@ -198,7 +198,8 @@ def _is_partial(step: set[Observed], earlier: Sequence[set[Observed]], is_recent
     missing = reduce(and_, map(names, earlier)) - names(step)
     if is_recent:
         return bool(missing) or size(step) < 0.9 * min(map(size, earlier))
-    # After a long pause, only a directory that has nothing but a part of the usual files counts.
+    # After a long pause, a step is partial only if it is a directory with a strict subset of the
+    # usual files.
     is_subset = bool(missing) and names(step) < names(earlier[-1])
     return is_subset and all(
         f.changed_ms and (f.entry.directory or _STEP.search(f.entry.path.rpartition("/")[0] + "/"))

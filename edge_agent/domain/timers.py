@@ -1,4 +1,4 @@
-"""Instants at which something is due, in order. An entry may be stale: whoever takes it checks."""
+"""A queue of per-run timers. Timers cannot be cancelled, so handlers must ignore stale ones."""
 
 import heapq
 from enum import StrEnum
@@ -7,7 +7,7 @@ from edge_agent.domain.events import RunKey
 
 
 class TimerKind(StrEnum):
-    """What is due."""
+    """The action that a timer triggers."""
 
     SAMPLE = "sample"
     CHECKPOINT = "checkpoint"
@@ -15,23 +15,23 @@ class TimerKind(StrEnum):
 
 
 class TimerQueue:
-    """A heap of (instant, what, run)."""
+    """Timers ordered by their due time on the boot clock."""
 
     def __init__(self) -> None:
         self._heap: list[tuple[int, TimerKind, RunKey]] = []
 
     @property
     def next_ns(self) -> int | None:
-        """The earliest instant, None if there is none."""
+        """The earliest due time, or None if the queue is empty."""
         return self._heap[0][0] if self._heap else None
 
     def add(self, at_ns: int, kind: TimerKind, key: RunKey) -> None:
-        """Remember."""
-        assert at_ns > 0, f"{kind} of {key} is due before the boot"
+        """Add a timer."""
+        assert at_ns > 0, f"the {kind} timer of {key} is due before the boot"
         heapq.heappush(self._heap, (at_ns, kind, key))
 
     def pop_due(self, now_ns: int) -> list[tuple[TimerKind, RunKey]]:
-        """All that is due, each thing once."""
+        """Remove and return the timers that are due, without duplicates."""
         due: dict[tuple[TimerKind, RunKey], None] = {}
         while self._heap and self._heap[0][0] <= now_ns:
             _, kind, key = heapq.heappop(self._heap)

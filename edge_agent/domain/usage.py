@@ -1,49 +1,57 @@
-"""From a run's time to its samples: cut on the grid of UTC minutes, numbered from 1, exact.
+"""Split a run's time into usage samples, aligned to UTC minutes and numbered from 1.
 
-The durations of all samples of a run add up to its run time, whatever happened to the link, the
-wall clock or the region meanwhile. Must not read a clock: instants are arguments.
+The durations of a run's samples always add up to its run time, even after an agent restart, a step
+of the wall clock or an outage of the region.
 """
 
-from edge_agent.domain.run import MS, NodeRun
+from edge_agent.domain.run import NodeRun
 from intertie.metering.intervals import INTERVAL_MS, split_intervals, split_quantity
 from intertie.model.agent_session import UsageSample
+from intertie.ports import NS_PER_MS
 from intertie.values import changed
 
 
 def next_cut_ns(run: NodeRun) -> int:
-    """When the interval that runs now is over, on the boot clock."""
+    """Return the boot-clock time at which the current interval ends."""
     assert run.started_ns, f"{run.key} has not started"
-    begun_ms = run.started_ms + run.sampled_ms
-    edge_ms = (begun_ms // INTERVAL_MS + 1) * INTERVAL_MS
-    return run.started_ns + (edge_ms - run.started_ms) * MS
+    start_ms = run.started_ms + run.sampled_ms
+    edge_ms = (start_ms // INTERVAL_MS + 1) * INTERVAL_MS
+    return run.started_ns + (edge_ms - run.started_ms) * NS_PER_MS
 
 
 def cut(
     run: NodeRun, run_ms: int, cpu_ms: int, memory_peak: int, *, final: bool
 ) -> tuple[NodeRun, tuple[UsageSample, ...]]:
-    """Cut what has run since the last sample; unless final, only intervals that are over.
+    """Create the samples for the time since the last sample.
 
     Args:
-        run: the run so far.
-        run_ms: its run time.
-        cpu_ms: processor time used in all of it.
-        memory_peak: bytes.
-        final: the run has ended; there is a last sample even if nothing ran.
+        run: The run, with the totals of its earlier samples.
+        run_ms: Total run time.
+        cpu_ms: Total CPU time.
+        memory_peak: Peak memory in bytes.
+        final: The run has ended. Include the incomplete last interval, even if it is empty.
+
+    Returns:
+        The run with updated totals, and the new samples.
     """
     assert run_ms >= 0, f"{run.key} ran {run_ms} ms"
     assert cpu_ms >= 0, f"{run.key} used {cpu_ms} ms"
-    begin = run.started_ms + run.sampled_ms
-    end = max(run.started_ms + run_ms, begin)
+    start = run.started_ms + run.sampled_ms
+    end = max(run.started_ms + run_ms, start)
     if not final:
-        end = max(begin, end // INTERVAL_MS * INTERVAL_MS)
-    pieces = split_intervals(begin, end)
+        end = max(start, end // INTERVAL_MS * INTERVAL_MS)
+    pieces = split_intervals(start, end)
     if not pieces:
-        return (run, ()) if not final else _with(run, [(begin, begin)], [0], memory_peak, final)
-    fresh_cpu_ms = max(0, cpu_ms - run.sampled_cpu_ms)
-    return _with(run, pieces, split_quantity(fresh_cpu_ms, pieces), memory_peak, final)
+        return (
+            (run, ())
+            if not final
+            else _build_samples(run, [(start, start)], [0], memory_peak, final)
+        )
+    new_cpu_ms = max(0, cpu_ms - run.sampled_cpu_ms)
+    return _build_samples(run, pieces, split_quantity(new_cpu_ms, pieces), memory_peak, final)
 
 
-def _with(
+def _build_samples(
     run: NodeRun,
     pieces: list[tuple[int, int]],
     cpu_shares: list[int],
@@ -70,7 +78,7 @@ def _with(
         sampled_ms=pieces[-1][1] - run.started_ms,
         sampled_cpu_ms=run.sampled_cpu_ms + sum(cpu_shares),
     )
-    assert after.sampled_ms >= run.sampled_ms, f"{run.key}: samples went back"
-    told_ms = sum(sample.boot_ms for sample in samples)
-    assert told_ms == after.sampled_ms - run.sampled_ms, f"{run.key}: a gap between samples"
+    assert after.sampled_ms >= run.sampled_ms, f"{run.key}: the sampled time decreased"
+    total_ms = sum(sample.boot_ms for sample in samples)
+    assert total_ms == after.sampled_ms - run.sampled_ms, f"{run.key}: a gap between samples"
     return after, samples

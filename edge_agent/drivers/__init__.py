@@ -1,1 +1,1 @@
-"""The link's side of the supervisor: starting it, speaking with it, reading what it says."""
+"""Task drivers: the interface (`base`), the process driver, and the client of the supervisor."""

@@ -27,15 +27,15 @@ class Account:
 
 
 def create_account(uid: int | None, directories: RunDirectories, *, can_mount: bool) -> Account:
-    """Make a run's user known to its programs.
+    """Create the account that the run's programs find when they look up their user ID.
 
     Args:
-        uid: the run's user and group ID; None if it runs as the agent's user.
-        directories: the run's directories. The work directory becomes the home directory.
-        can_mount: whether the run gets its own mount namespace.
+        uid: The run's user and group ID, or None if it runs as the agent's user.
+        directories: The run's directories. The work directory becomes the home directory.
+        can_mount: Whether the run gets its own mount namespace.
 
     Raises:
-        OSError: the run's directory cannot be written.
+        OSError: The run's directory cannot be written.
     """
     if uid is None:
         return Account(_host_name(os.geteuid()) or f"intertie-{os.geteuid()}")
@@ -64,11 +64,11 @@ def _register(name: str, uid: int, home: str) -> str:
                 _write(USERDB / f"{key}.{kind}", json.dumps(record).encode())
     except OSError as error:
         cause = str(error)
-    found = _host_name(uid)
-    if found is None:
+    host_name = _host_name(uid)
+    if host_name is None:
         remedy = "Let the agent mount, install libnss-systemd, or create accounts for its user IDs."
         _log.warning("a task's user ID has no name", uid=uid, why=cause, remedy=remedy)
-    return found or name
+    return host_name or name
 
 
 def _host_name(uid: int) -> str | None:

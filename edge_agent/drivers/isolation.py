@@ -1,7 +1,7 @@
-"""What a run is to see of /tmp, /dev/shm and device files, where its supervisor can give it a view.
+"""Choose a run's private /tmp, /dev/shm and hidden device files.
 
-Only names: the supervisor mounts (`edge_agent/supervisor/mounts.py`). Without root there is no view
-at all; TMPDIR and the variables of the vendors' runtimes are then all there is.
+The supervisor makes the mounts (`edge_agent/supervisor/mounts.py`), which requires root. Without
+root, only TMPDIR and the vendors' environment variables separate the runs.
 """
 
 import os
@@ -14,67 +14,69 @@ from edge_agent.supervisor.protocol import SHARED_TMP
 from intertie.model.pool import Device
 
 SHM_BYTES = 1 << 30
-"""Of a run without a memory limit."""
+"""Size of /dev/shm for a run without a memory limit."""
 DEVICE_FILES: Mapping[str, re.Pattern[str]] = {
     "": re.compile(r"nvidia.*|davinci.*|hisi_hdc|devmm_svm|kfd"),
     "nvidia-caps/": re.compile(r".*"),
     "accel/": re.compile(r".*"),
 }
-"""Device files of accelerators by their directory below /dev."""
+"""Name patterns of accelerator device files, by their directory below /dev."""
 
 
 @dataclass(frozen=True, slots=True)
-class View:
-    """See `StartSpec` for the fields."""
+class PrivateMounts:
+    """The mount-related fields of `StartSpec`. The default requests no mounts."""
 
     tmp_dir: str | None = None
     shm_bytes: int | None = None
     hidden: tuple[str, ...] = ()
 
 
-def own_view(
+def private_mounts(
     scratch: str,
     memory: int,
-    allotted: Sequence[Device],
+    allocated: Sequence[Device],
     *,
     outside: Iterable[str] = (),
     root: Path = Path("/"),
-) -> View:
-    """The view of a run.
+) -> PrivateMounts:
+    """Return the mounts for a run.
 
     Args:
-        scratch: its directory for temporary files.
-        memory: its limit in bytes; 0 = none.
-        allotted: its devices.
-        outside: other directories that it must be able to enter, such as where its programs are.
-        root: of the file system that is looked at.
+        scratch: The run's directory for temporary files.
+        memory: Its memory limit in bytes, or 0 for none.
+        allocated: Its devices.
+        outside: Other directories that it needs. If one is below /tmp, the host's /tmp stays
+            visible.
+        root: The file system root; tests pass another.
     """
     needed = (scratch, *outside)
     shared = any(Path(path).is_relative_to(place) for path in needed for place in SHARED_TMP)
-    return View(
+    return PrivateMounts(
         tmp_dir=None if shared else scratch,
         shm_bytes=memory or SHM_BYTES,
-        hidden=tuple(sorted(hidden_devices(allotted, root))),
+        hidden=tuple(sorted(hidden_devices(allocated, root))),
     )
 
 
-def hidden_devices(allotted: Sequence[Device], root: Path = Path("/")) -> set[str]:
-    """Device files that a run must not open.
+def hidden_devices(allocated: Sequence[Device], root: Path = Path("/")) -> set[str]:
+    """Return the device files that a run must not open.
 
-    Without a device, all of them. With some, the other GPUs of NVIDIA, if the driver tells which
-    file is which; a part of a GPU is under its own UUID, which no file has, so then none is hidden.
+    A run without devices gets none of them. Otherwise the other NVIDIA GPUs are hidden, if the
+    driver maps UUIDs to files. A MIG instance has a UUID without a file, so nothing is hidden from
+    a run that has one.
     """
-    if not allotted:
+    if not allocated:
         return set(_device_files(root / "dev"))
     minors = _minors(root)
-    own = {device.uuid for device in allotted if device.vendor == "nvidia"}
+    own = {device.uuid for device in allocated if device.vendor == "nvidia"}
     if not own or not own <= set(minors):
         return set()
     return {f"/dev/nvidia{minor}" for uuid, minor in minors.items() if uuid not in own}
 
 
 def _device_files(dev: Path) -> Iterator[str]:
-    """All that there are at this moment; each run looks, for devices come and go."""
+    """List the accelerator device files. Not cached, because devices can be added and removed."""
     for directory, names in DEVICE_FILES.items():
         try:
             entries = os.scandir(dev / directory)
@@ -87,8 +89,8 @@ def _device_files(dev: Path) -> Iterator[str]:
 
 
 def _minors(root: Path) -> dict[str, str]:
-    """The number of each GPU's device file, by UUID, as the driver tells."""
-    found = {}
+    """Return the minor number of each GPU's device file, by UUID."""
+    minors = {}
     for file in (root / "proc/driver/nvidia/gpus").glob("*/information"):
         try:
             text = file.read_text(encoding="utf-8", errors="replace")
@@ -97,5 +99,5 @@ def _minors(root: Path) -> dict[str, str]:
         uuid = re.search(r"^GPU UUID:\s*(\S+)", text, re.MULTILINE)
         minor = re.search(r"^Device Minor:\s*(\d+)", text, re.MULTILINE)
         if uuid and minor:
-            found[uuid[1]] = minor[1]
-    return found
+            minors[uuid[1]] = minor[1]
+    return minors

@@ -1,6 +1,6 @@
-"""The supervisor's process: started if none serves, so that it outlives whoever started it.
+"""Start the supervisor as a process that outlives the agent.
 
-Must not stop a supervisor: its tasks would die.
+The agent never stops a supervisor, because that would kill its tasks.
 """
 
 import hashlib
@@ -19,10 +19,10 @@ class SupervisorProcess:
     """Starts the supervisor of one state directory.
 
     Args:
-        directory: the supervisor's own state directory.
+        directory: The supervisor's state directory.
         cgroup: `auto` or `none`.
-        kill_ms: T_kill, within which a kill must be verified.
-        node: names the node among all of all federations.
+        kill_ms: T_kill, the maximum time to kill a run and verify its death.
+        node: A name for the node that is unique across federations.
     """
 
     def __init__(self, directory: Path, *, cgroup: str, kill_ms: int, node: str) -> None:
@@ -33,24 +33,25 @@ class SupervisorProcess:
         )
         self._pid = 0
         self.starts = 0
-        """How many supervisors were started in this life of the agent."""
+        """Number of supervisors that this agent process has started."""
 
     @property
     def socket_path(self) -> str:
-        """Where it listens."""
+        """Path of the supervisor's socket."""
         return launch.socket_path(str(self._directory))
 
-    def ensure(self) -> None:
-        """Start a supervisor unless the one that was started here still lives.
+    def ensure_running(self) -> None:
+        """Start a supervisor, unless the last one started here is still running.
 
-        One that somebody else started holds the lock; then ours leaves at once, and that is fine.
+        If another supervisor holds the directory's lock, the new one exits immediately. That is not
+        an error.
 
         Raises:
-            IntertieError: STATE_DIR_NEWER for a directory that this supervisor cannot read;
-                SESSION_TAKEN if another supervisor of this node lives with another directory.
+            IntertieError: STATE_DIR_NEWER if the supervisor cannot read the directory, or
+                SESSION_TAKEN if this node has a supervisor with another directory.
         """
         if self._pid:
-            status = self._reaped()
+            status = self._poll()
             if status is None:
                 return
             if status == EXIT_SCHEMA:
@@ -60,19 +61,22 @@ class SupervisorProcess:
                     remedy="Run the version that wrote it, or start with an empty directory.",
                 )
             if status == EXIT_TAKEN:
-                raise self._taken()
+                raise self._taken_error()
             if status == EXIT_LOCKED:
                 return
         self._start()
 
-    def _taken(self) -> IntertieError:
-        other = launch.rival(self._node)
+    def _taken_error(self) -> IntertieError:
+        other = launch.find_running(self._node)
         where = f"as pid {other.pid} with {other.state_dir}" if other else "on this host"
-        end = f"kill {other.pid}" if other else "kill its pid"
+        action = f"kill {other.pid}" if other else "kill its pid"
         return error(
             Reason.SESSION_TAKEN,
-            f"Another supervisor of this node lives {where}, and its tasks may too.",
-            remedy=f"Start the agent with that state_dir, or end supervisor and tasks first: {end}.",
+            f"Another supervisor of this node is running {where}, and may have tasks.",
+            remedy=(
+                "Start the agent with that state_dir, or stop that supervisor and its tasks "
+                f"first: {action}."
+            ),
         )
 
     def _start(self) -> None:
@@ -80,7 +84,7 @@ class SupervisorProcess:
         path = self._directory / LOG_NAME
         if path.exists() and path.stat().st_size > MAX_LOG_BYTES:
             path.replace(path.with_suffix(".log.1"))
-        # No subprocess.Popen: it holds that a child must not outlive it, and a supervisor has to.
+        # subprocess.Popen is not used, because it warns when the child outlives the object.
         log = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
         null = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -100,16 +104,16 @@ class SupervisorProcess:
         self.starts += 1
 
     def reap(self) -> None:
-        """Collect the exit status of a supervisor that was started here and died."""
+        """Collect the exit status of the supervisor, if it was started here and has exited."""
         if self._pid:
-            self._reaped()
+            self._poll()
 
-    def _reaped(self) -> int | None:
-        """The exit status if it has ended, None while it lives."""
+    def _poll(self) -> int | None:
+        """Return the exit status, or None if the process is still running."""
         try:
             pid, status = os.waitpid(self._pid, os.WNOHANG)
         except ChildProcessError:
-            pid, status = self._pid, 0  # somebody else has collected it
+            pid, status = self._pid, 0  # already reaped elsewhere
         if not pid:
             return None
         self._pid = 0

@@ -1,19 +1,19 @@
-"""From the supervisor's words to the core's values, and from an end to the evidence of its cause.
+"""Convert between the supervisor's protocol values and the core's events. No I/O.
 
-Evidence is what the region classifies by (tasks.md, Failure classes): each key is a fact that was
-seen here, its value the words for people.
+The region classifies a failure from its evidence (`intertie.failure`). Each key of the evidence is
+an observed fact, and its value is a description for users.
 """
 
 from collections.abc import Mapping
 
-from edge_agent.domain.events import Process, ProcessEnd, RunKey
-from edge_agent.supervisor import report
+from edge_agent.domain.events import Process, ProcessEnd, RunKey, StartRejected, UsageMeasured
+from edge_agent.supervisor import protocol, report
+from edge_agent.supervisor.protocol import Body, ProtocolError
 from edge_agent.supervisor.report import Ended, RunView, StartFailure
 from edge_agent.supervisor.spec import Token as SupervisorToken
 from edge_agent.supervisor.spec import task_of
 from intertie.model.token import Epoch, Token
-
-NS_PER_MS = 1_000_000
+from intertie.ports import NS_PER_MS
 
 _EVIDENCE_BY_CAUSE: Mapping[str, str] = {
     report.BY_STOP: "stopped",
@@ -24,27 +24,35 @@ _EVIDENCE_BY_CAUSE: Mapping[str, str] = {
     report.BY_SHUTDOWN: "lost",
     report.BY_LOST: "lost",
 }
-"""Who ended it -> the evidence. A supervisor that was told to stop lost its runs for the region."""
+"""Evidence key for each stop cause. The region treats a supervisor shutdown as a lost run."""
+_RETRYABLE = frozenset(
+    {
+        protocol.STORE_UNAVAILABLE,
+        protocol.TABLE_FULL,
+        protocol.SHUTTING_DOWN,
+        protocol.DEADLINE_PASSED,
+    }
+)
 
 
 def run_name(task: str, n: int) -> str:
-    """The supervisor's name of a run."""
+    """Return the name of a run in the supervisor's protocol."""
     return f"{task}/runs/{n}"
 
 
 def supervisor_token(token: Token) -> SupervisorToken:
-    """The token as the supervisor compares it."""
+    """Convert a fencing token to the supervisor's type."""
     return SupervisorToken(token.epoch.generation, token.epoch.n, token.sub)
 
 
 def to_run_key(view: RunView) -> RunKey:
-    """The run and token of a view."""
+    """Return the core's key for a run of the supervisor."""
     generation, n, sub = view.token
     return RunKey(task_of(view.run), Token(Epoch(generation, n), sub))
 
 
 def to_process(view: RunView) -> Process:
-    """What the core learns of a run."""
+    """Convert the supervisor's view of a run."""
     return Process(
         key=to_run_key(view),
         n=int(view.run.rpartition("/")[2]),
@@ -57,8 +65,29 @@ def to_process(view: RunView) -> Process:
     )
 
 
+def to_start_rejected(key: RunKey, error: ProtocolError) -> StartRejected:
+    """Convert the supervisor's rejection of a start request."""
+    if error.reason in _RETRYABLE:
+        return StartRejected(key=key, retry=True)
+    if error.reason == protocol.STALE_TOKEN:
+        return StartRejected(key=key, retry=False, evidence={"superseded": error.message})
+    message = f"{error.field}: {error.message}" if error.field else error.message
+    return StartRejected(key=key, retry=False, evidence={"staging": message})
+
+
+def to_usage_measured(key: RunKey, body: Body) -> UsageMeasured:
+    """Convert the supervisor's reply to a usage request."""
+    usage = body["usage"]
+    return UsageMeasured(
+        key=key,
+        at_ns=body["boot_ns"],
+        cpu_ms=(usage["cpu_ns"] or 0) // NS_PER_MS,
+        memory_peak=usage["memory_peak_bytes"] or usage["memory_bytes"] or 0,
+    )
+
+
 def to_process_end(ended: Ended) -> ProcessEnd:
-    """How it ended, with evidence."""
+    """Convert the supervisor's record of how a run ended."""
     failure = ended.start_failure
     return ProcessEnd(
         at_ns=ended.boot_ns,
@@ -74,7 +103,7 @@ def to_process_end(ended: Ended) -> ProcessEnd:
 
 
 def end_evidence(ended: Ended) -> dict[str, str]:
-    """The facts about an end that say why."""
+    """Return the evidence of why a run ended."""
     evidence: dict[str, str] = {}
     name = _EVIDENCE_BY_CAUSE.get(ended.by)
     if name is not None:
@@ -91,7 +120,7 @@ def end_evidence(ended: Ended) -> dict[str, str]:
 
 
 def start_evidence(failure: StartFailure) -> dict[str, str]:
-    """Why there was no program: the task's doing if it could not be executed, else the node's."""
+    """Return the evidence of a failed start. Only a failed exec counts as the task's error."""
     if failure.stage == "exec":
         return {"errno": failure.errno, "exec": failure.message}
     return {"staging": f"{failure.stage}: {failure.message} ({failure.errno})"}

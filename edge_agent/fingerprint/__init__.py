@@ -1,9 +1,8 @@
-"""Probes: what this node is and has, measured and with its source.
+"""Fingerprint the node: detect its hardware and software.
 
-Each probe returns `Found` (a value and how it was found) or `NotFound` (and why), and never raises
-for what the world is like: an absent device or a forbidden file is a finding. Probes read; they
-change nothing and decide nothing (tags and capability are derived elsewhere, by versioned rules).
-What a task uses is measured by the supervisor, not here.
+Each probe returns `Found` (a value and its source) or `NotFound` (a reason). A missing device or an
+unreadable file is a result, not an exception. Probes are read-only. `capability` converts their
+results to what the node advertises.
 """
 
 from edge_agent.fingerprint.capability import node_capability

@@ -1,7 +1,7 @@
-"""From probes to what a node advertises. Pure: the same probes give the same capability.
+"""Convert probe results to the capability that a node advertises. No I/O.
 
-A missing value becomes the neutral one (0, empty) and its reason goes into `probe_details`, so that
-whoever asks why a node has no CUDA or no memory is told. Derives no tags.
+A missing value becomes 0 or empty. Its reason is recorded, so that an operator can see why a node
+has, for example, no CUDA.
 """
 
 from collections.abc import Iterator, Mapping
@@ -26,7 +26,7 @@ MIB = 1 << 20
 
 
 def node_capability(probes: NodeProbes) -> NodeCapability:
-    """What the agent tells its region about this node."""
+    """Return the capability that the agent sends to its region."""
     cpu, memory, disk = _value(probes.cpu), _value(probes.memory), _value(probes.disk)
     host, numa = _value(probes.host), _value(probes.numa)
     return NodeCapability(
@@ -66,7 +66,7 @@ def _devices(nvidia: Probe[NvidiaInventory]) -> Iterator[Device]:
 
 
 def _link(device: NvidiaDevice) -> str:
-    """The class of its link to other devices: through a switch, device to device, or the bus."""
+    """Classify the device's interconnect as NVSwitch, NVLink or PCIe."""
     if isinstance(device.nvlinks, NotFound):
         return ""
     peers = {group.peer for group in device.nvlinks.value}
@@ -76,7 +76,7 @@ def _link(device: NvidiaDevice) -> str:
 
 
 def _healthy(device: NvidiaDevice) -> bool:
-    """Not when its memory gave wrong data since the start, waits for a reset, or is worn out."""
+    """Return False after uncorrected ECC errors, or if a row remapping is pending or failed."""
     rows = device.row_remapping
     if isinstance(rows, Found) and (rows.value.pending or rows.value.failed):
         return False
@@ -84,7 +84,7 @@ def _healthy(device: NvidiaDevice) -> bool:
 
 
 def _versions(software: Software, nvidia: Probe[NvidiaInventory]) -> Mapping[str, str]:
-    """Package to version. `cuda` is what the driver serves, as tasks bring their own runtime."""
+    """Map packages to versions. `cuda` is the driver's version, since tasks bring their runtime."""
     versions = {
         name: probe.value.version if isinstance(probe.value, Runtime) else probe.value
         for name, probe in _software_probes(software)
@@ -110,7 +110,7 @@ def _software_probes(software: Software) -> Iterator[tuple[str, Probe[str] | Pro
 
 
 def _findings(probes: NodeProbes) -> Iterator[tuple[str, str]]:
-    """How each value was found, or why it is missing."""
+    """Yield the source of each value, or the reason why it is missing."""
     named: tuple[tuple[str, Found[object] | NotFound], ...] = (
         ("host", probes.host),
         ("deployment", probes.deployment),
@@ -127,5 +127,8 @@ def _findings(probes: NodeProbes) -> Iterator[tuple[str, str]]:
         else:
             yield name, f"{probe.absence}: {probe.reason} ({probe.source})"
     if isinstance(probes.nvidia, Found):
-        for fault in probes.nvidia.value.faults:
-            yield f"nvidia/{fault.device}", f"{fault.condition}: {fault.reason} ({fault.source})"
+        for failure in probes.nvidia.value.failures:
+            yield (
+                f"nvidia/{failure.device}",
+                f"{failure.condition}: {failure.reason} ({failure.source})",
+            )

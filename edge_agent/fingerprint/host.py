@@ -1,4 +1,4 @@
-"""Probes of the host: processors, memory, disk, NUMA, the machine itself."""
+"""Probe the host: CPUs, memory, disk, NUMA and virtualization."""
 
 import os
 import re
@@ -26,12 +26,12 @@ HYPERVISORS = re.compile(
     r"QEMU|KVM|VMware|VirtualBox|innotek|Xen|Microsoft Corporation Virtual|Amazon EC2|"
     r"Google Compute Engine|OpenStack|Alibaba Cloud|Tencent Cloud|HUAWEICLOUD|Bochs|Parallels"
 )
-# An EC2 .metal instance carries the vendor of its virtual siblings but is the machine itself.
+# An EC2 .metal instance reports the same vendor as a VM, but is bare metal.
 METAL = re.compile(r"\.metal\b")
 
 
 def probe_host(root: Path = ROOT) -> Probe[Host]:
-    """Name, architecture, kernel, boot."""
+    """Probe the host name, architecture, kernel version and boot ID."""
     uname = os.uname()
     source = "uname(2), /proc/sys/kernel/random/boot_id"
     return attempt(
@@ -46,7 +46,7 @@ def probe_host(root: Path = ROOT) -> Probe[Host]:
 
 
 def probe_deployment(root: Path = ROOT) -> Probe[Deployment]:
-    """Container before virtual machine before bare metal; unknown rather than a guess."""
+    """Detect a container, a virtual machine or bare metal, in that order. Does not guess."""
     for marker in (".dockerenv", "run/.containerenv"):
         if (root / marker).exists():
             return Found(Deployment.CONTAINER, f"/{marker}")
@@ -67,7 +67,7 @@ def probe_deployment(root: Path = ROOT) -> Probe[Deployment]:
 
 
 def probe_cpu(root: Path = ROOT) -> Probe[Cpu]:
-    """Processors allowed by affinity, the cgroup quota, the model and the sockets."""
+    """Probe the CPU affinity, cgroup quota, model and socket count."""
     allowed = tuple(sorted(os.sched_getaffinity(0)))
     source = "sched_getaffinity(2), cgroup CPU quota, /proc/cpuinfo, sysfs topology"
     return attempt(
@@ -82,7 +82,7 @@ def probe_cpu(root: Path = ROOT) -> Probe[Cpu]:
 
 
 def _cpu_model(cpuinfo: str) -> str:
-    """The model's name; ARM kernels give only numbers, which are told as they are."""
+    """Return the model name, or the numeric codes that ARM kernels report instead."""
     if name := re.search(r"^model name\s*:\s*(.+)$", cpuinfo, re.MULTILINE):
         return name[1].strip()
     codes = [
@@ -94,13 +94,13 @@ def _cpu_model(cpuinfo: str) -> str:
 
 
 def _sockets(root: Path) -> int:
-    """Different packages among the online processors; 1 where the kernel does not tell (-1)."""
+    """Count the CPU packages. The result is 1 if the kernel does not report them."""
     pattern = "cpu[0-9]*/topology/physical_package_id"
     return len({text(path) for path in (root / "sys/devices/system/cpu").glob(pattern)}) or 1
 
 
 def probe_memory(root: Path = ROOT) -> Probe[Memory]:
-    """Memory of the host and the tightest limit on this process."""
+    """Probe the host's memory and the lowest cgroup limit on this process."""
     return attempt("/proc/meminfo, cgroup memory limit", lambda: _memory(root))
 
 
@@ -118,7 +118,7 @@ def _memory(root: Path) -> Memory:
 
 
 def probe_disk(path: Path) -> Probe[Disk]:
-    """The file system that a path is on."""
+    """Probe the size and free space of the file system that contains `path`."""
 
     def read() -> Disk:
         stat = os.statvfs(path)
@@ -132,7 +132,7 @@ def probe_disk(path: Path) -> Probe[Disk]:
 
 
 def probe_numa(root: Path = ROOT) -> Probe[tuple[NumaNode, ...]]:
-    """NUMA nodes with processors, memory and distances."""
+    """Probe the NUMA nodes with their CPUs, memory and distances."""
     directory = root / "sys/devices/system/node"
 
     def read() -> tuple[NumaNode, ...]:

@@ -1,7 +1,7 @@
-"""Limits that cgroups put on this process: CPU quota and memory, versions 1 and 2.
+"""Read the CPU quota and memory limit that cgroups (v1 or v2) impose on this process.
 
-A group is limited by all of its ancestors, so the tightest limit up to the mount counts.
-Files: cgroup-v1/{memory,cpu} and cgroup-v2 of the kernel's admin guide.
+A cgroup is limited by all of its ancestors, so the lowest limit up to the mount point applies. See
+cgroup-v1/ and cgroup-v2 in the kernel's admin guide.
 """
 
 import re
@@ -17,14 +17,14 @@ V1_UNLIMITED_BYTES = 1 << 60
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """The cgroup of a controller for this process: its mount, its directory, its version."""
+    """This process's cgroup for one controller."""
 
     mount: Path
     directory: Path
     version: int
 
     def lineage(self) -> Iterator[Path]:
-        """The group's directory, then its ancestors up to the mount."""
+        """Yield the cgroup's directory, then its ancestors up to the mount point."""
         directory = self.directory
         while directory != self.mount:
             yield directory
@@ -33,7 +33,7 @@ class Group:
 
 
 def group_of(root: Path, controller: str) -> Group | None:
-    """The group that limits this process by a controller, or None where there is none."""
+    """Return this process's cgroup for a controller, or None if there is none."""
     memberships = {}
     for line in text(root / "proc/self/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
@@ -56,7 +56,7 @@ def group_of(root: Path, controller: str) -> Group | None:
 
 
 def _below(path: str, mounted: str) -> PurePosixPath:
-    """The group's place under its mount; a container may see only part of the tree."""
+    """Return the cgroup's path relative to its mount. A container may see only a subtree."""
     try:
         below = PurePosixPath(path).relative_to(mounted)
     except ValueError:
@@ -64,12 +64,12 @@ def _below(path: str, mounted: str) -> PurePosixPath:
     return PurePosixPath() if ".." in below.parts else below
 
 
-def _tightest(group: Group, read: Callable[[Path], int | None]) -> int | None:
+def _lowest_limit(group: Group, read: Callable[[Path], int | None]) -> int | None:
     limits = []
     for directory in group.lineage():
         try:
             limit = read(directory)
-        except FileNotFoundError:  # the root group has no limit files
+        except FileNotFoundError:  # The root cgroup has no limit files.
             continue
         if limit is not None:
             limits.append(limit)
@@ -77,11 +77,11 @@ def _tightest(group: Group, read: Callable[[Path], int | None]) -> int | None:
 
 
 def cpu_quota_millicores(root: Path) -> int | None:
-    """The tightest CPU quota in thousandths of a core, None if there is none."""
+    """Return the lowest CPU quota in thousandths of a core, or None if there is none."""
     group = group_of(root, "cpu")
     if group is None:
         return None
-    return _tightest(group, _quota_v1 if group.version == 1 else _quota_v2)
+    return _lowest_limit(group, _quota_v1 if group.version == 1 else _quota_v2)
 
 
 def _quota_v1(directory: Path) -> int | None:
@@ -95,11 +95,11 @@ def _quota_v2(directory: Path) -> int | None:
 
 
 def memory_limit_bytes(root: Path) -> int | None:
-    """The tightest memory limit, None if there is none."""
+    """Return the lowest memory limit, or None if there is none."""
     group = group_of(root, "memory")
     if group is None:
         return None
-    return _tightest(group, _memory_v1 if group.version == 1 else _memory_v2)
+    return _lowest_limit(group, _memory_v1 if group.version == 1 else _memory_v2)
 
 
 def _memory_v1(directory: Path) -> int | None:

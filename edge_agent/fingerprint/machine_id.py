@@ -1,8 +1,9 @@
-"""Which machine this is, over all its boots.
+"""Compute a machine ID that is stable across reboots.
 
-Another boot proves that runs are dead only on the machine that had them, and a node's identity and
-state can be copied to another. To take two machines for one lets a task run twice; to take one for
-two asks its operator for a word. So in doubt the name is another.
+A reboot proves that runs are dead only on the machine that ran them, and a node's identity and
+state can be copied to another machine. Treating two machines as one could run a task twice.
+Treating one machine as two only requires an operator's confirmation. In doubt, the ID therefore
+differs.
 """
 
 import hashlib
@@ -10,12 +11,12 @@ from pathlib import Path
 
 
 def machine_id(journal: str, root: Path = Path("/")) -> str:
-    """A digest, for what it is made of is not to be told (machine-id(5)).
+    """Return a hash of the machine's identifiers, which are confidential (machine-id(5)).
 
-    The firmware's UUID (SMBIOS) does not travel with a disk, but only root reads it and not every
-    machine has one. Without it the installation has to be the same, and the supervisor's `journal`:
-    machines made from one image may share a machine-id. Some boards share a UUID, so the host's
-    name counts in any case.
+    The SMBIOS UUID is preferred because it is not copied with a disk, but it requires root and may
+    be missing. The fallback is /etc/machine-id plus the supervisor's `journal` ID, because clones
+    of an image may share a machine-id. The host name is always included, because some boards share
+    a UUID.
     """
     firmware = _read(root / "sys/class/dmi/id/product_uuid")
     known_by = firmware or _read(root / "etc/machine-id") + journal.encode()

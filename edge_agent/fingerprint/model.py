@@ -1,6 +1,6 @@
-"""What probes return: frozen values with units in their names. No I/O.
+"""The results of probes.
 
-Sizes are MiB on the host (what the scheduler counts in) and bytes on a device (what NVML says).
+Host sizes are in MiB. Device sizes are in bytes, as NVML reports them.
 """
 
 from dataclasses import dataclass
@@ -13,16 +13,16 @@ T = TypeVar("T", covariant=True)
 class Absence(StrEnum):
     """Why a probe has no value."""
 
-    ABSENT = "ABSENT"  # it is not there, which is normal
-    UNSUPPORTED = "UNSUPPORTED"  # the part is there and cannot tell
-    DENIED = "DENIED"  # we may not look
-    FAILED = "FAILED"  # it is there and does not answer as it should
-    LOST = "LOST"  # it was there and is gone
+    ABSENT = "ABSENT"  # not installed or not present; this is normal
+    UNSUPPORTED = "UNSUPPORTED"  # present, but it cannot report this value
+    DENIED = "DENIED"  # permission denied
+    FAILED = "FAILED"  # present, but the query failed
+    LOST = "LOST"  # it was present and has disappeared
 
 
 @dataclass(frozen=True, slots=True)
 class Found(Generic[T]):
-    """A value and how it was found: a file, a call, a command."""
+    """A value and its source: a file, a call or a command."""
 
     value: T
     source: str
@@ -30,7 +30,7 @@ class Found(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class NotFound:
-    """No value: where we looked, what kind of absence it is, and the reason in words."""
+    """A missing value, with the reason and the source that was tried."""
 
     absence: Absence
     reason: str
@@ -62,7 +62,7 @@ class Cpu:
 
 @dataclass(frozen=True, slots=True)
 class Memory:
-    """Memory of the host and the tightest cgroup limit on this process, if any."""
+    """The host's memory and the lowest cgroup limit on this process, if any."""
 
     total_mib: int
     available_mib: int
@@ -71,13 +71,13 @@ class Memory:
 
     @property
     def usable_mib(self) -> int:
-        """What tasks of this node can have together."""
+        """The memory available to all tasks of this node together."""
         return self.total_mib if self.limit_mib is None else min(self.total_mib, self.limit_mib)
 
 
 @dataclass(frozen=True, slots=True)
 class Disk:
-    """The file system under a path; free is what an unprivileged user gets."""
+    """The file system of a path. `free_mib` is the space available to unprivileged users."""
 
     path: str
     total_mib: int
@@ -95,7 +95,7 @@ class NumaNode:
 
 
 class Deployment(StrEnum):
-    """What the agent runs on."""
+    """The kind of host that the agent runs on."""
 
     BARE_METAL = "bare_metal"
     VM = "vm"
@@ -104,7 +104,7 @@ class Deployment(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """The machine's name, architecture (as `uname -m` says) and kernel."""
+    """The machine's name, architecture (as in `uname -m`) and kernel version."""
 
     hostname: str
     architecture: str
@@ -113,15 +113,15 @@ class Host:
 
 
 class Proof(StrEnum):
-    """How far a container runtime was tried."""
+    """How a container runtime was tested."""
 
-    STARTED = "started"  # a sandboxed process ran and ended well
-    ANSWERED = "answered"  # its service or command answered; nothing was started
+    STARTED = "started"  # A sandboxed process ran successfully.
+    ANSWERED = "answered"  # The daemon or command responded. Nothing was started.
 
 
 @dataclass(frozen=True, slots=True)
 class Runtime:
-    """A container runtime that works as far as `proof` says."""
+    """A container runtime that passed the test named by `proof`."""
 
     version: str
     path: str
@@ -130,7 +130,7 @@ class Runtime:
 
 @dataclass(frozen=True, slots=True)
 class Software:
-    """The software stack: versions as their owners write them."""
+    """The installed software. Versions use each vendor's format."""
 
     python: Probe[str]
     bubblewrap: Probe[Runtime]
@@ -144,7 +144,7 @@ class Software:
 
 
 class LinkPeer(StrEnum):
-    """What is at the other end of an NVLink."""
+    """The kind of device at the other end of an NVLink."""
 
     GPU = "gpu"
     SWITCH = "switch"
@@ -164,7 +164,7 @@ class NvLinkGroup:
 
 @dataclass(frozen=True, slots=True)
 class MigInstance:
-    """One MIG device as it is set up now."""
+    """One currently configured MIG device."""
 
     uuid: str
     memory_bytes: int
@@ -184,7 +184,7 @@ class Mig:
 
 @dataclass(frozen=True, slots=True)
 class Ecc:
-    """ECC mode and errors since the driver was loaded (volatile) and for ever (aggregate)."""
+    """ECC mode and error counts: volatile (since the driver loaded) and aggregate (lifetime)."""
 
     enabled: bool
     corrected_volatile: int
@@ -204,7 +204,7 @@ class RowRemapping:
 
 @dataclass(frozen=True, slots=True)
 class NvidiaDevice:
-    """One GPU. What an older or smaller device cannot tell is a `NotFound` of its own."""
+    """One GPU. A property that the device does not support is `NotFound`."""
 
     index: int
     uuid: str
@@ -222,19 +222,19 @@ class NvidiaDevice:
 
 
 class DeviceCondition(StrEnum):
-    """What is wrong with a device that could not be read whole."""
+    """Why a device could not be read completely."""
 
-    LOST = "LOST"  # fell off the bus, or the driver gave it up
+    LOST = "LOST"  # It fell off the bus, or the driver cannot find it.
     RESET_REQUIRED = "RESET_REQUIRED"
     DENIED = "DENIED"
     UNREADABLE = "UNREADABLE"
 
 
 @dataclass(frozen=True, slots=True)
-class DeviceFault:
-    """A device that must not be offered: which, what, and the call that showed it."""
+class DeviceFailure:
+    """A device that must not be advertised. `source` is the call that failed."""
 
-    device: str  # its UUID, or `index N` where it did not even tell that
+    device: str  # its UUID, or `index N` if the UUID could not be read
     condition: DeviceCondition
     reason: str
     source: str
@@ -242,17 +242,17 @@ class DeviceFault:
 
 @dataclass(frozen=True, slots=True)
 class NvidiaInventory:
-    """All NVIDIA devices of the node; none is an inventory too."""
+    """All NVIDIA devices of the node. There may be none."""
 
     driver: str
-    cuda: tuple[int, int] | None  # the newest CUDA that the driver serves
+    cuda: tuple[int, int] | None  # the newest CUDA version that the driver supports
     devices: tuple[NvidiaDevice, ...]
-    faults: tuple[DeviceFault, ...]
+    failures: tuple[DeviceFailure, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class NvidiaSample:
-    """One look at a device's meters; None where the device does not have that meter."""
+    """One sample of a device's metrics. Unsupported metrics are None."""
 
     uuid: str
     gpu_percent: int | None

@@ -1,4 +1,4 @@
-"""All probes of a node, one after the other: some seconds of work, so not for an event loop."""
+"""Run all probes of a node. This blocks for some seconds."""
 
 from pathlib import Path
 
@@ -18,7 +18,7 @@ from edge_agent.fingerprint.sysfs import ROOT
 
 
 def probe_node(disk: Path, root: Path = ROOT) -> NodeProbes:
-    """Probe everything; `disk` is the directory whose file system the tasks will use."""
+    """Run all probes. `disk` is a directory on the file system that tasks will use."""
     return NodeProbes(
         host=probe_host(root),
         deployment=probe_deployment(root),
@@ -32,7 +32,7 @@ def probe_node(disk: Path, root: Path = ROOT) -> NodeProbes:
 
 
 def probe_devices(root: Path = ROOT) -> Probe[NvidiaInventory]:
-    """The NVIDIA devices, with a session of NVML of its own."""
+    """Probe the NVIDIA devices in a temporary NVML session."""
     session = open_nvml()
     if isinstance(session, NotFound):
         return session

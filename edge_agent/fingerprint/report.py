@@ -1,7 +1,7 @@
-"""Prints what this node can do, as JSON: `python -m edge_agent.fingerprint.report DIRECTORY`.
+"""Print the node's capability as JSON: `python -m edge_agent.fingerprint.report DIRECTORY`.
 
-A process apart: probes may hang on a sick device, and their libraries would stay in the link's
-memory for ever.
+The agent runs this as a subprocess, because probes can hang on a failing device and their libraries
+would stay in the agent's memory.
 """
 
 import sys
@@ -13,7 +13,7 @@ from edge_agent.fingerprint import node_capability, probe_node
 
 
 def main() -> None:
-    """Probe; the directory chooses the disk."""
+    """Probe the node. The disk probe uses DIRECTORY."""
     capability = node_capability(probe_node(Path(sys.argv[1])))
     sys.stdout.buffer.write(msgspec.json.encode(capability))
 

@@ -1,4 +1,4 @@
-"""What this node offers: probed by a process apart, then bounded by the configuration."""
+"""Fingerprint the node in a subprocess, and apply the configured capacity limits."""
 
 import subprocess
 import sys
@@ -14,21 +14,21 @@ TIMEOUT_S = 60.0
 
 
 def probe(directory: Path, timeout_s: float = TIMEOUT_S) -> NodeCapability:
-    """Probe the node; `directory` chooses the disk. Blocks for a second or two.
+    """Return the node's capability. The disk probe uses `directory`. Blocks for a second or two.
 
     Raises:
-        IntertieError: INTERNAL, with what the probes said.
+        IntertieError: INTERNAL if the subprocess fails or times out.
     """
     command = [sys.executable, "-m", "edge_agent.fingerprint.report", str(directory)]
     try:
         done = subprocess.run(command, capture_output=True, timeout=timeout_s, check=True)
         return msgspec.json.decode(done.stdout, type=NodeCapability)
     except subprocess.TimeoutExpired:
-        raise _failed(f"did not end within {timeout_s:g} s; a device may hang") from None
+        raise _failed(f"did not finish within {timeout_s:g} s; a device may be hanging") from None
     except subprocess.CalledProcessError as failure:
         raise _failed(failure.stderr.decode(errors="replace")[-500:]) from None
-    except msgspec.MsgspecError as fault:
-        raise _failed(f"printed something else: {fault}") from None
+    except msgspec.MsgspecError as problem:
+        raise _failed(f"printed invalid output: {problem}") from None
 
 
 def _failed(what: str) -> Exception:
@@ -39,23 +39,24 @@ def _failed(what: str) -> Exception:
     )
 
 
-def bounded(
-    found: NodeCapability, *, cpu: int, memory: int, disk: int, own_users: bool
+def apply_limits(
+    detected: NodeCapability, *, cpu: int, memory: int, disk: int, own_users: bool
 ) -> NodeCapability:
-    """At most this of what was found; 0 = all of it. Two agents on one machine share it so.
+    """Cap the detected resources, for example so that two agents can share a machine.
 
-    `own_users`: whether each run has a user of its own; else tasks are not kept apart.
+    `cpu` is in thousandths of a core, `memory` and `disk` are in bytes, and 0 means no limit.
+    `own_users` states whether each run gets its own user ID.
     """
     bounds = {"cpu": cpu, "memory": memory, "disk": disk}
     given = {name: bound for name, bound in bounds.items() if bound}
     return changed(
-        found,
-        cpu=min(found.cpu, cpu) if cpu else found.cpu,
-        memory=min(found.memory, memory) if memory else found.memory,
-        disk=min(found.disk, disk) if disk else found.disk,
+        detected,
+        cpu=min(detected.cpu, cpu) if cpu else detected.cpu,
+        memory=min(detected.memory, memory) if memory else detected.memory,
+        disk=min(detected.disk, disk) if disk else detected.disk,
         isolation="user" if own_users else "none",
         probe_details={
-            **found.probe_details,
+            **detected.probe_details,
             **dict.fromkeys(given, "bounded by the configuration"),
         },
     )

@@ -1,6 +1,7 @@
-"""Probes of the software stack: runtimes by trying them, vendor stacks by their version files.
+"""Probe the installed software: container runtimes by running them, vendor stacks by their files.
 
-No vendor's tool is run to learn a version: files are cheaper and do not hang on a sick device.
+Vendor tools are not run, because reading a version file is faster and cannot hang on a failing
+device.
 """
 
 import json
@@ -24,7 +25,7 @@ from edge_agent.fingerprint.sysfs import ROOT, text
 COMMAND_TIMEOUT_S = 5.0
 VERSION = r"\d+(?:\.\w+)+"
 
-# Places and the pattern whose first group is the version, in the order in which they are believed.
+# Pairs of a file glob and a pattern whose first group is the version, in order of preference.
 NVIDIA_DRIVER = (
     ("sys/module/nvidia/version", rf"({VERSION})"),
     ("proc/driver/nvidia/version", rf"Kernel Module[^\n]*?\s({VERSION})"),
@@ -41,7 +42,7 @@ CANN = (
 ROCM = (("opt/rocm/.info/version", rf"({VERSION})"), ("opt/rocm-*/.info/version", rf"({VERSION})"))
 NEUWARE = (("usr/local/neuware/version.txt", rf"({VERSION})"),)
 
-# Shared libraries that carry a version in their file name, where no version file is.
+# Searched for a library with a version in its file name if there is no version file.
 LIBRARY_DIRECTORIES = (
     "usr/lib/x86_64-linux-gnu",
     "usr/lib/aarch64-linux-gnu",
@@ -51,7 +52,7 @@ LIBRARY_DIRECTORIES = (
 
 
 def probe_software(root: Path = ROOT) -> Software:
-    """The whole stack of this node."""
+    """Probe all known software."""
     return Software(
         python=Found(sys.version.split()[0], sys.executable),
         bubblewrap=probe_bubblewrap(),
@@ -66,7 +67,7 @@ def probe_software(root: Path = ROOT) -> Software:
 
 
 def probe_cuda(root: Path) -> Probe[str]:
-    """The CUDA toolkit (version.json since 11.1), else the runtime library that is installed."""
+    """Return the version of the CUDA toolkit (version.json since 11.1) or of the runtime library."""
     path = root / "usr/local/cuda/version.json"
     if path.is_file():
         try:
@@ -106,41 +107,43 @@ def _by_library(root: Path, name: str) -> Found[str] | None:
 
 
 def probe_bubblewrap() -> Probe[Runtime]:
-    """Really start a process in its own namespaces: many systems have the command and forbid it."""
+    """Start a sandboxed process, because many systems install bwrap but forbid its namespaces."""
     trial = [
         *("--unshare-all", "--die-with-parent", "--ro-bind", "/", "/", "--proc", "/proc"),
         *("--", "true"),
     ]
-    return _try("bwrap", trial, Proof.STARTED)
+    return _probe_runtime("bwrap", trial, Proof.STARTED)
 
 
 def probe_podman() -> Probe[Runtime]:
-    """Its storage and its OCI runtime answer; nothing is started, as that would need an image."""
-    return _try("podman", ["info", "--format", "{{.Host.OCIRuntime.Name}}"], Proof.ANSWERED)
+    """Query Podman's storage and OCI runtime. Starting a container would require an image."""
+    return _probe_runtime(
+        "podman", ["info", "--format", "{{.Host.OCIRuntime.Name}}"], Proof.ANSWERED
+    )
 
 
 def probe_docker() -> Probe[Runtime]:
-    """The daemon answers, not only the command."""
-    return _try("docker", ["version", "--format", "{{.Server.Version}}"], Proof.ANSWERED)
+    """Check that the Docker daemon responds."""
+    return _probe_runtime("docker", ["version", "--format", "{{.Server.Version}}"], Proof.ANSWERED)
 
 
-def _try(command: str, trial: list[str], proof: Proof) -> Probe[Runtime]:
+def _probe_runtime(command: str, trial: list[str], proof: Proof) -> Probe[Runtime]:
     path = shutil.which(command)
     if path is None:
         return NotFound(Absence.ABSENT, f"no command {command} in PATH", f"PATH: {command}")
     outputs = []
     for arguments in (["--version"], trial):
         source = " ".join([path, *arguments])
-        answer = _answer([path, *arguments])
-        if isinstance(answer, str):
-            return NotFound(Absence.FAILED, answer, source)
-        outputs.append(answer.stdout)
+        result = _run_command([path, *arguments])
+        if isinstance(result, str):
+            return NotFound(Absence.FAILED, result, source)
+        outputs.append(result.stdout)
     version = re.search(VERSION, outputs[0])
     return Found(Runtime(version[0] if version else "unknown", path, proof), source)
 
 
-def _answer(argv: list[str]) -> subprocess.CompletedProcess[str] | str:
-    """What a command printed, or why it did not do its work."""
+def _run_command(argv: list[str]) -> subprocess.CompletedProcess[str] | str:
+    """Run a command. Return its result, or an error message if it failed."""
     try:
         done = subprocess.run(
             argv,
@@ -156,6 +159,6 @@ def _answer(argv: list[str]) -> subprocess.CompletedProcess[str] | str:
     except OSError as error:
         return f"cannot be started: {error.strerror}"
     if done.returncode != 0:
-        said = done.stderr.strip().splitlines() or ["nothing on stderr"]
-        return f"exit code {done.returncode}: {said[-1]}"
+        lines = done.stderr.strip().splitlines() or ["nothing on stderr"]
+        return f"exit code {done.returncode}: {lines[-1]}"
     return done

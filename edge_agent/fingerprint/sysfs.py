@@ -1,6 +1,6 @@
-"""Reading the kernel's small text files, and turning what goes wrong into a `NotFound`.
+"""Helpers for reading the text files in /proc and /sys.
 
-The file system's root is an argument everywhere, so that a test can lay out another machine.
+Probes take the file system root as an argument, so that tests can simulate other machines.
 """
 
 import re
@@ -16,7 +16,7 @@ ROOT = Path("/")
 
 
 def attempt(source: str, read: Callable[[], T]) -> Probe[T]:
-    """Run a reader of files; every way in which files disappoint becomes a finding."""
+    """Call `read`, and convert file and parse errors to `NotFound`."""
     try:
         return Found(read(), source)
     except FileNotFoundError as error:
@@ -28,12 +28,12 @@ def attempt(source: str, read: Callable[[], T]) -> Probe[T]:
 
 
 def text(path: Path) -> str:
-    """A file's content without the white space around it."""
+    """Return a file's content without surrounding whitespace."""
     return path.read_text().strip()
 
 
 def id_list(ranges: str) -> tuple[int, ...]:
-    """The kernel's list format: `0-3,8` gives (0, 1, 2, 3, 8); empty gives ()."""
+    """Parse the kernel's list format: `0-3,8` gives (0, 1, 2, 3, 8)."""
     ids: list[int] = []
     for part in filter(None, ranges.strip().split(",")):
         first, _, last = part.partition("-")
@@ -42,6 +42,6 @@ def id_list(ranges: str) -> tuple[int, ...]:
 
 
 def kib_fields(content: str) -> dict[str, int]:
-    """`Name: 123 kB` lines of meminfo, in KiB; the prefix `Node 0 ` of NUMA's files is dropped."""
+    """Parse the `Name: 123 kB` lines of meminfo into KiB, ignoring a `Node 0 ` prefix."""
     found = re.findall(r"^(?:Node \d+ )?([\w()]+):\s+(\d+) kB$", content, flags=re.MULTILINE)
     return {name: int(kib) for name, kib in found}

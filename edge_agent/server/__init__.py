@@ -1,1 +1,1 @@
-"""What the agent serves locally: health and metrics. It accepts no task from here."""
+"""Empty: the agent has no API. `edge_agent.app` serves its health and metrics endpoints."""

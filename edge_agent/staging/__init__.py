@@ -1,1 +1,1 @@
-"""What is done to the files of a run: staged before it starts, saved, collected after its end."""
+"""A run's files: staging before the start, snapshots while it runs, collection after its end."""

@@ -1,6 +1,7 @@
-"""Blobs of the region as a node reads and writes them: resumed, verified, retried when it is away.
+"""Download and upload the region's blobs, with resumption, digest checks and retries.
 
-A region that is away is waited for: whoever must not wait cancels. Other faults are the caller's.
+Calls retry without limit while the region is unreachable or overloaded. Cancel a call to stop
+waiting. All other errors are raised.
 """
 
 import asyncio
@@ -23,77 +24,75 @@ from intertie.transport.rpc_errors import error_from_rpc, told_why
 
 CHUNK_BYTES = 256 << 10
 SMALL_BYTES = 256 << 10
-"""Below this an upload is tried at once, without asking first whether the blob is there."""
+"""Blobs up to this size may be uploaded without first checking whether the region has them."""
 MAX_STATS = 1_000
-IDLE_S = 30.0
-AT_ONCE = 4
-FIRST_PAUSE_S, MOST_PAUSE_S = 0.2, 5.0
-_PASSING = frozenset({Reason.RATE_LIMITED, Reason.INTERNAL})
+IDLE_TIMEOUT_S = 30.0
+MAX_TRANSFERS = 4
+MIN_BACKOFF_S, MAX_BACKOFF_S = 0.2, 5.0
+_TRANSIENT = frozenset({Reason.RATE_LIMITED, Reason.INTERNAL})
 
 T = TypeVar("T")
 
 Call = Any
-"""A grpc.aio.StreamUnaryCall; its stubs lack `write`."""
+"""A grpc.aio.StreamUnaryCall. Its type stubs lack `write`."""
 
 _log = logger(__name__)
 
 
 class Source(Protocol):
-    """Bytes to upload; `read` may block and is called on threads."""
+    """Bytes to upload. `read` may block, and is called in a worker thread."""
 
     @property
     def sha256(self) -> str:
-        """Digest of all bytes."""
+        """Hex digest of the content."""
         ...
 
     @property
     def size(self) -> int:
-        """How many there are."""
+        """Length in bytes."""
         ...
 
     def read(self, offset: int, limit: int) -> bytes:
-        """Some of them."""
+        """Return up to `limit` bytes, starting at `offset`."""
         ...
 
 
 class RegionBlobs:
-    """See the module's text.
+    """Client of the region's blob service.
 
     Args:
-        stub: the service on the current channel.
-        rng: spreads retries.
+        stub: Returns the service stub on the current channel.
+        rng: Source of retry jitter.
     """
 
     def __init__(self, stub: Callable[[], BlobServiceStub], rng: random.Random) -> None:
         self._stub = stub
         self._rng = rng
-        self._slots = asyncio.Semaphore(AT_ONCE)
-
-    # --- reading ---------------------------------------------------------------------------------
+        self._slots = asyncio.Semaphore(MAX_TRANSFERS)
 
     async def download(self, sha256: str, size: int, path: Path) -> None:
-        """Bring a blob into a file that holds nothing or the beginning of it.
+        """Download a blob to `path`, resuming if the file already holds its beginning.
 
         Raises:
-            IntertieError: NOT_FOUND, DIGEST_MISMATCH (the file is removed).
-            OSError: the disk refused.
+            IntertieError: NOT_FOUND, or DIGEST_MISMATCH (the file is removed).
+            OSError: The file cannot be written.
         """
-        if await self._persist(lambda: self._receive(sha256, size, path)):
+        if await self._retry(lambda: self._receive(sha256, size, path)):
             return
-        # The beginning may have been torn by a crash: its bytes come once more, from the first.
-        if not await self._persist(lambda: self._receive(sha256, size, path)):
+        # A crash may have corrupted the partial file, so try once more from the start.
+        if not await self._retry(lambda: self._receive(sha256, size, path)):
             raise error(
                 Reason.DIGEST_MISMATCH,
-                f"The region's bytes of blob {sha256} are not that blob.",
+                f"The region's copy of blob {sha256} does not match its digest.",
                 remedy="Upload it again.",
             )
 
     async def _receive(self, sha256: str, size: int, path: Path) -> bool:
-        """Go on at the end of the file; whether it is the blob then. Else it is removed."""
+        """Append the rest of the blob. Return whether the digest matches; if not, remove the file."""
         async with self._slots:
             fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
             try:
-                digest, offset = await asyncio.to_thread(_begun, fd, size)
+                digest, offset = await asyncio.to_thread(_hash_partial, fd, size)
                 async for data in self._chunks(sha256, offset):
                     offset += len(data)
                     if offset > size:
@@ -108,10 +107,10 @@ class RegionBlobs:
         return False
 
     async def get(self, sha256: str, max_bytes: int) -> bytes:
-        """A small blob.
+        """Return the content of a small blob.
 
         Raises:
-            IntertieError: NOT_FOUND, TOO_LARGE, DIGEST_MISMATCH.
+            IntertieError: NOT_FOUND, TOO_LARGE or DIGEST_MISMATCH.
         """
 
         async def read() -> bytes:
@@ -122,17 +121,17 @@ class RegionBlobs:
                     if len(data) > max_bytes:
                         raise error(Reason.TOO_LARGE, f"Blob {sha256} has over {max_bytes} bytes.")
             if hashlib.sha256(data).hexdigest() != sha256:
-                raise error(Reason.DIGEST_MISMATCH, f"The bytes of blob {sha256} are others.")
+                raise error(Reason.DIGEST_MISMATCH, f"Blob {sha256} does not match its digest.")
             return bytes(data)
 
-        return await self._persist(read)
+        return await self._retry(read)
 
     async def _chunks(self, sha256: str, offset: int) -> AsyncIterator[bytes]:
         call = self._stub().ReadBlob(pb.ReadBlobRequest(sha256=sha256, offset=offset))
         chunks = aiter(call)
         try:
             while True:
-                async with asyncio.timeout(IDLE_S):
+                async with asyncio.timeout(IDLE_TIMEOUT_S):
                     chunk = await anext(chunks)
                 yield chunk.data
         except StopAsyncIteration:
@@ -140,31 +139,29 @@ class RegionBlobs:
         finally:
             call.cancel()
 
-    # --- writing ---------------------------------------------------------------------------------
-
     async def upload(self, sources: Sequence[Source]) -> None:
-        """Bring blobs into the region's root; those that are there cost nothing.
+        """Upload blobs, skipping those that the region already has.
 
         Raises:
-            IntertieError: the region refuses.
-            OSError: a source cannot be read.
+            IntertieError: The region rejected a blob.
+            OSError: A source cannot be read.
         """
         distinct = list({source.sha256: source for source in sources}.values())
         large = [source for source in distinct if source.size > SMALL_BYTES or len(distinct) > 2]
-        standing = await self._standing([source.sha256 for source in large])
+        offsets = await self._resume_offsets([source.sha256 for source in large])
         for source in distinct:
-            offset = standing.get(source.sha256, 0)
+            offset = offsets.get(source.sha256, 0)
             if offset is not None:
-                await self._persist(partial(self._upload, source, offset))
+                await self._retry(partial(self._upload, source, offset))
 
-    async def _standing(self, digests: Sequence[str]) -> dict[str, int | None]:
-        """The offset to go on at, None for what is complete."""
-        found: dict[str, int | None] = {}
+    async def _resume_offsets(self, digests: Sequence[str]) -> dict[str, int | None]:
+        """Return the offset at which to resume each upload, or None if the blob is complete."""
+        offsets: dict[str, int | None] = {}
         for start in range(0, len(digests), MAX_STATS):
             request = pb.StatBlobsRequest(sha256=digests[start : start + MAX_STATS])
-            reply = await self._persist(partial(self._stat, request))
-            found |= {b.sha256: None if b.exists else b.size_bytes for b in reply.blobs}
-        return found
+            reply = await self._retry(partial(self._stat, request))
+            offsets |= {b.sha256: None if b.exists else b.size_bytes for b in reply.blobs}
+        return offsets
 
     async def _stat(self, request: pb.StatBlobsRequest) -> pb.StatBlobsResponse:
         reply: pb.StatBlobsResponse = await self._stub().StatBlobs(request)
@@ -174,43 +171,43 @@ class RegionBlobs:
         try:
             await self._send(source, offset)
         except grpc.aio.AioRpcError as failure:
-            fault = error_from_rpc(failure)
-            expected = fault.metadata.get("expected_offset", "")
-            if fault.reason is not Reason.OFFSET_MISMATCH or not expected.isdigit():
+            problem = error_from_rpc(failure)
+            expected = problem.metadata.get("expected_offset", "")
+            if problem.reason is not Reason.OFFSET_MISMATCH or not expected.isdigit():
                 raise
             await self._send(source, int(expected))
 
     async def _send(self, source: Source, offset: int) -> None:
-        """Write chunk by chunk: what a request iterator raises, gRPC would keep to itself."""
+        """Write the chunks explicitly, because gRPC hides the exceptions of a request iterator."""
         async with self._slots:
             call: Call = told_why(self._stub().UploadBlob())
             try:
-                with suppress(asyncio.InvalidStateError):  # answered before it has all
+                with suppress(asyncio.InvalidStateError):  # the server replied early
                     async for request in _requests(source, offset):
                         await call.write(request)
                     await call.done_writing()
-                async with asyncio.timeout(IDLE_S):
+                async with asyncio.timeout(IDLE_TIMEOUT_S):
                     await call
             finally:
                 call.cancel()
 
-    # --- both ------------------------------------------------------------------------------------
-
-    async def _persist(self, attempt: Callable[[], Awaitable[T]]) -> T:
-        """Try again for as long as the region is away or overloaded."""
-        pause_s = FIRST_PAUSE_S
+    async def _retry(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        """Retry with backoff while the region is unreachable or overloaded."""
+        backoff_s = MIN_BACKOFF_S
         while True:
             try:
                 return await attempt()
             except grpc.aio.AioRpcError as failure:
-                fault = error_from_rpc(failure)
+                problem = error_from_rpc(failure)
             except TimeoutError:
-                fault = error(Reason.DEADLINE_EXCEEDED, "The region sent no byte in time.")
-            if not (isinstance(fault, InfrastructureError) or fault.reason in _PASSING):
-                raise fault
-            _log.info("blob service away", problem=fault.message, retry_in_s=pause_s)
-            await asyncio.sleep(pause_s * (0.5 + self._rng.random()))
-            pause_s = min(pause_s * 2, MOST_PAUSE_S)
+                problem = error(
+                    Reason.DEADLINE_EXCEEDED, "The transfer from or to the region timed out."
+                )
+            if not (isinstance(problem, InfrastructureError) or problem.reason in _TRANSIENT):
+                raise problem
+            _log.info("blob service unavailable", problem=problem.message, retry_in_s=backoff_s)
+            await asyncio.sleep(backoff_s * (0.5 + self._rng.random()))
+            backoff_s = min(backoff_s * 2, MAX_BACKOFF_S)
 
 
 async def _requests(source: Source, offset: int) -> AsyncIterator[pb.UploadBlobRequest]:
@@ -218,7 +215,7 @@ async def _requests(source: Source, offset: int) -> AsyncIterator[pb.UploadBlobR
     while first or offset < source.size:
         data = await asyncio.to_thread(source.read, offset, CHUNK_BYTES) if source.size else b""
         if source.size and not data:
-            raise _shrunk(source)
+            raise _shrunk_error(source)
         yield pb.UploadBlobRequest(
             sha256=source.sha256, size_bytes=source.size, offset=offset, data=data
         )
@@ -226,7 +223,7 @@ async def _requests(source: Source, offset: int) -> AsyncIterator[pb.UploadBlobR
         first = False
 
 
-def _shrunk(source: Source) -> IntertieError:
+def _shrunk_error(source: Source) -> IntertieError:
     return error(
         Reason.DIGEST_MISMATCH,
         f"A file of {source.size} bytes became shorter while it was read.",
@@ -240,8 +237,8 @@ class _Digest(Protocol):
     def hexdigest(self) -> str: ...
 
 
-def _begun(fd: int, size: int) -> tuple[_Digest, int]:
-    """The digest of what a file holds, and where it ends; one that is too long begins again."""
+def _hash_partial(fd: int, size: int) -> tuple[_Digest, int]:
+    """Return the hash and length of a partial file. Truncate it first if it is too long."""
     if os.fstat(fd).st_size > size:
         os.ftruncate(fd, 0)
     digest = hashlib.sha256()

@@ -1,11 +1,8 @@
-"""Blobs of the region on this node's disk, by digest, up to a bound; the longest unused go first.
+"""An LRU cache of the region's blobs on the node's disk, keyed by digest.
 
-Blobs that a staging holds are not dropped, even beyond the bound. Read-only files of tasks are hard
-links into the cache; all others are copies. Must not fetch: whoever gives a file has verified it.
-
-A blob is adopted only when it is durable: its bytes are synced before it gets its name. What was
-found at the start, or changed since, is read against its digest before it is used, and one that is
-torn (a crash of the machine, a task of the same user) is dropped and fetched again.
+Pinned blobs are not evicted, even if the cache exceeds its size limit. A blob is synced to disk
+before it gets its final name. Blobs that were found at startup or modified since are verified
+before use. A corrupt one (after a crash, or changed by a task of the same user) is fetched again.
 """
 
 import asyncio
@@ -20,62 +17,64 @@ from typing import Any
 CACHED_MODE = 0o444
 
 Fetch = Callable[[Path], Coroutine[Any, Any, None]]
-"""Fills a file that may hold the beginning of the blob."""
+"""Downloads and verifies a blob. The file may already hold its beginning."""
 
 
 class BlobCache:
-    """See the module's text. `load` before use; for one event loop."""
+    """The cache in one directory. Call `load` before use. Not thread-safe."""
 
     def __init__(self, directory: Path, max_bytes: int) -> None:
         self._directory = directory
         self._max_bytes = max_bytes
         self._sizes: OrderedDict[str, int] = OrderedDict()
-        self._held: Counter[str] = Counter()
-        self._seen: dict[str, tuple[int, int]] = {}
-        """Length and time of the last change of each blob whose digest was verified."""
+        self._pins: Counter[str] = Counter()
+        self._verified: dict[str, tuple[int, int]] = {}
+        """Size and modification time of each blob when its digest was last verified."""
         self._locks: dict[str, asyncio.Lock] = {}
         self.bytes = 0
 
     def load(self) -> None:
-        """Find what is there. Blocks."""
+        """Index the blobs on disk. Blocks."""
         (self._directory / "parts").mkdir(mode=0o700, parents=True, exist_ok=True)
-        found = []
+        entries = []
         for directory in self._directory.iterdir():
             if len(directory.name) == 2:
                 for path in directory.iterdir():
                     status = path.stat()
-                    found.append((status.st_atime_ns, path.name, status.st_size))
-        for _, sha256, size in sorted(found):
+                    entries.append((status.st_atime_ns, path.name, status.st_size))
+        for _, sha256, size in sorted(entries):
             self._sizes[sha256] = size
             self.bytes += size
         self._trim()
 
     def path(self, sha256: str) -> Path:
-        """Where a blob is, once it is there."""
+        """Return the path of a cached blob."""
         return self._directory / sha256[:2] / sha256
 
     @contextmanager
-    def holding(self, digests: Iterable[str]) -> Iterator[None]:
-        """Keep these blobs for as long as they are needed."""
-        held = list(digests)
-        self._held.update(held)
+    def pin(self, digests: Iterable[str]) -> Iterator[None]:
+        """Protect these blobs from eviction while the context is open."""
+        pinned = list(digests)
+        self._pins.update(pinned)
         try:
             yield
         finally:
-            self._held.subtract(held)
+            self._pins.subtract(pinned)
             self._trim()
 
-    async def need(self, sha256: str, size: int, fetch: Fetch) -> Path:
-        """The blob's file; fetched once however many ask for it at the same time."""
-        assert self._held[sha256] > 0, "hold a blob before asking for it"
+    async def get(self, sha256: str, size: int, fetch: Fetch) -> Path:
+        """Return the path of a pinned blob, fetching it if needed. Concurrent calls share one
+        fetch.
+        """
+        assert self._pins[sha256] > 0, "pin a blob before requesting it"
         lock = self._locks.setdefault(sha256, asyncio.Lock())
         async with lock:
-            if sha256 in self._sizes and not await asyncio.to_thread(self._is_whole, sha256, size):
+            if sha256 in self._sizes and not await asyncio.to_thread(self._is_intact, sha256, size):
                 self._drop(sha256)
             if sha256 not in self._sizes:
                 part = self._directory / "parts" / sha256
                 await fetch(part)
-                self._seen[sha256] = await asyncio.to_thread(self._adopt, part, sha256)
+                self._verified[sha256] = await asyncio.to_thread(self._commit, part, sha256)
                 self._sizes[sha256] = size
                 self.bytes += size
                 self._trim()
@@ -84,35 +83,35 @@ class BlobCache:
             del self._locks[sha256]
         return self.path(sha256)
 
-    def _is_whole(self, sha256: str, size: int) -> bool:
-        """Whether a blob's file is the blob; read only when it is not known to be. Blocks."""
+    def _is_intact(self, sha256: str, size: int) -> bool:
+        """Return whether the cached file is intact. Hashes it only if it may have changed. Blocks."""
         try:
             with self.path(sha256).open("rb") as file:
                 status = os.fstat(file.fileno())
                 if status.st_size != size:
                     return False
-                if self._seen.get(sha256) == _state(status):
+                if self._verified.get(sha256) == _state(status):
                     return True
                 if hashlib.file_digest(file, "sha256").hexdigest() != sha256:
                     return False
         except OSError:
             return False
-        self._seen[sha256] = _state(status)
+        self._verified[sha256] = _state(status)
         return True
 
-    def _adopt(self, part: Path, sha256: str) -> tuple[int, int]:
+    def _commit(self, part: Path, sha256: str) -> tuple[int, int]:
         path = self.path(sha256)
         path.parent.mkdir(mode=0o700, exist_ok=True)
         part.chmod(CACHED_MODE)
         with part.open("rb") as file:
             os.fsync(file.fileno())
             status = os.fstat(file.fileno())
-        part.replace(path)  # a crash may undo this: then the blob is absent, not torn
+        part.replace(path)  # A crash may undo the rename. The blob is then missing, not corrupt.
         return _state(status)
 
     def _drop(self, sha256: str) -> None:
         self.bytes -= self._sizes.pop(sha256)
-        self._seen.pop(sha256, None)
+        self._verified.pop(sha256, None)
         with suppress(FileNotFoundError):
             self.path(sha256).unlink()
 
@@ -122,7 +121,7 @@ class BlobCache:
         for sha256 in list(self._sizes):
             if self.bytes <= self._max_bytes:
                 return
-            if self._held[sha256] <= 0:
+            if self._pins[sha256] <= 0:
                 self._drop(sha256)
 
 

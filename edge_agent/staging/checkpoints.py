@@ -27,7 +27,7 @@ from intertie.model.manifest import (
 )
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
-from intertie.ports import Clock
+from intertie.ports import NS_PER_MS, Clock
 from intertie.telemetry.logs import logger
 from intertie.tree.reader import RefusedError, TreeReader
 from intertie.values import Value, changed
@@ -35,7 +35,6 @@ from intertie.values import Value, changed
 POLL_S = 0.2
 POLL_S_PER_FILE = 0.002
 """A large tree is scanned less often, so that polling takes a few percent of a core."""
-_NS_PER_MS = 1_000_000
 _ERRORS = (RefusedError, IntertieError, OSError)
 
 _log = logger(__name__)
@@ -76,10 +75,10 @@ class Checkpoints:
         self._clock = clock
         self._runs: dict[RunKey, Snapshotter] = {}
 
-    def of(self, key: RunKey, slot: int) -> "Snapshotter":
-        """Return the snapshotter of a staged run; it lives until `release`."""
+    def for_run(self, key: RunKey, slot: int) -> "Snapshotter":
+        """Return the snapshotter of a staged run. It is kept until `release`."""
         if key not in self._runs:
-            directories, uid = self._directories.of(key), self._directories.uid(slot)
+            directories, uid = self._directories.for_run(key), self._directories.uid(slot)
             self._runs[key] = Snapshotter(directories, uid, self._blobs, self._clock)
         return self._runs[key]
 
@@ -117,17 +116,20 @@ class Snapshotter:
         if self._polling is not None:
             self._polling.cancel()
 
-    async def next(self, request: TakeSnapshot) -> SavedCheckpoint:
+    async def upload_next(self, request: TakeSnapshot) -> SavedCheckpoint:
         """Wait until the running task has a new complete state, and upload it."""
         self._polling = self._polling or asyncio.create_task(self._poll())
         policy, failures = self._policy(request), 0
         while True:
-            seen = await self._scans.get()
+            observation = await self._scans.get()
             if os.path.lexists(self._notice):
-                continue  # A writer may just have been killed; `final` knows more.
+                continue  # A writer may just have been killed. `upload_final` handles that.
             try:
                 selection = await asyncio.to_thread(
-                    policy.while_running, self._own(seen), seen.at_ms, seen.removed_ms
+                    policy.while_running,
+                    self._own(observation),
+                    observation.at_ms,
+                    observation.removed_ms,
                 )
                 if saved := await self._upload(request, selection):
                     return saved
@@ -136,22 +138,22 @@ class Snapshotter:
                 failures += 1
                 await asyncio.sleep(min(failures * POLL_S, 60))
 
-    async def final(
+    async def upload_final(
         self, request: TakeSnapshot, end: Exit
     ) -> tuple[SavedCheckpoint | None, list[str]]:
         """Upload what an ended run left, if it is complete. Also returns warnings for the user."""
         self.close()
         saved, warnings = None, list(self._restored.warnings)
         try:
-            seen = await asyncio.to_thread(self._observer.scan)
+            observation = await asyncio.to_thread(self._observer.scan)
             policy, end = self._policy(request), self._with_notice(end)
-            selection = policy.after_exit(self._own(seen), end, seen.removed_ms)
+            selection = policy.after_exit(self._own(observation), end, observation.removed_ms)
             if selection.files is None:
                 raise RefusedError(selection.warning)
             saved = await self._upload(request, selection)
             warnings += filter(None, [selection.warning])
-            if seen.skipped:
-                warnings.append(f"not saved: {abbreviated(seen.skipped)}")
+            if observation.skipped:
+                warnings.append(f"not saved: {abbreviated(observation.skipped)}")
         except _ERRORS as problem:
             warnings.append(f"the last changes were not saved: {problem}")
         return saved, [f"checkpoint: {warning}" for warning in warnings]
@@ -161,16 +163,16 @@ class Snapshotter:
         while True:
             await asyncio.sleep(max(POLL_S, files * POLL_S_PER_FILE))
             try:
-                seen = await asyncio.to_thread(self._observer.scan)
+                observation = await asyncio.to_thread(self._observer.scan)
             except RefusedError:
                 files = MAX_FILES
             except OSError:
-                pass  # Files vanish during a scan. An error that persists is reported by `final`.
+                pass  # Files can vanish during a scan. `upload_final` reports a lasting error.
             else:
-                files = len(seen.files) + len(seen.skipped)
+                files = len(observation.files) + len(observation.skipped)
                 if self._scans.full():
                     self._scans.get_nowait()
-                self._scans.put_nowait(seen)
+                self._scans.put_nowait(observation)
 
     def _policy(self, request: TakeSnapshot) -> SnapshotPolicy:
         restored = self._restored
@@ -181,25 +183,25 @@ class Snapshotter:
             in_gang=request.command.nodes > 1,
         )
 
-    def _own(self, seen: Observation) -> list[Observed]:
-        return [f for f in seen.files if f.changed_ms or f.entry.path not in self._borrowed]
+    def _own(self, observation: Observation) -> list[Observed]:
+        return [f for f in observation.files if f.changed_ms or f.entry.path not in self._borrowed]
 
     def _with_notice(self, end: Exit) -> Exit:
-        """Add what the supervisor's stop notice says. The task may have replaced that file."""
+        """Add the stop time from the supervisor's notice file, which the task may have replaced."""
         control = TreeReader(self._notice.parent, self._tree.uid)
         with suppress(*_ERRORS, ValueError, LookupError, TypeError, OverflowError, RecursionError):
             status = self._notice.lstat()
             notice = json.loads(
                 control.read(FileRef(path=NOTICE_FILE, size=status.st_size), 0, 8192)
             )
-            stopped_ms = status.st_mtime_ns / _NS_PER_MS
-            kill_ms = stopped_ms + (notice["kill_boot_ns"] - notice["term_boot_ns"]) / _NS_PER_MS
+            stopped_ms = status.st_mtime_ns / NS_PER_MS
+            kill_ms = stopped_ms + (notice["kill_boot_ns"] - notice["term_boot_ns"]) / NS_PER_MS
             out_of_time = end.at_ms >= kill_ms - 100  # The notice is written a little late.
             return changed(end, stopped_ms=stopped_ms, forced=end.forced or out_of_time)
         return end
 
     async def _upload(self, request: TakeSnapshot, selection: Selection) -> SavedCheckpoint | None:
-        """Upload a selection, unless it is nothing new. A rank always reports: its gang waits."""
+        """Upload a selection if it has changed. A rank always uploads, because its gang waits."""
         in_gang = request.command.nodes > 1
         if selection.files is None or not (selection.files or in_gang):
             return None
@@ -220,7 +222,7 @@ class Snapshotter:
             step=request.above_step + 1,
             manifest=manifest.sha256,
             size=tree_size(files),
-            written_ns=now.boot_ns - age_ms * _NS_PER_MS,
+            written_ns=now.boot_ns - age_ms * NS_PER_MS,
             logs_only=all(is_log(entry.path) for entry in differences),
         )
 

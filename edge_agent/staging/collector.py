@@ -1,7 +1,7 @@
-"""What an ended run leaves: outputs, logs and its last checkpoint, brought to the region's root.
+"""Upload the outputs, logs and final snapshot of an ended run to the region.
 
-No process of the run lives any more. A region that is away is waited for; what is at fault with an
-output is told with the end, and does not keep the logs.
+Uploads wait while the region is unreachable. An error in the outputs is reported with the run's
+end, and does not prevent the upload of the logs.
 """
 
 import asyncio
@@ -23,14 +23,14 @@ from intertie.telemetry.logs import logger
 from intertie.tree.reader import RefusedError, TreeReader
 
 STREAMS = ("stdout", "stderr")
-MAX_FAULT = 2_000
-"""Characters of what is told to be at fault."""
+MAX_MESSAGE_CHARS = 2_000
+"""Maximum length of an error or warning, in characters."""
 
 _log = logger(__name__)
 
 
 class Collector:
-    """See the module's text."""
+    """Handles `Collect` effects. All processes of the run must be dead."""
 
     def __init__(
         self, directories: Directories, blobs: RegionBlobs, checkpoints: Checkpoints
@@ -39,17 +39,17 @@ class Collector:
         self._blobs = blobs
         self._checkpoints = checkpoints
 
-    async def collect(self, order: Collect) -> Collected:
-        """Upload everything; the event that says what there is."""
-        directories = self._directories.of(order.key)
-        place = TreeReader(Path(directories.out), self._directories.uid(order.slot))
-        outputs = await self._outputs(place, order.command)
+    async def collect(self, request: Collect) -> Collected:
+        """Upload the run's files and return the event that lists them."""
+        directories = self._directories.for_run(request.key)
+        tree = TreeReader(Path(directories.out), self._directories.uid(request.slot))
+        outputs = await self._outputs(tree, request.command)
         logs = await self._logs(directories, outputs.warnings)
-        tail = await asyncio.to_thread(_last_words, directories)
-        snapshotter = self._checkpoints.of(order.key, order.slot)
-        saved, warnings = await snapshotter.final(order.snapshot, order.end)
+        tail = await asyncio.to_thread(_tail_digest, directories)
+        snapshotter = self._checkpoints.for_run(request.key, request.slot)
+        saved, warnings = await snapshotter.upload_final(request.snapshot, request.end)
         return Collected(
-            key=order.key,
+            key=request.key,
             outputs=outputs.files,
             logs=logs,
             saved=saved,
@@ -73,23 +73,23 @@ class Collector:
     async def _logs(
         self, directories: RunDirectories, warnings: list[str]
     ) -> tuple[StoredFile, ...]:
-        kept: list[StoredFile] = []
+        stored: list[StoredFile] = []
         for stream in STREAMS:
             pieces = await asyncio.to_thread(log_pieces, directories.log(stream))
             try:
                 await self._blobs.upload(pieces)
-            except (IntertieError, OSError) as fault:
-                _log.warning("log not kept", directory=directories.root, why=str(fault))
-                warnings.append(f"{stream} was not kept: {fault}")
+            except (IntertieError, OSError) as problem:
+                _log.warning("log upload failed", directory=directories.root, why=str(problem))
+                warnings.append(f"{stream} was not kept: {problem}")
                 continue
-            kept += [
+            stored += [
                 StoredFile(path=stream, sha256=p.sha256, size=p.size, start=p.start) for p in pieces
             ]
-        return tuple(kept)
+        return tuple(stored)
 
 
-def _last_words(directories: RunDirectories) -> str:
-    """The digest of the end of what it said last: on stderr, or on stdout if it said nothing."""
+def _tail_digest(directories: RunDirectories) -> str:
+    """Return the digest of the end of stderr, or of stdout if stderr is blank."""
     for stream in reversed(STREAMS):
         reader = LogReader(directories.log(stream))
         tail = reader.read(max(0, reader.end() - TAIL_BYTES), TAIL_BYTES).data
@@ -101,4 +101,4 @@ def _last_words(directories: RunDirectories) -> str:
 def _message(parts: Sequence[str]) -> str:
     # Errors of the operating system quote names that the task chose, which need not be UTF-8.
     text = "; ".join(parts).encode(errors="backslashreplace").decode()
-    return text if len(text) <= MAX_FAULT else f"{text[: MAX_FAULT - 3]}..."
+    return text if len(text) <= MAX_MESSAGE_CHARS else f"{text[: MAX_MESSAGE_CHARS - 3]}..."

@@ -1,18 +1,18 @@
-"""Directories of an agent's state directory, and of each run: who owns them, who may enter.
+"""The layout and permissions of the agent's state directory.
 
-    STATE/            0711   tasks pass through, they do not look
+    STATE/            0711   tasks can traverse it but not list it
       bin/            0755   fallback commands, last in the PATH of tasks
-      link/           0700   journal of runs and samples
-      supervisor/         0700   the supervisor's own
-      cache/          0700   blobs
-      spare/          0700   trees of runs that are ready for use
-      runs/NAME/      0711   owned by us, so no task can replace what is in it
+      journal/        0700   the agent's runs and usage samples
+      supervisor/     0700   the supervisor's journal and socket
+      cache/          0700   blob cache
+      spare/          0700   empty run directories, ready for reuse
+      runs/NAME/      0710   owned by the agent, so a task cannot replace its entries
         work out checkpoint scratch control     0700, owned by the run's user
-        passwd group  0644   mounted over those in /etc
-        logs          0700   ours: what the task prints, written by the supervisor
+        passwd group  0644   mounted over the files in /etc
+        logs          0700   the task's output, written by the supervisor
 
-NAME is `<task id>-<token>`. A run's user is its slot's; without the right to change users every run
-is ours, and tasks are not kept apart.
+NAME is `<task id>-<token>`. A run's slot determines its user ID. If the agent cannot change users,
+it owns all directories and tasks are not isolated from each other.
 """
 
 import os
@@ -25,7 +25,7 @@ from edge_agent.domain.events import RunKey
 from intertie.errors import Reason, error
 from intertie.model.names import TaskName
 
-PASSABLE = 0o711
+TRAVERSABLE = 0o711
 PRIVATE = 0o700
 TASK_DIRECTORIES = ("work", "out", "checkpoint", "scratch", "control")
 LOGS = "logs"
@@ -33,7 +33,7 @@ LOGS = "logs"
 
 @dataclass(frozen=True, slots=True)
 class RunDirectories:
-    """Where everything of one run is, as absolute paths."""
+    """The absolute paths of one run."""
 
     root: str
 
@@ -44,7 +44,7 @@ class RunDirectories:
 
     @property
     def out(self) -> str:
-        """Where outputs are expected."""
+        """The directory in which the task writes its outputs."""
         return f"{self.root}/out"
 
     @property
@@ -59,7 +59,7 @@ class RunDirectories:
 
     @property
     def control(self) -> str:
-        """Where a notice of a stop appears."""
+        """The directory that receives the stop notice."""
         return f"{self.root}/control"
 
     @property
@@ -68,38 +68,38 @@ class RunDirectories:
         return f"{self.root}/{LOGS}/restored.json"
 
     def log(self, stream: str) -> str:
-        """Base path of the segments of a stream."""
+        """Return the base path of a log stream's segment files."""
         return f"{self.root}/{LOGS}/{stream}"
 
-    def of_task(self) -> Iterator[str]:
-        """The directories that belong to the run's user."""
+    def task_owned(self) -> Iterator[str]:
+        """Return the directories that the run's user owns."""
         return (f"{self.root}/{name}" for name in TASK_DIRECTORIES)
 
 
 class Directories:
-    """The layout. `first_uid` None = every run is our own user's."""
+    """The paths in a state directory. If `first_uid` is None, all runs use the agent's user."""
 
     def __init__(self, state: Path, first_uid: int | None) -> None:
         self.state = state
         self._first_uid = first_uid
         self.bin = state / "bin"
-        self.link = state / "link"
+        self.journal = state / "journal"
         self.supervisor = state / "supervisor"
         self.cache = state / "cache"
         self.spare = state / "spare"
         self.runs = state / "runs"
 
     def prepare(self) -> None:
-        """Make what all runs share.
+        """Create the directories that all runs share.
 
         Raises:
-            IntertieError: CONFIG_INVALID if the users of tasks could not get to their directories.
+            IntertieError: CONFIG_INVALID if the users of tasks cannot reach their directories.
         """
         for directory, mode in (
-            (self.state, PASSABLE),
-            (self.runs, PASSABLE),
+            (self.state, TRAVERSABLE),
+            (self.runs, TRAVERSABLE),
             (self.bin, 0o755),
-            (self.link, PRIVATE),
+            (self.journal, PRIVATE),
             (self.supervisor, PRIVATE),
             (self.cache, PRIVATE),
             (self.spare, PRIVATE),
@@ -109,7 +109,7 @@ class Directories:
         if not (self.bin / "python").exists():
             self._install_python_fallback()
         if self._first_uid is not None:
-            self._check_passable()
+            self._check_traversable()
 
     def _install_python_fallback(self) -> None:
         """Debian and Ubuntu have `python3` but no `python`, which most task files name."""
@@ -118,38 +118,40 @@ class Directories:
         script.chmod(0o755)
         script.replace(self.bin / "python")
 
-    def _check_passable(self) -> None:
+    def _check_traversable(self) -> None:
         for directory in self.state.resolve().parents:
             if not directory.stat().st_mode & stat.S_IXOTH:
                 raise error(
                     Reason.CONFIG_INVALID,
-                    f"{directory} cannot be passed by other users, so tasks could not reach "
-                    f"their directories below {self.state}.",
+                    (
+                        f"Other users cannot traverse {directory}, so tasks could not reach their "
+                        f"directories below {self.state}."
+                    ),
                     remedy=f"Run chmod o+x {directory}, set another state directory, or set "
                     "uid_base=0 to run tasks as the agent's own user.",
                 )
 
     def uid(self, slot: int) -> int | None:
-        """The user of a slot, None for our own."""
+        """Return the user ID of a slot, or None if runs use the agent's user."""
         return None if self._first_uid is None else self._first_uid + slot
 
     def slot(self, key: RunKey) -> int | None:
-        """The slot whose user a run's tree is for; None if that cannot be said."""
+        """Derive a run's slot from the group of its directory. Return None if that is not possible."""
         if self._first_uid is None:
             return None
         try:
-            slot = Path(self.of(key).root).stat().st_gid - self._first_uid
+            slot = Path(self.for_run(key).root).stat().st_gid - self._first_uid
         except OSError:
             return None
         return slot if slot >= 0 else None
 
     def has_outputs(self, key: RunKey) -> bool:
         """Return False if the run's output and checkpoint directories are empty or absent."""
-        directories = self.of(key)
+        directories = self.for_run(key)
         return _has_entries(directories.out) or _has_entries(directories.checkpoint)
 
-    def of(self, key: RunKey) -> RunDirectories:
-        """The directories of a run. Raises INVALID_FIELD for a task name that is none."""
+    def for_run(self, key: RunKey) -> RunDirectories:
+        """Return the directories of a run. Raises INVALID_FIELD if the task name is invalid."""
         name = f"{TaskName.parse(key.task, 'task').id}-{key.token}"
         return RunDirectories(f"{self.runs}/{name}")
 

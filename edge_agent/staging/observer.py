@@ -71,11 +71,15 @@ class Observer:
         finally:
             os.close(fd)
         now_ms = self._clock.now().utc_ms + 1  # rounded up
-        seen = Observed(entry=entry, changed_ms=changed_ms, intact=intact)
+        observation = Observed(entry=entry, changed_ms=changed_ms, intact=intact)
         if before is not None and was_open:
             closed_ms = math.inf if is_open else now_ms
-            return changed(seen, opened_ms=before.opened_ms, closed_ms=closed_ms)
-        return changed(seen, opened_ms=changed_ms, closed_ms=math.inf) if is_open else seen
+            return changed(observation, opened_ms=before.opened_ms, closed_ms=closed_ms)
+        return (
+            changed(observation, opened_ms=changed_ms, closed_ms=math.inf)
+            if is_open
+            else observation
+        )
 
 
 def _comparable(entry: FileRef) -> FileRef:
@@ -85,7 +89,7 @@ def _comparable(entry: FileRef) -> FileRef:
 def _has_writer(fd: int) -> bool:
     """Whether any process has the file open or mapped for writing: fcntl(2), "Leases"."""
     try:
-        # A writer that arrives while we hold the lease signals us, and SIGIO would be fatal.
+        # A writer that opens the file during the lease triggers a signal, and SIGIO would be fatal.
         fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGURG)
         fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_RDLCK)
         fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)

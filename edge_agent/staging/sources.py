@@ -1,7 +1,7 @@
-"""Bytes on their way to the region: files of tasks, logs, manifests, each with its digest.
+"""Upload sources for task files, logs and manifests.
 
-A file is hashed first and read again while it is sent; one that changed in between is refused by
-the region, by its digest.
+A file is hashed first and read again during the upload. If it changes in between, the region
+rejects it because the digest does not match.
 """
 
 import hashlib
@@ -28,17 +28,17 @@ class Bytes:
 
     @property
     def size(self) -> int:
-        """How many."""
+        """Length in bytes."""
         return len(self.data)
 
     def read(self, offset: int, limit: int) -> bytes:
-        """Some of them."""
+        """Return up to `limit` bytes, starting at `offset`."""
         return self.data[offset : offset + limit]
 
 
 @dataclass(frozen=True, slots=True)
 class TaskFile:
-    """A plain file of a run, opened again for each piece: many of them hold no descriptors."""
+    """A regular file of a run. It is reopened for each read, so it holds no file descriptor."""
 
     tree: TreeReader
     entry: FileRef
@@ -46,7 +46,7 @@ class TaskFile:
     size: int
 
     def read(self, offset: int, limit: int) -> bytes:
-        """Some bytes of it."""
+        """Return up to `limit` bytes, starting at `offset`."""
         return self.tree.read(self.entry, offset, limit)
 
 
@@ -70,7 +70,7 @@ def task_files(tree: TreeReader, entries: Sequence[FileRef]) -> list[TaskFile]:
 
 @dataclass(frozen=True, slots=True)
 class LogPiece:
-    """A range of a log without a gap; offsets are absolute."""
+    """A contiguous range of a log. `start` is its offset in the whole stream."""
 
     reader: LogReader
     start: int
@@ -78,14 +78,14 @@ class LogPiece:
     sha256: str
 
     def read(self, offset: int, limit: int) -> bytes:
-        """Some bytes, by their offset within the piece."""
+        """Return up to `limit` bytes, starting at `offset` within this piece."""
         return self.reader.read(self.start + offset, min(limit, self.size - offset)).data
 
 
 def log_pieces(base: str) -> list[LogPiece]:
-    """What is kept of an ended stream, newest first: one piece, or two if its middle was dropped.
+    """Hash a finished log and return its pieces, newest first. Blocks.
 
-    Blocks: it reads everything once.
+    There are two pieces if the middle of the log was dropped.
     """
     reader = LogReader(base)
     ranges: list[tuple[int, int]] = []

@@ -1,7 +1,7 @@
-"""Staging: the files of a run and the checkpoint to resume from, brought into its directories.
+"""Download a run's files, and the checkpoint to resume from, into its directories.
 
-Everything is verified by digest; paths are checked although the region has checked them. Waits for
-a region that is away, since a run is accepted for good.
+All content is verified by digest, and paths are validated again on the node. Downloads wait while
+the region is unreachable, because the run has already been accepted.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from edge_agent.staging.blobs import RegionBlobs
 from edge_agent.staging.cache import BlobCache
 from edge_agent.staging.checkpoints import Restored
 from edge_agent.staging.directories import Directories
-from edge_agent.staging.tree_pool import Trees
+from edge_agent.staging.tree_pool import TreePool
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.agent_session import StartRun
 from intertie.model.checkpoint import merge_trees
@@ -31,52 +31,52 @@ _log = logger(__name__)
 
 
 class Stager:
-    """See the module's text."""
+    """Handles `Stage` effects."""
 
     def __init__(
-        self, directories: Directories, trees: Trees, cache: BlobCache, blobs: RegionBlobs
+        self, directories: Directories, trees: TreePool, cache: BlobCache, blobs: RegionBlobs
     ) -> None:
         self._directories = directories
         self._trees = trees
         self._cache = cache
         self._blobs = blobs
 
-    async def stage(self, order: Stage) -> Staged | StagingFailed:
-        """Bring everything here; the event that says so, or why it cannot be."""
+    async def stage(self, request: Stage) -> Staged | StagingFailed:
+        """Stage a run and return the event that reports the result."""
         try:
-            return await self._stage(order)
-        except IntertieError as fault:
-            return StagingFailed(key=order.key, message=str(fault))
-        except OSError as fault:
-            return StagingFailed(key=order.key, message=f"the node's disk: {fault.strerror}")
+            return await self._stage(request)
+        except IntertieError as problem:
+            return StagingFailed(key=request.key, message=str(problem))
+        except OSError as problem:
+            return StagingFailed(key=request.key, message=f"the node's disk: {problem.strerror}")
 
-    async def _stage(self, order: Stage) -> Staged:
-        directories = self._trees.make(order.key, order.slot)
-        uid = self._directories.uid(order.slot)
-        start = order.command
+    async def _stage(self, request: Stage) -> Staged:
+        directories = self._trees.create(request.key, request.slot)
+        uid = self._directories.uid(request.slot)
+        start = request.command
         await self._fill(Path(directories.work), start.execution.files, uid)
         if start.checkpoint is None:
-            return Staged(key=order.key, resumed_step=0)
+            return Staged(key=request.key, resumed_step=0)
         restored = await self._restore(start, start.checkpoint, Path(directories.checkpoint), uid)
         await asyncio.to_thread(restored.write, directories)
-        return Staged(key=order.key, resumed_step=restored.step)
+        return Staged(key=request.key, resumed_step=restored.step)
 
     async def _restore(
-        self, order: StartRun, ref: CheckpointRef, root: Path, uid: int | None
+        self, command: StartRun, ref: CheckpointRef, root: Path, uid: int | None
     ) -> Restored:
-        """Restore the newest snapshot that is available in full.
+        """Restore the newest snapshot that is fully available.
 
-        Without one the task starts over, or it could never outlive the loss of its region. A task
-        that was asked to resume from another task fails instead.
+        If there is none, the task starts from scratch, so that it can survive the loss of its
+        region. A task with `resume_from` fails instead.
         """
         warnings: list[str] = []
         for snapshot in ref.snapshots:
             try:
-                restored = await self._restore_snapshot(order, snapshot, root, uid)
+                restored = await self._restore_snapshot(command, snapshot, root, uid)
             except IntertieError as problem:
                 if problem.reason not in _DAMAGED:
                     raise
-                _log.warning("snapshot not restored", task=order.task, why=problem.message)
+                _log.warning("snapshot not restored", task=command.task, why=problem.message)
                 warnings.append(
                     f"snapshot {snapshot.step} could not be restored: {problem.message}"
                 )
@@ -87,11 +87,11 @@ class Stager:
         return Restored(warnings=(*warnings, "the run started with an empty directory"))
 
     async def _restore_snapshot(
-        self, order: StartRun, snapshot: Snapshot, root: Path, uid: int | None
+        self, command: StartRun, snapshot: Snapshot, root: Path, uid: int | None
     ) -> Restored:
         ranks = [decode_manifest(await self._blobs.get(m, MAX_BYTES)) for m in snapshot.manifests]
-        # A smaller gang shares out the ranks that it no longer has, so no file loses its owner.
-        own = merge_trees(rank.files for rank in ranks[order.rank :: order.nodes])
+        # A smaller gang divides the removed ranks among the rest, so every file keeps an owner.
+        own = merge_trees(rank.files for rank in ranks[command.rank :: command.nodes])
         files = merge_trees([own, *(rank.files for rank in ranks)])
         await self._fill(root, files, uid)
         return Restored(
@@ -103,10 +103,10 @@ class Stager:
 
     async def _fill(self, root: Path, entries: Sequence[FileRef], uid: int | None) -> None:
         writer = TreeWriter(root, entries, uid)
-        with self._cache.holding(ref.sha256 for ref in writer.files):
+        with self._cache.pin(ref.sha256 for ref in writer.files):
             for ref in writer.files:
                 fetch = partial(self._blobs.download, ref.sha256, ref.size)
-                await self._cache.need(ref.sha256, ref.size, fetch)
+                await self._cache.get(ref.sha256, ref.size, fetch)
             await asyncio.to_thread(self._write, writer)
 
     def _write(self, writer: TreeWriter) -> None:

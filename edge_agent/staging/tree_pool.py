@@ -1,11 +1,11 @@
-"""Makes and removes the trees of runs; a tree that its run has not touched is used again.
+"""Create and remove the directory trees of runs, and reuse trees that a run did not touch.
 
-Seven directories a run would be most of what a short task costs a node. A directory may be passed
-on when it is empty and has the mode, owner and change time that it had before the run: the kernel
-sets that time on any change of entries or attributes, and no task can set it back. It is no finer
-than a tick, so all that could be passed on is looked at as well.
+Creating seven directories would be most of the cost of a short task. A directory is reused if it is
+empty and its ctime is unchanged. The kernel updates the ctime on any change of entries or
+attributes, and a task cannot set it back. The ctime has only tick resolution, so the mode and
+extended attributes are checked too.
 
-Removal waits for the disk, so a thread of its own does it, one run after the other.
+Removal blocks on the disk, so it runs in a dedicated thread.
 """
 
 # ruff: noqa: PTH101, PTH102, PTH104, PTH108, PTH112, PTH208 - a Path costs more than the call
@@ -30,17 +30,17 @@ from edge_agent.staging.directories import (
 )
 
 MAX_SPARE = 64
-ENTERED_BY_GROUP = 0o710
-"""Of the root of a tree, whose group is that of the run's user: whatever modes a task gives its
-directories, no other task comes near them.
+ROOT_MODE = 0o710
+"""Mode of a tree's root, whose group is the run's. It keeps other tasks out, whatever modes the
+task sets on its own directories.
 """
 
 Stamps = tuple[int, ...]
-"""Change times of the directories of a run's user."""
+"""The ctimes of the directories that the run's user owns."""
 
 
-class Trees:
-    """See the module's text. `start` before use."""
+class TreePool:
+    """A pool of run directory trees. Call `start` before use."""
 
     def __init__(self, directories: Directories) -> None:
         self._directories = directories
@@ -51,8 +51,9 @@ class Trees:
         self._thread: threading.Thread | None = None
 
     def start(self) -> None:
-        """Begin with an empty store of trees: nobody knows any more who has touched those of an
-        earlier life. Blocks.
+        """Start the removal thread. Blocks.
+
+        Spare trees from an earlier agent process are deleted, because their history is unknown.
         """
         for name in os.listdir(self._directories.spare):
             remove_tree(f"{self._directories.spare}/{name}")
@@ -60,41 +61,41 @@ class Trees:
         self._thread.start()
 
     def stop(self) -> None:
-        """Finish what is queued. Blocks."""
+        """Finish the queued removals. Blocks."""
         if self._thread is not None:
             self._queue.put(None)
             self._thread.join()
             self._thread = None
 
-    def make(self, key: RunKey, slot: int) -> RunDirectories:
-        """The directories of a run, owned by its user; those that exist stay as they are.
+    def create(self, key: RunKey, slot: int) -> RunDirectories:
+        """Create the directories of a run, owned by its user. Existing ones are left unchanged.
 
         Raises:
-            IntertieError: INVALID_FIELD for a task name that is none.
-            OSError: the disk refused.
+            IntertieError: INVALID_FIELD if the task name is invalid.
+            OSError: A directory cannot be created.
         """
-        directories = self._directories.of(key)
+        directories = self._directories.for_run(key)
         if not os.path.isdir(directories.root):
             tree = RunDirectories(
-                self._spare.popleft() if self._spare else _built(directories.root)
+                self._spare.popleft() if self._spare else _build_tree(directories.root)
             )
             uid = self._directories.uid(slot)
             if uid is not None:
                 os.chown(tree.root, -1, uid, follow_symlinks=False)
-                for path in tree.of_task():
+                for path in tree.task_owned():
                     os.chown(path, uid, uid, follow_symlinks=False)
-            # Only a complete tree appears under its name, whenever this process may die.
+            # The rename is atomic, so a crash cannot leave an incomplete tree under this name.
             os.rename(tree.root, directories.root)
             self._stamps[key] = _stamps(directories)
         return directories
 
     def discard(self, key: RunKey) -> None:
-        """Remove everything of a run, in a while. No process of it may live."""
-        self._queue.put((self._directories.of(key).root, self._stamps.pop(key, None)))
+        """Queue a run's tree for removal. All processes of the run must be dead."""
+        self._queue.put((self._directories.for_run(key).root, self._stamps.pop(key, None)))
 
     def discard_unknown(self, known: Iterable[RunKey]) -> None:
-        """Remove what runs left that were forgotten just before this process died. Blocks."""
-        roots = {self._directories.of(key).root for key in known}
+        """Queue the trees of all other runs for removal. A crash can leave those behind. Blocks."""
+        roots = {self._directories.for_run(key).root for key in known}
         for name in os.listdir(self._directories.runs):
             root = f"{self._directories.runs}/{name}"
             if root not in roots:
@@ -103,16 +104,16 @@ class Trees:
     def _remove_all(self) -> None:
         while (item := self._queue.get()) is not None:
             root, stamps = item
-            if stamps is None or not self._keep(RunDirectories(root), stamps):
+            if stamps is None or not self._recycle(RunDirectories(root), stamps):
                 remove_tree(root)
 
-    def _keep(self, directories: RunDirectories, stamps: Stamps) -> bool:
-        """Make a spare tree of an untouched one; False if it is none."""
+    def _recycle(self, directories: RunDirectories, stamps: Stamps) -> bool:
+        """Move an untouched tree to the pool. Return False if it cannot be reused."""
         if len(self._spare) >= MAX_SPARE:
             return False
         try:
             if _stamps(directories) != stamps or not all(
-                _is_blank(p) for p in directories.of_task()
+                _is_blank(p) for p in directories.task_owned()
             ):
                 return False
             logs = f"{directories.root}/{LOGS}"
@@ -127,12 +128,12 @@ class Trees:
         return True
 
 
-def _built(root: str) -> str:
-    """A fresh tree beside where it will be; what a crash may have left there goes."""
+def _build_tree(root: str) -> str:
+    """Build a new tree next to `root`, replacing one that a crash left unfinished."""
     unfinished = f"{root}.new"
     remove_tree(unfinished)
-    os.mkdir(unfinished, ENTERED_BY_GROUP)
-    os.chmod(unfinished, ENTERED_BY_GROUP)
+    os.mkdir(unfinished, ROOT_MODE)
+    os.chmod(unfinished, ROOT_MODE)
     for name in (*TASK_DIRECTORIES, LOGS):
         os.mkdir(f"{unfinished}/{name}", PRIVATE)
     return unfinished
@@ -144,13 +145,13 @@ def _is_blank(path: str) -> bool:
 
 
 def _stamps(directories: RunDirectories) -> Stamps:
-    return tuple(os.lstat(path).st_ctime_ns for path in directories.of_task())
+    return tuple(os.lstat(path).st_ctime_ns for path in directories.task_owned())
 
 
 def remove_tree(path: str) -> None:
-    """Remove a directory and all below it. Blocks.
+    """Remove a directory recursively. Blocks.
 
-    A task may leave trees deeper than a recursion: rm walks them by descriptors.
+    Falls back to `rm`, because a task can create a tree deeper than Python's recursion limit.
     """
     with suppress(FileNotFoundError):
         try:

@@ -1,9 +1,8 @@
-"""The supervisor: parents every task of a node and outlives its link.
+"""The supervisor: the parent process of all tasks on a node. It survives restarts of the agent.
 
-Single-threaded and standard library only, so that it stays small (<= 15 MiB resident), starts in
-tens of milliseconds and has almost nothing in it that can fail. Must not speak gRPC, start a
-thread, or import anything but the standard library and this package.
+It is single-threaded and imports only the standard library, so that it stays small (at most 15 MiB
+resident), starts in tens of milliseconds and has few ways to fail. See docs/adr/0004-supervisor.md.
 
-Values are `NamedTuple`s, not dataclasses: `dataclasses` pulls in `inspect`, which costs as much
-memory as the whole of this package.
+Values are `NamedTuple`s because `dataclasses` imports `inspect`, which needs as much memory as this
+whole package.
 """

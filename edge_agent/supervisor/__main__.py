@@ -1,10 +1,10 @@
-"""`python -I -S PATH/edge_agent/supervisor/__main__.py STATE_DIR`: see `launch.py` for why by path."""
+"""Entry point. It is executed by path with `python -I -S`; `launch.py` explains why."""
 
 import os
 import sys
 
 if __name__ == "__main__":
-    # Last on the path: with -I -S it holds nothing but the standard library, which must win.
+    # Append, so that the standard library takes precedence.
     here = os.path.abspath(__file__)
     sys.path.append(os.path.dirname(os.path.dirname(os.path.dirname(here))))
 

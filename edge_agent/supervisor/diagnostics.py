@@ -1,4 +1,4 @@
-"""The supervisor's own log: one JSON object per line on standard error. Never raises, never secret."""
+"""The supervisor's own log: one JSON object per line on stderr. Never log secrets here."""
 
 import json
 import os
@@ -7,7 +7,7 @@ from edge_agent.supervisor.machine import linux
 
 
 def log(event: str, **fields: str | int | list[str]) -> None:
-    """Write one line; a closed or full standard error loses it."""
+    """Write one log line. The line is dropped if stderr is closed or full."""
     line = json.dumps({"event": event, "boot_ns": linux.boot_ns(), **fields})
     try:
         os.write(2, line.encode("ascii") + b"\n")

@@ -1,7 +1,7 @@
-"""How a supervisor is started; for link and for tests. Starts nothing itself.
+"""Build the supervisor's command line, and locate a running supervisor.
 
-By path and with `-I -S`: no site-packages, no user site, no environment variable can put another
-module in the supervisor's way, and the interpreter starts faster and smaller.
+The supervisor is executed by path with `-I -S`. This keeps site-packages and environment variables
+from changing what it imports, and makes the interpreter start faster and use less memory.
 """
 
 import os
@@ -14,7 +14,7 @@ from edge_agent.supervisor import protocol
 
 
 class RunningSupervisor(NamedTuple):
-    """The supervisor that lives for a node, and where it keeps its state."""
+    """The PID and state directory of a running supervisor."""
 
     pid: int
     state_dir: str
@@ -23,9 +23,10 @@ class RunningSupervisor(NamedTuple):
 def command(
     state_dir: str, *, cgroup: str = "auto", t_kill_ms: int = 10_000, node: str = "-"
 ) -> list[str]:
-    """The command line. Start it without waiting for it: it makes a session of its own and lives
-    longer than who started it. `node` names whom it works for among all nodes of all federations:
-    no two supervisors of one node live on a host, wherever they keep their state.
+    """Return the command line of a supervisor. The process detaches, so do not wait for it.
+
+    `node` must be unique across federations. Only one supervisor per node can run on a host, even
+    with different state directories.
     """
     program = os.path.join(os.path.dirname(os.path.abspath(__file__)), "__main__.py")
     flags = ["-I", "-S"]
@@ -33,21 +34,21 @@ def command(
     return [sys.executable, *flags, program, state_dir, *options]
 
 
-def rival(node: str) -> RunningSupervisor | None:
-    """The other supervisor of a node, found by its command line."""
+def find_running(node: str) -> RunningSupervisor | None:
+    """Find another supervisor of the node by its command line."""
     for pid in sorted(int(name) for name in os.listdir("/proc") if name.isdigit()):
         try:
             with open(f"/proc/{pid}/cmdline", "rb") as file:
-                words = [os.fsdecode(word) for word in file.read().split(b"\0")]
+                argv = [os.fsdecode(word) for word in file.read().split(b"\0")]
         except OSError:
             continue
-        if words[-3:] == ["--node", node, ""] and pid != os.getpid():
-            return RunningSupervisor(pid, words[words.index("--cgroup") - 1])
+        if argv[-3:] == ["--node", node, ""] and pid != os.getpid():
+            return RunningSupervisor(pid, argv[argv.index("--cgroup") - 1])
     return None
 
 
 def socket_path(state_dir: str) -> str:
-    """Where it listens, once it is ready to serve."""
+    """Return the path of the socket, which exists once the supervisor is ready."""
     return os.path.join(state_dir, protocol.SOCKET_NAME)
 
 

@@ -1,14 +1,13 @@
-"""Task output on disk: bounded, addressed by absolute byte offset, readable while it is written.
+"""Size-limited task logs that can be read by absolute byte offset while they are written.
 
-A stream with base path P is kept in files `P.<start>`, the start being the absolute offset of the
-file's first byte in 20 digits. The first file is the head (a quarter of the bound) and is never
-removed: how a task began explains most failures. After it come tail segments (three eighths each)
-of which the newest two stay. So at most the bound is on disk, a task that prints a gigabyte fills
-nothing, and a reader needs no index: names and sizes say it all.
+A stream with base path P is stored in segment files `P.<start>`, where `start` is the 20-digit
+offset of the file's first byte. Readers therefore need no index. The first segment holds a quarter
+of the size limit and is never removed, because the beginning of a log explains most failures. Each
+later segment holds three eighths, and the newest two are kept.
 
-A stream that stays silent has no file: most do, and making two files costs more than starting a
-process. A write that fails (full disk) loses bytes, never blocks the task: the next segment starts
-at the true offset and the reader sees the gap. Imported by link for `LogReader`.
+Files are created on the first write, because most streams stay empty and creating two files costs
+more than starting a process. A failed write (full disk) drops bytes instead of blocking the task.
+The next segment starts at the true offset, so readers see the gap.
 """
 
 import errno
@@ -20,7 +19,7 @@ _FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOL
 
 
 class Segment(NamedTuple):
-    """One file of a stream: where it starts and how long it is."""
+    """One file of a stream."""
 
     start: int
     size: int
@@ -33,20 +32,22 @@ class Segment(NamedTuple):
 
 
 class Chunk(NamedTuple):
-    """Bytes read. `offset` is above the one asked for when what lay between is gone."""
+    """The result of a read. `offset` is higher than requested if the bytes before it were dropped."""
 
     offset: int
     data: bytes
 
     @property
     def next_offset(self) -> int:
-        """Where to read on."""
+        """The offset for the next read."""
         return self.offset + len(self.data)
 
 
 class LogWriter:
-    """Appends a stream; written by the supervisor only. Raises OSError where it could never write,
-    or where a stream of this name is there already.
+    """Appends to a stream. Only the supervisor writes logs.
+
+    Raises:
+        OSError: The directory is missing, or the stream already exists.
     """
 
     def __init__(self, base: str, cap_bytes: int) -> None:
@@ -55,29 +56,29 @@ class LogWriter:
         self._tail_bytes = max(cap_bytes * 3 // 8, 1)
         self._tails: list[str] = []
         self._fd: int | None = None
-        self._room = 0
+        self._segment_free = 0
         self.offset = 0
-        """Bytes that the task has written so far, kept or not."""
+        """Total bytes that the task has written, including dropped ones."""
         os.stat(os.path.dirname(base))
         if os.path.lexists(self._next_path()):
             raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), base)
 
     def write(self, data: bytes) -> None:
-        """Append, dropping what no longer fits and what the disk refuses."""
+        """Append data, rotating segments as needed. Data is dropped if the write fails."""
         view = memoryview(data)
         while view:
             try:
-                if self._room <= 0 or self._fd is None:
+                if self._segment_free <= 0 or self._fd is None:
                     self._open()
                 assert self._fd is not None
-                written = os.write(self._fd, view[: self._room])
+                logs = os.write(self._fd, view[: self._segment_free])
             except OSError:
                 self.offset += len(view)
                 self.close()
                 return
-            self._room -= written
-            self.offset += written
-            view = view[written:]
+            self._segment_free -= logs
+            self.offset += logs
+            view = view[logs:]
 
     def close(self) -> None:
         """Close the file; a later write opens the next segment."""
@@ -95,20 +96,20 @@ class LogWriter:
             os.unlink(self._tails.pop(0))
         self._fd = os.open(path, _FLAGS, 0o600)
         if self.offset == 0:
-            self._room = self._head_bytes
+            self._segment_free = self._head_bytes
         else:
-            self._room = self._tail_bytes
+            self._segment_free = self._tail_bytes
             self._tails.append(path)
 
 
 class LogReader:
-    """Reads a stream by offset, while it grows or after. Stateless: safe against rotation."""
+    """Reads a stream by offset. It keeps no state, so it is safe during rotation."""
 
     def __init__(self, base: str) -> None:
         self._directory, self._name = os.path.split(base)
 
     def segments(self) -> list[Segment]:
-        """What is on disk, in order; empty when the stream never began."""
+        """Return the segments on disk, in order."""
         prefix = f"{self._name}."
         found = []
         try:
@@ -126,12 +127,12 @@ class LogReader:
         return sorted(found)
 
     def end(self) -> int:
-        """The offset after the last byte on disk."""
+        """Return the offset after the last byte on disk."""
         segments = self.segments()
         return segments[-1].end if segments else 0
 
     def read(self, offset: int, limit: int) -> Chunk:
-        """Up to `limit` bytes from `offset`, or from the first later byte that is still there."""
+        """Read up to `limit` bytes at `offset`, or at the next offset that has not been dropped."""
         for segment in self.segments():
             if segment.end <= offset:
                 continue

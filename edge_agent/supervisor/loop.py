@@ -1,10 +1,11 @@
-"""The loop: wait, look at the clock, tell the table what happened, do what it decides.
+"""The supervisor's event loop: feed events to the run table and apply its effects.
 
-The order inside one turn is what makes the promises hold:
-1. deadlines, so that after a suspend everything overdue is killed before anything else is seen;
-2. dead children, then ready pipes and requests; whatever kills is done at once;
-3. one commit of all changed records (`disk/outbox.py`);
-4. only then replies, notifications and starts.
+The guarantees depend on the order within an iteration:
+
+1. Deadlines, so that overdue runs are killed first after a suspend.
+2. Exited children, then ready pipes and requests. Signals are sent immediately.
+3. One commit of all changed records (`disk/outbox.py`).
+4. Replies, notifications and spawns.
 """
 
 import os
@@ -44,20 +45,20 @@ from edge_agent.supervisor.machine import linux, procfs
 from edge_agent.supervisor.machine.cgroup import Backend
 from edge_agent.supervisor.machine.children import Children
 from edge_agent.supervisor.machine.containment import NO_GROUPS
-from edge_agent.supervisor.machine.process import fault_of
+from edge_agent.supervisor.machine.process import to_start_failure
 from edge_agent.supervisor.protocol import Body, Hello, ProtocolError
 from edge_agent.supervisor.report import STARTING
-from edge_agent.supervisor.requests import READS, change_of, read_key, start_of
+from edge_agent.supervisor.requests import READS, parse_change, parse_start, read_key
 from edge_agent.supervisor.server import Server
 from edge_agent.supervisor.spec import StartSpec
 
-HEARD = (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT)
-UNHEARD = (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGHUP)
-"""Signals that the supervisor blocks: the first it reads from a descriptor."""
+HANDLED_SIGNALS = (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT)
+IGNORED_SIGNALS = (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGHUP)
+"""The supervisor blocks both sets of signals, and reads the first from a signalfd."""
 
 
 class EventLoop:
-    """Owns the selector and carries effects out."""
+    """Owns the selector and performs all I/O for the run table."""
 
     def __init__(
         self,
@@ -87,7 +88,7 @@ class EventLoop:
         """Serve until a shutdown is complete."""
         signals = _catch_signals()
         self._selector.register(self._timer.fd, selectors.EVENT_READ, self._timer.clear)
-        self._selector.register(signals, selectors.EVENT_READ, lambda: self._signalled(signals))
+        self._selector.register(signals, selectors.EVENT_READ, lambda: self._on_signal(signals))
         try:
             while not self._finished():
                 due = self._next_due()
@@ -95,7 +96,7 @@ class EventLoop:
                 ready = [key.data for key, _ in self._selector.select()]
                 if due is not None and due <= linux.boot_ns():
                     self._events.append(Tick())
-                self._turn(ready)
+                self._iterate(ready)
         finally:
             self._server.close()
             self._timer.close()
@@ -103,17 +104,17 @@ class EventLoop:
     def _finished(self) -> bool:
         return self._table.draining and not self._table.live and not self._outbox.behind
 
-    def _turn(self, ready: list[Callable[[], None]]) -> None:
-        self._decide()
+    def _iterate(self, ready: list[Callable[[], None]]) -> None:
+        self._handle_events()
         self._events.extend(self._children.reap())
-        self._decide()
+        self._handle_events()
         for callback in ready:
             callback()
-            self._decide()
+            self._handle_events()
         for key, used in self._children.measure_disks(linux.boot_ns()):
             self._events.append(DiskUsed(key, used))
         self._events.extend(self._children.measure_memory(linux.boot_ns()))
-        self._decide()
+        self._handle_events()
         while self._outbox.due:
             self._commit()
         self._server.flush()
@@ -122,28 +123,28 @@ class EventLoop:
         instants = (self._table.next_due(), self._children.next_due(), self._outbox.next_due())
         return min((instant for instant in instants if instant is not None), default=None)
 
-    def _signalled(self, signals: int) -> None:
+    def _on_signal(self, signals: int) -> None:
         if linux.read_signals(signals) & {signal.SIGTERM, signal.SIGINT}:
             self._events.append(Shutdown())
 
-    # -- requests ---------------------------------------------------------------------------------
+    # -- requests ----------------------------------------------------------------------------------
 
     def _request(self, tag: int, op: str, body: Body) -> None:
         if op in READS:
-            self._outbox.put(Reply(tag, self._answer(op, body)))
+            self._outbox.put(Reply(tag, self._read(op, body)))
         elif op == "start":
-            event, spec = start_of(body, tag, os.urandom(procfs.MARK_BYTES).hex())
+            event, spec = parse_start(body, tag, os.urandom(procfs.MARK_BYTES).hex())
             self._specs.setdefault(event.admission.key, spec)
             self._events.append(event)
         else:
-            self._events.append(change_of(op, body, tag))
+            self._events.append(parse_change(op, body, tag))
 
-    def _answer(self, op: str, body: Body) -> Body:
+    def _read(self, op: str, body: Body) -> Body:
         table = self._table
         if op == "hello":
-            return self._hello(protocol.agree_version(body.get("versions"))).to_body()
+            return self._hello(protocol.negotiate_version(body.get("versions"))).to_body()
         if self._outbox.behind:
-            message = "the last changes are not on disk yet: ask again"
+            message = "the latest changes are not on disk yet: retry later"
             raise ProtocolError(protocol.STORE_UNAVAILABLE, message)
         if op == "list":
             return {"runs": [run.view(table.boot_id).to_body() for run in table.runs.values()]}
@@ -181,23 +182,23 @@ class EventLoop:
             journal=self._journal_id,
         )
 
-    # -- deciding ---------------------------------------------------------------------------------
+    # -- events and effects ------------------------------------------------------------------------
 
-    def _decide(self) -> None:
+    def _handle_events(self) -> None:
         while self._events:
             event = self._events.popleft()
             for effect in self._table.handle(event, linux.boot_ns()):
-                self._sort(effect)
+                self._apply_effect(effect)
             if isinstance(event, Start):
-                self._keep_spec_only_if_needed(event.admission.key)
+                self._drop_unneeded_spec(event.admission.key)
 
-    def _keep_spec_only_if_needed(self, key: Key) -> None:
+    def _drop_unneeded_spec(self, key: Key) -> None:
         run = self._table.runs.get(key)
         if run is None or run.state != STARTING or run.pid is not None:
             self._specs.pop(key, None)
 
-    def _sort(self, effect: Effect) -> None:
-        """What kills is done at once, the rest after the commit."""
+    def _apply_effect(self, effect: Effect) -> None:
+        """Apply process effects immediately, and queue the others for the next commit."""
         if isinstance(effect, Sweep):
             self._events.append(self._children.sweep(effect.key))
         elif isinstance(effect, Poll):
@@ -228,19 +229,21 @@ class EventLoop:
             if isinstance(effect, Spawn):
                 spawns.append(effect.key)
             elif isinstance(effect, Reply):
-                self._server.answer(effect.tag, effect.result)
+                self._server.reply(effect.tag, effect.result)
             elif isinstance(effect, Reject):
-                self._server.refuse(effect.tag, effect.error)
+                self._server.reject(effect.tag, effect.error)
             else:
                 self._server.broadcast(effect.note, effect.run)
         if error is not None:
-            self._events.extend(SpawnFailed(key, fault_of("journal", error)) for key in spawns)
+            self._events.extend(
+                SpawnFailed(key, to_start_failure("journal", error)) for key in spawns
+            )
         else:
             self._events.extend(self._children.spawn(self._starts(spawns)))
-        self._decide()
+        self._handle_events()
 
     def _starts(self, keys: list[Key]) -> Iterator[tuple[Key, StartSpec, str]]:
-        """What is to be started, but for what was stopped between the decision and the commit."""
+        """Yield the runs to spawn, skipping those that were stopped before the commit."""
         for key in keys:
             run, spec = self._table.runs.get(key), self._specs.pop(key, None)
             if run is not None and run.state == STARTING and spec is not None:
@@ -248,10 +251,12 @@ class EventLoop:
 
 
 def _catch_signals() -> int:
-    """Block what would end the supervisor, and read it from a descriptor. Nothing has a handler, so
-    a task has only to unblock all; what was ignored by whoever started us is at its default for it.
+    """Block the signals that would terminate the supervisor, and return a signalfd.
+
+    All dispositions are reset to the default, so a child only has to unblock signals and does not
+    inherit ignored ones.
     """
     for number in signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}:
         signal.signal(number, signal.SIG_DFL)
-    signal.pthread_sigmask(signal.SIG_BLOCK, (*HEARD, *UNHEARD))
-    return linux.signal_fd(HEARD)
+    signal.pthread_sigmask(signal.SIG_BLOCK, (*HANDLED_SIGNALS, *IGNORED_SIGNALS))
+    return linux.signal_fd(HANDLED_SIGNALS)

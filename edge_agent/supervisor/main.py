@@ -1,10 +1,15 @@
-"""Starting the supervisor: lock, journal, containment, recovery, loop.
+"""Start the supervisor: take the locks, open the journal, set up cgroups, recover, and serve.
 
     python -I -S .../edge_agent/supervisor/__main__.py STATE_DIR [--cgroup none] [--t-kill-ms N]
         [--node NAME]
 
-Exit status: 0 after a complete shutdown, 2 usage, 3 another supervisor holds the directory, 4 the
-directory was written by a newer version or is damaged, 5 a supervisor of this node lives elsewhere.
+Exit status:
+
+- 0: clean shutdown.
+- 2: usage error.
+- 3: another supervisor has locked the directory.
+- 4: the directory has another schema version or is damaged.
+- 5: this node already has a supervisor with another directory.
 """
 
 import contextlib
@@ -23,8 +28,8 @@ from edge_agent.supervisor.domain.table import RunTable
 from edge_agent.supervisor.loop import EventLoop
 from edge_agent.supervisor.machine import linux
 from edge_agent.supervisor.machine.cgroup import Backend, CgroupFs
-from edge_agent.supervisor.machine.containment import NO_GROUPS, contain, machine_mounts
-from edge_agent.supervisor.machine.recovery import part_from_guard, recover
+from edge_agent.supervisor.machine.containment import NO_GROUPS, machine_mounts, set_up_cgroups
+from edge_agent.supervisor.machine.recovery import fork_supervisor, recover
 
 EXIT_USAGE = 2
 EXIT_LOCKED = 3
@@ -37,7 +42,7 @@ USAGE = "usage: supervisor STATE_DIR [--cgroup auto|none] [--t-kill-ms N] [--nod
 
 
 class Options(NamedTuple):
-    """The command line."""
+    """The parsed command line."""
 
     directory: str
     cgroup: str
@@ -46,15 +51,15 @@ class Options(NamedTuple):
 
 
 def main(arguments: list[str]) -> int:
-    """Run a supervisor until it is told to stop."""
+    """Run a supervisor until it receives SIGTERM or SIGINT. Return the exit status."""
     options = _options(arguments)
     if options is None:
         sys.stderr.write(USAGE)
         return EXIT_USAGE
     directory, cgroup, t_kill_ms, node = options
     _close_inherited_files()
-    with contextlib.suppress(PermissionError):  # whoever leads a group already was set apart
-        os.setsid()  # what ends the session of who started us must not end the tasks
+    with contextlib.suppress(PermissionError):  # A process group leader is already detached.
+        os.setsid()  # Tasks must survive the end of the caller's session.
     os.makedirs(directory, mode=0o700, exist_ok=True)
     lock = _lock(os.path.join(directory, "supervisor.lock"))
     if lock is None:
@@ -62,8 +67,8 @@ def main(arguments: list[str]) -> int:
         return EXIT_LOCKED
     name = _claim(node)
     if name is None:
-        other = launch.rival(node)
-        if other is None or other.state_dir == directory:  # the last one's guard is just leaving
+        other = launch.find_running(node)
+        if other is None or other.state_dir == directory:  # The previous watchdog is exiting.
             log("locked", directory=directory)
             return EXIT_LOCKED
         log("taken", pid=other.pid, directory=other.state_dir)
@@ -73,22 +78,24 @@ def main(arguments: list[str]) -> int:
     except SchemaError as error:
         log("schema", error=str(error))
         return EXIT_SCHEMA
-    _let_go_of_streams()
+    _detach_streams()
     backend = (
-        None if cgroup == "none" else contain(CgroupFs(), machine_mounts(), journal.supervisor_id)
+        None
+        if cgroup == "none"
+        else set_up_cgroups(CgroupFs(), machine_mounts(), journal.supervisor_id)
     )
-    status = part_from_guard(backend, t_kill_ms)
+    status = fork_supervisor(backend, t_kill_ms)
     if status is not None:
         return status
     table = _recovered_table(journal, backend, t_kill_ms)
     socket_path = os.path.join(directory, protocol.SOCKET_NAME)
     features = (
-        (*protocol.FEATURES, protocol.OWN_MOUNTS) if mounts.are_possible() else protocol.FEATURES
+        (*protocol.FEATURES, protocol.OWN_MOUNTS) if mounts.are_supported() else protocol.FEATURES
     )
-    shell = EventLoop(table, journal, backend, socket_path, _raise_open_files(), features)
+    loop = EventLoop(table, journal, backend, socket_path, _raise_open_files(), features)
     log("serving", backend=backend.name if backend else NO_GROUPS, runs=len(table.runs))
-    gc.freeze()  # what is here now stays; a collection would only make each fork copy its pages
-    shell.run()
+    gc.freeze()  # A collection would touch long-lived objects and force page copies after a fork.
+    loop.run()
     if backend is not None:
         backend.close()
     journal.close()
@@ -96,9 +103,9 @@ def main(arguments: list[str]) -> int:
 
 
 def _recovered_table(journal: Journal, backend: Backend | None, t_kill_ms: int) -> RunTable:
-    kept = journal.load()
-    runs, lost = recover(kept.runs, backend, clock=linux.boot_ns, t_kill_ms=t_kill_ms)
-    table = RunTable(linux.boot_id(), t_kill_ms=t_kill_ms, runs=tuple(runs), fences=kept.fences)
+    state = journal.load()
+    runs, lost = recover(state.runs, backend, clock=linux.boot_ns, t_kill_ms=t_kill_ms)
+    table = RunTable(linux.boot_id(), t_kill_ms=t_kill_ms, runs=tuple(runs), fences=state.fences)
     journal.rewrite(table.runs.values(), table.fences)
     if lost or journal.damaged:
         log("recovered", lost=[str(run.key.run) for run in lost], damaged=journal.damaged)
@@ -106,12 +113,12 @@ def _recovered_table(journal: Journal, backend: Backend | None, t_kill_ms: int) 
 
 
 def _close_inherited_files() -> None:
-    """Close what the agent or its own parent left open: every task would inherit it."""
+    """Close inherited descriptors, which every task would otherwise inherit too."""
     os.closerange(3, max(map(int, os.listdir("/proc/self/fd"))) + 1)
 
 
-def _let_go_of_streams() -> None:
-    """Whoever started us may wait for the end of a pipe that we would hold open for ever."""
+def _detach_streams() -> None:
+    """Redirect stdin and stdout to /dev/null. The caller may be waiting for its pipes to close."""
     null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
     for stream in (0, 1):
         os.dup2(null, stream)
@@ -119,7 +126,7 @@ def _let_go_of_streams() -> None:
 
 
 def _raise_open_files() -> int:
-    """A live run takes four descriptors. Returns the soft limit that tasks start with."""
+    """Raise RLIMIT_NOFILE, since each run needs four descriptors. Return the tasks' soft limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     return max(soft, TASK_OPEN_FILES)
@@ -144,10 +151,9 @@ def _options(arguments: list[str]) -> Options | None:
 
 
 def _claim(node: str) -> socket.socket | None:
-    """Hold the node's name on this host, until supervisor and guard have ended; None if it is
-    taken.
+    """Lock the node's name until the supervisor and watchdog exit. Return None if it is taken.
 
-    An abstract socket (unix(7)) is in no directory that could be another one.
+    The lock is an abstract socket (unix(7)), so it does not depend on the state directory.
     """
     name = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     try:

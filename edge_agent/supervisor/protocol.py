@@ -1,12 +1,11 @@
-"""The wire between link and supervisor: one JSON object per line over a Unix socket.
+"""The protocol between agent and supervisor: one JSON object per line over a Unix socket.
 
-Requests carry `id` and `op`; each gets one reply with the same `id`. Notifications carry `note`
-and no `id`. The first request on a connection must be `hello`. Imported by both sides, so it must
-not open a socket, read a clock or decide anything.
+A request has `id` and `op`, and gets one reply with the same `id`. A notification has `note` and no
+`id`. The first request on a connection must be `hello`. Both sides import this module.
 
-    link   -> {"id": 1, "op": "hello", "versions": [1, 1]}
+    agent      -> {"id": 1, "op": "hello", "versions": [1, 1]}
     supervisor -> {"id": 1, "ok": true, "result": {"version": 1, "pid": 4711, ...}}
-    link   -> {"id": 2, "op": "stop", "run": "...", "token": [1, 4, 1], ...}
+    agent      -> {"id": 2, "op": "stop", "run": "...", "token": [1, 4, 1], ...}
     supervisor -> {"id": 2, "ok": false, "error": {"reason": "STALE_TOKEN", "field": "token", ...}}
     supervisor -> {"note": "ended", "run": {...}}
 """
@@ -18,17 +17,15 @@ VERSION_OLDEST: Final = 1
 VERSION_NEWEST: Final = 1
 FEATURES: Final = ("notice", "disk_quota", "log_segments")
 OWN_MOUNTS: Final = "own_mounts"
-"""The feature of a supervisor that may give runs a view of their own of the places below
-(`mounts`).
-"""
+"""Feature flag: the supervisor can give each run its own mount namespace (see `mounts`)."""
 SHARED_TMP: Final = ("/tmp", "/var/tmp")  # noqa: S108 - the places, not files in them
 
 SOCKET_NAME: Final = "supervisor.sock"
 MAX_REQUEST_BYTES: Final = 1 << 20
 MAX_MESSAGE_BYTES: Final = 8 << 20
-"""Bound of what the supervisor sends (a `list` of a full table) and so of what link must accept."""
+"""Maximum size of a frame from the supervisor. It fits the `list` reply for a full table."""
 
-OPS: Final = ("hello", "start", "extend", "stop", "list", "status", "forget", "usage")
+OPS: Final = ("hello", "start", "extend", "stop", "list", "status", "purge", "usage")
 NOTES: Final = ("started", "ended", "unkillable")
 
 MALFORMED: Final = "MALFORMED"
@@ -49,7 +46,7 @@ Body = dict[str, Any]
 
 
 class ProtocolError(Exception):  # noqa: N818 - blame is in the reason: the peer's or the world's
-    """A request that the supervisor refuses: a reason of this module, the field, and what to do."""
+    """A rejected request, with a reason code from this module and the invalid field, if any."""
 
     def __init__(self, reason: str, message: str, field: str = "") -> None:
         super().__init__(f"{reason}: {message}")
@@ -58,49 +55,50 @@ class ProtocolError(Exception):  # noqa: N818 - blame is in the reason: the peer
         self.field = field
 
     def to_body(self) -> Body:
-        """The `error` object of a reply."""
+        """Return the `error` object of a reply."""
         return {"reason": self.reason, "message": self.message, "field": self.field}
 
     @classmethod
     def from_body(cls, body: Body) -> "ProtocolError":
-        """The fault that a reply carries (link side)."""
+        """Parse the `error` object of a reply."""
         return cls(str(body["reason"]), str(body["message"]), str(body.get("field", "")))
 
 
 class Hello(NamedTuple):
-    """What the supervisor says of itself in the reply to `hello`."""
+    """The supervisor's reply to `hello`."""
 
     version: int
     pid: int
     boot_id: str
     boot_ns: int
     started_boot_ns: int
-    """When this supervisor started; a link that saw another value knows that its tasks died."""
+    """When this supervisor started. A change means that the previous supervisor's tasks are dead.
+    """
     backend: str
     """How tasks are contained, e.g. `cgroup1:memory,pids,freezer,cpu` or `rlimit`."""
     features: tuple[str, ...]
     journal: str = ""
-    """The id of its state directory: a supervisor with the same one has killed what this one left.
+    """ID of the state directory. A later supervisor with the same ID has killed this one's tasks.
     """
 
     def to_body(self) -> Body:
-        """As JSON."""
+        """Convert to JSON."""
         return {**self._asdict(), "features": list(self.features)}
 
     @classmethod
     def from_body(cls, body: Body) -> "Hello":
-        """From JSON (link side); unknown keys of a newer supervisor are ignored."""
+        """Parse JSON, ignoring unknown keys from a newer supervisor."""
         known = {name: body[name] for name in cls._fields if name in body and name != "features"}
         return cls(**known, features=tuple(body["features"]))
 
 
 def encode(body: Body) -> bytes:
-    """One frame. ASCII with escapes, so that undecodable bytes of argv survive as surrogates."""
+    """Encode a frame as ASCII with escapes, so that non-UTF-8 arguments survive as surrogates."""
     return json.dumps(body, separators=(",", ":")).encode("ascii") + b"\n"
 
 
 def decode(line: bytes) -> Body:
-    """The object in one frame; anything else is MALFORMED."""
+    """Decode a frame. Raises ProtocolError (MALFORMED) unless it is a JSON object."""
     try:
         body = json.loads(line)
     except (ValueError, RecursionError) as error:
@@ -111,46 +109,48 @@ def decode(line: bytes) -> Body:
 
 
 def request(number: int, op: str, **fields: Any) -> bytes:  # noqa: ANN401 - JSON values
-    """A request frame (link side)."""
+    """Encode a request."""
     return encode({"id": number, "op": op, **fields})
 
 
 def reply(number: int, result: Body) -> bytes:
-    """A reply frame."""
+    """Encode a successful reply."""
     return encode({"id": number, "ok": True, "result": result})
 
 
-def refusal(number: int, fault: ProtocolError) -> bytes:
-    """A reply frame that says why not."""
-    return encode({"id": number, "ok": False, "error": fault.to_body()})
+def error_reply(number: int, error: ProtocolError) -> bytes:
+    """Encode an error reply."""
+    return encode({"id": number, "ok": False, "error": error.to_body()})
 
 
 def notification(note: str, run: Body) -> bytes:
-    """A notification frame."""
+    """Encode a notification."""
     assert note in NOTES, note
     return encode({"note": note, "run": run})
 
 
-def agree_version(offered: object) -> int:
-    """The newest version that both sides speak, from `[oldest, newest]` of the peer."""
+def negotiate_version(offered: object) -> int:
+    """Return the newest common version, given the peer's `[oldest, newest]`."""
     if not (
         isinstance(offered, list) and len(offered) == 2 and all(type(v) is int for v in offered)
     ):
-        raise ProtocolError(INVALID_ARGUMENT, "give [oldest, newest]", "versions")
+        raise ProtocolError(INVALID_ARGUMENT, "expected [oldest, newest]", "versions")
     oldest, newest = int(offered[0]), int(offered[1])
     version = min(newest, VERSION_NEWEST)
     if version < max(oldest, VERSION_OLDEST):
         raise ProtocolError(
             UNSUPPORTED_VERSION,
-            f"this supervisor speaks {VERSION_OLDEST} to {VERSION_NEWEST}, the peer {oldest} to "
-            f"{newest}: upgrade the older of the two",
+            (
+                f"this supervisor supports versions {VERSION_OLDEST} to {VERSION_NEWEST}, the peer "
+                f"{oldest} to {newest}: upgrade the older of the two"
+            ),
             "versions",
         )
     return version
 
 
 class Framer:
-    """Cuts a byte stream into frames; refuses a frame above its bound before buffering it all."""
+    """Splits a byte stream into frames. It rejects an oversized frame without buffering all of it."""
 
     __slots__ = ("_buffer", "_limit")
 
@@ -159,7 +159,7 @@ class Framer:
         self._limit = limit
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Complete frames, without their newline. Raises ProtocolError when one is too long."""
+        """Return the complete frames without newlines. Raises ProtocolError if one is too long."""
         lines = (self._buffer + data).split(b"\n")
         self._buffer = lines.pop()
         if max(len(self._buffer), *(len(line) for line in lines), 0) > self._limit:

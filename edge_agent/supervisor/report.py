@@ -1,7 +1,7 @@
-"""What the supervisor says of a run: its state, how it ended, and the evidence of why.
+"""The values that the supervisor reports about a run: its state, usage and outcome.
 
-The same values go to link (replies, notifications) and to disk (`disk/journal.py`). Evidence is
-facts only; making an outcome and a failure class of it is the region's work (`intertie.failure`).
+They are sent to the agent and stored in the journal. They contain only observed facts. The region
+classifies failures (`intertie.failure`).
 """
 
 from typing import Final, NamedTuple
@@ -27,7 +27,7 @@ BY_LOST: Final = "LOST"
 
 
 class StartFailure(NamedTuple):
-    """Why a process could not be started: the step that failed and the errno's name (`ENOENT`)."""
+    """Why a process could not be started: the failed stage and the errno name, such as `ENOENT`."""
 
     stage: str
     errno: str
@@ -35,7 +35,7 @@ class StartFailure(NamedTuple):
 
 
 class Usage(NamedTuple):
-    """What a run has used so far. None where the machine offers no count."""
+    """A run's usage so far. A field is None if the host cannot measure it."""
 
     cpu_ns: int | None = None
     memory_bytes: int | None = None
@@ -46,13 +46,13 @@ class Usage(NamedTuple):
 
 
 class Ended(NamedTuple):
-    """How a run ended. Exactly one of code, signal, start_failure is set, or none when it is LOST."""
+    """How a run ended. At most one of `code`, `signal` and `start_failure` is set."""
 
     by: str
-    """Who ended it: the first cause, not the last."""
+    """The first cause of the stop: one of the `BY_*` constants."""
     boot_ns: int
     reason: str = ""
-    """The words of whoever ordered the stop."""
+    """The reason given in the stop request, or a description of the exceeded limit."""
     code: int | None = None
     signal: int | None = None
     start_failure: StartFailure | None = None
@@ -61,22 +61,22 @@ class Ended(NamedTuple):
     memory cgroup, and the run was killed because its resident memory exceeded the limit."""
     oom_kills: int = 0
     unkillable: bool = False
-    """Death could not be verified within T_kill; it was later, at `boot_ns`."""
+    """The death was not verified within T_kill, but only later, at `boot_ns`."""
     leftovers: int = 0
-    """Processes that had to be killed after the first one had exited."""
+    """Number of processes that were killed after the main process had exited."""
     cpu_ns: int | None = None
     max_rss_bytes: int | None = None
     stdout_bytes: int = 0
     stderr_bytes: int = 0
 
     def to_body(self) -> Body:
-        """As JSON."""
-        fault = self.start_failure._asdict() if self.start_failure else None
-        return {**self._asdict(), "start_failure": fault}
+        """Convert to JSON."""
+        error = self.start_failure._asdict() if self.start_failure else None
+        return {**self._asdict(), "start_failure": error}
 
     @classmethod
     def from_body(cls, body: Body) -> "Ended":
-        """From JSON; unknown keys of a newer supervisor are ignored."""
+        """Parse JSON, ignoring unknown keys from a newer supervisor."""
         known = {name: body[name] for name in cls._fields if name in body}
         if known.get("start_failure"):
             known["start_failure"] = StartFailure(**known["start_failure"])
@@ -84,7 +84,7 @@ class Ended(NamedTuple):
 
 
 class RunView(NamedTuple):
-    """One run as link sees it."""
+    """The state of a run as it is reported to the agent."""
 
     run: str
     token: Token
@@ -95,12 +95,12 @@ class RunView(NamedTuple):
     started_boot_ns: int | None
     deadline_boot_ns: int | None
     stopping: str | None
-    """Who stops it, while it is STOPPING."""
+    """The cause of the stop, while the run is STOPPING."""
     unkillable: bool
     ended: Ended | None
 
     def to_body(self) -> Body:
-        """As JSON."""
+        """Convert to JSON."""
         return {
             **self._asdict(),
             "token": list(self.token),
@@ -109,7 +109,7 @@ class RunView(NamedTuple):
 
     @classmethod
     def from_body(cls, body: Body) -> "RunView":
-        """From JSON; unknown keys of a newer supervisor are ignored."""
+        """Parse JSON, ignoring unknown keys from a newer supervisor."""
         known = {name: body[name] for name in cls._fields}
         known["token"] = Token(*body["token"])
         known["ended"] = Ended.from_body(body["ended"]) if body["ended"] else None

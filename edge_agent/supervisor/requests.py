@@ -1,42 +1,42 @@
-"""From a request's JSON to an event for the table: validation only, no decision, no effect."""
+"""Validate JSON requests and convert them to events for the run table."""
 
 from edge_agent.supervisor.domain.events import Admission, Extend, Key, Purge, Start, Stop
 from edge_agent.supervisor.protocol import INVALID_ARGUMENT, Body, ProtocolError
 from edge_agent.supervisor.spec import (
     StartSpec,
+    read_int,
     read_run,
     read_start,
     read_stop,
     read_text,
     read_token,
-    read_whole,
 )
 
 READS = ("hello", "list", "status", "usage")
-"""Answered from what is committed; all others change the table."""
+"""Operations that only read committed state. All others change the table."""
 
 
 def read_key(body: Body) -> Key:
-    """The run and token that a request names."""
+    """Parse the run name and token of a request."""
     return Key(read_run(body), read_token(body))
 
 
-def start_of(body: Body, tag: int, mark: str) -> tuple[Start, StartSpec]:
-    """A start and the spec that the table need not see."""
+def parse_start(body: Body, tag: int, mark: str) -> tuple[Start, StartSpec]:
+    """Parse a start request into the table's event and the full spec for the spawn."""
     spec = read_start(body)
     return Start(Admission.of(spec, mark), tag), spec
 
 
-def change_of(op: str, body: Body, tag: int) -> Extend | Stop | Purge:
-    """The other changes."""
+def parse_change(op: str, body: Body, tag: int) -> Extend | Stop | Purge:
+    """Parse a stop, purge or extend request."""
     if op == "stop":
         return Stop(read_stop(body), tag)
-    if op == "forget":
+    if op == "purge":
         return Purge(read_key(body), tag)
     assert op == "extend", op
     return Extend(
-        deadline_boot_ns=read_whole(body, "deadline_boot_ns", least=1),
-        boot_id=read_text(body, "boot_id", most=64),
+        deadline_boot_ns=read_int(body, "deadline_boot_ns", minimum=1),
+        boot_id=read_text(body, "boot_id", maximum=64),
         runs=_runs(body),
         tag=tag,
     )
@@ -47,5 +47,5 @@ def _runs(body: Body) -> frozenset[str] | None:
     if names is None:
         return None
     if not isinstance(names, list):
-        raise ProtocolError(INVALID_ARGUMENT, "give a list of run names or null", "runs")
+        raise ProtocolError(INVALID_ARGUMENT, "expected a list of run names or null", "runs")
     return frozenset(read_run({"run": name}) for name in names)

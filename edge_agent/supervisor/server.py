@@ -1,8 +1,8 @@
-"""The supervisor's Unix socket: connections, frames in, frames out. Knows nothing of runs.
+"""The supervisor's Unix socket server.
 
-Only our own user and root may speak, and no process that the supervisor itself has above it: a task
-must not order the supervisor about, not even one that runs as the supervisor's user. Output is
-bounded; a peer that does not read is cut off and comes back for a `list`.
+Only root and the supervisor's own user may connect. Descendants of the supervisor are rejected, so
+a task cannot control it even if it runs as the same user. A peer that does not read its replies is
+disconnected, and must reconnect and `list` the runs.
 """
 
 import contextlib
@@ -21,11 +21,11 @@ MAX_CONNECTIONS: Final = 8
 MAX_UNSENT_BYTES: Final = 2 * protocol.MAX_MESSAGE_BYTES
 _READ_BYTES: Final = 1 << 16
 _SEND_AT_BYTES: Final = 1 << 18
-"""Above this a turn does not wait for its end."""
+"""Buffered output above this size is sent before the loop iteration ends."""
 
 
 class Connection:
-    """One peer."""
+    """The socket and buffers of one peer."""
 
     def __init__(self, sock: socket.socket) -> None:
         self.sock = sock
@@ -36,7 +36,7 @@ class Connection:
 
 
 class Server:
-    """Accepts links and passes their requests to `handler(tag, op, body)`."""
+    """Accepts connections and passes their requests to `handler(tag, op, body)`."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class Server:
         selector.register(self._listener, selectors.EVENT_READ, self._accept)
 
     def close(self) -> None:
-        """Send what is left to send, close everything, remove the socket if it is still ours."""
+        """Flush and close all connections. Remove the socket file unless it was replaced."""
         for connection in list(self._connections):
             self._flush(connection)
             self._close(connection)
@@ -66,13 +66,13 @@ class Server:
             if os.path.samestat(self._file, os.stat(self.path)):
                 os.unlink(self.path)
 
-    def answer(self, tag: int, result: Body) -> None:
-        """Reply to a request; the peer may be gone."""
+    def reply(self, tag: int, result: Body) -> None:
+        """Send the result of a request, if the peer is still connected."""
         self._respond(tag, lambda number: protocol.reply(number, result))
 
-    def refuse(self, tag: int, fault: ProtocolError) -> None:
-        """Refuse a request."""
-        self._respond(tag, lambda number: protocol.refusal(number, fault))
+    def reject(self, tag: int, error: ProtocolError) -> None:
+        """Send an error reply, if the peer is still connected."""
+        self._respond(tag, lambda number: protocol.error_reply(number, error))
 
     def _respond(self, tag: int, frame: Callable[[int], bytes]) -> None:
         connection, number = self._waiting.pop(tag)
@@ -80,7 +80,7 @@ class Server:
             self._send(connection, frame(number))
 
     def broadcast(self, note: str, run: Body) -> None:
-        """Notify every peer that has said hello."""
+        """Notify every peer that has completed the hello."""
         frame = protocol.notification(note, run)
         for connection in [each for each in self._connections if each.greeted]:
             self._send(connection, frame)
@@ -90,7 +90,7 @@ class Server:
             sock, _ = self._listener.accept()
         except OSError:
             return
-        if len(self._connections) >= MAX_CONNECTIONS or not _may_speak(sock):
+        if len(self._connections) >= MAX_CONNECTIONS or not _is_authorized(sock):
             sock.close()
             return
         sock.setblocking(False)
@@ -114,30 +114,30 @@ class Server:
         try:
             for line in connection.framer.feed(data):
                 self._request(connection, line)
-        except ProtocolError as fault:
-            self._send(connection, protocol.refusal(0, fault))
+        except ProtocolError as error:
+            self._send(connection, protocol.error_reply(0, error))
             connection.closing = True
 
     def _request(self, connection: Connection, line: bytes) -> None:
         body = protocol.decode(line)
         number = body.get("id")
         if type(number) is not int:
-            raise ProtocolError(protocol.MALFORMED, "give a whole number", "id")
+            raise ProtocolError(protocol.MALFORMED, "expected an integer", "id")
         self._tags += 1
         self._waiting[self._tags] = (connection, number)
         try:
             op = body.get("op")
             if op not in protocol.OPS:
                 known = ", ".join(protocol.OPS)
-                raise ProtocolError(protocol.UNKNOWN_OP, f"there are {known}", "op")
+                raise ProtocolError(protocol.UNKNOWN_OP, f"expected one of {known}", "op")
             if not connection.greeted and op != "hello":
-                raise ProtocolError(protocol.HELLO_FIRST, "say hello first", "op")
+                raise ProtocolError(protocol.HELLO_FIRST, "send hello first", "op")
             if op == "hello":
-                protocol.agree_version(body.get("versions"))
+                protocol.negotiate_version(body.get("versions"))
                 connection.greeted = True
             self._handler(self._tags, op, body)
-        except ProtocolError as fault:
-            self.refuse(self._tags, fault)
+        except ProtocolError as error:
+            self.reject(self._tags, error)
 
     def _send(self, connection: Connection, frame: bytes) -> None:
         connection.unsent += frame
@@ -146,7 +146,7 @@ class Server:
             self._flush(connection)
 
     def flush(self) -> None:
-        """Send what was answered and told: once a turn, many frames by one call."""
+        """Send the buffered frames. Called once per loop iteration to batch writes."""
         for connection in self._unflushed & self._connections:
             self._flush(connection)
         self._unflushed.clear()
@@ -168,8 +168,8 @@ class Server:
         elif connection in self._connections:
             self._want_writes(connection, bool(connection.unsent))
 
-    def _want_writes(self, connection: Connection, wanted: bool) -> None:
-        events = selectors.EVENT_READ | (selectors.EVENT_WRITE if wanted else 0)
+    def _want_writes(self, connection: Connection, enabled: bool) -> None:
+        events = selectors.EVENT_READ | (selectors.EVENT_WRITE if enabled else 0)
         key = self._selector.get_key(connection.sock)
         if key.events != events:
             self._selector.modify(connection.sock, events, key.data)
@@ -182,7 +182,7 @@ class Server:
 
 
 def _listen(path: str) -> socket.socket:
-    """Bind, 0600. A stale socket of a dead supervisor is replaced: the caller holds the lock."""
+    """Bind with mode 0600. An existing socket is stale, because the caller holds the lock."""
     if os.path.exists(path):
         os.unlink(path)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -197,7 +197,7 @@ def _listen(path: str) -> socket.socket:
     return listener
 
 
-def _may_speak(sock: socket.socket) -> bool:
+def _is_authorized(sock: socket.socket) -> bool:
     size = struct.calcsize("3i")
     credentials = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size)
     pid, uid, _ = struct.unpack("3i", credentials)

@@ -1,7 +1,7 @@
-"""What a link asks for: the start of a run, its limits and its token, read strictly from JSON.
+"""The start and stop requests of the supervisor's protocol, and their strict JSON parsers.
 
-Every value has a bound and every fault names its field. Must not touch the machine: whether a path
-or a user exists is found out when the process is started.
+Every value has a limit, and every error names its field. Whether a path or user exists is checked
+later, when the process is started.
 """
 
 from typing import Final, NamedTuple
@@ -18,7 +18,7 @@ NOTICE_SIGNALS: Final = ("SIGUSR1", "SIGUSR2", "SIGHUP", "SIGINT", "SIGCONT")
 
 
 class Token(NamedTuple):
-    """The right to act for a run: (epoch generation, epoch number, sub-epoch); later is greater."""
+    """A fencing token: epoch generation, epoch number and sub-epoch. Newer tokens compare higher."""
 
     generation: int
     n: int
@@ -29,7 +29,7 @@ class Token(NamedTuple):
 
 
 class Limits(NamedTuple):
-    """Bounds of one run; None is unbounded. `cpu_millis` are thousandths of a core."""
+    """The resource limits of a run. None means no limit. `cpu_millis` is in thousandths of a core."""
 
     memory_bytes: int | None = None
     cpu_millis: int | None = None
@@ -39,7 +39,7 @@ class Limits(NamedTuple):
 
 
 class StartSpec(NamedTuple):
-    """All that the supervisor must know to run one process."""
+    """Everything that the supervisor needs to run one process."""
 
     run: str
     """`projects/P/tasks/ID/runs/N`; the fence is kept per task."""
@@ -48,40 +48,38 @@ class StartSpec(NamedTuple):
     env: dict[str, str]
     cwd: str
     stdout: str
-    """Base path of the log segments of this stream (`logs.py`); new for every token."""
+    """Base path of the stream's log segments (`logs.py`). It must be new for each token."""
     stderr: str
     log_bytes: int
-    """Bound on disk, per stream."""
+    """Maximum bytes on disk per stream."""
     uid: int | None = None
     gid: int | None = None
     limits: Limits = Limits()
     timeout_ms: int | None = None
     deadline_boot_ns: int | None = None
-    """Only `move` tasks have one: at this boot-clock reading the run is told to stop, and it is
-    killed after its grace, within half of T_kill."""
-    grace_ms: int = 10_000
-    """Between SIGTERM and SIGKILL when the run is stopped."""
-    control_dir: str | None = None
-    """Where `notice.json` is written; the task reads it by INTERTIE_NOTICE_FILE."""
-    disk_dirs: tuple[str, ...] = ()
-    """What counts against `limits.disk_bytes`; `cwd` if empty."""
-    notice_signal: str | None = None
-    """Sent to the task's first process when the notice is written, if the task asked for it."""
-    tmp_dir: str | None = None
-    """What the run sees as /tmp and /var/tmp; like the next two only for a supervisor that says
-    that it can (`protocol.OWN_MOUNTS`).
+    """Boot-clock time at which a `move` run is stopped. Its grace period is capped at T_kill / 2.
     """
+    grace_ms: int = 10_000
+    """Time between SIGTERM and SIGKILL when the run is stopped."""
+    control_dir: str | None = None
+    """Directory for `notice.json`. The task finds the file through INTERTIE_NOTICE_FILE."""
+    disk_dirs: tuple[str, ...] = ()
+    """Directories that count against `limits.disk_bytes`. Defaults to `cwd`."""
+    notice_signal: str | None = None
+    """Signal sent to the main process when the notice is written."""
+    tmp_dir: str | None = None
+    """Directory mounted as /tmp and /var/tmp. Requires `protocol.OWN_MOUNTS`."""
     shm_bytes: int | None = None
-    """Size of a /dev/shm of its own."""
+    """Size of the run's private /dev/shm. Requires `protocol.OWN_MOUNTS`."""
     hidden: tuple[str, ...] = ()
-    """Device files that it sees as /dev/null."""
+    """Device files that are replaced by /dev/null. Requires `protocol.OWN_MOUNTS`."""
     etc_dir: str | None = None
-    """Holds the files that it sees as /etc/passwd and /etc/group. Needs `protocol.OWN_MOUNTS`."""
+    """Directory with the run's /etc/passwd and /etc/group. Requires `protocol.OWN_MOUNTS`."""
     tmp_link: str | None = None
-    """A directory to which a short link is made, as the default of TMPDIR."""
+    """Directory that gets a short symbolic link, which becomes the default TMPDIR."""
 
     def to_body(self) -> Body:
-        """As the fields of a `start` request (link side); an older supervisor knows no mounts."""
+        """Convert to request fields. Unused mount fields are omitted for older supervisors."""
         mounts = ("tmp_dir", "shm_bytes", "hidden", "etc_dir", "tmp_link")
         return {
             **{k: v for k, v in self._asdict().items() if v or k not in mounts},
@@ -103,76 +101,76 @@ class StopRequest(NamedTuple):
 
 
 def task_of(run: str) -> str:
-    """The task that a run belongs to: its name up to `/runs/`."""
+    """Return the task name of a run: the part before `/runs/`."""
     return run.rpartition("/runs/")[0]
 
 
-def _fault(field: str, message: str) -> ProtocolError:
+def _invalid(field: str, message: str) -> ProtocolError:
     return ProtocolError(INVALID_ARGUMENT, message, field)
 
 
-def read_text(body: Body, field: str, *, most: int = 4096) -> str:
-    """A non-empty string without NUL."""
+def read_text(body: Body, field: str, *, maximum: int = 4096) -> str:
+    """Read a non-empty string without NUL."""
     value = body.get(field)
-    if not isinstance(value, str) or not value or len(value) > most or "\0" in value:
-        raise _fault(field, f"give a string of 1 to {most} characters without NUL")
+    if not isinstance(value, str) or not value or len(value) > maximum or "\0" in value:
+        raise _invalid(field, f"expected a string of 1 to {maximum} characters without NUL")
     return value
 
 
 def read_optional_text(body: Body, field: str) -> str | None:
-    """A string, or None when it is null or left out."""
+    """Read a string, or return None if the field is null or missing."""
     return None if body.get(field) is None else read_text(body, field)
 
 
-def read_whole(body: Body, field: str, *, least: int = 0, most: int = MAX_COUNT) -> int:
-    """A whole number within bounds; a bool is none."""
+def read_int(body: Body, field: str, *, minimum: int = 0, maximum: int = MAX_COUNT) -> int:
+    """Read an integer within bounds. Booleans are rejected."""
     value = body.get(field)
-    if type(value) is not int or not least <= value <= most:
-        raise _fault(field, f"give a whole number from {least} to {most}")
+    if type(value) is not int or not minimum <= value <= maximum:
+        raise _invalid(field, f"expected an integer from {minimum} to {maximum}")
     return value
 
 
-def read_optional_whole(
-    body: Body, field: str, *, least: int = 0, most: int = MAX_COUNT
+def read_optional_int(
+    body: Body, field: str, *, minimum: int = 0, maximum: int = MAX_COUNT
 ) -> int | None:
-    """A whole number within bounds, or None when it is null or left out."""
+    """Read an integer within bounds, or return None if the field is null or missing."""
     if body.get(field) is None:
         return None
-    return read_whole(body, field, least=least, most=most)
+    return read_int(body, field, minimum=minimum, maximum=maximum)
 
 
 def read_token(body: Body) -> Token:
-    """The `token` field: three whole numbers."""
+    """Read the `token` field: three integers."""
     value = body.get("token")
     if (
         not isinstance(value, list)
         or len(value) != 3
         or not all(type(part) is int and 0 <= part <= MAX_COUNT for part in value)
     ):
-        raise _fault("token", "give [generation, n, sub], three whole numbers")
+        raise _invalid("token", "expected three integers: [generation, n, sub]")
     return Token(*value)
 
 
 def read_run(body: Body) -> str:
-    """The `run` field: a task's name, `/runs/`, a number."""
-    run = read_text(body, "run", most=512)
+    """Read the `run` field: a task name, `/runs/` and a number."""
+    run = read_text(body, "run", maximum=512)
     task, _, number = run.rpartition("/runs/")
     if not task or not number.isascii() or not number.isdigit():
-        raise _fault("run", "give a run's name: projects/P/tasks/ID/runs/N")
+        raise _invalid("run", "expected a run name: projects/P/tasks/ID/runs/N")
     return run
 
 
 def _path(body: Body, field: str) -> str:
     value = read_text(body, field)
     if not value.startswith("/") or "/../" in f"{value}/":
-        raise _fault(field, "give an absolute path without ..")
+        raise _invalid(field, "expected an absolute path without ..")
     return value
 
 
-def _paths(body: Body, field: str, most: int = MAX_DIRS) -> tuple[str, ...]:
+def _paths(body: Body, field: str, maximum: int = MAX_DIRS) -> tuple[str, ...]:
     value = body.get(field, [])
-    if not isinstance(value, list) or len(value) > most:
-        raise _fault(field, f"give a list of at most {most} paths")
+    if not isinstance(value, list) or len(value) > maximum:
+        raise _invalid(field, f"expected a list of at most {maximum} paths")
     return tuple(_path({field: item}, field) for item in value)
 
 
@@ -184,43 +182,45 @@ def _argv(body: Body) -> tuple[str, ...]:
         or not all(isinstance(item, str) and "\0" not in item for item in value)
         or not value[0]
     ):
-        raise _fault("argv", f"give 1 to {MAX_ARGV} strings without NUL, the first not empty")
+        raise _invalid("argv", f"expected 1 to {MAX_ARGV} strings without NUL, the first not empty")
     return tuple(value)
 
 
 def _env(body: Body) -> dict[str, str]:
     value = body.get("env", {})
     if not isinstance(value, dict) or len(value) > MAX_ENV:
-        raise _fault("env", f"give an object of at most {MAX_ENV} strings")
+        raise _invalid("env", f"expected an object of at most {MAX_ENV} strings")
     for name, item in value.items():
         if not name or "=" in name or "\0" in name:
-            raise _fault("env", "a name may not be empty nor contain = or NUL")
+            raise _invalid("env", "a name may not be empty nor contain = or NUL")
         if not isinstance(item, str) or "\0" in item:
-            raise _fault(f"env[{name}]", "give a string without NUL")
+            raise _invalid(f"env[{name}]", "expected a string without NUL")
     return value
 
 
 def _limits(body: Body) -> Limits:
     value = body.get("limits") or {}
     if not isinstance(value, dict):
-        raise _fault("limits", "give an object")
+        raise _invalid("limits", "expected an object")
     unknown = sorted(set(value) - set(Limits._fields))
     if unknown:
-        raise _fault(f"limits.{unknown[0]}", f"unknown; there are {', '.join(Limits._fields)}")
+        raise _invalid(
+            f"limits.{unknown[0]}", f"unknown limit; expected one of {', '.join(Limits._fields)}"
+        )
     try:
-        return Limits(*(read_optional_whole(value, name, least=1) for name in Limits._fields))
-    except ProtocolError as fault:
-        raise _fault(f"limits.{fault.field}", fault.message) from None
+        return Limits(*(read_optional_int(value, name, minimum=1) for name in Limits._fields))
+    except ProtocolError as error:
+        raise _invalid(f"limits.{error.field}", error.message) from None
 
 
 def read_start(body: Body) -> StartSpec:
-    """The whole of a `start` request."""
+    """Parse a `start` request. Raises ProtocolError (INVALID_ARGUMENT)."""
     unknown = sorted(set(body) - set(StartSpec._fields) - {"id", "op"})
     if unknown:
-        raise _fault(unknown[0], "unknown field of start")
+        raise _invalid(unknown[0], "unknown field of start")
     notice_signal = read_optional_text(body, "notice_signal")
     if notice_signal is not None and notice_signal not in NOTICE_SIGNALS:
-        raise _fault("notice_signal", f"give one of {', '.join(NOTICE_SIGNALS)}")
+        raise _invalid("notice_signal", f"expected one of {', '.join(NOTICE_SIGNALS)}")
     return StartSpec(
         run=read_run(body),
         token=read_token(body),
@@ -229,18 +229,18 @@ def read_start(body: Body) -> StartSpec:
         cwd=_path(body, "cwd"),
         stdout=_path(body, "stdout"),
         stderr=_path(body, "stderr"),
-        log_bytes=read_whole(body, "log_bytes", least=4096),
-        uid=read_optional_whole(body, "uid", most=(1 << 32) - 2),
-        gid=read_optional_whole(body, "gid", most=(1 << 32) - 2),
+        log_bytes=read_int(body, "log_bytes", minimum=4096),
+        uid=read_optional_int(body, "uid", maximum=(1 << 32) - 2),
+        gid=read_optional_int(body, "gid", maximum=(1 << 32) - 2),
         limits=_limits(body),
-        timeout_ms=read_optional_whole(body, "timeout_ms", least=1, most=MAX_MS),
-        deadline_boot_ns=read_optional_whole(body, "deadline_boot_ns", least=1),
-        grace_ms=read_whole({"grace_ms": 10_000, **body}, "grace_ms", most=MAX_MS),
+        timeout_ms=read_optional_int(body, "timeout_ms", minimum=1, maximum=MAX_MS),
+        deadline_boot_ns=read_optional_int(body, "deadline_boot_ns", minimum=1),
+        grace_ms=read_int({"grace_ms": 10_000, **body}, "grace_ms", maximum=MAX_MS),
         control_dir=_path(body, "control_dir") if body.get("control_dir") is not None else None,
         disk_dirs=_paths(body, "disk_dirs"),
         notice_signal=notice_signal,
         tmp_dir=_path(body, "tmp_dir") if body.get("tmp_dir") is not None else None,
-        shm_bytes=read_optional_whole(body, "shm_bytes", least=1),
+        shm_bytes=read_optional_int(body, "shm_bytes", minimum=1),
         hidden=_paths(body, "hidden", MAX_HIDDEN),
         etc_dir=_path(body, "etc_dir") if body.get("etc_dir") is not None else None,
         tmp_link=_path(body, "tmp_link") if body.get("tmp_link") is not None else None,
@@ -248,11 +248,11 @@ def read_start(body: Body) -> StartSpec:
 
 
 def read_stop(body: Body) -> StopRequest:
-    """The whole of a `stop` request."""
+    """Parse a `stop` request. Raises ProtocolError (INVALID_ARGUMENT)."""
     return StopRequest(
         run=read_run(body),
         token=read_token(body),
-        reason=read_text(body, "reason", most=200),
-        notice_ms=read_whole({"notice_ms": 0, **body}, "notice_ms", most=MAX_MS),
-        grace_ms=read_optional_whole(body, "grace_ms", most=MAX_MS),
+        reason=read_text(body, "reason", maximum=200),
+        notice_ms=read_int({"notice_ms": 0, **body}, "notice_ms", maximum=MAX_MS),
+        grace_ms=read_optional_int(body, "grace_ms", maximum=MAX_MS),
     )

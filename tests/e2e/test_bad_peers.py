@@ -80,15 +80,15 @@ def test_state_directory_of_a_newer_version_is_refused_unchanged(
 def test_agent_journal_of_a_newer_version_is_refused_unchanged(
     cluster: RealCluster, short_path: Path
 ) -> None:
-    (short_path / "link").mkdir()
+    (short_path / "journal").mkdir()
     header = b'{"v":99}'
     line = b"%08x %s\n" % (zlib.crc32(header), header)
-    (short_path / "link" / "journal").write_bytes(line)
+    (short_path / "journal" / "journal").write_bytes(line)
     ended = run(cluster, "agent-1", f"state_dir={short_path}")
     assert ended.returncode != 0
     assert "has version 99" in ended.stdout + ended.stderr
     assert "Traceback" not in ended.stdout + ended.stderr
-    assert (short_path / "link" / "journal").read_bytes() == line
+    assert (short_path / "journal" / "journal").read_bytes() == line
     assert not supervisor_pids(short_path)
 
 
@@ -281,8 +281,8 @@ async def test_node_clock_skew_of_nine_minutes_is_tolerated(
     cluster: RealCluster, agent: Callable[[int], Awaitable[Agent]], minutes: int
 ) -> None:
     attached = await agent(minutes)
-    assert attached.link is not None
-    await asyncio.wait_for(attached.link.is_up.wait(), WAIT_TIMEOUT_S)
+    assert attached.session is not None
+    await asyncio.wait_for(attached.session.is_up.wait(), WAIT_TIMEOUT_S)
     assert (await nodes(cluster))["agent-3"].reachability is Reachability.REACHABLE
 
 
@@ -294,8 +294,8 @@ async def test_node_clock_skew_of_eleven_minutes_is_refused(
     await eventually(
         partial(_refused_since, cluster, "CLOCK_SKEW", before), every_s=0.1, what="a refusal"
     )
-    assert refused.link is not None
-    assert not refused.link.is_up.is_set()
+    assert refused.session is not None
+    assert not refused.session.is_up.is_set()
 
 
 @pytest.mark.parametrize(

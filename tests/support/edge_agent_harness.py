@@ -130,7 +130,7 @@ class Agent:
 
     def directory(self, order: StartRun) -> Path:
         """The directories of a run."""
-        return Path(self.live.directories.of(RunKey(order.task, order.token)).root)
+        return Path(self.live.directories.for_run(RunKey(order.task, order.token)).root)
 
 
 class Site:
@@ -159,7 +159,7 @@ class Site:
             "timing.resend": "1s",
             "timing.grace": "1s",
             "timing.reconnect": "50ms",
-            "timing.reconnect_most": "400ms",
+            "timing.reconnect_max": "400ms",
             **{key.replace("__", "."): value for key, value in settings.items()},
         }
         agent = Agent(name, directory, values)

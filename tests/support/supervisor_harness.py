@@ -116,7 +116,7 @@ class Link:
         return RunView.from_body(body)
 
     def forget(self, run: str, token: Token) -> bool:
-        return bool(self.ask("forget", run=run, token=list(token))["forgotten"])
+        return bool(self.ask("purge", run=run, token=list(token))["purged"])
 
     def close(self) -> None:
         self.sock.close()

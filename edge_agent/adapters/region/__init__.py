@@ -1,1 +1,1 @@
-"""The agent as a client of its region: the stream of messages, blobs, and logs on demand."""
+"""The agent's connection to its region: the session stream and live log reads."""

@@ -1,4 +1,4 @@
-"""How the region is reached: its address, the name that its certificate must have, our identity."""
+"""Create authenticated gRPC stubs for the services of the agent's region."""
 
 import random
 from collections.abc import Callable
@@ -21,13 +21,13 @@ Stub = TypeVar("Stub")
 
 
 class Connection:
-    """The services of a region on the current channel.
+    """Provides the region's services on the current channel.
 
     Args:
-        channels: of our identity.
-        scheduler: host:port.
-        region: its id.
-        trust_domain: the federation's.
+        channels: Channels that use the node's certificate.
+        scheduler: host:port of the region.
+        region: The region's ID, which its certificate must match.
+        trust_domain: The federation's trust domain.
     """
 
     def __init__(
@@ -38,24 +38,24 @@ class Connection:
         domain = region_trust_domain(region, trust_domain)
         self._name = parse(f"spiffe://{domain}/scheduler", trust_domain).dns_name
 
-    def link(self) -> AgentSessionServiceStub:
-        """The service of links; asked for again for each stream."""
+    def session_stub(self) -> AgentSessionServiceStub:
+        """Return the session stub. Call it for each stream, because the channel can change."""
         return self._stub(AgentSessionServiceStub)
 
     def blobs(self, rng: random.Random) -> RegionBlobs:
-        """Its blob root."""
+        """Return a client of the region's blob service."""
         return RegionBlobs(lambda: self._stub(BlobServiceStub), rng)
 
     async def renew(self, csr_pem: bytes) -> Issued:
-        """Our next certificate. Raises why the region gives none."""
+        """Request a new certificate. Raises IntertieError if the call fails."""
         request = enrollment_pb.RenewRequest(csr_pem=csr_pem)
         try:
             return issued_from_pb(await self._stub(EnrollmentServiceStub).Renew(request))
         except grpc.aio.AioRpcError as failure:
-            raise self.told(failure) from failure
+            raise self.to_error(failure) from failure
 
-    def told(self, failure: grpc.aio.AioRpcError) -> IntertieError:
-        """The error that a failed call tells."""
+    def to_error(self, failure: grpc.aio.AioRpcError) -> IntertieError:
+        """Convert a failed call to an error."""
         return self._channels.told(failure)
 
     def _stub(self, make: Callable[..., Stub]) -> Stub:

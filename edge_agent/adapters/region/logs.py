@@ -1,7 +1,7 @@
-"""Answers reads of live logs: by offset, waiting a while for bytes that are not there yet.
+"""Serve the region's long-polling reads of live logs.
 
-A read that waits looks at the file now and then; a run that nobody reads costs nothing. Logs of
-runs that are forgotten are in the region's blob root, not here.
+A waiting read polls the log files, so a run that has no readers costs nothing. The logs of purged
+runs are served from the region's blob store instead.
 """
 
 import asyncio
@@ -15,66 +15,70 @@ from intertie.model.agent_session import AgentByteChunk, AgentRead
 MAX_CHUNK_BYTES = 64 << 10
 MAX_WAIT_MS = 30_000
 MAX_READS = 256
-LOOK_EVERY_S = 0.1
+POLL_INTERVAL_S = 0.1
 STREAMS = ("stdout", "stderr")
 
 Find = Callable[[str, int], tuple[RunDirectories, bool] | None]
-"""(task, run) -> its directories, and whether it may still print; None if unknown."""
+"""Maps a task and run number to the run's directories and whether it is live, or to None."""
 
 
 class LogReads:
-    """Reads that are under way. For one event loop.
+    """The log reads in progress. Not thread-safe.
 
     Args:
-        find: where the logs of a run are.
-        answer: takes each chunk.
+        find: Locates the logs of a run.
+        reply: Sends a chunk to the region.
     """
 
-    def __init__(self, find: Find, answer: Callable[[AgentByteChunk], None]) -> None:
+    def __init__(self, find: Find, reply: Callable[[AgentByteChunk], None]) -> None:
         self._find = find
-        self._answer = answer
+        self._reply = reply
         self._reading: set[asyncio.Task[None]] = set()
 
     def read(self, request: AgentRead) -> None:
-        """Begin to answer one read."""
+        """Start serving a read in the background."""
         if len(self._reading) >= MAX_READS:
-            self._answer(refused(request, Reason.RATE_LIMITED, f"{MAX_READS} reads wait here"))
+            self._reply(
+                error_reply(
+                    request, Reason.RATE_LIMITED, f"the node is already serving {MAX_READS} reads"
+                )
+            )
             return
         task = asyncio.create_task(self._read(request))
         self._reading.add(task)
         task.add_done_callback(self._reading.discard)
 
     def stop(self) -> None:
-        """Whoever asked is gone."""
+        """Cancel all reads."""
         for task in self._reading:
             task.cancel()
 
     async def _read(self, request: AgentRead) -> None:
         try:
-            self._answer(await self._wait(request))
-        except OSError as fault:
-            self._answer(refused(request, Reason.STORE_UNAVAILABLE, f"cannot be read: {fault}"))
+            self._reply(await self._wait(request))
+        except OSError as error:
+            self._reply(error_reply(request, Reason.STORE_UNAVAILABLE, f"cannot be read: {error}"))
 
     async def _wait(self, request: AgentRead) -> AgentByteChunk:
         if request.stream not in STREAMS or request.limit < 1:
-            return refused(request, Reason.INVALID_FIELD, "stream, offset or limit is no such")
-        left_s = min(request.wait_ms, MAX_WAIT_MS) / 1000
+            return error_reply(request, Reason.INVALID_FIELD, "invalid stream, offset or limit")
+        remaining_s = min(request.wait_ms, MAX_WAIT_MS) / 1000
         while True:
-            found = self._find(request.task, request.run)
-            if found is None:
-                return refused(request, Reason.NOT_FOUND, "the run is not on this node")
-            directories, prints = found
+            location = self._find(request.task, request.run)
+            if location is None:
+                return error_reply(request, Reason.NOT_FOUND, "the run is not on this node")
+            directories, is_live = location
             limit = min(request.limit, MAX_CHUNK_BYTES)
             log = LogReader(directories.log(request.stream))
             offset = request.offset if request.offset >= 0 else max(0, log.end() + request.offset)
             chunk = log.read(offset, limit)
-            if chunk.data or not prints or left_s <= 0:
-                return _answer(request, chunk, final=not chunk.data and not prints)
-            await asyncio.sleep(min(LOOK_EVERY_S, left_s))
-            left_s -= LOOK_EVERY_S
+            if chunk.data or not is_live or remaining_s <= 0:
+                return _chunk_reply(request, chunk, final=not chunk.data and not is_live)
+            await asyncio.sleep(min(POLL_INTERVAL_S, remaining_s))
+            remaining_s -= POLL_INTERVAL_S
 
 
-def _answer(request: AgentRead, chunk: Chunk, *, final: bool) -> AgentByteChunk:
+def _chunk_reply(request: AgentRead, chunk: Chunk, *, final: bool) -> AgentByteChunk:
     return AgentByteChunk(
         id=request.id,
         data=chunk.data,
@@ -84,8 +88,8 @@ def _answer(request: AgentRead, chunk: Chunk, *, final: bool) -> AgentByteChunk:
     )
 
 
-def refused(request: AgentRead, reason: Reason, message: str) -> AgentByteChunk:
-    """The answer to a read that cannot be served."""
+def error_reply(request: AgentRead, reason: Reason, message: str) -> AgentByteChunk:
+    """Build the reply to a read that cannot be served."""
     return AgentByteChunk(
         id=request.id,
         data=b"",

@@ -1,7 +1,6 @@
-"""The link to the region: dial, hello, messages both ways, heartbeats; dial again when it breaks.
+"""The agent's session with its region: connect, exchange messages and heartbeats, reconnect.
 
-Heartbeats do not pass through the core's commits: a slow disk must not cost a node its lease. The
-instant of a heartbeat is read before it leaves, and told to the core with its number.
+Heartbeats bypass the core's commit loop, so that a slow disk cannot cost the node its lease.
 """
 
 import asyncio
@@ -13,7 +12,7 @@ from typing import Any
 import grpc.aio
 
 from edge_agent.adapters.region.logs import LogReads
-from edge_agent.domain.events import HeartbeatSent, RegionDown, RegionMessage, RegionUp
+from edge_agent.domain.events import EventSink, HeartbeatSent, RegionDown, RegionMessage, RegionUp
 from edge_agent.domain.lease import LeaseMargin
 from intertie.api.agent.v1 import session_pb2
 from intertie.api.agent.v1 import session_service_pb2 as pb
@@ -34,64 +33,65 @@ from intertie.transport.rpc_errors import error_of_call, told_why
 from intertie.transport.versions import agree
 from intertie.wire.agent import agent_message_to_pb, scheduler_message_from_pb
 
-HELLO_S = 10.0
-SILENT_HEARTBEATS = 5
-"""A region that answers none of so many heartbeats in a row is dialled again."""
+HELLO_TIMEOUT_S = 10.0
+MAX_MISSED_HEARTBEATS = 5
+"""Reconnect after this many heartbeats in a row without a message from the region."""
 
 _log = logger(__name__)
 
 Stream = Any
-"""A grpc.aio.StreamStreamCall; its stubs lack `write`."""
+"""A grpc.aio.StreamStreamCall. Its type stubs lack `write`."""
 
 Responses = AsyncIterator[pb.AttachResponse]
 
 
 @dataclass(frozen=True, slots=True)
-class Dialling:
-    """Pauses between attempts: doubled from the first to the most, spread by half each way."""
+class Backoff:
+    """Reconnect delays. They double from `first_s` to `max_s`, with a jitter of 50%."""
 
     first_s: float = 0.2
-    most_s: float = 5.0
+    max_s: float = 5.0
     taken_s: float = 10.0
-    """After SESSION_TAKEN: another process is this node, and may be for long."""
+    """Delay after SESSION_TAKEN. Another agent uses this node's ID, which can last a long time."""
 
 
-class RegionLink:
-    """See the module's text. For one event loop.
+class RegionSession:
+    """Keeps one session with the region open. Not thread-safe.
 
     Args:
-        stub: the service on the current channel.
-        told: the error that a failed call tells.
-        hello: made again for each attempt; with what the node holds then.
-        tell: takes events for the core.
-        free_disk: bytes that tasks could still use.
-        reserve: what a kill on this node takes of a lease.
-        clock: time.
-        rng: spreads attempts.
+        stub: Returns the service stub on the current channel.
+        to_error: Converts a failed call to an error.
+        hello: Builds the hello, with the node's current runs, for each attempt.
+        post: Receives the events for the core.
+        free_disk: Returns the bytes of disk space available to tasks.
+        margin: The node's configured lease margin.
+        clock: Source of heartbeat send times.
+        rng: Source of reconnect jitter.
+        backoff: Reconnect delays.
     """
 
     def __init__(
         self,
         stub: Callable[[], AgentSessionServiceStub],
-        told: Callable[[grpc.aio.AioRpcError], IntertieError],
+        to_error: Callable[[grpc.aio.AioRpcError], IntertieError],
         hello: Callable[[], AgentHello],
-        tell: Callable[[object], None],
+        post: EventSink,
         *,
         free_disk: Callable[[], int],
-        reserve: LeaseMargin,
+        margin: LeaseMargin,
         clock: Clock,
         rng: random.Random,
-        dialling: Dialling = Dialling(),
+        backoff: Backoff = Backoff(),
     ) -> None:
         self._stub = stub
-        self._told = told
+        self._to_error = to_error
         self._hello = hello
-        self._tell = tell
+        self._post = post
         self._free_disk = free_disk
-        self._reserve = reserve
+        self._margin = margin
         self._clock = clock
         self._rng = rng
-        self._dialling = dialling
+        self._backoff = backoff
         self._was_up = False
         self._number = 0
         self._seq = 0
@@ -100,88 +100,97 @@ class RegionLink:
         self._reads: LogReads | None = None
         self._task: asyncio.Task[None] | None = None
         self.is_up = asyncio.Event()
-        self.fault: IntertieError | None = None
-        """Why the last link ended or could not be made."""
+        self.last_error: IntertieError | None = None
+        """Why the last session ended or could not be opened."""
 
     def serve_logs(self, reads: LogReads) -> None:
-        """Where reads of live logs go; given before `start`."""
+        """Set the handler of live log reads. Call this before `start`."""
         self._reads = reads
 
     def start(self) -> None:
-        """Begin to dial."""
-        self._task = asyncio.create_task(self._run(), name="region link")
+        """Start connecting in the background."""
+        self._task = asyncio.create_task(self._run(), name="region session")
 
     async def stop(self) -> None:
-        """Hang up."""
+        """Close the session and stop reconnecting."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
     def reconnect(self) -> None:
-        """End the present link and dial again: the core was made afresh."""
+        """Close the current session and open a new one, for a core that was just reloaded."""
         if self._outbox is not None:
-            self._outbox.close(error(Reason.SHUTTING_DOWN, "The agent starts over."))
+            self._outbox.close(error(Reason.SHUTTING_DOWN, "The agent is reloading its state."))
 
-    def send(self, link: int, message: FromAgent) -> None:
-        """Queue a message on this very link; lost if it is over."""
-        if link == self._number and self._outbox is not None:
+    def send(self, session: int, message: FromAgent) -> None:
+        """Queue a message in the given session, or drop it if that session has closed."""
+        if session == self._number and self._outbox is not None:
             self._outbox.put(agent_message_to_pb(message))
 
-    def answer(self, message: FromAgent) -> None:
-        """Queue a message on whatever link stands."""
+    def reply(self, message: FromAgent) -> None:
+        """Queue a message in the current session, if there is one."""
         self.send(self._number, message)
 
-    # --- dialling --------------------------------------------------------------------------------
-
     async def _run(self) -> None:
-        pause_s = self._dialling.first_s
+        delay_s = self._backoff.first_s
         while True:
             try:
                 await self._attach()
             except grpc.aio.AioRpcError as failure:
-                self.fault = self._told(failure)
-            except IntertieError as fault:
-                self.fault = fault
+                self.last_error = self._to_error(failure)
+            except IntertieError as problem:
+                self.last_error = problem
             except TimeoutError:
-                self.fault = error(Reason.DEADLINE_EXCEEDED, "The region did not answer in time.")
-            pause_s = self._dialling.first_s if self._was_up else pause_s
-            await asyncio.sleep(self._pause(pause_s))
-            pause_s = min(pause_s * 2, self._dialling.most_s)
+                self.last_error = error(
+                    Reason.DEADLINE_EXCEEDED, "The region did not answer in time."
+                )
+            delay_s = self._backoff.first_s if self._was_up else delay_s
+            await asyncio.sleep(self._next_delay(delay_s))
+            delay_s = min(delay_s * 2, self._backoff.max_s)
 
-    def _pause(self, pause_s: float) -> float:
-        taken = self.fault is not None and self.fault.reason is Reason.SESSION_TAKEN
+    def _next_delay(self, delay_s: float) -> float:
+        taken = self.last_error is not None and self.last_error.reason is Reason.SESSION_TAKEN
         if taken:
-            _log.error("ALARM: another agent has this node's id", problem=str(self.fault))
-        elif self.fault is not None and self.fault.reason is Reason.CONFIG_INVALID:
-            _log.error("ALARM: not fit for this region", problem=str(self.fault))
-        elif self.fault is not None and self.fault.reason is Reason.CERTIFICATE_EXPIRED:
-            _log.error("ALARM: the certificate has ended", problem=str(self.fault))
-        elif self.fault is not None:
-            _log.info("region away", reason=self.fault.reason.value, problem=self.fault.message)
-        longest = self._dialling.taken_s if taken else pause_s
-        return longest * (0.5 + self._rng.random())
+            _log.error("ALARM: another agent has this node's id", problem=str(self.last_error))
+        elif self.last_error is not None and self.last_error.reason is Reason.CONFIG_INVALID:
+            _log.error(
+                "ALARM: the configuration is incompatible with the region",
+                problem=str(self.last_error),
+            )
+        elif self.last_error is not None and self.last_error.reason is Reason.CERTIFICATE_EXPIRED:
+            _log.error("ALARM: the certificate has expired", problem=str(self.last_error))
+        elif self.last_error is not None:
+            _log.info(
+                "region unreachable",
+                reason=self.last_error.reason.value,
+                problem=self.last_error.message,
+            )
+        base_s = self._backoff.taken_s if taken else delay_s
+        return base_s * (0.5 + self._rng.random())
 
     async def _attach(self) -> None:
-        """One link, from hello to its end."""
+        """Run one session, from the hello until it closes."""
         self._was_up = False
-        self.fault = None
+        self.last_error = None
         stream: Stream = told_why(self._stub().Attach(metadata=clock_metadata(self._clock)))
         try:
             hello = agent_message_to_pb(self._hello())
-            async with asyncio.timeout(HELLO_S):
+            async with asyncio.timeout(HELLO_TIMEOUT_S):
                 await stream.write(pb.AttachRequest(messages=[hello]))
             responses: Responses = aiter(stream)
-            async with asyncio.timeout(HELLO_S):
+            async with asyncio.timeout(HELLO_TIMEOUT_S):
                 first = await _next(responses)
             welcome = scheduler_message_from_pb(first.messages[0]) if first.messages else None
             if not isinstance(welcome, AgentWelcome):
-                raise PeerError(Reason.INVALID_FIELD, "The region's first message is no welcome.")
+                raise PeerError(
+                    Reason.INVALID_FIELD, "The region's first message is not a welcome."
+                )
             agree("The region", welcome.protocol, welcome.protocol)
-            reserve = self._reserve.negotiate(welcome.kill_ms, welcome.delta_ms)
-            await self._serve(stream, responses, welcome, reserve, first)
-        except asyncio.InvalidStateError:  # written to a stream that is over
-            if (told := await error_of_call(stream)) is not None:
-                raise told from None
+            margin = self._margin.negotiate(welcome.kill_ms, welcome.delta_ms)
+            await self._serve(stream, responses, welcome, margin, first)
+        except asyncio.InvalidStateError:  # The stream was closed before a write.
+            if (cause := await error_of_call(stream)) is not None:
+                raise cause from None
         finally:
             stream.cancel()
 
@@ -190,7 +199,7 @@ class RegionLink:
         stream: Stream,
         responses: Responses,
         welcome: AgentWelcome,
-        reserve: LeaseMargin,
+        margin: LeaseMargin,
         first: pb.AttachResponse,
     ) -> None:
         self._number += 1
@@ -198,16 +207,16 @@ class RegionLink:
         outbox: Outbox[session_pb2.AgentMessage] = Outbox()
         self._outbox = outbox
         self._was_up = True
-        place = welcome.jurisdiction
-        self._tell(
+        jurisdiction = welcome.jurisdiction
+        self._post(
             RegionUp(
                 session=self._number,
-                jurisdiction=place,
-                margin=reserve,
+                jurisdiction=jurisdiction,
+                margin=margin,
                 heartbeat_ms=welcome.heartbeat_ms,
             )
         )
-        self._hear(first, start=1)
+        self._handle(first, start=1)
         self.is_up.set()
         _log.info("attached", region=welcome.region, incarnation=welcome.incarnation)
         parts = [
@@ -227,17 +236,15 @@ class RegionLink:
             for part in parts:
                 part.cancel()
             await asyncio.gather(*parts, return_exceptions=True)
-            self._tell(RegionDown(session=self._number))
+            self._post(RegionDown(session=self._number))
             if self._reads is not None:
                 self._reads.stop()
 
-    # --- messages --------------------------------------------------------------------------------
-
     async def _receive(self, responses: Responses) -> None:
         while True:
-            self._hear(await _next(responses), start=0)
+            self._handle(await _next(responses), start=0)
 
-    def _hear(self, response: pb.AttachResponse, *, start: int) -> None:
+    def _handle(self, response: pb.AttachResponse, *, start: int) -> None:
         self._unanswered = 0
         for envelope in response.messages[start:]:
             message = scheduler_message_from_pb(envelope)
@@ -245,9 +252,9 @@ class RegionLink:
                 if self._reads is not None:
                     self._reads.read(message)
             elif isinstance(message, AgentWelcome):
-                raise PeerError(Reason.INVALID_FIELD, "The region said welcome twice.")
+                raise PeerError(Reason.INVALID_FIELD, "The region sent a second welcome.")
             else:
-                self._tell(RegionMessage(session=self._number, message=message))
+                self._post(RegionMessage(session=self._number, message=message))
 
     async def _send_all(self, stream: Stream, outbox: Outbox[session_pb2.AgentMessage]) -> None:
         async for batch in outbox.batches():
@@ -257,18 +264,18 @@ class RegionLink:
 
     async def _heartbeat(self, outbox: Outbox[session_pb2.AgentMessage], every_s: float) -> None:
         while True:
-            if self._unanswered >= SILENT_HEARTBEATS:
-                raise error(Reason.REGION_UNREACHABLE, "The region answers no heartbeat.")
+            if self._unanswered >= MAX_MISSED_HEARTBEATS:
+                raise error(Reason.REGION_UNREACHABLE, "The region is not answering heartbeats.")
             self._seq += 1
             self._unanswered += 1
-            self._tell(HeartbeatSent(seq=self._seq, sent_ns=self._clock.now().boot_ns))
+            self._post(HeartbeatSent(seq=self._seq, sent_ns=self._clock.now().boot_ns))
             outbox.put(agent_message_to_pb(Heartbeat(seq=self._seq, free_disk=self._free_disk())))
             await asyncio.sleep(every_s)
 
 
 async def _next(responses: Responses) -> pb.AttachResponse:
-    """The next batch; raises what ended the stream."""
+    """Return the next batch of messages, or raise the error that ended the stream."""
     try:
         return await anext(responses)
     except StopAsyncIteration:
-        raise error(Reason.UNREACHABLE, "The region closed the link.") from None
+        raise error(Reason.UNREACHABLE, "The region closed the session.") from None

@@ -1,7 +1,7 @@
-"""NVIDIA devices by NVML: a session, the inventory, samples of meters, critical errors.
+"""Probe NVIDIA devices through NVML: inventory, metrics and critical errors.
 
-A device that is lost while it is read is a `DeviceFault` among the findings and never an exception
-of the whole. What uses NVML here opens a session first and closes it last.
+Call `open_nvml` first and close the session afterwards. A device that fails while it is read is
+returned as a `DeviceFailure` and does not affect the other devices.
 """
 
 from edge_agent.fingerprint.nvidia.events import XidWatch, watch_xids

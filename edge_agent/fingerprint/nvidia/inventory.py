@@ -1,4 +1,4 @@
-"""The inventory of NVIDIA devices, one by one, so that a lost one does not hide the others."""
+"""List the NVIDIA devices. Each is read separately, so a failed one does not hide the others."""
 
 from pathlib import Path
 
@@ -6,7 +6,7 @@ import pynvml
 
 from edge_agent.fingerprint.model import (
     Absence,
-    DeviceFault,
+    DeviceFailure,
     Ecc,
     Found,
     Mig,
@@ -23,8 +23,8 @@ from edge_agent.fingerprint.nvidia.session import (
     DeviceLostError,
     Handle,
     NvmlSession,
-    ask,
-    demand,
+    query,
+    require,
 )
 from edge_agent.fingerprint.sysfs import ROOT, attempt, text
 
@@ -46,7 +46,7 @@ NEWEST_KNOWN_MAJOR = 12
 
 
 def architecture(capability: tuple[int, int]) -> str:
-    """The generation of a compute capability; `sm_XY` where it is newer than this table."""
+    """Return the architecture of a compute capability, or `sm_XY` if it is not in the table."""
     known = [start for start in ARCHITECTURES if start <= capability]
     if not known or capability[0] > NEWEST_KNOWN_MAJOR:
         return f"sm_{capability[0]}{capability[1]}"
@@ -54,41 +54,41 @@ def architecture(capability: tuple[int, int]) -> str:
 
 
 def probe_nvidia(session: NvmlSession, root: Path = ROOT) -> Probe[NvidiaInventory]:
-    """All devices that NVML counts, and a fault for each that cannot be read."""
+    """Return all devices that NVML counts, with a failure for each unreadable one."""
     try:
-        count = demand(pynvml.nvmlDeviceGetCount)
+        count = require(pynvml.nvmlDeviceGetCount)
     except DeviceLostError as error:
         return NotFound(Absence.FAILED, error.reason, error.source)
     devices: list[NvidiaDevice] = []
-    faults: list[DeviceFault] = []
+    failures: list[DeviceFailure] = []
     for index in range(count):
         read = _device(index, root)
-        if isinstance(read, DeviceFault):
-            faults.append(read)
+        if isinstance(read, DeviceFailure):
+            failures.append(read)
         else:
             devices.append(read)
-    inventory = NvidiaInventory(session.driver, session.cuda, tuple(devices), tuple(faults))
+    inventory = NvidiaInventory(session.driver, session.cuda, tuple(devices), tuple(failures))
     return Found(inventory, f"{LIBRARY}, driver {session.driver}: {count} devices")
 
 
-def _device(index: int, root: Path) -> NvidiaDevice | DeviceFault:
+def _device(index: int, root: Path) -> NvidiaDevice | DeviceFailure:
     name = f"index {index}"
     try:
-        handle = demand(pynvml.nvmlDeviceGetHandleByIndex, index)
-        name = demand(pynvml.nvmlDeviceGetUUID, handle)
+        handle = require(pynvml.nvmlDeviceGetHandleByIndex, index)
+        name = require(pynvml.nvmlDeviceGetUUID, handle)
         return _read(handle, index, name, root)
     except DeviceLostError as error:
-        return error.fault(name)
+        return error.to_failure(name)
 
 
 def _read(handle: Handle, index: int, uuid: str, root: Path) -> NvidiaDevice:
-    capability = demand(pynvml.nvmlDeviceGetCudaComputeCapability, handle)
-    bus_id = demand(pynvml.nvmlDeviceGetPciInfo, handle).busId
+    capability = require(pynvml.nvmlDeviceGetCudaComputeCapability, handle)
+    bus_id = require(pynvml.nvmlDeviceGetPciInfo, handle).busId
     return NvidiaDevice(
         index=index,
         uuid=uuid,
-        name=demand(pynvml.nvmlDeviceGetName, handle),
-        memory_bytes=demand(pynvml.nvmlDeviceGetMemoryInfo, handle).total,
+        name=require(pynvml.nvmlDeviceGetName, handle),
+        memory_bytes=require(pynvml.nvmlDeviceGetMemoryInfo, handle).total,
         compute_capability=capability,
         architecture=architecture(capability),
         bus_id=bus_id,
@@ -97,24 +97,24 @@ def _read(handle: Handle, index: int, uuid: str, root: Path) -> NvidiaDevice:
         mig=_mig(handle),
         ecc=_ecc(handle),
         row_remapping=_row_remapping(handle),
-        power_limit_mw=ask(pynvml.nvmlDeviceGetPowerManagementLimit, handle),
+        power_limit_mw=query(pynvml.nvmlDeviceGetPowerManagementLimit, handle),
     )
 
 
 def _numa_node(bus_id: str, root: Path) -> Probe[int]:
-    """The kernel's word for the PCI place; NVML's own NUMA call is about memory of the GPU itself.
+    """Read the NUMA node from sysfs. NVML's own NUMA call describes the GPU's memory instead.
 
-    NVML writes the PCI domain with eight digits, sysfs with four.
+    NVML formats the PCI domain with eight digits, and sysfs with four.
     """
     path = f"sys/bus/pci/devices/{bus_id.lower()[4:]}/numa_node"
     node = attempt(f"/{path}", lambda: int(text(root / path)))
     if isinstance(node, Found) and node.value < 0:
-        return NotFound(Absence.UNSUPPORTED, "the firmware does not tell", f"/{path}")
+        return NotFound(Absence.UNSUPPORTED, "the firmware does not report it", f"/{path}")
     return node
 
 
 def _mig(handle: Handle) -> Probe[Mig]:
-    mode = ask(pynvml.nvmlDeviceGetMigMode, handle)
+    mode = query(pynvml.nvmlDeviceGetMigMode, handle)
     if isinstance(mode, NotFound):
         return mode
     enabled, pending = (value == pynvml.NVML_DEVICE_MIG_ENABLE for value in mode.value)
@@ -124,25 +124,25 @@ def _mig(handle: Handle) -> Probe[Mig]:
 
 def _mig_instances(handle: Handle) -> tuple[MigInstance, ...]:
     instances = []
-    for slot in range(demand(pynvml.nvmlDeviceGetMaxMigDeviceCount, handle)):
-        instance = ask(pynvml.nvmlDeviceGetMigDeviceHandleByIndex, handle, slot)
+    for slot in range(require(pynvml.nvmlDeviceGetMaxMigDeviceCount, handle)):
+        instance = query(pynvml.nvmlDeviceGetMigDeviceHandleByIndex, handle, slot)
         if isinstance(instance, NotFound):  # slots are sparse
             continue
-        attributes = demand(pynvml.nvmlDeviceGetAttributes_v2, instance.value)
+        attributes = require(pynvml.nvmlDeviceGetAttributes_v2, instance.value)
         instances.append(
             MigInstance(
-                uuid=demand(pynvml.nvmlDeviceGetUUID, instance.value),
+                uuid=require(pynvml.nvmlDeviceGetUUID, instance.value),
                 memory_bytes=attributes.memorySizeMB * MIB,
                 multiprocessors=attributes.multiprocessorCount,
-                gpu_instance=demand(pynvml.nvmlDeviceGetGpuInstanceId, instance.value),
-                compute_instance=demand(pynvml.nvmlDeviceGetComputeInstanceId, instance.value),
+                gpu_instance=require(pynvml.nvmlDeviceGetGpuInstanceId, instance.value),
+                compute_instance=require(pynvml.nvmlDeviceGetComputeInstanceId, instance.value),
             )
         )
     return tuple(instances)
 
 
 def _ecc(handle: Handle) -> Probe[Ecc]:
-    mode = ask(pynvml.nvmlDeviceGetEccMode, handle)
+    mode = query(pynvml.nvmlDeviceGetEccMode, handle)
     if isinstance(mode, NotFound):
         return mode
     if mode.value[0] != pynvml.NVML_FEATURE_ENABLED:
@@ -153,7 +153,7 @@ def _ecc(handle: Handle) -> Probe[Ecc]:
         (pynvml.NVML_MEMORY_ERROR_TYPE_UNCORRECTED, pynvml.NVML_VOLATILE_ECC),
         (pynvml.NVML_MEMORY_ERROR_TYPE_UNCORRECTED, pynvml.NVML_AGGREGATE_ECC),
     ):
-        count = ask(pynvml.nvmlDeviceGetTotalEccErrors, handle, kind, since)
+        count = query(pynvml.nvmlDeviceGetTotalEccErrors, handle, kind, since)
         if isinstance(count, NotFound):
             return count
         counters.append(count.value)
@@ -161,7 +161,7 @@ def _ecc(handle: Handle) -> Probe[Ecc]:
 
 
 def _row_remapping(handle: Handle) -> Probe[RowRemapping]:
-    rows = ask(pynvml.nvmlDeviceGetRemappedRows, handle)
+    rows = query(pynvml.nvmlDeviceGetRemappedRows, handle)
     if isinstance(rows, NotFound):
         return rows
     corrected, uncorrected, pending, failed = rows.value

@@ -1,4 +1,4 @@
-"""Samples of the meters of NVIDIA devices: what changes while they run."""
+"""Sample the utilization, memory, temperature and power of NVIDIA devices."""
 
 from collections.abc import Callable, Sequence
 from typing import TypeVar
@@ -6,31 +6,31 @@ from typing import TypeVar
 import pynvml
 
 from edge_agent.fingerprint.model import (
-    DeviceFault,
+    DeviceFailure,
     Found,
     NvidiaSample,
     Probe,
 )
-from edge_agent.fingerprint.nvidia.session import DeviceLostError, ask, demand
+from edge_agent.fingerprint.nvidia.session import DeviceLostError, query, require
 
 T = TypeVar("T")
 V = TypeVar("V")
 
 
-def sample_nvidia(uuids: Sequence[str]) -> tuple[NvidiaSample | DeviceFault, ...]:
-    """One sample per device in the order asked; a device that went away is a fault in its place."""
+def sample_nvidia(uuids: Sequence[str]) -> tuple[NvidiaSample | DeviceFailure, ...]:
+    """Return one sample per UUID, in order, or a failure for a device that cannot be read."""
     return tuple(_sample(uuid) for uuid in uuids)
 
 
-def _sample(uuid: str) -> NvidiaSample | DeviceFault:
+def _sample(uuid: str) -> NvidiaSample | DeviceFailure:
     try:
-        handle = demand(pynvml.nvmlDeviceGetHandleByUUID, uuid)
-        rates = ask(pynvml.nvmlDeviceGetUtilizationRates, handle)
-        memory = ask(pynvml.nvmlDeviceGetMemoryInfo, handle)
-        celsius = ask(pynvml.nvmlDeviceGetTemperature, handle, pynvml.NVML_TEMPERATURE_GPU)
-        power = ask(pynvml.nvmlDeviceGetPowerUsage, handle)
+        handle = require(pynvml.nvmlDeviceGetHandleByUUID, uuid)
+        rates = query(pynvml.nvmlDeviceGetUtilizationRates, handle)
+        memory = query(pynvml.nvmlDeviceGetMemoryInfo, handle)
+        celsius = query(pynvml.nvmlDeviceGetTemperature, handle, pynvml.NVML_TEMPERATURE_GPU)
+        power = query(pynvml.nvmlDeviceGetPowerUsage, handle)
     except DeviceLostError as error:
-        return error.fault(uuid)
+        return error.to_failure(uuid)
     return NvidiaSample(
         uuid=uuid,
         gpu_percent=_take(rates, lambda value: int(value.gpu)),
@@ -41,5 +41,5 @@ def _sample(uuid: str) -> NvidiaSample | DeviceFault:
     )
 
 
-def _take(answer: Probe[T], part: Callable[[T], V]) -> V | None:
-    return part(answer.value) if isinstance(answer, Found) else None
+def _take(result: Probe[T], part: Callable[[T], V]) -> V | None:
+    return part(result.value) if isinstance(result, Found) else None

@@ -1,4 +1,4 @@
-"""NVLinks of a device, grouped by what they lead to."""
+"""Probe the NVLinks of a device."""
 
 from collections import Counter
 
@@ -12,7 +12,7 @@ from edge_agent.fingerprint.model import (
     NvLinkGroup,
     Probe,
 )
-from edge_agent.fingerprint.nvidia.session import Handle, ask
+from edge_agent.fingerprint.nvidia.session import Handle, query
 
 PEERS = {
     pynvml.NVML_NVLINK_DEVICE_TYPE_GPU: LinkPeer.GPU,
@@ -22,16 +22,16 @@ PEERS = {
 
 
 def groups(handle: Handle) -> Probe[tuple[NvLinkGroup, ...]]:
-    """Active links by peer. A device without NVLink has none; that is found, not missing."""
+    """Return the active links grouped by peer. Without NVLink the result is `Found` and empty."""
     active: Counter[tuple[LinkPeer, str, int]] = Counter()
     for link in range(pynvml.NVML_NVLINK_MAX_LINKS):
-        state = ask(pynvml.nvmlDeviceGetNvLinkState, handle, link)
+        state = query(pynvml.nvmlDeviceGetNvLinkState, handle, link)
         if isinstance(state, NotFound):
             if state.absence is Absence.DENIED:
                 return state
-            break  # NVML answers past the last link with "invalid argument" or "not supported"
+            break  # Past the last link, NVML returns "invalid argument" or "not supported".
         if state.value == pynvml.NVML_FEATURE_ENABLED:
-            active[_end(handle, link)] += 1
+            active[_remote_end(handle, link)] += 1
     found = tuple(
         NvLinkGroup(peer, bus_id, links, version)
         for (peer, bus_id, version), links in sorted(active.items())
@@ -39,11 +39,11 @@ def groups(handle: Handle) -> Probe[tuple[NvLinkGroup, ...]]:
     return Found(found, "nvmlDeviceGetNvLinkState")
 
 
-def _end(handle: Handle, link: int) -> tuple[LinkPeer, str, int]:
-    """Kind and place of a link's other end, and the link's generation; unknown where unsaid."""
-    kind = ask(pynvml.nvmlDeviceGetNvLinkRemoteDeviceType, handle, link)
-    place = ask(pynvml.nvmlDeviceGetNvLinkRemotePciInfo, handle, link)
-    version = ask(pynvml.nvmlDeviceGetNvLinkVersion, handle, link)
+def _remote_end(handle: Handle, link: int) -> tuple[LinkPeer, str, int]:
+    """Return the peer's kind, its bus ID and the NVLink version, with defaults if unknown."""
+    kind = query(pynvml.nvmlDeviceGetNvLinkRemoteDeviceType, handle, link)
+    place = query(pynvml.nvmlDeviceGetNvLinkRemotePciInfo, handle, link)
+    version = query(pynvml.nvmlDeviceGetNvLinkVersion, handle, link)
     peer = PEERS.get(kind.value, LinkPeer.UNKNOWN) if isinstance(kind, Found) else LinkPeer.UNKNOWN
     return (
         peer,

@@ -1,8 +1,7 @@
-"""A session with NVML, and the one place where its errors become findings.
+"""Open an NVML session, and convert NVML errors to probe results.
 
-`nvidia-ml-py` (module `pynvml`) loads `libnvidia-ml.so.1` of the driver. The calls may hang on a
-GPU that is falling off the bus, so whoever must answer in time runs them in a process apart
-(`python -m edge_agent.fingerprint`). Decides nothing about a device's use.
+`nvidia-ml-py` (module `pynvml`) loads the driver's `libnvidia-ml.so.1`. Calls can hang on a failing
+GPU, so callers that need a timeout must use a subprocess (see `edge_agent.fingerprint.runner`).
 """
 
 from collections.abc import Callable
@@ -14,7 +13,7 @@ import pynvml
 from edge_agent.fingerprint.model import (
     Absence,
     DeviceCondition,
-    DeviceFault,
+    DeviceFailure,
     Found,
     NotFound,
     Probe,
@@ -22,19 +21,19 @@ from edge_agent.fingerprint.model import (
 
 T = TypeVar("T")
 
-# A device, an event set: pointers of ctypes, which nvidia-ml-py does not type.
+# A ctypes pointer to a device or event set. nvidia-ml-py has no types for these.
 Handle = Any
 
 LIBRARY = "libnvidia-ml.so.1"
 
-# Errors that are about the whole device, whatever was asked.
+# Errors that affect the whole device.
 DEVICE_CONDITIONS = {
     pynvml.NVML_ERROR_GPU_IS_LOST: DeviceCondition.LOST,
     pynvml.NVML_ERROR_GPU_NOT_FOUND: DeviceCondition.LOST,
     pynvml.NVML_ERROR_RESET_REQUIRED: DeviceCondition.RESET_REQUIRED,
 }
 
-# Errors that are about one question only.
+# Errors that affect only one query.
 ABSENCES = {
     pynvml.NVML_ERROR_NOT_SUPPORTED: Absence.UNSUPPORTED,
     pynvml.NVML_ERROR_FUNCTION_NOT_FOUND: Absence.UNSUPPORTED,  # a driver older than the call
@@ -42,10 +41,10 @@ ABSENCES = {
     pynvml.NVML_ERROR_NO_PERMISSION: Absence.DENIED,
 }
 
-OPENING = {
+INIT_ERRORS = {
     pynvml.NVML_ERROR_LIBRARY_NOT_FOUND: (Absence.ABSENT, f"{LIBRARY} is not installed"),
     pynvml.NVML_ERROR_DRIVER_NOT_LOADED: (Absence.ABSENT, "the NVIDIA kernel driver is not loaded"),
-    pynvml.NVML_ERROR_NO_PERMISSION: (Absence.DENIED, "this user may not talk to the driver"),
+    pynvml.NVML_ERROR_NO_PERMISSION: (Absence.DENIED, "this user may not access the driver"),
     pynvml.NVML_ERROR_LIB_RM_VERSION_MISMATCH: (
         Absence.FAILED,
         "library and kernel driver differ in version: reload the driver or reboot",
@@ -54,7 +53,7 @@ OPENING = {
 
 
 class DeviceLostError(Exception):
-    """The device is gone or must be reset: nothing more can be asked of it."""
+    """The device is unusable: it is gone, unreadable or needs a reset."""
 
     def __init__(self, condition: DeviceCondition, reason: str, source: str) -> None:
         super().__init__(f"{source}: {reason}")
@@ -62,13 +61,13 @@ class DeviceLostError(Exception):
         self.reason = reason
         self.source = source
 
-    def fault(self, device: str) -> DeviceFault:
-        """The same as a finding about a named device."""
-        return DeviceFault(device, self.condition, self.reason, self.source)
+    def to_failure(self, device: str) -> DeviceFailure:
+        """Convert the error to a probe result for the named device."""
+        return DeviceFailure(device, self.condition, self.reason, self.source)
 
 
-def ask(function: Callable[..., T], *arguments: Handle) -> Probe[T]:
-    """One NVML call. Raises DeviceLostError when the whole device is out."""
+def query(function: Callable[..., T], *arguments: Handle) -> Probe[T]:
+    """Make an NVML call. Raises DeviceLostError if the whole device has failed."""
     source = function.__name__
     try:
         return Found(function(*arguments), source)
@@ -79,37 +78,37 @@ def ask(function: Callable[..., T], *arguments: Handle) -> Probe[T]:
         return NotFound(ABSENCES.get(error.value, Absence.FAILED), str(error), source)
 
 
-def demand(function: Callable[..., T], *arguments: Handle) -> T:
-    """One NVML call without whose answer the device is of no use."""
-    answer = ask(function, *arguments)
-    if isinstance(answer, NotFound):
-        denied = answer.absence is Absence.DENIED
+def require(function: Callable[..., T], *arguments: Handle) -> T:
+    """Make an NVML call that must succeed. Raises DeviceLostError on any failure."""
+    result = query(function, *arguments)
+    if isinstance(result, NotFound):
+        denied = result.absence is Absence.DENIED
         condition = DeviceCondition.DENIED if denied else DeviceCondition.UNREADABLE
-        raise DeviceLostError(condition, answer.reason, answer.source)
-    return answer.value
+        raise DeviceLostError(condition, result.reason, result.source)
+    return result.value
 
 
 @dataclass(frozen=True, slots=True)
 class NvmlSession:
-    """An initialised NVML; close it once. NVML counts, so several sessions may be open."""
+    """An initialized NVML. Close it once. Sessions are reference-counted, so several may be open."""
 
     driver: str
     cuda: tuple[int, int] | None
 
     def close(self) -> None:
-        """Give the library back; a driver that went away meanwhile is no reason to fail."""
-        ask(pynvml.nvmlShutdown)
+        """Shut NVML down. It is not an error if the driver has been unloaded."""
+        query(pynvml.nvmlShutdown)
 
 
 def open_nvml() -> NvmlSession | NotFound:
-    """Load and initialise NVML, or say why there is none. No library and no driver are normal."""
+    """Load and initialize NVML. Return `NotFound` if, for example, no driver is installed."""
     try:
         pynvml.nvmlInit()
     except pynvml.NVMLError as error:
-        absence, reason = OPENING.get(error.value, (Absence.FAILED, str(error)))
+        absence, reason = INIT_ERRORS.get(error.value, (Absence.FAILED, str(error)))
         return NotFound(absence, reason, f"{LIBRARY}: nvmlInit")
-    driver = ask(pynvml.nvmlSystemGetDriverVersion)
-    cuda = ask(pynvml.nvmlSystemGetCudaDriverVersion_v2)
+    driver = query(pynvml.nvmlSystemGetDriverVersion)
+    cuda = query(pynvml.nvmlSystemGetCudaDriverVersion_v2)
     return NvmlSession(
         driver=driver.value if isinstance(driver, Found) else "unknown",
         cuda=_cuda_version(cuda.value) if isinstance(cuda, Found) else None,
@@ -117,5 +116,5 @@ def open_nvml() -> NvmlSession | NotFound:
 
 
 def _cuda_version(number: int) -> tuple[int, int]:
-    """12040 is 12.4 (cuda.h, CUDA_VERSION)."""
+    """Convert 12040 to (12, 4); see CUDA_VERSION in cuda.h."""
     return number // 1000, number % 1000 // 10

@@ -1,1 +1,1 @@
-"""What the supervisor remembers, and the rule that nothing is told before it is on disk."""
+"""The supervisor's journal, and the outbox that holds effects until their records are durable."""

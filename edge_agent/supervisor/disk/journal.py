@@ -1,14 +1,15 @@
-"""The supervisor's state on disk: one append-only log of records, rewritten when it has grown.
+"""The supervisor's state on disk: an append-only log that is compacted when it grows.
 
     DIR/schema.json     {"schema": 2, "supervisor": "<random id>"}
-    DIR/journal.log     one record a line: its CRC-32 in hex, a space, a JSON array
+    DIR/journal.log     one record per line: its CRC-32 in hex, a space, a JSON array
                         ["run", {...}]  ["gone", mark, task, g, n, s]  ["fence", task, g, n, s]
 
-A later record of a run replaces an earlier one. One write and one fdatasync serve all records of a
-commit, and no file is made, renamed or removed for a run: on ext4 each of these costs more than
-all else that the supervisor does for it. A torn last line is what a crash leaves and costs nothing
-that was told; any other line that does not match its sum is damage, and the log is kept aside. Must
-not decide anything: what a record means is the table's business.
+A later record of a run replaces an earlier one. Each commit needs one write and one fdatasync. No
+file is created, renamed or removed per run, because on ext4 that would cost more than all other
+work for the run.
+
+A crash can leave a torn last line. It is ignored, because it was never acknowledged. Any other line
+with a wrong checksum is corruption, and a copy of the log is kept for inspection.
 """
 
 import json
@@ -23,64 +24,64 @@ from edge_agent.supervisor.spec import Token, task_of
 SCHEMA: Final = 2
 LOG_NAME: Final = "journal.log"
 GROWTH_BYTES: Final = 4 << 20
-"""How much may be appended before the log is rewritten: some 3,000 runs."""
+"""Bytes appended before the log is compacted; enough for about 3,000 runs."""
 _FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
 
 
 class SchemaError(Exception):
-    """The directory was written by a newer version: upgrade this one, or use another directory."""
+    """The state directory has an unsupported or corrupt schema file."""
 
 
 class JournalState(NamedTuple):
-    """What the log says."""
+    """The state that was read from the journal."""
 
     runs: list[Run]
     fences: dict[str, Token]
-    """The highest token per forgotten task, oldest first."""
+    """The highest token of each purged task, oldest first."""
 
 
 class Journal:
-    """Reads once at start, then only writes."""
+    """The journal in one directory. It is read once at startup and only written afterwards."""
 
-    def __init__(self, directory: str, fresh_id: str) -> None:
+    def __init__(self, directory: str, new_id: str) -> None:
         self._directory = directory
         self._path = os.path.join(directory, LOG_NAME)
-        self.supervisor_id = self._open_schema(fresh_id)
-        """Names this directory's supervisor for ever: its cgroups are found by it."""
+        self.supervisor_id = self._open_schema(new_id)
+        """Permanent ID of this state directory. The supervisor's cgroups are named after it."""
         self._fd = os.open(self._path, _FLAGS, 0o600)
         self._size = os.fstat(self._fd).st_size
         self._rewrite_at = self._size + GROWTH_BYTES
         self._torn = False
         self._pending: list[bytes] = []
         self.damaged: list[str] = []
-        """Lines that could not be read; the log that they are in is set aside, never deleted."""
+        """Lines that could not be read. The log that contains them is preserved."""
 
     def close(self) -> None:
         """Close the log."""
         os.close(self._fd)
 
-    def _open_schema(self, fresh_id: str) -> str:
+    def _open_schema(self, new_id: str) -> str:
         path = os.path.join(self._directory, "schema.json")
         try:
             body = _read_json(path)
-            found, supervisor_id = body["schema"], body["supervisor"]
+            version, supervisor_id = body["schema"], body["supervisor"]
         except FileNotFoundError:
-            body = {"schema": SCHEMA, "supervisor": fresh_id}
+            body = {"schema": SCHEMA, "supervisor": new_id}
             _replace(path, [json.dumps(body, separators=(",", ":")).encode("ascii")])
-            return fresh_id
+            return new_id
         except (ValueError, KeyError, TypeError) as error:
-            raise SchemaError(f"{path} is damaged ({error}): restore it or start afresh") from None
-        if found != SCHEMA or not isinstance(supervisor_id, str):
             raise SchemaError(
-                f"{self._directory} has schema {found}, this supervisor reads {SCHEMA}: "
+                f"{path} is damaged ({error}): restore it or use an empty directory"
+            ) from None
+        if version != SCHEMA or not isinstance(supervisor_id, str):
+            raise SchemaError(
+                f"{self._directory} has schema {version}, this supervisor reads {SCHEMA}: "
                 "use the version that wrote it"
             )
         return supervisor_id
 
-    # -- reading ----------------------------------------------------------------------------------
-
     def load(self) -> JournalState:
-        """Every run and fence. Call `rewrite` next: it ends a torn line."""
+        """Read all runs and fences. Call `rewrite` next, to remove a torn last line."""
         runs: dict[str, Run] = {}
         fences: dict[str, Token] = {}
         with open(self._path, "rb") as file:
@@ -91,28 +92,29 @@ class Journal:
                     if line.endswith(b"\n") and line != b"\n":
                         self.damaged.append(f"line {number}")
         if self.damaged:
-            self._set_aside()
+            self._preserve_damaged()
         return JournalState(list(runs.values()), fences)
 
-    def _set_aside(self) -> None:
+    def _preserve_damaged(self) -> None:
         number = 1
         while os.path.exists(f"{self._path}.damaged.{number}"):
             number += 1
         os.link(self._path, f"{self._path}.damaged.{number}")
 
-    # -- writing ----------------------------------------------------------------------------------
-
     def save(self, run: Run) -> None:
-        """Have one run written with the next `write`."""
+        """Queue a run's record for the next `write`."""
         self._pending.append(_line("run", run.to_body()))
 
-    def forget(self, run: str, token: Token, mark: str) -> None:
-        """Have the record of a run replaced by its fence with the next `write`."""
+    def purge(self, run: str, token: Token, mark: str) -> None:
+        """Queue the replacement of a run's record by its fence for the next `write`."""
         self._pending.append(_line("gone", mark, task_of(run), *token))
 
     def write(self, *, durable: bool) -> None:
-        """Append what was saved; it survives a power cut if `durable`. On a fault nothing of it
-        counts, and the caller saves again what is then true.
+        """Append the queued records, and sync them if `durable` is set.
+
+        Raises:
+            OSError: The write failed. The records are discarded and the caller must queue them
+                again.
         """
         data = b"".join(self._pending)
         self._pending.clear()
@@ -127,7 +129,7 @@ class Journal:
         self._torn = False
 
     def _undo(self) -> None:
-        """After a failed sync nobody knows what is on disk: write everything again when possible."""
+        """Roll back, and schedule a rewrite: the file's content is unknown after a failed sync."""
         self._rewrite_at = 0
         try:
             os.ftruncate(self._fd, self._size)
@@ -135,12 +137,12 @@ class Journal:
             self._torn = True
 
     @property
-    def bulky(self) -> bool:
+    def needs_rewrite(self) -> bool:
         """Whether `rewrite` is due."""
         return self._size >= self._rewrite_at
 
     def rewrite(self, runs: Iterable[Run], fences: Mapping[str, Token]) -> None:
-        """Replace the log by these, durably. On a fault the old one stays in use."""
+        """Atomically replace the log with these runs and fences. On an error the old log stays."""
         assert not self._pending
         self._rewrite_at = self._size + GROWTH_BYTES
         lines = [_line("fence", task, *token) for task, token in fences.items()]
@@ -160,8 +162,8 @@ def _line(*record: Any) -> bytes:  # noqa: ANN401 - JSON
 
 
 def _record(line: bytes) -> list[Any]:
-    total, _, data = line.rstrip(b"\n").partition(b" ")
-    if not line.endswith(b"\n") or int(total, 16) != crc32(data):
+    checksum, _, data = line.rstrip(b"\n").partition(b" ")
+    if not line.endswith(b"\n") or int(checksum, 16) != crc32(data):
         raise ValueError("torn or damaged")
     record = json.loads(data)
     if not isinstance(record, list):
@@ -180,8 +182,8 @@ def _apply(record: list[Any], runs: dict[str, Run], fences: dict[str, Token]) ->
     elif kind != "fence":
         raise ValueError(f"unknown record {kind!r}")
     task, *token = values
-    seen = Token(*token)
-    fences[task] = max(seen, fences.pop(task, seen))
+    fence = Token(*token)
+    fences[task] = max(fence, fences.pop(task, fence))
 
 
 def _read_json(path: str) -> dict[str, Any]:
@@ -193,7 +195,7 @@ def _read_json(path: str) -> dict[str, Any]:
 
 
 def _replace(path: str, lines: list[bytes]) -> None:
-    """Old or new content after a crash, never a mixture."""
+    """Replace a file atomically and durably."""
     temporary = f"{path}.tmp"
     fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     try:

@@ -1,7 +1,7 @@
-"""Between deciding and telling: records go to disk first, then effects are released, in order.
+"""Commit changed records to the journal, then release the effects that depend on them, in order.
 
-One commit takes all that a turn of the loop has changed. When it fails (full disk), replies are
-refused, starts are called off, and notifications wait for a commit that succeeds.
+One commit covers all changes of a loop iteration. If it fails (for example on a full disk),
+requests are rejected, starts are cancelled, and notifications wait for the next successful commit.
 """
 
 import contextlib
@@ -16,11 +16,11 @@ from edge_agent.supervisor.spec import Token
 
 RETRY_NS: Final = 1_000_000_000
 LAZY_NS: Final = 250_000_000
-"""How long a change that need not be durable may wait for company; most tasks end before."""
+"""Maximum delay of a non-durable write, for batching. Most tasks end within this time."""
 
 
 class Broadcast(NamedTuple):
-    """A notification with the view of its run at that moment."""
+    """A notification, with the state of its run when the notification was emitted."""
 
     note: str
     run: Body
@@ -30,7 +30,7 @@ Release = Reply | Reject | Spawn | Broadcast
 
 
 class Outbox:
-    """What waits for the disk."""
+    """Holds records and effects until the next commit."""
 
     def __init__(self, journal: Journal, clock: Callable[[], int]) -> None:
         self._journal = journal
@@ -45,43 +45,46 @@ class Outbox:
 
     @property
     def behind(self) -> bool:
-        """Whether the disk lags what was decided."""
+        """Whether the last commit failed, so that the journal is behind the run table."""
         return self._retry_at is not None
 
     @property
     def due(self) -> bool:
-        """Whether `commit` has something to do."""
+        """Whether `commit` has work to do."""
         if self._retry_at is None and (self._dirty or self._drops):
             return True
         at = self.next_due()
         return bool(self._waiting) or (at is not None and at <= self._clock())
 
     def next_due(self) -> int | None:
-        """When `commit` must be called next, if nothing else comes."""
+        """Return the boot-clock time of the next delayed write or retry, if any."""
         return self._lazy_at if self._retry_at is None else self._retry_at
 
-    def save(self, order: Save) -> None:
-        """Have a record written: with the next commit, or a little later with others."""
-        if order.durable:
-            self._dirty.add(order.key)
+    def save(self, effect: Save) -> None:
+        """Queue a record: for the next commit if it is durable, or else for a later batch."""
+        if effect.durable:
+            self._dirty.add(effect.key)
         else:
-            self._lazy.add(order.key)
+            self._lazy.add(effect.key)
             if self._lazy_at is None:
                 self._lazy_at = self._clock() + LAZY_NS
 
-    def drop(self, order: Drop) -> None:
-        """Have a record removed with the next commit."""
-        self._drops.append(order)
+    def drop(self, effect: Drop) -> None:
+        """Queue the removal of a record for the next commit."""
+        self._drops.append(effect)
 
     def put(self, effect: Release) -> None:
-        """Have an effect released after the next commit."""
+        """Queue an effect for release after the next commit."""
         self._waiting.append(effect)
 
     def commit(
         self, runs: dict[Key, Run], fences: dict[str, Token]
     ) -> tuple[list[Release], OSError | None]:
-        """Write. Returns what may be released now; on a fault, what must be called off:
-        refusals in place of replies, and the starts that must not happen.
+        """Write the queued records.
+
+        Returns:
+            The released effects and None. If the write failed: the error, with rejections in place
+            of the replies and with the spawns that the caller must cancel.
         """
         waiting, self._waiting = self._waiting, []
         try:
@@ -89,8 +92,10 @@ class Outbox:
         except OSError as error:
             self._retry_at = self._clock() + RETRY_NS
             self._held += [effect for effect in waiting if isinstance(effect, Broadcast)]
-            off = [_called_off(each, error) for each in waiting if not isinstance(each, Broadcast)]
-            return off, error
+            cancelled = [
+                _cancel(each, error) for each in waiting if not isinstance(each, Broadcast)
+            ]
+            return cancelled, error
         self._retry_at = None
         self._rewrite(runs, fences)
         waiting, self._held = self._held + waiting, []
@@ -102,9 +107,9 @@ class Outbox:
         for key in keys & runs.keys():
             self._journal.save(runs[key])
         for drop in self._drops:
-            self._journal.forget(*drop.key, drop.mark)
+            self._journal.purge(*drop.key, drop.mark)
         if keys or self._drops:
-            # A drop that a power cut undoes brings back an ended run: link drops it again.
+            # A drop need not be durable. If it is lost, the agent purges the ended run again.
             self._journal.write(durable=bool(self._dirty))
         self._dirty.clear()
         self._drops.clear()
@@ -113,13 +118,16 @@ class Outbox:
             self._lazy_at = None
 
     def _rewrite(self, runs: dict[Key, Run], fences: dict[str, Token]) -> None:
-        if self._journal.bulky:
-            with contextlib.suppress(OSError):  # the log goes on; it is tried again later
+        if self._journal.needs_rewrite:
+            # The old log stays in use, and compaction is retried.
+            with contextlib.suppress(OSError):
                 self._journal.rewrite(runs.values(), fences)
 
 
-def _called_off(effect: Release, error: OSError) -> Release:
+def _cancel(effect: Release, error: OSError) -> Release:
     if isinstance(effect, Reply):
-        message = f"the supervisor cannot write its state ({error.strerror}): make room, then retry"
+        message = (
+            f"the supervisor cannot write its state ({error.strerror}): free disk space, then retry"
+        )
         return Reject(effect.tag, ProtocolError(STORE_UNAVAILABLE, message))
     return effect

@@ -1,1 +1,1 @@
-"""What the supervisor decides, pure: no process, no file, no clock."""
+"""The supervisor's state machine, without access to processes, files or clocks."""

@@ -1,7 +1,6 @@
-"""What the table is told (events) and what it asks for (effects): values only.
+"""The events that the run table handles, and the effects that it returns.
 
-`key` names one run under one token. `tag` stands for whoever waits for the reply; the table only
-hands it back.
+`tag` is an opaque ID of a request. The table copies it into the reply.
 """
 
 from typing import NamedTuple
@@ -12,20 +11,18 @@ from edge_agent.supervisor.spec import Limits, StartSpec, StopRequest, Token
 
 
 class Key(NamedTuple):
-    """One run under one token."""
+    """Identifies one placement of a run: its name and its fencing token."""
 
     run: str
     token: Token
 
 
 class Admission(NamedTuple):
-    """What the table keeps of a StartSpec: all but argv and environment, which may be large and
-    secret.
-    """
+    """The part of a `StartSpec` that is stored. It omits argv and env, which may hold secrets."""
 
     key: Key
     mark: str
-    """Random name of this start: of its journal file, its cgroup and its environment marker."""
+    """Random ID of this start. It names the cgroup and marks the run's processes."""
     grace_ms: int
     limits: Limits
     timeout_ms: int | None
@@ -33,7 +30,7 @@ class Admission(NamedTuple):
 
     @classmethod
     def of(cls, spec: StartSpec, mark: str) -> "Admission":
-        """The admission of a spec."""
+        """Extract the admission from a spec."""
         return cls(
             Key(spec.run, spec.token),
             mark,
@@ -45,14 +42,14 @@ class Admission(NamedTuple):
 
 
 class Start(NamedTuple):
-    """Link asks to start a run."""
+    """Request to start a run."""
 
     admission: Admission
     tag: int
 
 
 class Extend(NamedTuple):
-    """Link moves deadlines: of the named runs, or of all that have one."""
+    """Request to extend the deadline of the named runs, or of all runs that have one."""
 
     deadline_boot_ns: int
     boot_id: str
@@ -61,54 +58,54 @@ class Extend(NamedTuple):
 
 
 class Stop(NamedTuple):
-    """Link stops a run."""
+    """Request to stop a run."""
 
     request: StopRequest
     tag: int
 
 
 class Purge(NamedTuple):
-    """Link has the end of a run in safe hands: drop it."""
+    """Request to delete the record of an ended run."""
 
     key: Key
     tag: int
 
 
 class Shutdown(NamedTuple):
-    """Stop everything, accept nothing new."""
+    """Stop all runs and reject new ones."""
 
 
 class Spawned(NamedTuple):
-    """The process exists (it may not have executed the program yet)."""
+    """The process was forked. It may not have executed the program yet."""
 
     key: Key
     pid: int
     pid_ticks: int
-    """Its start time as /proc shows it: with the pid it names one process for ever."""
+    """Its start time from /proc. Together with the PID it identifies the process uniquely."""
 
 
 class SpawnFailed(NamedTuple):
-    """There never was a process."""
+    """No process could be created."""
 
     key: Key
     failure: StartFailure
 
 
 class Executed(NamedTuple):
-    """The program runs."""
+    """The process executed the program."""
 
     key: Key
 
 
 class ExecFailed(NamedTuple):
-    """The process could not become the program; its exit follows."""
+    """The process failed before or during exec. `Exited` follows."""
 
     key: Key
     failure: StartFailure
 
 
 class Exited(NamedTuple):
-    """The first process of the run was reaped."""
+    """The run's main process was reaped."""
 
     key: Key
     code: int | None
@@ -118,7 +115,7 @@ class Exited(NamedTuple):
 
 
 class FinalStats(NamedTuple):
-    """What is known once nothing of a run is left."""
+    """The counters of a run after all of its processes have died."""
 
     usage: Usage
     stdout_bytes: int
@@ -126,24 +123,24 @@ class FinalStats(NamedTuple):
 
 
 class Swept(NamedTuple):
-    """One round of killing is over: `left` processes were seen; `final` once there are none."""
+    """Result of `Sweep`: `left` processes were found. `final` is set once there are none."""
 
     key: Key
     left: int
     leftovers: int
-    """Of those seen, how many were not the first process."""
+    """How many of them were not the main process."""
     final: FinalStats | None
 
 
 class Polled(NamedTuple):
-    """The answer to Poll: whether any process still uses the grace period."""
+    """Result of `Poll`: whether any process is still using the grace period."""
 
     key: Key
     busy: bool
 
 
 class DiskUsed(NamedTuple):
-    """A measurement of the run's directory."""
+    """A measurement of the run's disk usage."""
 
     key: Key
     used_bytes: int
@@ -157,7 +154,7 @@ class MemoryUsed(NamedTuple):
 
 
 class Tick(NamedTuple):
-    """Look at the clock."""
+    """A timer may be due."""
 
 
 Event = (
@@ -180,23 +177,22 @@ Event = (
 
 
 class Save(NamedTuple):
-    """Put the run's record on disk."""
+    """Write the run's record to the journal."""
 
     key: Key
     durable: bool
-    """Whether it must be on disk, safe from a power cut, before anything below is released; else
-    it may follow a little later."""
+    """If set, the record is synced before replies, notifications and spawns are released."""
 
 
 class Drop(NamedTuple):
-    """Remove the record, keep the fence."""
+    """Delete the run's record but keep its fence."""
 
     key: Key
     mark: str
 
 
 class Notice(NamedTuple):
-    """Tell the task that it will be stopped. Not held back by a commit, like all that kills."""
+    """Notify the task that it will be stopped. Like signals, this does not wait for a commit."""
 
     key: Key
     by: str
@@ -212,46 +208,46 @@ class Terminate(NamedTuple):
 
 
 class Poll(NamedTuple):
-    """Check for processes that outlive the first one, without signalling; answered by Polled."""
+    """Check for processes that outlive the main one, without signals. Results in `Polled`."""
 
     key: Key
 
 
 class Sweep(NamedTuple):
-    """SIGKILL everything of the run and count; answered by Swept."""
+    """Send SIGKILL to all processes of the run and count them. Results in `Swept`."""
 
     key: Key
 
 
 class Spawn(NamedTuple):
-    """Start the process; answered by Spawned or SpawnFailed."""
+    """Start the process. Results in `Spawned` or `SpawnFailed`."""
 
     key: Key
 
 
 class Release(NamedTuple):
-    """The run has ended: its cgroup and pipes are of no more use."""
+    """Free the cgroup and pipes of an ended run."""
 
     key: Key
     mark: str
 
 
 class Notify(NamedTuple):
-    """Tell every link."""
+    """Send a notification to all connected agents."""
 
     note: str
     key: Key
 
 
 class Reply(NamedTuple):
-    """Answer a request."""
+    """Send the result of a request."""
 
     tag: int
     result: Body
 
 
 class Reject(NamedTuple):
-    """Refuse a request."""
+    """Reply to a request with an error."""
 
     tag: int
     error: ProtocolError

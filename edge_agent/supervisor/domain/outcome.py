@@ -1,6 +1,6 @@
-"""How a run ended, from the facts: its exit, the order that stopped it, and the kernel's counters.
+"""Build the record of how a run ended, from its exit status, stop cause and kernel counters.
 
-Pure. It gathers evidence and names the first cause; it does not classify failures.
+The supervisor records evidence and the first cause. The region classifies the failure.
 """
 
 from typing import Final
@@ -13,7 +13,7 @@ SIGXFSZ: Final = 25
 
 
 def build_outcome(run: Run, final: FinalFacts, now: int) -> Ended:
-    """The end of a run whose first process was reaped and of which nothing is left."""
+    """Return the outcome of a run whose processes are all dead."""
     exit_ = run.exit
     assert exit_ is not None
     assert run.by is not None
@@ -41,8 +41,10 @@ def build_outcome(run: Run, final: FinalFacts, now: int) -> Ended:
 
 
 def _peak(group: int | None, first_process: int) -> int:
-    """The group's peak counts every process; without one, that of the largest process. The kernel
-    counts the fork before the program was executed in the latter, so it is never below ours.
+    """Prefer the cgroup's peak, which covers all processes.
+
+    The fallback is the peak of the largest process. It includes the time before exec, so it is
+    never less than the supervisor's own size.
     """
     return first_process if group is None else group
 

@@ -1,15 +1,14 @@
-"""The record of one run: everything that the table decides on and the journal keeps.
+"""The supervisor's record of one run.
 
     STARTING --program runs--> RUNNING --stop, timeout, deadline, disk--> STOPPING --> ENDED
         |                         |                                          ^
-        |                         +------------- first process exits --------+
+        |                         +-------------- main process exits --------+
         +--- stop, exec failure -----------------------------------------> STOPPING
         +--- never had a process -----------------------------------------------> ENDED
 
-STOPPING lasts until the first process is reaped *and* a sweep has found nothing of the run alive:
-only then is an end reported, so an end is always a verified death. A first process that exits
-while children of it live is in STOPPING too; what it left behind is killed. If the run was already
-being stopped, those children first get the rest of the grace period.
+A run stays in STOPPING until its main process is reaped *and* a sweep finds no live process, so
+ENDED always means verified death. Processes that outlive the main one are killed. If the run was
+already being stopped, they first get the rest of the grace period.
 """
 
 from typing import Any, Final, NamedTuple
@@ -37,7 +36,7 @@ NEXT: Final[dict[str, tuple[str, ...]]] = {
 
 
 class Exit(NamedTuple):
-    """How the first process of a run ended, from wait4."""
+    """How the main process of a run exited, from wait4(2)."""
 
     code: int | None
     signal: int | None
@@ -46,16 +45,16 @@ class Exit(NamedTuple):
 
 
 class Run(NamedTuple):
-    """One run. Instants are boot-clock nanoseconds."""
+    """One run. All times are boot-clock nanoseconds."""
 
     admission: Admission
     accepted_at: int
     state: str = STARTING
     waiting: bool = False
-    """An older run of the task must be dead first."""
+    """The run is waiting for an older run of the same task to die."""
     deadline_at: int | None = None
     lease_expired: bool = False
-    """Whether its deadline has come and the stop for it is under way."""
+    """The deadline has passed and the run is being stopped for that reason."""
     timeout_at: int | None = None
     pid: int | None = None
     pid_ticks: int = 0
@@ -76,47 +75,49 @@ class Run(NamedTuple):
 
     @property
     def key(self) -> Key:
-        """Its run and token."""
+        """The run's name and token."""
         return self.admission.key
 
     @property
     def mark(self) -> str:
-        """Its random name."""
+        """The random ID of this start."""
         return self.admission.mark
 
     @property
     def live(self) -> bool:
-        """Whether it may have processes, now or later."""
+        """Whether the run has processes or may still get them."""
         return self.state != ENDED
 
     @property
     def may_have_processes(self) -> bool:
-        """Whether it may have processes now."""
+        """Whether the run may have processes now."""
         return self.live and not self.waiting
 
     def transition(self, state: str, **changes: Any) -> "Run":  # noqa: ANN401 - fields of this class
-        """The run in another state; a move that the table above lacks is our bug."""
+        """Return the run in a new state. The transition must be in `NEXT`."""
         assert state in NEXT[self.state], f"{self.key}: {self.state} -> {state}"
         return self._replace(state=state, **changes)
 
     @property
     def next_deadline(self) -> int | None:
-        """Its deadline, unless that has done its work or the run is being killed anyway."""
+        """The deadline, or None if it has been handled or the run is already being killed."""
         return None if self.lease_expired or self.killing_since is not None else self.deadline_at
 
     def overdue(self, now: int) -> bool:
-        """Whether its deadline has passed and nothing was done about it yet."""
+        """Return whether the deadline has passed and has not been handled yet."""
         return self.next_deadline is not None and self.next_deadline <= now
 
     def lease_kill_at(self, t_kill_ns: int) -> int:
-        """When a run whose lease ends is killed: T_kill has to do for its grace and for the proof
-        of its death, so the grace has half of it at most, whatever the task asked for.
+        """Return when to send SIGKILL after the lease expires.
+
+        T_kill must cover both the grace period and the verification of death, so the grace period
+        is capped at half of T_kill.
         """
         assert self.deadline_at is not None
         return self.deadline_at + min(self.admission.grace_ms * MS, t_kill_ns // 2)
 
     def verify_due_at(self, t_kill_ns: int) -> int | None:
-        """When its death must have been verified; None while nobody kills it."""
+        """Return when the run's death must be verified, or None if it is not being killed."""
         if self.killing_since is None:
             return None
         bound = self.killing_since + t_kill_ns
@@ -125,7 +126,7 @@ class Run(NamedTuple):
         return bound
 
     def due_at(self, t_kill_ns: int) -> int | None:
-        """When the clock next matters to this run."""
+        """Return the time of the run's next timer, if it has one."""
         if self.state == ENDED:
             return None
         instants = [self.next_deadline]
@@ -138,7 +139,7 @@ class Run(NamedTuple):
         return min((instant for instant in instants if instant is not None), default=None)
 
     def view(self, boot_id: str) -> RunView:
-        """What link may know."""
+        """Return the part of the record that is reported to the agent."""
         return RunView(
             run=self.key.run,
             token=self.key.token,
@@ -154,7 +155,7 @@ class Run(NamedTuple):
         )
 
     def to_body(self) -> dict[str, Any]:
-        """What the journal keeps: what a later supervisor needs to clean up and to report."""
+        """Serialize the fields that a later supervisor needs to clean up and report the run."""
         admission = self.admission
         return {
             "run": self.key.run,
@@ -175,9 +176,7 @@ class Run(NamedTuple):
 
     @classmethod
     def from_body(cls, body: dict[str, Any]) -> "Run":
-        """Read back by a later supervisor. Raises KeyError, TypeError or ValueError on a bad
-        record.
-        """
+        """Parse a journal record. Raises KeyError, TypeError or ValueError if it is invalid."""
         admission = Admission(
             key=Key(str(body["run"]), Token(*body["token"])),
             mark=str(body["mark"]),

@@ -1,15 +1,13 @@
-"""The decision core of the supervisor: who may start, who must stop, when, and what is known of it.
+"""The supervisor's state machine: decides when runs start, stop and end. No I/O.
 
-Pure: `handle(event, now) -> effects`; `now` is a reading of the boot clock in nanoseconds. It must
-not touch a process, a file or a clock.
+It guarantees the following:
 
-Rules it keeps (safety.md):
-- a token at or below the highest seen for its task starts nothing; the same start again is answered
-  with what became of it;
-- a higher token kills the older run first and starts nothing until that death is verified;
-- at its deadline a run is told to stop, and killed early enough for its death to be verified within
-  T_kill of it, whatever else was agreed with it;
-- an end is reported only when nothing of the run is left.
+- A start is rejected unless its token is higher than all earlier tokens of the task. A duplicate
+  start returns the current state of its run.
+- A higher token kills the older run, and starts only after that run's death is verified.
+- At its deadline a run is stopped. It is killed early enough to verify its death within T_kill,
+  whatever its grace period.
+- A run is reported as ended only after all of its processes are dead.
 """
 
 from collections.abc import Callable
@@ -70,8 +68,9 @@ from edge_agent.supervisor.spec import Token, task_of
 
 MAX_RUNS: Final = 1024
 MAX_IDLE_FENCES: Final = 4096
-"""Fences of tasks that have no run here any more; the oldest go first. The region and the link
-fence as well: this is the last of three."""
+"""Fences kept for tasks that no longer have a run here. The oldest are dropped first, which is safe
+because the region and the agent check tokens too.
+"""
 SWEEP_FIRST_NS: Final = 2 * MS
 SWEEP_MAX_NS: Final = 200 * MS
 POLL_INTERVAL_NS: Final = 100 * MS
@@ -118,14 +117,14 @@ class RunTable:
             self._put(run)
 
     def handle(self, event: Event, now: int) -> list[Effect]:
-        """Decide. The only mutator."""
+        """Apply an event at boot-clock time `now` (nanoseconds) and return its effects in order."""
         assert not self._effects
         self._handlers[type(event)](event, now)
         effects, self._effects = self._effects, []
         return effects
 
     def next_due(self) -> int | None:
-        """When a Tick is needed next."""
+        """Return the boot-clock time at which the next `Tick` is due, if any."""
         instants = (self.runs[key].due_at(self.t_kill_ns) for key in self._live)
         return min((instant for instant in instants if instant is not None), default=None)
 
@@ -134,7 +133,7 @@ class RunTable:
         """Runs that have not ended."""
         return frozenset(self._live)
 
-    # -- requests ---------------------------------------------------------------------------------
+    # -- requests ----------------------------------------------------------------------------------
 
     def _on_start(self, event: Start, now: int) -> None:
         admission = event.admission
@@ -169,7 +168,9 @@ class RunTable:
         fence = self.fences.get(task)
         if fence is not None and token <= fence:
             return protocol.ProtocolError(
-                protocol.STALE_TOKEN, f"token {token} is not above {fence}, the last seen", "token"
+                protocol.STALE_TOKEN,
+                f"token {token} is not higher than the last token, {fence}",
+                "token",
             )
         if self.draining:
             return protocol.ProtocolError(
@@ -178,19 +179,19 @@ class RunTable:
         if deadline is not None and deadline <= now:
             return protocol.ProtocolError(
                 protocol.DEADLINE_PASSED,
-                "the lease is over already: renew it first",
+                "the lease has already expired: renew it first",
                 "deadline_boot_ns",
             )
         if len(self.runs) >= MAX_RUNS:
             return protocol.ProtocolError(
-                protocol.TABLE_FULL, f"{MAX_RUNS} runs are kept: forget those that ended"
+                protocol.TABLE_FULL, f"the table holds {MAX_RUNS} runs: purge those that have ended"
             )
         return None
 
     def _on_extend(self, event: Extend, _now: int) -> None:
         if event.boot_id != self.boot_id:
             error = protocol.ProtocolError(
-                protocol.BOOT_MISMATCH, f"the boot clock here is of {self.boot_id}", "boot_id"
+                protocol.BOOT_MISMATCH, f"the node's boot ID is {self.boot_id}", "boot_id"
             )
             self._emit(Reject(event.tag, error))
             return
@@ -218,7 +219,7 @@ class RunTable:
             return
         if not stoppable:
             error = protocol.ProtocolError(
-                protocol.STALE_TOKEN, f"the run is held under {matching[-1].token}", "token"
+                protocol.STALE_TOKEN, f"the run has the newer token {matching[-1].token}", "token"
             )
             self._emit(Reject(event.tag, error))
             return
@@ -232,14 +233,14 @@ class RunTable:
     def _on_purge(self, event: Purge, _now: int) -> None:
         run = self.runs.get(event.key)
         if run is None:
-            self._emit(Reply(event.tag, {"forgotten": False}))
+            self._emit(Reply(event.tag, {"purged": False}))
         elif run.live:
             error = protocol.ProtocolError(protocol.NOT_ENDED, "stop the run first", "run")
             self._emit(Reject(event.tag, error))
         else:
             self._remove(run)
             self._emit(Drop(run.key, run.mark))
-            self._emit(Reply(event.tag, {"forgotten": True}))
+            self._emit(Reply(event.tag, {"purged": True}))
 
     def _on_shutdown(self, _event: Shutdown, now: int) -> None:
         self.draining = True
@@ -248,7 +249,7 @@ class RunTable:
             grace_ms = run.admission.grace_ms
             self._stop_run(run, BY_SHUTDOWN, "the supervisor is stopping", now, 0, grace_ms)
 
-    # -- what happened ----------------------------------------------------------------------------
+    # -- process events and timers -----------------------------------------------------------------
 
     def _on_spawned(self, event: Spawned, now: int) -> None:
         run = self.runs[event.key]
@@ -311,7 +312,7 @@ class RunTable:
             return
         run = run._replace(leftovers=max(run.leftovers, event.leftovers))
         if event.left == 0 and run.exit is not None:
-            assert event.final is not None, "a sweep after the exit measures what was used"
+            assert event.final is not None, "the last sweep must include the final counters"
             self._end(run, build_outcome(run, event.final, now))
             return
         pause = min(SWEEP_FIRST_NS << min(run.sweeps, 16), SWEEP_MAX_NS)
@@ -371,12 +372,12 @@ class RunTable:
             self._put(run._replace(sweep_at=None))
             self._emit(Sweep(run.key))
 
-    # -- moves ------------------------------------------------------------------------------------
+    # -- transitions -------------------------------------------------------------------------------
 
     def _stop_run(
         self, run: Run, by: str, reason: str, now: int, notice_ms: int = 0, grace_ms: int = 0
     ) -> None:
-        """Begin to stop, or hasten a stop that is under way. The first cause stays the cause."""
+        """Start stopping a run, or speed up a stop in progress. The first cause is kept."""
         if run.pid is None and (run.waiting or run.state == STARTING):
             self._end_unstarted(run, by, reason, now)
             return
@@ -388,7 +389,7 @@ class RunTable:
             pending = None if run.term_at is None else min(run.term_at, term_at)
             run = run._replace(term_at=pending, kill_at=min(run.kill_at, kill_at))
         else:
-            by = run.by or by  # a program that could not be executed comes first
+            by = run.by or by  # An earlier exec failure takes precedence.
             run = run.transition(STOPPING, by=by, reason=reason, term_at=term_at, kill_at=kill_at)
         self._put(run)
         self._emit(Save(run.key, durable=False))
@@ -397,7 +398,7 @@ class RunTable:
         self._tick_stopping(run, now)
 
     def _expire_lease(self, run: Run, now: int) -> None:
-        """The grace counts from the deadline, not from now: who looks late, kills at once."""
+        """Stop a run. The grace period counts from the deadline, so a late tick kills at once."""
         run = run._replace(lease_expired=True)
         self._put(run)
         left_ms = max(run.lease_kill_at(self.t_kill_ns) - now, 0) // MS
@@ -434,11 +435,11 @@ class RunTable:
         for key in sorted(self._by_task.get(task, ())):
             run = self.runs[key]
             if run.live and run.waiting:
-                message = "the run that this one replaces does not die"
+                message = "the previous run of the task could not be killed"
                 failure = StartFailure("predecessor", "EBUSY", message)
                 self._end_unstarted(run._replace(start_failure=failure), BY_START_FAILURE, "", now)
 
-    # -- bookkeeping ------------------------------------------------------------------------------
+    # -- bookkeeping -------------------------------------------------------------------------------
 
     def _emit(self, effect: Effect) -> None:
         self._effects.append(effect)

@@ -1,1 +1,1 @@
-"""What the supervisor does to the machine: processes, groups, /proc, disk use. Decides nothing."""
+"""The supervisor's access to the host: processes, cgroups, /proc and disk usage."""

@@ -1,8 +1,8 @@
-"""Directories of cgroups whose supervisor died and never came back: found, and removed if empty.
+"""Remove the empty cgroup directories of supervisors that died and were not restarted.
 
-A supervisor holds a lock (flock) on each of its directories while it lives; the kernel lets go of
-it with the process, in whatever pid namespace that was. What is locked, young, or has a process in
-it is left alone: its own supervisor may come back, kill what is left and read the counters.
+A live supervisor holds an flock on each of its directories. The kernel releases it on exit, in any
+PID namespace. Directories that are locked, recent or not empty are kept, because their supervisor
+may restart, kill the remaining processes and read the counters.
 """
 
 import fcntl
@@ -13,27 +13,29 @@ from typing import Final
 from edge_agent.supervisor.machine.cgroup import PREFIX, CgroupFs
 from edge_agent.supervisor.machine.cgroup_v2 import remove_tree
 
-COMES_BACK_S: Final = 600
-"""How much older than ours a directory must be before its supervisor is taken for gone for ever."""
+ABANDONED_AFTER_S: Final = 600
+"""A directory counts as abandoned if it is this much older than the current supervisor's."""
 
 
-def hold(bases: Iterable[str]) -> bool:
-    """Lock our directories until this process ends. False when one was just removed or is being
-    looked at by another supervisor: make them again and retry.
+def lock_directories(bases: Iterable[str]) -> bool:
+    """Lock the directories until this process exits.
+
+    Returns False if another supervisor has just removed one or is inspecting it. The caller must
+    then recreate the directories and retry.
     """
-    held: list[int] = []
+    locked: list[int] = []
     for base in bases:
         fd = _lock(base)
         if fd is None:
-            for each in held:
+            for each in locked:
                 os.close(each)
             return False
-        held.append(fd)
+        locked.append(fd)
     return True
 
 
 def remove_abandoned(fs: CgroupFs, bases: Iterable[str]) -> list[str]:
-    """Remove what dead supervisors left beside our own directories."""
+    """Remove abandoned siblings of the given directories, and return their paths."""
     removed = []
     for base in bases:
         parent, own = os.path.split(base)
@@ -44,10 +46,10 @@ def remove_abandoned(fs: CgroupFs, bases: Iterable[str]) -> list[str]:
     return removed
 
 
-def _remove(fs: CgroupFs, path: str, ours: str) -> bool:
+def _remove(fs: CgroupFs, path: str, own: str) -> bool:
     try:
-        # Both by the kernel's clock of files; nothing here may depend on ours.
-        if os.stat(ours).st_mtime - os.stat(path).st_mtime < COMES_BACK_S:
+        # Compare two file times, so that the result does not depend on the process's clock.
+        if os.stat(own).st_mtime - os.stat(path).st_mtime < ABANDONED_AFTER_S:
             return False
     except OSError:
         return False
@@ -55,7 +57,7 @@ def _remove(fs: CgroupFs, path: str, ours: str) -> bool:
     if fd is None:
         return False
     try:
-        return remove_tree(fs, path)  # the kernel keeps what has a process in it
+        return remove_tree(fs, path)  # The kernel refuses if a process is inside.
     finally:
         os.close(fd)
 

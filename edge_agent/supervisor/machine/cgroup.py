@@ -1,9 +1,8 @@
-"""Holding a run together with cgroups: what the two kernel versions have in common.
+"""Interfaces and helpers shared by the cgroup v1 and v2 backends.
 
-A backend owns one directory `intertie-<supervisor id>` per hierarchy; each run has a child group
-named by its mark. `detect` tries what can really be created, because mount options, delegation and
-containers make every other sign unreliable. Without any group the supervisor falls back on rlimits
-and /proc (`machine/members.py`).
+A backend owns one directory `intertie-<supervisor id>` per hierarchy. Each run has a child cgroup
+named after its mark. Without cgroups the supervisor falls back to rlimits and /proc
+(`machine/members.py`).
 """
 
 import os
@@ -16,25 +15,26 @@ from edge_agent.supervisor.spec import Limits
 MEMORY: Final = "memory"
 PIDS: Final = "pids"
 PREFIX: Final = "intertie-"
-"""Of the directory of any supervisor; its id follows."""
+"""Name prefix of a supervisor's directory. The supervisor's ID follows."""
 _READ_BYTES: Final = 1 << 16
 _LINKS_OF_A_LEAF: Final = 2
-"""Of a directory: its name and its dot; each child directory adds one (kernfs, ext4, tmpfs; where
-it is otherwise, another number comes out, and the directory is read)."""
+"""Link count of a directory without subdirectories on kernfs, ext4 and tmpfs. With any other count
+the directory is listed.
+"""
 
 
 class CgroupFs:
-    """The file system calls that a backend needs. Tests put a pretended kernel in its place."""
+    """File operations on the cgroup file system. Tests replace them with a fake."""
 
     def mkdir(self, path: str) -> None:
-        """Create a group; fine if it is there."""
+        """Create a cgroup if it does not exist."""
         try:
             os.mkdir(path, 0o755)
         except FileExistsError:
             return
 
     def rmdir(self, path: str) -> bool:
-        """Remove a group; False while the kernel still holds it."""
+        """Remove a cgroup. Return False if it is still in use."""
         try:
             os.rmdir(path)
         except FileNotFoundError:
@@ -44,11 +44,11 @@ class CgroupFs:
         return True
 
     def rename(self, old: str, new: str) -> None:
-        """Give a group another name beside it. Raises OSError."""
+        """Rename a cgroup within its parent. Raises OSError."""
         os.rename(old, new)
 
     def read(self, path: str) -> str:
-        """A control file's text. Raises OSError."""
+        """Read a control file. Raises OSError."""
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             parts = [os.read(fd, _READ_BYTES)]
@@ -67,11 +67,11 @@ class CgroupFs:
             os.close(fd)
 
     def exists(self, path: str) -> bool:
-        """Whether a file or group is there."""
+        """Return whether a file or cgroup exists."""
         return os.path.exists(path)
 
     def groups(self, path: str) -> list[str]:
-        """Names of child groups."""
+        """Return the names of the child cgroups."""
         try:
             if os.stat(path).st_nlink == _LINKS_OF_A_LEAF:
                 return []
@@ -81,7 +81,7 @@ class CgroupFs:
             return []
 
     def count(self, path: str) -> int | None:
-        """A control file with one number, or None when there is none (or `max`)."""
+        """Read a control file with one number. Return None if it is missing or holds `max`."""
         try:
             text = self.read(path).strip()
         except OSError:
@@ -89,7 +89,7 @@ class CgroupFs:
         return int(text) if text.isdigit() else None
 
     def table(self, path: str) -> dict[str, int]:
-        """A control file of `name number` lines; empty when it is not there."""
+        """Parse a control file of `name number` lines. The result is empty if it is missing."""
         try:
             lines = self.read(path).splitlines()
         except OSError:
@@ -98,7 +98,7 @@ class CgroupFs:
         return {pair[0]: int(pair[1]) for pair in pairs if len(pair) == 2 and pair[1].isdigit()}
 
     def pids(self, path: str) -> list[int]:
-        """The processes in a `cgroup.procs` file; none when the group is gone."""
+        """Return the PIDs in a `cgroup.procs` file, or an empty list if the cgroup is gone."""
         try:
             return [int(word) for word in self.read(path).split()]
         except OSError:
@@ -109,65 +109,66 @@ class Group(Protocol):
     """The cgroup of one run."""
 
     def join_paths(self) -> tuple[str, ...]:
-        """The files that a process writes `0` into to enter."""
+        """Return the files to which a process writes `0` to join the cgroup."""
         ...
 
     def pids(self) -> list[int]:
-        """The processes in the cgroup and in those below it."""
+        """Return the PIDs in the cgroup and its descendants."""
         ...
 
     def kill(self) -> list[int]:
-        """Kill everything inside once; returns who was there. Call again until it is empty."""
+        """Kill all processes once and return their PIDs. Repeat until the result is empty."""
         ...
 
     def usage(self) -> Usage:
-        """Counters so far."""
+        """Return the current counters."""
         ...
 
     def remove(self) -> bool:
-        """Remove the empty group; False when the kernel is not done with it yet."""
+        """Remove the empty cgroup. Return False if it is still in use."""
         ...
 
 
 class Backend(Protocol):
-    """Makes groups."""
+    """Creates and removes the cgroups of runs."""
 
     @property
     def name(self) -> str:
-        """`cgroup2:cpu,memory,pids` or the like, for people."""
+        """A description such as `cgroup2:cpu,memory,pids`."""
         ...
 
     @property
     def controllers(self) -> frozenset[str]:
-        """What it can limit."""
+        """The available controllers."""
         ...
 
     @property
     def bases(self) -> tuple[str, ...]:
-        """Our directory in each hierarchy."""
+        """The supervisor's directory in each hierarchy."""
         ...
 
     def create(self, mark: str, limits: Limits) -> Group:
-        """A group with limits. Raises OSError."""
+        """Create a cgroup with limits. Raises OSError."""
         ...
 
     def release(self, group: Group) -> Group | None:
-        """Its run has ended and nothing is left: remove the group, or keep it for another run.
-        Returns the group that the kernel is not done with, if any, for another try.
+        """Remove the cgroup of an ended run, or keep it for reuse.
+
+        Returns a cgroup that could not be removed yet, if any. The caller retries it later.
         """
         ...
 
     def existing(self) -> Mapping[str, Group]:
-        """Groups that are there now, by mark: after a crash, those of the dead supervisor."""
+        """Return the existing cgroups by mark. After a crash they belong to the dead supervisor."""
         ...
 
     def close(self) -> None:
-        """Remove our own directory if it is empty."""
+        """Remove the supervisor's directories if they are empty."""
         ...
 
 
 class Mount(NamedTuple):
-    """A mounted hierarchy: where, of which kind, and the path of this process inside."""
+    """A mounted hierarchy. `own` is the path of this process's cgroup within it."""
 
     path: str
     version: int
@@ -175,15 +176,17 @@ class Mount(NamedTuple):
     own: str
 
     def bases(self) -> Iterable[str]:
-        """Where groups may be made: beside this process first (limits of those above us go on to
-        hold), then at the root, as containers and systemd slices may forbid the former.
+        """Return the candidate parents for new cgroups.
+
+        The process's own cgroup comes first, so that the limits of its ancestors still apply. The
+        root is the fallback, because containers and systemd slices may forbid the first.
         """
         own = os.path.normpath(f"{self.path}/{self.own}")
         return dict.fromkeys((own, self.path))
 
 
 def read_mounts(mountinfo: str, own_groups: str) -> list[Mount]:
-    """Hierarchies from the texts of /proc/self/mountinfo and /proc/self/cgroup."""
+    """Parse the hierarchies from the contents of /proc/self/mountinfo and /proc/self/cgroup."""
     own: dict[str, str] = {}
     for line in own_groups.splitlines():
         _, names, path = line.split(":", 2)
@@ -197,12 +200,12 @@ def read_mounts(mountinfo: str, own_groups: str) -> list[Mount]:
         if kind == "cgroup2":
             mounts.append(Mount(path, 2, (), _inside(own.get("", "/"), root)))
         elif kind == "cgroup":
-            held = tuple(name for name in options.split(",") if name in own)
-            if held:
-                mounts.append(Mount(path, 1, held, _inside(own[held[0]], root)))
+            controllers = tuple(name for name in options.split(",") if name in own)
+            if controllers:
+                mounts.append(Mount(path, 1, controllers, _inside(own[controllers[0]], root)))
     return mounts
 
 
 def _inside(own: str, root: str) -> str:
-    """A path relative to what is mounted, which in a container is not the hierarchy's root."""
+    """Make a path relative to the mount, which in a container is not the hierarchy's root."""
     return own.removeprefix(root) if root != "/" and own.startswith(root) else own

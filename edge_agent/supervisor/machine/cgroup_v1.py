@@ -1,12 +1,11 @@
-"""Cgroups, version 1: one hierarchy per controller (kernel documentation, cgroup-v1/).
+"""The cgroup v1 backend: one hierarchy per controller (kernel documentation, cgroup-v1/).
 
-A run has a group of the same name in each hierarchy that can be used. Killing first takes away the
-right to fork (`pids.max` of 0), so the list of pids holds while it is worked off; without that
-controller, the freezer does.
+A run has a cgroup of the same name in each usable hierarchy. A kill first sets `pids.max` to 0, so
+that no process can fork while the PIDs are signalled. Without the pids controller it uses the
+freezer.
 
-Groups of ended runs are paused and taken up again by runs with the same limits (a rename in place
-of a removal and a creation), if nothing of the former run is in them: no process, no group, no OOM
-kill, almost no memory.
+The cgroups of an ended run are renamed and reused for a run with the same limits, which is cheaper
+than recreating them. They must have no process, child cgroup or OOM kill, and almost no memory.
 """
 
 import os
@@ -18,58 +17,58 @@ from edge_agent.supervisor.machine.cgroup_v2 import remove_tree
 from edge_agent.supervisor.report import Usage
 from edge_agent.supervisor.spec import Limits
 
-WANTED: Final = ("pids", "freezer", "memory", "cpu", "cpuacct")
+CONTROLLERS: Final = ("pids", "freezer", "memory", "cpu", "cpuacct")
 _ANCHORS: Final = ("pids", "freezer", "memory")
-"""Any hierarchy lists the run's processes; the first here is best."""
-HELD: Final = 64
-"""How many groups of ended runs are kept."""
+"""Controllers whose hierarchy is used to list a run's processes, in order of preference."""
+MAX_IDLE: Final = 64
+"""Maximum number of idle cgroups kept for reuse."""
 RESIDUE_BYTES: Final = 1 << 20
-"""Kernel memory and cached pages that a paused group may still be charged with."""
+"""Maximum kernel memory and page cache that may still be charged to a reusable cgroup."""
 _PERIOD_US: Final = 100_000
 _FREEZE_READS: Final = 50
 
 
 _Bounds = tuple[int | None, int | None, int | None]
-"""What of the limits is set on a group."""
+"""The limits that are set on a cgroup: memory, PIDs and CPU."""
 
 
 class GroupV1:
-    """One run's groups, by controller."""
+    """The cgroups of one run, by controller."""
 
     def __init__(self, fs: CgroupFs, paths: dict[str, str], bounds: _Bounds | None = None) -> None:
         self._fs = fs
         self._paths = paths
         self._anchor = next(paths[name] for name in _ANCHORS if name in paths)
         self.bounds = bounds
-        """What it is limited to; None when that was changed, or an earlier supervisor set it."""
+        """The cgroup's limits, or None if they were changed or set by an earlier supervisor."""
         self._cpu_before_ns = 0
 
     def join_paths(self) -> tuple[str, ...]:
-        """One file per hierarchy (controllers may share one)."""
+        """Return one file per hierarchy. Controllers may share a hierarchy."""
         return tuple(f"{path}/cgroup.procs" for path in dict.fromkeys(self._paths.values()))
 
     def pids(self) -> list[int]:
-        """The processes in the cgroup and in those below it."""
+        """Return the PIDs in the cgroup and its descendants."""
         return self._members(self._anchor)
 
     def kill(self) -> list[int]:
-        """Stop forks, kill."""
-        seen = self._members(self._anchor)
-        if not seen:
-            return seen
-        held = self._hold()
-        seen = self._members(self._anchor)
-        for pid in seen:
+        """Block forks, then kill all processes."""
+        pids = self._members(self._anchor)
+        if not pids:
+            return pids
+        blocked = self._block_forks()
+        pids = self._members(self._anchor)
+        for pid in pids:
             try:
                 os.kill(pid, signal.SIGKILL)
             except ProcessLookupError:
                 continue
-        if not held:
+        if not blocked:
             self._thaw()
-        return seen
+        return pids
 
-    def _hold(self) -> bool:
-        """Whether nothing can fork any more without having been frozen."""
+    def _block_forks(self) -> bool:
+        """Block forks. Return True if `pids.max` was used, or False if the freezer was tried."""
         path = self._paths.get("pids")
         try:
             if path is not None:
@@ -109,7 +108,7 @@ class GroupV1:
             return
 
     def usage(self) -> Usage:
-        """Counters; None where the controller is missing."""
+        """Return the counters. A counter is None if its controller is missing."""
         fs = self._fs
         memory, pids = self._paths.get("memory", ""), self._paths.get("pids", "")
         cpu_ns = self._cpu_ns()
@@ -123,7 +122,7 @@ class GroupV1:
 
     @property
     def reusable(self) -> bool:
-        """Whether nothing of the run is left in it, and its limits stand."""
+        """Whether the cgroup is clean and its limits are unchanged."""
         fs, paths = self._fs, set(self._paths.values())
         if self.bounds is None or any(fs.groups(path) for path in paths):
             return False
@@ -143,8 +142,8 @@ class GroupV1:
     def _cpu_ns(self) -> int | None:
         return self._fs.count(f"{self._paths.get('cpuacct', '')}/cpuacct.usage")
 
-    def renew(self, mark: str) -> None:
-        """Become the groups of another run. Raises OSError, and can then only be removed."""
+    def reassign(self, mark: str) -> None:
+        """Reassign the cgroups to another run. After an OSError they can only be removed."""
         self._cpu_before_ns = self._cpu_ns() or 0
         renamed: dict[str, str] = {}
         for controller, old in self._paths.items():
@@ -157,18 +156,18 @@ class GroupV1:
             self._fs.write(f"{self._paths['memory']}/memory.max_usage_in_bytes", "0")
 
     def remove(self) -> bool:
-        """Remove the groups in all hierarchies."""
-        kept = [path for path in set(self._paths.values()) if not remove_tree(self._fs, path)]
-        return not kept
+        """Remove the cgroup from all hierarchies."""
+        remaining = [path for path in set(self._paths.values()) if not remove_tree(self._fs, path)]
+        return not remaining
 
 
 class BackendV1:
-    """Groups below a directory of ours in each usable hierarchy."""
+    """Manages cgroups below the supervisor's directory in each usable hierarchy."""
 
     def __init__(self, fs: CgroupFs, bases: dict[str, str]) -> None:
         self._fs = fs
         self._bases = bases
-        self._held: list[GroupV1] = []
+        self._idle: list[GroupV1] = []
         self.controllers = frozenset(bases)
         self.name = f"cgroup1:{','.join(sorted(bases))}"
 
@@ -176,9 +175,9 @@ class BackendV1:
     def probe(
         cls, fs: CgroupFs, parents: dict[str, list[str]], supervisor_id: str
     ) -> "BackendV1 | None":
-        """Make our directory in each hierarchy, at the first of its `parents` that lets us."""
+        """Create the supervisor's directory in each hierarchy, under the first writable parent."""
         bases = {}
-        for controller in WANTED:
+        for controller in CONTROLLERS:
             if controller == "freezer" and "pids" in bases:
                 continue
             for parent in parents.get(controller, []):
@@ -194,21 +193,21 @@ class BackendV1:
 
     @property
     def bases(self) -> tuple[str, ...]:
-        """Our directory in each hierarchy."""
+        """The supervisor's directory in each hierarchy."""
         return tuple(dict.fromkeys(self._bases.values()))
 
     def create(self, mark: str, limits: Limits) -> GroupV1:
-        """Groups with limits: paused ones, or new."""
+        """Reuse an idle cgroup with the same limits, or create a new one."""
         bounds = _bounds(limits)
-        paused = next((each for each in self._held if each.bounds == bounds), None)
-        if paused is not None:
-            self._held.remove(paused)
+        idle = next((each for each in self._idle if each.bounds == bounds), None)
+        if idle is not None:
+            self._idle.remove(idle)
             try:
-                paused.renew(mark)
+                idle.reassign(mark)
             except OSError:
-                paused.remove()
+                idle.remove()
             else:
-                return paused
+                return idle
         paths = {controller: f"{base}/{mark}" for controller, base in self._bases.items()}
         for path in paths.values():
             self._fs.mkdir(path)
@@ -219,12 +218,12 @@ class BackendV1:
         return GroupV1(self._fs, paths, bounds)
 
     def release(self, group: Group) -> Group | None:
-        """Park the groups, or remove them, or in their place those that were paused longest."""
+        """Keep a clean cgroup for reuse, evicting the oldest idle one if needed. Remove others."""
         if isinstance(group, GroupV1) and group.reusable:
-            self._held.append(group)
-            if len(self._held) <= HELD:
+            self._idle.append(group)
+            if len(self._idle) <= MAX_IDLE:
                 return None
-            group = self._held.pop(0)
+            group = self._idle.pop(0)
         return None if group.remove() else group
 
     def _limit_swap(self, paths: dict[str, str], limits: Limits) -> None:
@@ -233,22 +232,22 @@ class BackendV1:
             self._fs.write(file, str(limits.memory_bytes))
 
     def existing(self) -> dict[str, GroupV1]:
-        """Groups of runs, whichever hierarchies still have them."""
-        found: dict[str, dict[str, str]] = {}
+        """Return the cgroups of runs, including those that remain in only some hierarchies."""
+        cgroups: dict[str, dict[str, str]] = {}
         for controller, base in self._bases.items():
             for name in self._fs.groups(base):
-                found.setdefault(name, {})[controller] = f"{base}/{name}"
+                cgroups.setdefault(name, {})[controller] = f"{base}/{name}"
         anchored = {
-            name: paths for name, paths in found.items() if any(a in paths for a in _ANCHORS)
+            name: paths for name, paths in cgroups.items() if any(a in paths for a in _ANCHORS)
         }
-        for name in found.keys() - anchored.keys():
-            for path in found[name].values():
+        for name in cgroups.keys() - anchored.keys():
+            for path in cgroups[name].values():
                 self._fs.rmdir(path)
         return {name: GroupV1(self._fs, paths) for name, paths in anchored.items()}
 
     def close(self) -> None:
-        """Remove what is paused, and our directories if they are empty."""
-        for group in self._held:
+        """Remove the idle cgroups, and the supervisor's directories if they are empty."""
+        for group in self._idle:
             group.remove()
         for base in self._bases.values():
             self._fs.rmdir(base)

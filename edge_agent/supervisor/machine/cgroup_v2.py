@@ -1,6 +1,6 @@
-"""Cgroups, version 2 (the unified hierarchy; kernel documentation, cgroup-v2.rst).
+"""The cgroup v2 backend: the unified hierarchy (kernel documentation, cgroup-v2.rst).
 
-`cgroup.kill` (Linux 5.14) takes a whole group atomically; before it, freeze, kill, thaw.
+`cgroup.kill` (Linux 5.14) kills a cgroup atomically. Older kernels need freeze, kill and thaw.
 """
 
 import os
@@ -11,36 +11,36 @@ from edge_agent.supervisor.machine.cgroup import PREFIX, CgroupFs, Group
 from edge_agent.supervisor.report import Usage
 from edge_agent.supervisor.spec import Limits
 
-_WANTED: Final = ("cpu", "memory", "pids")
+_CONTROLLERS: Final = ("cpu", "memory", "pids")
 _PERIOD_US: Final = 100_000
 _LEAF: Final = "supervisor"
 
 
 class GroupV2:
-    """One run's group."""
+    """The cgroup of one run."""
 
     def __init__(self, fs: CgroupFs, path: str) -> None:
         self._fs = fs
         self._path = path
 
     def join_paths(self) -> tuple[str, ...]:
-        """One file: there is one hierarchy."""
+        """Return the single `cgroup.procs` file."""
         return (f"{self._path}/cgroup.procs",)
 
     def pids(self) -> list[int]:
-        """The processes in the cgroup and in those below it."""
+        """Return the PIDs in the cgroup and its descendants."""
         return self._members(self._path)
 
     def kill(self) -> list[int]:
-        """Kill the group and every group that the task made below it."""
-        seen = self._members(self._path)
-        if not seen:
-            return seen
+        """Kill the processes in the cgroup and in any child cgroups that the task created."""
+        pids = self._members(self._path)
+        if not pids:
+            return pids
         try:
             self._fs.write(f"{self._path}/cgroup.kill", "1")
         except OSError:
             self._kill_frozen()
-        return seen
+        return pids
 
     def _members(self, path: str) -> list[int]:
         inside = self._fs.pids(f"{path}/cgroup.procs")
@@ -64,7 +64,7 @@ class GroupV2:
             return
 
     def usage(self) -> Usage:
-        """`cpu.stat` counts without a controller; the rest is None without its controller."""
+        """Return the counters. All except CPU time are None if their controller is missing."""
         fs, path = self._fs, self._path
         cpu_us = fs.table(f"{path}/cpu.stat").get("usage_usec")
         return Usage(
@@ -76,12 +76,12 @@ class GroupV2:
         )
 
     def remove(self) -> bool:
-        """Remove the group with what the task made below it."""
+        """Remove the cgroup and its descendants."""
         return remove_tree(self._fs, self._path)
 
 
 class BackendV2:
-    """Groups below `base`, a directory of ours in the unified hierarchy."""
+    """Manages cgroups below `base`, the supervisor's directory in the unified hierarchy."""
 
     def __init__(self, fs: CgroupFs, base: str, controllers: frozenset[str]) -> None:
         self._fs = fs
@@ -91,17 +91,17 @@ class BackendV2:
 
     @classmethod
     def probe(cls, fs: CgroupFs, parent: str, supervisor_id: str) -> "BackendV2 | None":
-        """Make our directory below `parent` with every wanted controller that it will give."""
+        """Create the supervisor's directory below `parent`, and enable the available controllers."""
         base = f"{parent}/{PREFIX}{supervisor_id}"
         try:
             _enable(fs, parent, supervisor_id)
             fs.mkdir(base)
-            for name in _WANTED:
+            for name in _CONTROLLERS:
                 _try_enable(fs, base, name)
             fs.mkdir(f"{base}/probe")
         except OSError:
             return None
-        given = frozenset(
+        enabled = frozenset(
             name
             for name, file in (("cpu", "cpu.max"), ("memory", "memory.max"), ("pids", "pids.max"))
             if fs.exists(f"{base}/probe/{file}")
@@ -109,17 +109,17 @@ class BackendV2:
         usable = fs.exists(f"{base}/probe/cgroup.procs")
         fs.rmdir(f"{base}/probe")
         if usable:
-            return cls(fs, base, given)
+            return cls(fs, base, enabled)
         fs.rmdir(base)
         return None
 
     @property
     def bases(self) -> tuple[str, ...]:
-        """Our only directory."""
+        """The supervisor's single directory."""
         return (self._base,)
 
     def create(self, mark: str, limits: Limits) -> GroupV2:
-        """A group with limits; an OOM kill takes the whole of it (memory.oom.group)."""
+        """Create a cgroup with limits. An OOM kill affects all of it (memory.oom.group)."""
         path = f"{self._base}/{mark}"
         self._fs.mkdir(path)
         for file, text in self._settings(limits):
@@ -127,7 +127,7 @@ class BackendV2:
         return GroupV2(self._fs, path)
 
     def release(self, group: Group) -> Group | None:
-        """Remove the group."""
+        """Remove the cgroup, or return it if it is still in use."""
         return None if group.remove() else group
 
     def _settings(self, limits: Limits) -> list[tuple[str, str]]:
@@ -145,17 +145,17 @@ class BackendV2:
         return settings
 
     def existing(self) -> dict[str, GroupV2]:
-        """Groups of runs."""
+        """Return the existing cgroups by mark."""
         names = self._fs.groups(self._base)
         return {name: GroupV2(self._fs, f"{self._base}/{name}") for name in names}
 
     def close(self) -> None:
-        """Remove our directory if it is empty."""
+        """Remove the supervisor's directory if it is empty."""
         self._fs.rmdir(self._base)
 
 
 def remove_tree(fs: CgroupFs, path: str) -> bool:
-    """Remove a group and the groups below it, deepest first."""
+    """Remove a cgroup and its descendants, deepest first."""
     if fs.rmdir(path):
         return True
     for name in fs.groups(path):
@@ -164,11 +164,13 @@ def remove_tree(fs: CgroupFs, path: str) -> bool:
 
 
 def _enable(fs: CgroupFs, parent: str, supervisor_id: str) -> None:
-    """Have `parent` hand its controllers down. A group with processes may not (the rule against
-    inner processes), so the supervisor first moves itself into a leaf.
+    """Enable controllers for the children of `parent`.
+
+    The kernel refuses this while `parent` has processes (the "no internal processes" rule), so the
+    supervisor moves itself into a leaf cgroup if necessary.
     """
     available = fs.read(f"{parent}/cgroup.controllers").split()
-    wanted = [name for name in _WANTED if name in available]
+    wanted = [name for name in _CONTROLLERS if name in available]
     missing = [name for name in wanted if not _try_enable(fs, parent, name)]
     if missing and os.getpid() in fs.pids(f"{parent}/cgroup.procs"):
         leaf = f"{parent}/{_LEAF}-{supervisor_id}"

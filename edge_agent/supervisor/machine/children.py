@@ -1,6 +1,7 @@
-"""The processes, pipes, logs and groups of live runs: does what the table orders, reports facts.
+"""Manage the processes, pipes, logs and cgroups of live runs.
 
-Must not decide: it never kills, ends or reports a run on its own account. Never blocks.
+This module applies the run table's effects and returns the results as events. It never decides to
+kill or end a run, and it never blocks.
 """
 
 import json
@@ -36,7 +37,7 @@ from edge_agent.supervisor.spec import StartSpec
 _READ_BYTES: Final = 1 << 16
 _READS_PER_TURN: Final = 16
 _DRAIN_READS: Final = 256
-"""At the end: more than any pipe holds."""
+"""Maximum reads when a run ends; enough to empty any pipe."""
 _MEMORY_INTERVAL_NS: Final = 100_000_000
 _MEMORY_REST_FACTOR: Final = 30
 """Sampling memory takes at most about 3% of a core, however many processes there are."""
@@ -49,7 +50,7 @@ saving its state: PyTorch raises when a DataLoader worker is killed, and `| tee`
 
 
 class RunProcess:
-    """One started run: its process and all that belongs to it."""
+    """The process, pipes, logs and cgroup of one started run."""
 
     def __init__(self, key: Key, spec: StartSpec, mark: str) -> None:
         self.key = key
@@ -60,20 +61,20 @@ class RunProcess:
         self.ticks = 0
         self.reaped = False
         self.started = False
-        """Whether the program runs, or is known never to."""
-        self.fault_fd: int | None = None
+        """Whether the result of the exec is known."""
+        self.error_fd: int | None = None
         self.streams: dict[int, LogWriter] = {}
-        self.written: tuple[LogWriter, ...] = ()
+        self.logs: tuple[LogWriter, ...] = ()
         self.meter: DiskMeter | None = None
 
     @property
-    def home(self) -> RunIdentity:
-        """How its processes are recognised."""
+    def identity(self) -> RunIdentity:
+        """The values that identify the run's processes."""
         return RunIdentity(self.mark, None if self.reaped else self.pid, self.pid, self.ticks)
 
 
 class Children:
-    """All started runs that are not released yet."""
+    """All runs that were started and have not been released."""
 
     def __init__(
         self,
@@ -88,75 +89,75 @@ class Children:
         self._clock = clock
         self._report = report
         self._task_open_files = task_open_files
-        self._residents: dict[Key, RunProcess] = {}
+        self._runs: dict[Key, RunProcess] = {}
         self._by_pid: dict[int, RunProcess] = {}
         self._unremoved: list[Group] = []
         self._memory_due_at: int | None = None
 
-    # -- starting ---------------------------------------------------------------------------------
+    # -- starting ----------------------------------------------------------------------------------
 
     def spawn(self, starts: Iterable[tuple[Key, StartSpec, str]]) -> list[Spawned | SpawnFailed]:
-        """Fork a process for each run, given with its mark.
+        """Fork a process for each (key, spec, mark).
 
-        One fork follows the other with as little as possible between them: after each, every page
-        that is written to is copied first, which costs more than all else about a start.
+        All preparation is done before the first fork. After a fork, each page that the supervisor
+        writes must be copied, which would dominate the cost of a start.
         """
         ready = [self._prepare(*start) for start in starts]
-        forked = [(resident, _fork(orders)) for resident, orders in ready]
+        forked = [(child_run, _fork(exec_plan)) for child_run, exec_plan in ready]
         return [self._adopt(*each) for each in forked]
 
     def _prepare(
         self, key: Key, spec: StartSpec, mark: str
     ) -> tuple[RunProcess, process.ExecPlan | StartFailure]:
-        resident = RunProcess(key, spec, mark)
+        child_run = RunProcess(key, spec, mark)
         stage = "cgroup"
         try:
             if self._backend is not None:
-                resident.group = self._backend.create(mark, spec.limits)
+                child_run.group = self._backend.create(mark, spec.limits)
             stage = "logs"
             stdout = LogWriter(spec.stdout, spec.log_bytes)
-            resident.written = (stdout,)
-            resident.written = (stdout, LogWriter(spec.stderr, spec.log_bytes))
+            child_run.logs = (stdout,)
+            child_run.logs = (stdout, LogWriter(spec.stderr, spec.log_bytes))
             stage = "fork"
             if spec.tmp_link is not None:
                 short = tmpdir.create_link(mark, spec.tmp_link, private_tmp=bool(spec.tmp_dir))
                 spec = spec._replace(env={"TMPDIR": short, **spec.env})
-            return resident, process.ordered(self._plan(resident, spec))
+            return child_run, process.build_exec_plan(self._plan(child_run, spec))
         except OSError as error:
-            return resident, process.fault_of(stage, error)
-        except ValueError as error:  # a text that the kernel does not take
-            return resident, StartFailure(stage, "EINVAL", str(error))
+            return child_run, process.to_start_failure(stage, error)
+        except ValueError as error:  # a string that the kernel does not accept
+            return child_run, StartFailure(stage, "EINVAL", str(error))
 
     def _adopt(
-        self, resident: RunProcess, child: process.Child | StartFailure
+        self, child_run: RunProcess, child: process.Child | StartFailure
     ) -> Spawned | SpawnFailed:
         if isinstance(child, StartFailure):
-            self._discard(resident)
-            return SpawnFailed(resident.key, child)
-        resident.pid, resident.fault_fd = child.pid, child.fault_fd
-        resident.ticks = procfs.start_ticks(child.pid)
+            self._discard(child_run)
+            return SpawnFailed(child_run.key, child)
+        child_run.pid, child_run.error_fd = child.pid, child.error_fd
+        child_run.ticks = procfs.start_ticks(child.pid)
         pipes = (child.stdout_fd, child.stderr_fd)
-        resident.streams = dict(zip(pipes, resident.written, strict=True))
-        spec = resident.spec
+        child_run.streams = dict(zip(pipes, child_run.logs, strict=True))
+        spec = child_run.spec
         if spec.limits.disk_bytes is not None:
-            resident.meter = DiskMeter(spec.disk_dirs or (spec.cwd,), self._clock())
+            child_run.meter = DiskMeter(spec.disk_dirs or (spec.cwd,), self._clock())
         if MEMORY not in self._controllers and self._memory_due_at is None:
             self._memory_due_at = self._clock() + _MEMORY_INTERVAL_NS
-        self._residents[resident.key] = resident
-        self._by_pid[child.pid] = resident
-        self._watch(child.fault_fd, partial(self._read_fault, resident))
+        self._runs[child_run.key] = child_run
+        self._by_pid[child.pid] = child_run
+        self._watch(child.error_fd, partial(self._read_exec_result, child_run))
         for fd in pipes:
-            self._watch(fd, partial(self._pump, resident, fd, _READS_PER_TURN))
-        return Spawned(resident.key, child.pid, resident.ticks)
+            self._watch(fd, partial(self._copy_output, child_run, fd, _READS_PER_TURN))
+        return Spawned(child_run.key, child.pid, child_run.ticks)
 
-    def _plan(self, resident: RunProcess, spec: StartSpec) -> process.Plan:
+    def _plan(self, child_run: RunProcess, spec: StartSpec) -> process.Plan:
         limits, controllers = spec.limits, self._controllers
         capped = limits.pids if PIDS not in controllers else None
         user = spec.uid if spec.uid is not None else os.geteuid()
         return process.Plan(
             spec=spec,
-            mark=resident.mark,
-            join=resident.group.join_paths() if resident.group else (),
+            mark=child_run.mark,
+            join=child_run.group.join_paths() if child_run.group else (),
             processes=None if capped is None or user == 0 else capped + _threads_of(user),
             open_files=self._task_open_files,
         )
@@ -172,23 +173,23 @@ class Children:
         self._selector.unregister(fd)
         os.close(fd)
 
-    def _read_fault(self, resident: RunProcess) -> None:
-        if resident.fault_fd is None:
+    def _read_exec_result(self, child_run: RunProcess) -> None:
+        if child_run.error_fd is None:
             return
-        told = process.read_fault(resident.fault_fd)
-        if told is False:
+        result = process.read_exec_result(child_run.error_fd)
+        if result is False:
             return
-        self._unwatch(resident.fault_fd)
-        resident.fault_fd = None
-        if isinstance(told, StartFailure):
-            self._report(ExecFailed(resident.key, told))
+        self._unwatch(child_run.error_fd)
+        child_run.error_fd = None
+        if isinstance(result, StartFailure):
+            self._report(ExecFailed(child_run.key, result))
         else:
-            self._report(Executed(resident.key))
+            self._report(Executed(child_run.key))
 
-    # -- watching ---------------------------------------------------------------------------------
+    # -- monitoring --------------------------------------------------------------------------------
 
     def reap(self) -> list[Exited]:
-        """Collect every dead child; orphans of tasks too, which otherwise stay zombies."""
+        """Reap all dead children, including adopted orphans. Return the exits of main processes."""
         exits: list[Exited] = []
         while True:
             try:
@@ -197,15 +198,15 @@ class Children:
                 return exits
             if pid == 0:
                 return exits
-            resident = self._by_pid.pop(pid, None)
-            if resident is None:
+            child_run = self._by_pid.pop(pid, None)
+            if child_run is None:
                 continue
-            resident.reaped = True
-            self._read_fault(resident)
+            child_run.reaped = True
+            self._read_exec_result(child_run)
             code = os.waitstatus_to_exitcode(status)
             exits.append(
                 Exited(
-                    resident.key,
+                    child_run.key,
                     code=code if code >= 0 else None,
                     signal=-code if code < 0 else None,
                     cpu_ns=int((used.ru_utime + used.ru_stime) * 1e9),
@@ -213,8 +214,8 @@ class Children:
                 )
             )
 
-    def _pump(self, resident: RunProcess, fd: int, reads: int) -> None:
-        writer = resident.streams.get(fd)
+    def _copy_output(self, child_run: RunProcess, fd: int, reads: int) -> None:
+        writer = child_run.streams.get(fd)
         if writer is None:
             return
         for _ in range(reads):
@@ -223,20 +224,20 @@ class Children:
             except BlockingIOError:
                 return
             if not data:
-                del resident.streams[fd]
+                del child_run.streams[fd]
                 self._unwatch(fd)
                 writer.close()
                 return
             writer.write(data)
 
     def measure_disks(self, now: int) -> list[tuple[Key, int]]:
-        """Take the slices of disk measurement that are due."""
-        found = []
-        for resident in self._residents.values():
-            total = resident.meter.step(now, self._clock) if resident.meter else None
+        """Advance the disk scans that are due. Return the bytes used for each finished scan."""
+        totals = []
+        for child_run in self._runs.values():
+            total = child_run.meter.step(now, self._clock) if child_run.meter else None
             if total is not None:
-                found.append((resident.key, total))
-        return found
+                totals.append((child_run.key, total))
+        return totals
 
     def measure_memory(self, now: int) -> list[MemoryUsed]:
         """Sample the runs whose memory limit no cgroup enforces, if that is due."""
@@ -245,144 +246,144 @@ class Children:
         cpu_before_ns = time.process_time_ns()
         snapshot = procfs.snapshot()
         samples = []
-        for resident in self._residents.values():
-            limit = resident.spec.limits.memory_bytes
+        for child_run in self._runs.values():
+            limit = child_run.spec.limits.memory_bytes
             if limit is not None:
-                found = members.members(resident.home, self._others(resident), snapshot)
-                samples.append(MemoryUsed(resident.key, memory.used_bytes(found, limit, now)))
+                procs = members.members(child_run.identity, self._others(child_run), snapshot)
+                samples.append(MemoryUsed(child_run.key, memory.used_bytes(procs, limit, now)))
         rest_ns = (time.process_time_ns() - cpu_before_ns) * _MEMORY_REST_FACTOR
         self._memory_due_at = now + max(_MEMORY_INTERVAL_NS, rest_ns) if samples else None
         return samples
 
     def next_due(self) -> int | None:
-        """When a disk or memory measurement is due."""
-        due = [each.meter.due_at for each in self._residents.values() if each.meter is not None]
+        """Return when the next disk or memory measurement is due."""
+        due = [each.meter.due_at for each in self._runs.values() if each.meter is not None]
         if self._memory_due_at is not None:
             due.append(self._memory_due_at)
         return min(due, default=None)
 
     def usage(self, key: Key) -> Usage:
-        """What a live run has used so far; all None for one that is not started."""
-        resident = self._residents.get(key)
-        if resident is None:
+        """Return a run's usage so far. All fields are None if the run has no process."""
+        child_run = self._runs.get(key)
+        if child_run is None:
             return Usage()
-        usage = resident.group.usage() if resident.group else self._usage_by_proc(resident)
-        return usage._replace(disk_bytes=resident.meter.used_bytes if resident.meter else None)
+        usage = child_run.group.usage() if child_run.group else self._usage_by_proc(child_run)
+        return usage._replace(disk_bytes=child_run.meter.used_bytes if child_run.meter else None)
 
-    def _usage_by_proc(self, resident: RunProcess) -> Usage:
-        found = members.members(resident.home, self._others(resident))
+    def _usage_by_proc(self, child_run: RunProcess) -> Usage:
+        procs = members.members(child_run.identity, self._others(child_run))
         return Usage(
-            cpu_ns=sum(proc.cpu_ticks for proc in found) * 1_000_000_000 // procfs.TICKS_PER_SECOND,
-            memory_bytes=sum(proc.rss_pages for proc in found) * procfs.PAGE_BYTES,
-            pids=len(found),
+            cpu_ns=sum(proc.cpu_ticks for proc in procs) * 1_000_000_000 // procfs.TICKS_PER_SECOND,
+            memory_bytes=sum(proc.rss_pages for proc in procs) * procfs.PAGE_BYTES,
+            pids=len(procs),
         )
 
-    # -- stopping ---------------------------------------------------------------------------------
+    # -- stopping ----------------------------------------------------------------------------------
 
-    def notice(self, order: Notice) -> None:
-        """Write the notice file and send the signal that the task asked for."""
-        resident = self._residents[order.key]
-        spec = resident.spec
+    def notice(self, effect: Notice) -> None:
+        """Write the notice file, and send the notice signal if the task requested one."""
+        child_run = self._runs[effect.key]
+        spec = child_run.spec
         if spec.control_dir is not None:
             body = {
-                "by": order.by,
-                "reason": order.reason,
-                "term_boot_ns": order.term_boot_ns,
-                "kill_boot_ns": order.kill_boot_ns,
+                "by": effect.by,
+                "reason": effect.reason,
+                "term_boot_ns": effect.term_boot_ns,
+                "kill_boot_ns": effect.kill_boot_ns,
             }
             _write_notice(spec.control_dir, json.dumps(body), spec.uid, spec.gid)
-        if spec.notice_signal is not None and not resident.reaped:
-            os.kill(resident.pid, signal.Signals[spec.notice_signal])
+        if spec.notice_signal is not None and not child_run.reaped:
+            os.kill(child_run.pid, signal.Signals[spec.notice_signal])
 
     def terminate(self, key: Key) -> None:
         """Send SIGTERM once to each process of the run, whatever its session, except helpers."""
-        resident = self._residents[key]
-        found = self._processes(resident)
-        grouped = {proc.name for proc in found if proc.pgid == resident.pid}
+        child_run = self._runs[key]
+        procs = self._processes(child_run)
+        grouped = {proc.name for proc in procs if proc.pgid == child_run.pid}
         if grouped and grouped.isdisjoint(_HELPERS):
-            procfs.send_group(resident.pid, signal.SIGTERM)  # also reaches a child forked just now
-            found = [proc for proc in found if proc.pgid != resident.pid]
-        for proc in found:
-            if proc.name not in _HELPERS or proc.pid == resident.pid:
+            procfs.send_group(child_run.pid, signal.SIGTERM)  # also reaches a child forked just now
+            procs = [proc for proc in procs if proc.pgid != child_run.pid]
+        for proc in procs:
+            if proc.name not in _HELPERS or proc.pid == child_run.pid:
                 procfs.send(proc, signal.SIGTERM)
 
     def poll(self, key: Key) -> Polled:
-        """Check whether a process is left that may still have something to write."""
-        found = self._processes(self._residents[key])
-        return Polled(key, busy=any(proc.name != _DATA_LOADER for proc in found))
+        """Check whether a process remains that may still be writing."""
+        procs = self._processes(self._runs[key])
+        return Polled(key, busy=any(proc.name != _DATA_LOADER for proc in procs))
 
-    def _processes(self, resident: RunProcess) -> list[procfs.Proc]:
-        if resident.group is None:
-            return members.members(resident.home, self._others(resident))
-        pids = set(resident.group.pids())
-        if not resident.reaped:
-            pids.add(resident.pid)  # it may not have entered its cgroup yet
+    def _processes(self, child_run: RunProcess) -> list[procfs.Proc]:
+        if child_run.group is None:
+            return members.members(child_run.identity, self._others(child_run))
+        pids = set(child_run.group.pids())
+        if not child_run.reaped:
+            pids.add(child_run.pid)  # it may not have entered its cgroup yet
         return [proc for proc in map(procfs.read_proc, sorted(pids)) if proc is not None]
 
     def sweep(self, key: Key) -> Swept:
-        """Kill everything of a run once and count what was there."""
-        resident = self._residents[key]
-        seen = set(resident.group.kill()) if resident.group else set()
-        if resident.group is None or members.has_orphans(self._homes()):
-            found = members.kill_members(resident.home, self._others(resident))
-            seen |= {proc.pid for proc in found}
-        if not resident.reaped:
-            procfs.send_group(resident.pid, signal.SIGKILL)
-            os.kill(resident.pid, signal.SIGKILL)
+        """Send SIGKILL once to all processes of a run, and count them."""
+        child_run = self._runs[key]
+        seen = set(child_run.group.kill()) if child_run.group else set()
+        if child_run.group is None or members.has_orphans(self._identities()):
+            procs = members.kill_members(child_run.identity, self._others(child_run))
+            seen |= {proc.pid for proc in procs}
+        if not child_run.reaped:
+            procfs.send_group(child_run.pid, signal.SIGKILL)
+            os.kill(child_run.pid, signal.SIGKILL)
         left = len(seen)
-        final = self._final(resident) if left == 0 and resident.reaped else None
-        return Swept(key, left, len(seen - {resident.pid}) if resident.reaped else 0, final)
+        final = self._final(child_run) if left == 0 and child_run.reaped else None
+        return Swept(key, left, len(seen - {child_run.pid}) if child_run.reaped else 0, final)
 
-    def _final(self, resident: RunProcess) -> FinalFacts:
-        for fd in list(resident.streams):
-            self._pump(resident, fd, _DRAIN_READS)
-        usage = resident.group.usage() if resident.group else Usage()
-        spec, limits = resident.spec, resident.spec.limits
+    def _final(self, child_run: RunProcess) -> FinalFacts:
+        for fd in list(child_run.streams):
+            self._copy_output(child_run, fd, _DRAIN_READS)
+        usage = child_run.group.usage() if child_run.group else Usage()
+        spec, limits = child_run.spec, child_run.spec.limits
         if limits.disk_bytes and limits.disk_bytes < (limits.memory_bytes or 0):
             # RLIMIT_FSIZE was raised for shared memory, so it has not caught an oversized file.
             usage = usage._replace(disk_bytes=quick_scan(spec.disk_dirs or (spec.cwd,)))
-        stdout, stderr = resident.written
+        stdout, stderr = child_run.logs
         return FinalFacts(usage, stdout.offset, stderr.offset)
 
-    def _homes(self) -> list[RunIdentity]:
-        return [resident.home for resident in self._residents.values()]
+    def _identities(self) -> list[RunIdentity]:
+        return [child_run.identity for child_run in self._runs.values()]
 
-    def _others(self, resident: RunProcess) -> list[RunIdentity]:
-        return [other.home for other in self._residents.values() if other is not resident]
+    def _others(self, child_run: RunProcess) -> list[RunIdentity]:
+        return [other.identity for other in self._runs.values() if other is not child_run]
 
     def release(self, key: Key) -> None:
-        """The run has ended: close its pipes and logs, remove its group."""
-        resident = self._residents.pop(key, None)
-        if resident is not None:
-            self._discard(resident)
+        """Close the pipes and logs of an ended run, and release its cgroup."""
+        child_run = self._runs.pop(key, None)
+        if child_run is not None:
+            self._discard(child_run)
         if self._backend is not None:
             left = [self._backend.release(group) for group in self._unremoved]
             self._unremoved = [group for group in left if group is not None]
 
-    def _discard(self, resident: RunProcess) -> None:
-        for fd in list(resident.streams):
+    def _discard(self, child_run: RunProcess) -> None:
+        for fd in list(child_run.streams):
             self._unwatch(fd)
-        if resident.fault_fd is not None:
-            self._unwatch(resident.fault_fd)
-        if resident.spec.tmp_link is not None:
-            tmpdir.remove_link(resident.mark)
-        for writer in resident.written:
+        if child_run.error_fd is not None:
+            self._unwatch(child_run.error_fd)
+        if child_run.spec.tmp_link is not None:
+            tmpdir.remove_link(child_run.mark)
+        for writer in child_run.logs:
             writer.close()
-        if resident.group is not None:
-            self._unremoved.append(resident.group)
+        if child_run.group is not None:
+            self._unremoved.append(child_run.group)
 
 
-def _fork(orders: process.ExecPlan | StartFailure) -> process.Child | StartFailure:
-    if isinstance(orders, StartFailure):
-        return orders
+def _fork(exec_plan: process.ExecPlan | StartFailure) -> process.Child | StartFailure:
+    if isinstance(exec_plan, StartFailure):
+        return exec_plan
     try:
-        return process.fork(orders)
+        return process.fork(exec_plan)
     except OSError as error:
-        return process.fault_of("fork", error)
+        return process.to_start_failure("fork", error)
 
 
 def _threads_of(user: int) -> int:
-    """How many threads a user has now: RLIMIT_NPROC counts all of a user's, not the run's."""
+    """Count a user's threads. RLIMIT_NPROC applies to all of them, not only to the run's."""
     count = 0
     with os.scandir("/proc") as entries:
         for entry in entries:
@@ -395,7 +396,7 @@ def _threads_of(user: int) -> int:
 
 
 def _write_notice(directory: str, text: str, uid: int | None, gid: int | None) -> None:
-    """Replace the file whole. The task owns the directory and may have removed it: no matter."""
+    """Replace the notice file atomically. Ignore errors, since the task owns the directory."""
     path = os.path.join(directory, process.NOTICE_FILE)
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW
     try:

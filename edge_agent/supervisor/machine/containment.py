@@ -1,12 +1,13 @@
-"""Which containment this machine really offers, found by trying, best first.
+"""Select the best cgroup backend that works on this host.
 
-Order: version 2 with memory and pids, version 1, version 2 without them (it still kills a whole
-group), nothing. `--cgroup none` skips all.
+The order of preference is v2 with the memory and pids controllers, v1, v2 without them (it can
+still kill a whole cgroup), and none. Each is tested by creating cgroups, because mount options,
+delegation and containers make other checks unreliable.
 """
 
 import select
 
-from edge_agent.supervisor.machine.abandoned import hold, remove_abandoned
+from edge_agent.supervisor.machine.abandoned import lock_directories, remove_abandoned
 from edge_agent.supervisor.machine.cgroup import MEMORY, PIDS, Backend, CgroupFs, Mount, read_mounts
 from edge_agent.supervisor.machine.cgroup_v1 import BackendV1
 from edge_agent.supervisor.machine.cgroup_v2 import BackendV2
@@ -16,7 +17,7 @@ NO_GROUPS = "rlimit"
 
 
 def machine_mounts() -> list[Mount]:
-    """The hierarchies that this process sees."""
+    """Return the cgroup hierarchies that this process can see."""
     texts = (read(f"/proc/self/{name}").decode("utf-8", "replace") for name in _FILES)
     return read_mounts(*texts)
 
@@ -26,21 +27,21 @@ _TRIES = 20
 _PAUSE_S = 0.01
 
 
-def contain(fs: CgroupFs, mounts: list[Mount], supervisor_id: str) -> Backend | None:
-    """The best backend, held against other supervisors; what dead ones left is cleared away."""
+def set_up_cgroups(fs: CgroupFs, mounts: list[Mount], supervisor_id: str) -> Backend | None:
+    """Select a backend, lock its directories, and remove those of dead supervisors."""
     for _ in range(_TRIES):
         backend = detect(fs, mounts, supervisor_id)
         if backend is None:
             return None
-        if hold(backend.bases):
+        if lock_directories(backend.bases):
             remove_abandoned(fs, backend.bases)
             return backend
         select.select((), (), (), _PAUSE_S)
-    return backend  # unheld: it can only be cleared away while it is empty and old
+    return backend  # Unlocked, but it can be removed only if it is empty and old.
 
 
 def detect(fs: CgroupFs, mounts: list[Mount], supervisor_id: str) -> Backend | None:
-    """The best backend that works here, or None."""
+    """Return the best backend that works here, or None."""
     unified = _probe_v2(fs, mounts, supervisor_id)
     if unified is not None and unified.controllers >= {MEMORY, PIDS}:
         return unified
@@ -61,13 +62,13 @@ def _probe_v2(fs: CgroupFs, mounts: list[Mount], supervisor_id: str) -> BackendV
     best: BackendV2 | None = None
     for mount in mounts:
         for base in mount.bases() if mount.version == 2 else ():
-            found = BackendV2.probe(fs, base, supervisor_id)
-            if found is None:
+            backend = BackendV2.probe(fs, base, supervisor_id)
+            if backend is None:
                 continue
-            if best is None or len(found.controllers) > len(best.controllers):
+            if best is None or len(backend.controllers) > len(best.controllers):
                 if best is not None:
                     best.close()
-                best = found
-            elif found is not best:
-                found.close()
+                best = backend
+            elif backend is not best:
+                backend.close()
     return best

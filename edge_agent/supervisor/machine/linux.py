@@ -1,7 +1,7 @@
-"""Linux calls that a Python may lack: prctl, mounts, signalfd, pidfd, timerfd on the boot clock.
+"""Linux system calls that Python may lack: prctl, mount, signalfd, pidfd and timerfd.
 
-Thin and without decisions. CLOCK_BOOTTIME counts suspend; `select`'s own timeout and
-`time.monotonic` do not, so a deadline must never rest on them.
+Deadlines must use CLOCK_BOOTTIME, which advances during suspend. The timeout of `select` and
+`time.monotonic` do not.
 """
 
 import ctypes
@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 for _name in ("prctl", "sigprocmask", "unshare", "mount"):
-    getattr(_LIBC, _name)  # looked up here once, or else in each child that calls it
+    getattr(_LIBC, _name)  # Resolve the symbol once, not in every forked child.
 
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
@@ -53,22 +53,22 @@ def _prctl(option: int, value: int) -> None:
 
 
 def become_subreaper() -> None:
-    """Orphans of our tasks become our children instead of init's."""
+    """Make this process, instead of init, adopt its orphaned descendants."""
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
 
 
 def die_with_parent(signal_number: int) -> None:
-    """Have this process killed when its parent dies. Cleared by a change of user: call it after."""
+    """Request a signal when the parent dies. A change of user clears this, so call it afterwards."""
     _prctl(_PR_SET_PDEATHSIG, signal_number)
 
 
 def set_no_new_privs() -> None:
-    """From here on no program can gain privileges, by set-user-id or otherwise."""
+    """Prevent this process and its children from gaining privileges, for example by setuid."""
     _prctl(_PR_SET_NO_NEW_PRIVS, 1)
 
 
 class Mount(NamedTuple):
-    """What mount(2) takes."""
+    """The arguments of mount(2)."""
 
     source: bytes | None
     target: bytes
@@ -77,39 +77,39 @@ class Mount(NamedTuple):
     data: bytes | None = None
 
 
-_LET_GO: Final = Mount(None, b"/", None, _MS_REC | _MS_SLAVE)
-"""What the machine unmounts is unmounted in a new namespace too."""
+_SLAVE_PROPAGATION: Final = Mount(None, b"/", None, _MS_REC | _MS_SLAVE)
+"""Propagates the host's unmounts into the new namespace, but nothing back to the host."""
 
 
-def memory(target: str, most_bytes: int) -> Mount:
-    """An empty file system in memory, for everybody who sees it."""
-    data = f"size={most_bytes},mode=1777".encode("ascii")
+def tmpfs(target: str, max_bytes: int) -> Mount:
+    """Describe an empty, world-writable tmpfs."""
+    data = f"size={max_bytes},mode=1777".encode("ascii")
     return Mount(b"tmpfs", os.fsencode(target), b"tmpfs", _MS_NOSUID | _MS_NODEV, data)
 
 
 def bind(source: str, target: str) -> Mount:
-    """A file or directory, shown at another place."""
+    """Describe a bind mount."""
     return Mount(os.fsencode(source), os.fsencode(target), None, _MS_BIND)
 
 
-def mount(wanted: Mount) -> None:
-    """Make a mount."""
-    _check(_LIBC.mount(*wanted), "mount", wanted.target)
+def mount(spec: Mount) -> None:
+    """Call mount(2)."""
+    _check(_LIBC.mount(*spec), "mount", spec.target)
 
 
 def unshare_mounts() -> None:
-    """From here on this process mounts for itself and its children only. Needs root."""
+    """Move this process into a new mount namespace. Requires root."""
     _check(_LIBC.unshare(_CLONE_NEWNS), "unshare")
-    mount(_LET_GO)
+    mount(_SLAVE_PROPAGATION)
 
 
 def unblock_signals() -> None:
-    """Let all signals through. Python's own call makes an object of each that was blocked."""
+    """Unblock all signals. Faster than Python's call, which builds the set of blocked signals."""
     _check(_LIBC.sigprocmask(_SIG_SETMASK, _NO_SIGNALS, None), "sigprocmask")
 
 
 def signal_fd(numbers: Iterable[int]) -> int:
-    """A descriptor to read these signals from. They must be blocked, or they act as well."""
+    """Return a signalfd for these signals. The caller must block them."""
     mask = (ctypes.c_ulong * _SIGSET_WORDS)()
     for number in numbers:
         _check(_LIBC.sigaddset(mask, number), "sigaddset")
@@ -117,34 +117,34 @@ def signal_fd(numbers: Iterable[int]) -> int:
 
 
 def read_signals(fd: int) -> set[int]:
-    """Some that have come; what is left keeps the descriptor readable."""
+    """Read pending signals. The descriptor stays readable if more are pending."""
     data = os.read(fd, 16 * _SIGINFO_BYTES)
     starts = range(0, len(data), _SIGINFO_BYTES)
     return {int.from_bytes(data[start : start + 4], sys.byteorder) for start in starts}
 
 
 def send_signal(process_fd: int, number: int) -> None:
-    """Signal the process whose directory of /proc is open as `process_fd` (pidfd_send_signal(2)).
+    """Signal the process whose /proc directory is open as `process_fd` (pidfd_send_signal(2)).
 
-    By its number, because not every C library and not every build of Python has it by name.
+    It uses the system call number, because some C libraries and Python builds lack the function.
     """
     call = ctypes.c_long(_SYS_PIDFD_SEND_SIGNAL)
     _check(_LIBC.syscall(call, process_fd, number, None, 0), "pidfd_send_signal")
 
 
 def boot_ns() -> int:
-    """CLOCK_BOOTTIME in nanoseconds."""
+    """Return CLOCK_BOOTTIME in nanoseconds."""
     return time.clock_gettime_ns(time.CLOCK_BOOTTIME)
 
 
 def boot_id() -> str:
-    """Names the boot that `boot_ns` counts from."""
+    """Return the ID of the current boot."""
     with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
         return file.read().strip()
 
 
 class BootTimer:
-    """A descriptor that is readable from an instant of the boot clock on, also after suspend."""
+    """A timerfd on the boot clock. It also fires if its time passed during a suspend."""
 
     def __init__(self) -> None:
         flags = os.O_NONBLOCK | os.O_CLOEXEC
@@ -152,7 +152,7 @@ class BootTimer:
         self._armed: int | None = None
 
     def arm(self, at_ns: int | None) -> None:
-        """Fire at an instant (at once when it is past); None disarms."""
+        """Set the expiry time, or disarm the timer with None. A past time fires immediately."""
         if at_ns == self._armed:
             return
         seconds, nanoseconds = divmod(0 if at_ns is None else max(at_ns, 1), 1_000_000_000)
@@ -162,7 +162,7 @@ class BootTimer:
         self._armed = at_ns
 
     def clear(self) -> None:
-        """Take note that it fired."""
+        """Consume the expiration."""
         try:
             os.read(self.fd, 8)
         except BlockingIOError:

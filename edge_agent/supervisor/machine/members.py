@@ -1,8 +1,8 @@
-"""Whose process is this? Everything alive that belongs to one run, found through /proc.
+"""Find the live processes of a run through /proc.
 
-Used where no cgroup holds the run together, and beside cgroups for a process that got out of its
-own. Any doubt is settled towards death: an orphan that shows neither cgroup, session nor mark of
-another live run counts to the run that is being swept, because an end must be a verified death.
+This is used without cgroups, and for processes that escaped their cgroup. An orphan that has no
+cgroup, session or mark of another live run is attributed to the run being killed, because a run may
+end only when its death is certain.
 """
 
 import os
@@ -13,101 +13,102 @@ from edge_agent.supervisor.machine import procfs
 from edge_agent.supervisor.machine.procfs import Proc
 
 _FREEZE_ROUNDS: Final = 4
-"""Rounds of SIGSTOP before SIGKILL, so that something that forks fast cannot outrun us."""
+"""Maximum rounds of SIGSTOP before SIGKILL, so that fast forking cannot escape the kill."""
 
 
 class RunIdentity(NamedTuple):
-    """How processes of one run are recognised."""
+    """The values that identify the processes of one run."""
 
     mark: str
     pid: int | None
-    """The first process, None once it is reaped."""
+    """PID of the main process, or None after it was reaped."""
     session: int
     ticks: int
-    """Start time of the first process: nothing of the run is older."""
+    """Start time of the main process. No process of the run is older."""
 
 
-def has_orphans(homes: list[RunIdentity]) -> bool:
-    """Whether we have children that are no run's first process. Cheap: reads one file."""
-    firsts = {home.pid for home in homes}
-    return any(pid not in firsts for pid in procfs.children_of_self())
+def has_orphans(identities: list[RunIdentity]) -> bool:
+    """Return whether the supervisor has children other than main processes. Reads one file."""
+    main_pids = {identity.pid for identity in identities}
+    return any(pid not in main_pids for pid in procfs.children_of_self())
 
 
 def members(
-    home: RunIdentity, others: list[RunIdentity], snapshot: dict[int, Proc] | None = None
+    identity: RunIdentity, others: list[RunIdentity], snapshot: dict[int, Proc] | None = None
 ) -> list[Proc]:
-    """All live processes of `home`; `others` are the other live runs.
+    """Return the live processes of a run. `others` identifies the other live runs.
 
-    Pass a `snapshot` of /proc to share one among several calls.
+    Pass a `snapshot` of /proc to share it among several calls.
     """
-    if home.pid is None and not has_orphans(others):
-        return []  # whatever outlived its first process is our child by now
-    everyone = snapshot or procfs.snapshot()
+    if identity.pid is None and not has_orphans(others):
+        return []  # Any survivor of the main process would have been adopted by now.
+    all_procs = snapshot or procfs.snapshot()
     children: dict[int, list[Proc]] = {}
-    for proc in everyone.values():
+    for proc in all_procs.values():
         children.setdefault(proc.ppid, []).append(proc)
-    other_firsts = {other.pid for other in others}
-    found: list[Proc] = []
+    other_main_pids = {other.pid for other in others}
+    procs: list[Proc] = []
     frontier = [
         proc
         for proc in children.get(os.getpid(), [])
-        if proc.pid == home.pid or (proc.pid not in other_firsts and _is_ours(proc, home, others))
+        if proc.pid == identity.pid
+        or (proc.pid not in other_main_pids and _belongs_to(proc, identity, others))
     ]
     while frontier:
         proc = frontier.pop()
-        found.append(proc)
+        procs.append(proc)
         frontier += children.get(proc.pid, [])
-    return [proc for proc in found if not proc.dead]
+    return [proc for proc in procs if not proc.dead]
 
 
-def _is_ours(orphan: Proc, home: RunIdentity, others: list[RunIdentity]) -> bool:
-    if orphan.ticks < home.ticks:
+def _belongs_to(orphan: Proc, identity: RunIdentity, others: list[RunIdentity]) -> bool:
+    if orphan.ticks < identity.ticks:
         return False
     groups = procfs.cgroups_of(orphan.pid)
-    if home.mark in groups:
+    if identity.mark in groups:
         return True
     if any(other.mark in groups for other in others):
         return False
-    if orphan.session == home.session:
+    if orphan.session == identity.session:
         return True
     if any(orphan.session == other.session for other in others):
         return False
     mark = procfs.mark_of(orphan.pid)
-    return mark == home.mark or mark not in {other.mark for other in others}
+    return mark == identity.mark or mark not in {other.mark for other in others}
 
 
-def kill_members(home: RunIdentity, others: list[RunIdentity]) -> list[Proc]:
-    """Stop, then kill, everything of a run. Returns what was found; call again until empty."""
-    found = members(home, others)
+def kill_members(identity: RunIdentity, others: list[RunIdentity]) -> list[Proc]:
+    """Stop and then kill a run's processes, and return them. Repeat until the result is empty."""
+    procs = members(identity, others)
     for _ in range(_FREEZE_ROUNDS):
-        for proc in found:
+        for proc in procs:
             procfs.send(proc, signal.SIGSTOP)
-        again = members(home, others)
-        grown = {proc.pid for proc in again} - {proc.pid for proc in found}
-        found = again
+        again = members(identity, others)
+        grown = {proc.pid for proc in again} - {proc.pid for proc in procs}
+        procs = again
         if not grown:
             break
-    for proc in found:
+    for proc in procs:
         procfs.send(proc, signal.SIGKILL)
-    return found
+    return procs
 
 
 def kill_marked(marks: set[str]) -> list[Proc]:
-    """Kill what carries one of these marks, and its descendants: left over by a dead supervisor."""
-    everyone = procfs.snapshot()
+    """Kill processes with one of these marks, and their descendants, after a supervisor crash."""
+    all_procs = procfs.snapshot()
     children: dict[int, list[Proc]] = {}
-    for proc in everyone.values():
+    for proc in all_procs.values():
         children.setdefault(proc.ppid, []).append(proc)
     frontier = [
-        proc for proc in everyone.values() if not proc.dead and procfs.mark_of(proc.pid) in marks
+        proc for proc in all_procs.values() if not proc.dead and procfs.mark_of(proc.pid) in marks
     ]
-    found: dict[int, Proc] = {}
+    procs: dict[int, Proc] = {}
     while frontier:
         proc = frontier.pop()
-        if proc.pid not in found and proc.pid != os.getpid():
-            found[proc.pid] = proc
+        if proc.pid not in procs and proc.pid != os.getpid():
+            procs[proc.pid] = proc
             frontier += children.get(proc.pid, [])
-    alive = [proc for proc in found.values() if not proc.dead]
+    alive = [proc for proc in procs.values() if not proc.dead]
     for proc in alive:
         procfs.send(proc, signal.SIGKILL)
     return alive

@@ -1,14 +1,11 @@
-"""Starting a process of a task: fork, put it in its place, execute.
+"""Fork a task's process, set up its environment, and execute the program.
 
-The child enters its cgroup first, so that nothing it does is unaccounted, drops to its user, asks
-to be killed with the supervisor (after the change of user, which would clear that), and reports the
-step and errno of a failure through a pipe that closes by itself when the program is executed.
-Fork without threads is safe; nothing here waits.
+The child first joins its cgroup, so that all of its usage is counted. It then changes its user and
+requests SIGKILL on the supervisor's death. It reports a failure, with the stage and errno, through
+a close-on-exec pipe. Forking is safe because the supervisor has no threads.
 
-A child shares all memory with the supervisor, and each page that it reads or writes first costs a
-page fault: code that it runs for the first time too, and so many that they are most of a start. So
-all that can be worked out is worked out before the fork (`ExecPlan`), and the child makes system
-calls.
+Page faults in the child dominate the cost of a start. Everything possible is therefore computed
+before the fork (`ExecPlan`), and the child only makes system calls.
 """
 
 import errno
@@ -27,50 +24,50 @@ from edge_agent.supervisor.spec import StartSpec
 NOTICE_VARIABLE: Final = "INTERTIE_NOTICE_FILE"
 NOTICE_FILE: Final = "notice.json"
 _OOM_SCORE: Final = b"500"
-"""The kernel, out of memory, takes a task before it takes the supervisor."""
+"""Makes the OOM killer choose a task before the supervisor."""
 
 
 class Plan(NamedTuple):
-    """A spec with what the machine adds: where to enter, and limits that no cgroup holds."""
+    """A start spec with the host-specific settings: cgroups to join and fallback rlimits."""
 
     spec: StartSpec
     mark: str
     join: tuple[str, ...]
-    """cgroup.procs files that the child writes itself into."""
+    """The `cgroup.procs` files of the cgroups that the child joins."""
     processes: int | None
-    """RLIMIT_NPROC where there is no pids controller and the user is not root."""
+    """RLIMIT_NPROC, set if there is no pids controller and the user is not root."""
     open_files: int
-    """Soft RLIMIT_NOFILE of a task that names none; the supervisor's own is raised."""
+    """Default soft RLIMIT_NOFILE of a task. The supervisor's own limit is higher."""
 
 
 class Child(NamedTuple):
-    """A forked process and our ends of its pipes, all non-blocking."""
+    """A forked process and the supervisor's non-blocking ends of its pipes."""
 
     pid: int
-    fault_fd: int
+    error_fd: int
     stdout_fd: int
     stderr_fd: int
 
 
 class ExecPlan(NamedTuple):
-    """What a child does, in the form in which the kernel takes it."""
+    """The precomputed arguments of the child's system calls."""
 
     join: tuple[str, ...]
     mounts: mounts.Mounts | None
     limits: tuple[tuple[int, tuple[int, int]], ...]
     uid: int | None
     gid: int | None
-    leaves_groups: bool
+    clear_groups: bool
     umask: int
     cwd: str
     programs: Iterable[bytes]
-    """Where the program may be, in the order of PATH."""
+    """Candidate paths of the program, in PATH order."""
     argv: tuple[bytes, ...]
     env: dict[bytes, bytes]
 
 
-def ordered(plan: Plan) -> ExecPlan:
-    """Work out all that can be worked out before the fork. Raises OSError."""
+def build_exec_plan(plan: Plan) -> ExecPlan:
+    """Compute the child's system call arguments. Raises OSError."""
     spec = plan.spec
     gid = spec.gid if spec.gid is not None else spec.uid
     is_other = (gid, spec.uid) != (os.getegid(), os.geteuid())
@@ -79,11 +76,11 @@ def ordered(plan: Plan) -> ExecPlan:
         environment[NOTICE_VARIABLE] = os.path.join(spec.control_dir, NOTICE_FILE)
     return ExecPlan(
         join=plan.join,
-        mounts=mounts.planned(spec),
+        mounts=mounts.plan_mounts(spec),
         limits=tuple(_limits(plan)),
         uid=spec.uid,
         gid=gid if is_other else None,
-        leaves_groups=gid is not None and is_other and os.geteuid() == 0,
+        clear_groups=gid is not None and is_other and os.geteuid() == 0,
         # Files in a shared /tmp must not be readable by the users of other runs.
         umask=0o077 if spec.uid is not None and spec.tmp_dir is None else 0o022,
         cwd=spec.cwd,
@@ -94,16 +91,16 @@ def ordered(plan: Plan) -> ExecPlan:
 
 
 def _limits(plan: Plan) -> Iterator[tuple[int, tuple[int, int]]]:
-    """Soft and hard limits, no higher than the supervisor's own hard ones."""
+    """Yield the soft and hard rlimits, capped at the supervisor's hard limits."""
     limits = plan.spec.limits
     # The kernel applies the file size limit to shared memory segments too.
     file_bytes = limits.disk_bytes and max(limits.disk_bytes, limits.memory_bytes or 0)
-    wanted = (
+    requested = (
         (resource.RLIMIT_CORE, 0),
         (resource.RLIMIT_FSIZE, file_bytes),
         (resource.RLIMIT_NPROC, plan.processes),
     )
-    for which, value in wanted:
+    for which, value in requested:
         if value is None:
             continue
         hard = resource.getrlimit(which)[1]
@@ -112,22 +109,25 @@ def _limits(plan: Plan) -> Iterator[tuple[int, tuple[int, int]]]:
     if resource.getrlimit(MARK_LIMIT)[1] == resource.RLIM_INFINITY:
         yield MARK_LIMIT, (int(plan.mark, 16), resource.RLIM_INFINITY)
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    most = hard if limits.nofile is None else min(limits.nofile, hard)
-    yield resource.RLIMIT_NOFILE, (most if limits.nofile else min(plan.open_files, most), most)
+    maximum = hard if limits.nofile is None else min(limits.nofile, hard)
+    yield (
+        resource.RLIMIT_NOFILE,
+        (maximum if limits.nofile else min(plan.open_files, maximum), maximum),
+    )
 
 
 def _programs(name: str, environment: Mapping[str, str]) -> Iterable[bytes]:
-    """Where execvp(3) looks. PATH is the task's and may be long: the child goes along it itself."""
-    return (os.fsencode(name),) if os.path.dirname(name) else _along_path(name, environment)
+    """Return the paths that execvp(3) would try. Lazy, because a task's PATH may be long."""
+    return (os.fsencode(name),) if os.path.dirname(name) else _search_path(name, environment)
 
 
-def _along_path(name: str, environment: Mapping[str, str]) -> Iterator[bytes]:
+def _search_path(name: str, environment: Mapping[str, str]) -> Iterator[bytes]:
     for directory in os.get_exec_path(environment):
         yield os.fsencode(os.path.join(directory, name))
 
 
-def fork(orders: ExecPlan) -> Child:
-    """Start. Raises OSError when there cannot be a process; later faults come through the pipe."""
+def fork(exec_plan: ExecPlan) -> Child:
+    """Fork the child. Raises OSError if that fails. Later errors arrive through the error pipe."""
     opened: list[int] = []
     try:
         pipes = []
@@ -137,7 +137,7 @@ def fork(orders: ExecPlan) -> Child:
         supervisor = os.getpid()
         pid = os.fork()
         if pid == 0:
-            _become(orders, supervisor, pipes[0][1], pipes[1][1], pipes[2][1])
+            _run_child(exec_plan, supervisor, pipes[0][1], pipes[1][1], pipes[2][1])
     except OSError:
         for fd in opened:
             os.close(fd)
@@ -148,98 +148,102 @@ def fork(orders: ExecPlan) -> Child:
     return Child(pid, pipes[0][0], pipes[1][0], pipes[2][0])
 
 
-def read_fault(fault_fd: int) -> StartFailure | bool:
-    """What the fault pipe says: a fault, True when the program runs, False when not yet known."""
+def read_exec_result(error_fd: int) -> StartFailure | bool:
+    """Read the error pipe. Return a failure, True after a successful exec, or False if pending."""
     try:
-        data = os.read(fault_fd, 4096)
+        data = os.read(error_fd, 4096)
     except BlockingIOError:
         return False
     if not data:
         return True
     stage, number, message = data.decode("utf-8", "replace").split(":", 2)
-    return fault_of(stage, OSError(int(number), message))
+    return to_start_failure(stage, OSError(int(number), message))
 
 
-def fault_of(stage: str, error: OSError) -> StartFailure:
-    """A start fault with the errno's name."""
+def to_start_failure(stage: str, error: OSError) -> StartFailure:
+    """Convert an OSError to a start failure."""
     name = errno.errorcode.get(error.errno or 0, "EIO")
     return StartFailure(stage, name, error.strerror or str(error))
 
 
-# --- in the child --------------------------------------------------------------------------------
+# --- in the child ---------------------------------------------------------------------------------
 
 
-def _become(orders: ExecPlan, supervisor: int, fault: int, stdout: int, stderr: int) -> NoReturn:
+def _run_child(
+    exec_plan: ExecPlan, supervisor: int, error_fd: int, stdout: int, stderr: int
+) -> NoReturn:
     stage = ["setup"]
     try:
-        _enter(orders, supervisor, stdout, stderr, stage)
+        _set_up(exec_plan, supervisor, stdout, stderr, stage)
         stage[0] = "exec"
-        _execute(orders)
+        _execute(exec_plan)
     except OSError as error:
-        about = f": {orders.cwd}" if stage[0] == "chdir" else ""
+        about = f": {exec_plan.cwd}" if stage[0] == "chdir" else ""
         text = f"{stage[0]}:{error.errno}:{error.strerror}{about}"
-        os.write(fault, text.encode("utf-8", "backslashreplace")[:4096])
+        os.write(error_fd, text.encode("utf-8", "backslashreplace")[:4096])
     except BaseException as error:  # noqa: BLE001 - a child must never return into the supervisor's loop
-        os.write(fault, f"{stage[0]}:{errno.EIO}:{error!r}".encode()[:4096])
+        os.write(error_fd, f"{stage[0]}:{errno.EIO}:{error!r}".encode()[:4096])
     finally:
         os._exit(127)
 
 
-def _enter(orders: ExecPlan, supervisor: int, stdout: int, stderr: int, stage: list[str]) -> None:
-    linux.unblock_signals()  # no signal of the supervisor has a handler
+def _set_up(
+    exec_plan: ExecPlan, supervisor: int, stdout: int, stderr: int, stage: list[str]
+) -> None:
+    linux.unblock_signals()  # The supervisor installs no signal handlers.
     os.setsid()
     stage[0] = "cgroup"
-    for path in orders.join:
+    for path in exec_plan.join:
         _write(path, b"0")
     stage[0] = "mounts"
-    if orders.mounts is not None:
-        mounts.enter(orders.mounts)
+    if exec_plan.mounts is not None:
+        mounts.enter(exec_plan.mounts)
     stage[0] = "limits"
     _write("/proc/self/oom_score_adj", _OOM_SCORE)
-    for which, bounds in orders.limits:
+    for which, bounds in exec_plan.limits:
         resource.setrlimit(which, bounds)
     stage[0] = "user"
-    if orders.uid is not None:
+    if exec_plan.uid is not None:
         for pipe in (stdout, stderr):
-            os.fchown(pipe, orders.uid, -1)  # opening /dev/stdout checks the pipe's owner
-    if orders.leaves_groups:
+            os.fchown(pipe, exec_plan.uid, -1)  # opening /dev/stdout checks the pipe's owner
+    if exec_plan.clear_groups:
         os.setgroups(())
-    if orders.gid is not None:
-        os.setresgid(orders.gid, orders.gid, orders.gid)
-    if orders.uid is not None:
-        os.setresuid(orders.uid, orders.uid, orders.uid)
+    if exec_plan.gid is not None:
+        os.setresgid(exec_plan.gid, exec_plan.gid, exec_plan.gid)
+    if exec_plan.uid is not None:
+        os.setresuid(exec_plan.uid, exec_plan.uid, exec_plan.uid)
     linux.die_with_parent(signal.SIGKILL)
     if os.getppid() != supervisor:
         os._exit(127)
     linux.set_no_new_privs()
     stage[0] = "chdir"
-    os.umask(orders.umask)
-    os.chdir(orders.cwd)
+    os.umask(exec_plan.umask)
+    os.chdir(exec_plan.cwd)
     stage[0] = "streams"
     null = os.open(os.devnull, os.O_RDONLY)
     os.dup2(null, 0)
     os.dup2(stdout, 1)
     os.dup2(stderr, 2)
-    # Everything else of the supervisor is close-on-exec: Python opens all descriptors so (PEP 446).
+    # All other descriptors are close-on-exec, which is Python's default (PEP 446).
 
 
-def _execute(orders: ExecPlan) -> NoReturn:
+def _execute(exec_plan: ExecPlan) -> NoReturn:
     """Execute the first candidate that works, or raise an OSError that explains the failure."""
-    refused: OSError | None = None
-    for program in orders.programs:
+    first_error: OSError | None = None
+    for program in exec_plan.programs:
         try:
-            os.execve(program, orders.argv, orders.env)  # noqa: S606 - no shell is the point
+            os.execve(program, exec_plan.argv, exec_plan.env)  # noqa: S606 - no shell is the point
         except OSError as error:
             # A directory on PATH that this user cannot enter also gives EACCES.
-            named = program == orders.argv[0] and error.errno != errno.ENOENT
-            if refused is None and (named or os.path.exists(program)):
-                refused = OSError(error.errno, _explain(os.fsdecode(program), error))
-    if refused is not None:
-        raise refused
-    name = os.fsdecode(orders.argv[0])
+            named = program == exec_plan.argv[0] and error.errno != errno.ENOENT
+            if first_error is None and (named or os.path.exists(program)):
+                first_error = OSError(error.errno, _explain(os.fsdecode(program), error))
+    if first_error is not None:
+        raise first_error
+    name = os.fsdecode(exec_plan.argv[0])
     message = f"executable {name!r} does not exist on the node"
     if "/" not in name:
-        message += f" in PATH={os.fsdecode(orders.env.get(b'PATH', os.defpath))}"
+        message += f" in PATH={os.fsdecode(exec_plan.env.get(b'PATH', os.defpath))}"
         if os.path.isfile(name):
             message += f"; write ./{name} to run the file in the work directory"
     raise FileNotFoundError(errno.ENOENT, message)

@@ -1,8 +1,8 @@
-"""Processes as /proc shows them: who descends from whom, who carries which mark, safe signals.
+"""Read process information from /proc, and send signals safely.
 
-A process that leaves its session and its parent is still ours: the supervisor is a subreaper, so
-every orphan of a task becomes the supervisor's child, and each process of a task carries its mark.
-Reads and signals only; whose a process is, is decided in `machine/members.py`.
+A process can still be traced after it leaves its session and its parent: the supervisor is a
+subreaper and adopts it, and it inherits its run's mark. `machine/members.py` attributes processes
+to runs.
 """
 
 import os
@@ -13,10 +13,11 @@ from edge_agent.supervisor.machine import linux
 
 MARK_VARIABLE: Final = "INTERTIE_SUPERVISOR_MARK"
 MARK_LIMIT: Final = 10
-"""RLIMIT_LOCKS, which has limited nothing since Linux 2.4.25 (getrlimit(2)). Its value is the mark
-too: programs empty or overwrite their environment, but this they hand on without knowing."""
+"""RLIMIT_LOCKS, which has had no effect since Linux 2.4.25 (getrlimit(2)). It stores a second copy
+of the mark, which survives when a program clears or overwrites its environment.
+"""
 MARK_BYTES: Final = 7
-"""So that a mark is a limit, which is a signed number of 64 bits for Python."""
+"""A mark must fit into an rlimit, which Python treats as a signed 64-bit number."""
 _MARKED: Final = re.compile(rb"^Max file locks +(\d+)", re.MULTILINE)
 _PF_FORKNOEXEC: Final = 0x40
 TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
@@ -24,7 +25,7 @@ PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
 
 class Proc(NamedTuple):
-    """One line of /proc/PID/stat. `ticks` is the start time: with the pid it never repeats."""
+    """Fields of /proc/PID/stat. The PID and `ticks`, the start time, identify a process uniquely."""
 
     pid: int
     ppid: int
@@ -32,7 +33,7 @@ class Proc(NamedTuple):
     state: str
     ticks: int
     cpu_ticks: int
-    """Of the process and of the children that it waited for."""
+    """CPU time of the process and of the children that it has reaped."""
     rss_pages: int
     pgid: int
     name: str
@@ -41,12 +42,12 @@ class Proc(NamedTuple):
 
     @property
     def dead(self) -> bool:
-        """A zombie: it runs nothing and waits for its parent."""
+        """Whether the process is a zombie or has exited."""
         return self.state in "ZX"
 
 
 def read(path: str) -> bytes:
-    """A small /proc file; empty when the process is gone or not ours to read."""
+    """Read a small /proc file. The result is empty if the process is gone or access is denied."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
@@ -60,7 +61,7 @@ def read(path: str) -> bytes:
 
 
 def read_proc(pid: int) -> Proc | None:
-    """One process, or None when it is gone."""
+    """Return a process, or None if it is gone."""
     text = read(f"/proc/{pid}/stat").decode("ascii", "replace")
     if not text:
         return None
@@ -81,25 +82,25 @@ def read_proc(pid: int) -> Proc | None:
 
 
 def start_ticks(pid: int) -> int:
-    """When a process started, 0 when it is gone: `read_proc` for that one field."""
+    """Return the start time of a process, or 0 if it is gone. Faster than `read_proc`."""
     fields = read(f"/proc/{pid}/stat").rpartition(b")")[2].split(None, 20)
     return int(fields[19]) if len(fields) > 19 else 0
 
 
 def snapshot() -> dict[int, Proc]:
-    """All processes of the machine."""
-    found = (read_proc(int(name)) for name in os.listdir("/proc") if name.isdigit())
-    return {proc.pid: proc for proc in found if proc is not None}
+    """Return all processes of the host by PID."""
+    procs = (read_proc(int(name)) for name in os.listdir("/proc") if name.isdigit())
+    return {proc.pid: proc for proc in procs if proc is not None}
 
 
 def children_of_self() -> list[int]:
-    """Our own children. Only right for a process with one thread, which the supervisor is."""
+    """Return the PIDs of this process's children. Correct only for a single-threaded process."""
     pid = os.getpid()
     return [int(word) for word in read(f"/proc/{pid}/task/{pid}/children").split()]
 
 
 def mark_of(pid: int) -> str | None:
-    """The mark in the environment that a program was executed with, or else in its limits."""
+    """Return the mark from a process's initial environment, or else from its rlimits."""
     prefix = f"{MARK_VARIABLE}=".encode()
     for entry in read(f"/proc/{pid}/environ").split(b"\0"):
         if entry.startswith(prefix):
@@ -109,17 +110,17 @@ def mark_of(pid: int) -> str | None:
 
 
 def cgroups_of(pid: int) -> str:
-    """The text of /proc/PID/cgroup."""
+    """Return the content of /proc/PID/cgroup."""
     return read(f"/proc/{pid}/cgroup").decode("utf-8", "replace")
 
 
 def resident_bytes() -> int:
-    """Our own resident set."""
+    """Return the resident set size of this process."""
     return int(read("/proc/self/statm").split()[1]) * PAGE_BYTES
 
 
 def descends_from(pid: int, ancestor: int) -> bool:
-    """Whether `ancestor` is above `pid`. Bounded: a chain longer than 1,000 counts as yes."""
+    """Return whether `pid` is `ancestor` or descends from it. Assumes so after 1,000 levels."""
     for _ in range(1000):
         if pid == ancestor:
             return True
@@ -131,7 +132,7 @@ def descends_from(pid: int, ancestor: int) -> bool:
 
 
 def send(proc: Proc, number: int) -> None:
-    """Signal exactly this process, never another one that took over its pid."""
+    """Signal a process, unless its PID has been reused."""
     try:
         fd = os.open(f"/proc/{proc.pid}", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except OSError:
@@ -147,7 +148,7 @@ def send(proc: Proc, number: int) -> None:
 
 
 def send_group(leader: int, number: int) -> None:
-    """Signal a process group that we lead into being; gone is fine."""
+    """Signal a process group, if it still exists."""
     try:
         os.killpg(leader, number)
     except (ProcessLookupError, PermissionError):

@@ -1,9 +1,9 @@
-"""How much disk a run's directories take: measured in slices, so that a huge tree blocks nothing.
+"""Measure a run's disk usage incrementally, so that a large tree does not block the supervisor.
 
-Counts allocated blocks, not lengths (sparse files are free), and each file once and in full however
-many names it has: a name outside of the run makes nothing cheaper. Follows no symbolic link and
-crosses no mount. A file that is deleted but open is not seen; a single file is also bounded by
-RLIMIT_FSIZE (`machine/process.py`).
+The scan counts allocated blocks, so holes in sparse files are free. A hard-linked file counts once
+and in full, even if it also has a name outside the run. The scan does not follow symbolic links or
+cross mounts. It misses deleted files that are still open, but RLIMIT_FSIZE limits each file
+(`machine/process.py`).
 """
 
 import os
@@ -14,14 +14,14 @@ from typing import Final
 ENTRIES_PER_SLICE: Final = 500
 REST_NS: Final = 1_000_000_000
 REST_FACTOR: Final = 50
-"""A scan that took t is repeated after 50 t at the earliest: at most 2% of a core for one run."""
+"""The pause after a scan is this multiple of its duration, so a run costs at most 2% of a core."""
 
-MAX_REMEMBERED: Final = 200_000
-"""Files with several names that one scan remembers; beyond, each name counts as a file."""
+MAX_TRACKED_LINKS: Final = 200_000
+"""Maximum hard-linked files tracked per scan. Beyond that, each link counts as a file."""
 
 
 def scan(roots: tuple[str, ...]) -> Iterator[int]:
-    """Yields the bytes found so far after every entry; a vanished directory counts nothing."""
+    """Yield the running total in bytes after each entry. Missing directories count as empty."""
     total = 0
     seen: set[tuple[int, int]] = set()
     for root in roots:
@@ -62,13 +62,13 @@ def _scan_one(root: str, seen: set[tuple[int, int]]) -> Iterator[int]:
 
 
 def _is_new(status: os.stat_result, seen: set[tuple[int, int]]) -> bool:
-    """Whether this name is the first of its file in this scan."""
+    """Return whether this is the first link to the file in this scan."""
     if status.st_nlink < 2 or status.st_blocks == 0:
         return True
     file = (status.st_dev, status.st_ino)
     if file in seen:
         return False
-    if len(seen) < MAX_REMEMBERED:
+    if len(seen) < MAX_TRACKED_LINKS:
         seen.add(file)
     return True
 
@@ -79,7 +79,7 @@ def quick_scan(roots: tuple[str, ...]) -> int:
 
 
 class DiskMeter:
-    """Measures some directories, again and again."""
+    """Scans a set of directories periodically."""
 
     def __init__(self, roots: tuple[str, ...], now: int) -> None:
         self._roots = roots
@@ -91,7 +91,7 @@ class DiskMeter:
         """The last complete measurement."""
 
     def step(self, now: int, clock: Callable[[], int]) -> int | None:
-        """One slice if it is due. Returns a total when a measurement is complete."""
+        """Scan the next slice if it is due. Return the total when a scan completes."""
         if now < self.due_at:
             return None
         if self._scan is None:

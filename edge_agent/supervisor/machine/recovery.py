@@ -1,16 +1,14 @@
-"""What happens when a supervisor dies: all that it had started is killed, then reported as lost.
+"""Kill the tasks of a supervisor that died, and report their runs as lost.
 
-The parent-death signal reaches only the first process of a task; what that had forked lives on. So
-above each supervisor stands its *guard*, a process that only waits for the supervisor's end. The
-kernel makes every orphan of a dead supervisor the guard's child, whatever session, user or
-environment it has, so the guard knows that nothing is left when it has no child. It dies with
-nobody but the host, and keeps the supervisor's locks until it is done: no other supervisor begins
-before. A supervisor whose guard is killed stops as if it had been told to: it could not die safely
-any more.
+The parent-death signal reaches only a task's main process. Each supervisor therefore has a parent
+process, the *watchdog*, which is a subreaper and waits for the supervisor to exit. It adopts and
+kills all orphans, whatever their session, user or environment, until it has no children. It holds
+the supervisor's locks until then, so the next supervisor cannot start earlier. If the watchdog is
+killed, the supervisor shuts down, because a later crash could leave tasks running.
 
-The next supervisor looks again, for the case that the guard died with it: groups of our own name
-and processes with a mark from the journal are killed until none is left; only then is the run LOST.
-Records of another boot need no killing: nothing survives a boot.
+Both may die together. The next supervisor therefore kills everything in its cgroups, and every
+process with a mark from the journal, before it reports a run as LOST. Runs from an earlier boot are
+already dead.
 """
 
 import os
@@ -26,35 +24,39 @@ from edge_agent.supervisor.machine.members import RunIdentity
 from edge_agent.supervisor.report import BY_LOST, ENDED, Ended, Usage
 
 PAUSE_S: Final = 0.005
-_HEARD: Final = (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT)
+_WAITED_SIGNALS: Final = (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT)
 _ANY_RUN: Final = RunIdentity(mark="", pid=None, session=0, ticks=0)
-"""With no run beside it, every orphan is taken for one of its processes."""
+"""An identity that matches every orphan when there are no other runs."""
 
 
-def part_from_guard(backend: Backend | None, t_kill_ms: int) -> int | None:
-    """Fork the supervisor off: None for it, and for the guard, when all is over, the exit status."""
-    for number in _HEARD:
-        signal.signal(number, signal.SIG_DFL)  # what is ignored cannot be waited for
+def fork_supervisor(backend: Backend | None, t_kill_ms: int) -> int | None:
+    """Fork the supervisor and turn this process into its watchdog.
+
+    Returns:
+        None in the supervisor. In the watchdog, the supervisor's exit status after the cleanup.
+    """
+    for number in _WAITED_SIGNALS:
+        signal.signal(number, signal.SIG_DFL)  # An ignored signal cannot be waited for.
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     linux.become_subreaper()
-    guard = os.getpid()
+    watchdog = os.getpid()
     supervisor = os.fork()
     if supervisor == 0:
-        os.setsid()  # no signal to a group reaches both
+        os.setsid()  # A signal to one process group must not reach both processes.
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
-        linux.become_subreaper()  # is not inherited
+        linux.become_subreaper()  # not inherited across fork
         linux.die_with_parent(signal.SIGTERM)
-        return None if os.getppid() == guard else 128 + signal.SIGTERM
-    code = os.waitstatus_to_exitcode(_end_of(supervisor))
+        return None if os.getppid() == watchdog else 128 + signal.SIGTERM
+    code = os.waitstatus_to_exitcode(_wait_for_exit(supervisor))
     groups = backend.existing() if backend else {}
-    _kill_left(groups.values(), _kill_orphans, linux.boot_ns, t_kill_ms)
+    _kill_remaining(groups.values(), _kill_orphans, linux.boot_ns, t_kill_ms)
     return code if code >= 0 else 128 - code
 
 
-def _end_of(supervisor: int) -> int:
-    """Wait for the supervisor's end, its status. Who tells the guard to stop means the supervisor."""
+def _wait_for_exit(supervisor: int) -> int:
+    """Forward termination signals to the supervisor until it exits. Return its wait status."""
     while True:
-        number = signal.sigwait(_HEARD)
+        number = signal.sigwait(_WAITED_SIGNALS)
         if number != signal.SIGCHLD:
             os.kill(supervisor, number)
             continue
@@ -64,7 +66,7 @@ def _end_of(supervisor: int) -> int:
 
 
 def _kill_orphans() -> int:
-    """Kill our descendants once; returns how many children are not dead yet."""
+    """Kill all descendants once. Return 1 if a child remains, or else 0."""
     members.kill_members(_ANY_RUN, [])
     try:
         while os.waitpid(-1, os.WNOHANG)[0]:
@@ -74,13 +76,13 @@ def _kill_orphans() -> int:
     return 1
 
 
-def _kill_left(
+def _kill_remaining(
     groups: Iterable[Group],
     kill_others: Callable[[], int],
     clock: Callable[[], int],
     t_kill_ms: int,
 ) -> int:
-    """Kill until nothing is left, or T_kill is over; returns how many processes are left."""
+    """Kill repeatedly for at most T_kill. Return the number of surviving processes."""
     give_up = clock() + t_kill_ms * 1_000_000
     while True:
         left = sum(len(group.kill()) for group in groups) + kill_others()
@@ -96,10 +98,14 @@ def recover(
     clock: Callable[[], int],
     t_kill_ms: int,
 ) -> tuple[list[Run], list[Run]]:
-    """Returns all runs with the live ones ended as LOST, and those that were changed."""
+    """Kill what a previous supervisor left running, and end its live runs as LOST.
+
+    Returns:
+        All runs, and the runs that were ended by this call.
+    """
     marks = {run.mark for run in runs if run.state != ENDED}
     groups: Mapping[str, Group] = backend.existing() if backend else {}
-    left = _kill_left(
+    left = _kill_remaining(
         groups.values(),
         lambda: len(members.kill_marked(marks)) if marks else 0,
         clock,

@@ -12,7 +12,7 @@ from typing import Final
 from edge_agent.supervisor.protocol import SHARED_TMP
 
 _PARENTS: Final = ("/run", *reversed(SHARED_TMP))
-"""Those that the host cleans least come first: a run may last for weeks."""
+"""Ordered so that directories the host cleans least come first, since a run may last for weeks."""
 
 
 def create_link(mark: str, target: str, *, private_tmp: bool) -> str:
@@ -21,7 +21,7 @@ def create_link(mark: str, target: str, *, private_tmp: bool) -> str:
         with contextlib.suppress(OSError):
             os.symlink(target, path)
             return path
-        if private_tmp:  # it hides the remaining places
+        if private_tmp:  # The private /tmp hides the remaining candidates.
             return SHARED_TMP[0]
     return target
 

@@ -6,7 +6,7 @@ they take time and can be interrupted.
 
 from collections.abc import Callable, Iterable, Sequence
 
-from edge_agent.domain.core import COMMAND, RUN, SAMPLE, SHARD, AgentCore
+from edge_agent.domain.core import AgentCore
 from edge_agent.domain.core import NodeSettings as NodeSettings
 from edge_agent.domain.events import (
     CancelStaging,
@@ -31,6 +31,7 @@ from edge_agent.domain.events import (
 )
 from edge_agent.domain.lease import LeaseMargin
 from edge_agent.domain.run import REPORTED_STATE, NodeRun
+from edge_agent.domain.state import COMMAND, RUN, SAMPLE, SHARD
 from intertie.model.agent_session import AgentHello, AgentRun, AgentWelcome, FromAgent, Heartbeat
 from intertie.model.pool import NodeCapability
 from intertie.ports import Now
@@ -156,7 +157,7 @@ class AgentService:
                 AgentRun(task=r.key.task, token=r.key.token, state=REPORTED_STATE[r.phase])
                 for r in runs
             )
-            + core.processes.lacking_orders,
+            + core.orphans.inventory,
             supervisor_incarnation=self.supervisor.incarnation,
         )
 

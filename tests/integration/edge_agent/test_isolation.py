@@ -49,7 +49,7 @@ async def test_a_task_reaches_neither_other_tasks_nor_any_agents_state(site: Sit
         targets += [root, *(root / name for name in ("work", "out", "scratch", "control"))]
         targets += [root / name / "secret" for name in ("work", "out", "scratch")]
         state, identity = agent.state, Path(agent.settings["identity_dir"])
-        targets += [state, state / "link", state / "link" / "journal", state / "supervisor"]
+        targets += [state, state / "journal", state / "journal" / "journal", state / "supervisor"]
         targets += [state / "supervisor" / "supervisor.sock", root / "logs", state / "cache"]
         targets += [
             state / "runs",
@@ -82,7 +82,7 @@ async def test_live_tasks_of_a_node_have_users_of_their_own(site: Site, agent: A
 
 
 async def test_the_shared_memory_of_a_run_is_its_own(site: Site, agent: Agent) -> None:
-    if OWN_MOUNTS not in agent.live.keeping.hello.features:
+    if OWN_MOUNTS not in agent.live.supervisor.hello.features:
         pytest.skip("no right to mount here")
     order = site.order("echo mine > /dev/shm/mine; ls /dev/shm; sleep 60", shell=True)
     site.region.send("n1", order)

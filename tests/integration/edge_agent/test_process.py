@@ -86,8 +86,8 @@ async def test_the_probes_of_a_node_are_told_in_its_hello(site: Site) -> None:
 async def test_a_region_of_another_identity_gets_no_link(site: Site) -> None:
     agent = site.agent(region="us")
     await agent.up()
-    await eventually(lambda: agent.live.link.fault is not None)
-    assert agent.live.link.fault.reason is Reason.UNREACHABLE
+    await eventually(lambda: agent.live.session.last_error is not None)
+    assert agent.live.session.last_error.reason is Reason.UNREACHABLE
     assert not site.region.hellos
 
 
@@ -97,14 +97,14 @@ async def test_an_agent_with_a_certificate_of_another_region_is_refused(
     stranger = site.pki.directory("us:node/n1")
     agent = site.agent(identity_dir=str(stranger))
     await agent.up()
-    await eventually(lambda: agent.live.link.fault is not None)
-    assert agent.live.link.fault.reason is Reason.UNREACHABLE
+    await eventually(lambda: agent.live.session.last_error is not None)
+    assert agent.live.session.last_error.reason is Reason.UNREACHABLE
 
 
 @pytest.fixture
 def small_disk(root: Path) -> Any:
     """A file system of 1 MiB where the journal of n1 will be."""
-    mounted = root / "n1" / "link"
+    mounted = root / "n1" / "journal"
     mounted.mkdir(parents=True)
     mount = ["mount", "-t", "tmpfs", "-o", "size=1m,mode=0700", "tmpfs", str(mounted)]
     done = subprocess.run(mount, capture_output=True, text=True, check=False)

@@ -188,7 +188,7 @@ async def node(site: Site, pool: Pool) -> Any:
     """A node that is attached to the region, and has beaten once."""
     agent = site.agent(scheduler=f"127.0.0.1:{pool.port}")
     await agent.up()
-    await agent.live.link.is_up.wait()
+    await agent.live.session.is_up.wait()
     return agent
 
 
@@ -235,7 +235,7 @@ async def test_a_restarted_region_finds_its_runs_and_loses_nothing(pool: Pool, n
     short = await pool.submit("sleep 1")
     await pool.state(long, "RUNNING")
     await pool.down()
-    await eventually(lambda: not node.live.link.is_up.is_set())
+    await eventually(lambda: not node.live.session.is_up.is_set())
     await pool.up()
     for task, code in ((short, 0), (long, 3)):
         end = await pool.ended(task)
@@ -259,7 +259,7 @@ async def test_an_agent_that_lost_its_journal_runs_nothing_again_and_tells_the_e
         go.touch()
         await eventually(lambda: node.live._runs()[0].end, what="the task is over")
     await node.down()
-    shutil.rmtree(node.state / "link")
+    shutil.rmtree(node.state / "journal")
     await pool.up()
     await node.up()
     if ends == "later":
@@ -278,10 +278,10 @@ async def test_a_node_that_kills_slower_than_its_region_counts_on_does_not_attac
 ) -> None:
     slow = site.agent("n2", scheduler=f"127.0.0.1:{pool.port}", timing__kill="3s")
     await slow.up()
-    link = slow.live.link
-    await eventually(lambda: link.fault, what="the refusal")
-    assert (link.fault.reason, link.is_up.is_set()) == (Reason.CONFIG_INVALID, False)
-    assert "timing.kill" in link.fault.message
+    link = slow.live.session
+    await eventually(lambda: link.last_error, what="the refusal")
+    assert (link.last_error.reason, link.is_up.is_set()) == (Reason.CONFIG_INVALID, False)
+    assert "timing.kill" in link.last_error.message
 
 
 async def test_an_evicted_task_is_stopped_and_says_so(pool: Pool, node: Any) -> None:

@@ -98,7 +98,7 @@ async def test_runs_of_a_killed_supervisor_are_lost_and_their_processes_dead(
     assert end.boot_ms > 0
     assert not any(alive(pid) for pid in pids)
     assert b"1\n" in await site.output(order)
-    assert agent.live.keeping.incarnation != first
+    assert agent.live.supervisor.incarnation != first
     again = site.order("/bin/true")
     site.region.send("n1", again)
     assert (await site.region.ended(again)).exit_code == 0
@@ -248,8 +248,8 @@ async def test_a_second_agent_with_the_same_node_id_gets_no_work(site: Site, age
     elsewhere = site.region.address.replace("127.0.0.1", "localhost")  # as if on another host
     other = site.agent("n1", state="other", scheduler=elsewhere)
     await other.up()
-    await eventually(lambda: other.live.link.fault is not None)
-    assert other.live.link.fault.reason.value == "SESSION_TAKEN"
+    await eventually(lambda: other.live.session.last_error is not None)
+    assert other.live.session.last_error.reason.value == "SESSION_TAKEN"
     order = site.order("/bin/true")
     site.region.send("n1", order)
     assert (await site.region.ended(order)).exit_code == 0

@@ -39,13 +39,13 @@ def test_an_agent_with_another_state_dir_is_told_where_its_supervisor_lives(
         return SupervisorProcess(state, cgroup="none", kill_ms=2_000, node=str(tmp_path))
 
     first, second = process("one"), process("two")
-    first.ensure()
+    first.ensure_running()
     wait_for(lambda: Path(first.socket_path).exists(), "the first serves")
     (supervisor,) = supervisor_pids(tmp_path / "one")
 
     def refused() -> IntertieError | None:
         try:
-            second.ensure()
+            second.ensure_running()
         except IntertieError as fault:
             return fault
         return None
@@ -56,7 +56,7 @@ def test_an_agent_with_another_state_dir_is_told_where_its_supervisor_lives(
         assert str(tmp_path / "one") in fault.message
     finally:
         os.kill(supervisor, signal.SIGTERM)
-        wait_for(lambda: first._reaped() is not None, "the first has ended")
+        wait_for(lambda: first._poll() is not None, "the first has ended")
 
 
 def test_a_supervisor_removes_only_its_own_socket_and_is_found_though_its_directory_was_moved(

@@ -303,7 +303,7 @@ def test_a_full_disk_stops_acks_but_no_task_and_heals(
             filler.write_bytes(bytes(1 << 20))
         refused_spec, fault = _start_until_refused(auto_box, link)
         assert fault.reason == protocol.STORE_UNAVAILABLE
-        assert fault.message.endswith("make room, then retry")
+        assert fault.message.endswith("free disk space, then retry")
         Path(runs.cwd, "go").touch()
         wait_for(
             lambda: not Path(f"/proc/{link.notes[0][1].pid}").exists(), "the task has finished"

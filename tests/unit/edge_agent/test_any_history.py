@@ -99,7 +99,7 @@ class World:
         self.take()
 
     def _start(self, pick: int) -> None:
-        if not self.desk.core.telling.link:
+        if not self.desk.core.outbox.session:
             return
         task = f"projects/p1/tasks/07-01a22e89-65ab-704c-b12f-be4a9bae32c{pick % 3}"
         sub = self.newest.get(task, 0) + 1
@@ -111,9 +111,9 @@ class World:
         self.desk.hear(order)
 
     def _stop(self, pick: int) -> None:
-        if self.orders and self.desk.core.telling.link:
+        if self.orders and self.desk.core.outbox.session:
             order = self._pick(list(self.orders.values()), pick)
-            if RunKey(order.task, order.token) in self.desk.core.runs:
+            if RunKey(order.task, order.token) in self.desk.core.store.runs:
                 self.desk.stop(order, Outcome.CANCELLED)
 
     def _staged(self, pick: int) -> None:
@@ -168,11 +168,11 @@ class World:
         self.desk.supervisor(*self.processes.values())
 
     def _away(self, _: int) -> None:
-        if self.desk.core.telling.link:
+        if self.desk.core.outbox.session:
             self.desk.tell(RegionDown(session=self.desk.link))
 
     def _back(self, _: int) -> None:
-        if not self.desk.core.telling.link:
+        if not self.desk.core.outbox.session:
             self.desk.attach()
 
     def _time(self, pick: int) -> None:
@@ -180,7 +180,7 @@ class World:
 
     def _ack(self, _: int) -> None:
         """The region acknowledges what it was told, in order."""
-        if not self.desk.core.telling.link:
+        if not self.desk.core.outbox.session:
             return
         for message in list(self.desk.said):
             match message:
@@ -208,9 +208,9 @@ class World:
             self.desk.heartbeat()
             for kind in ("staged", "launched_step", "exit", "collected", "ack", "time"):
                 self.step(kind, 3)
-            if not self.desk.core.runs:
+            if not self.desk.core.store.runs:
                 return
-        raise AssertionError(f"these never end: {self.desk.core.runs}")
+        raise AssertionError(f"these never end: {self.desk.core.store.runs}")
 
     def check(self) -> None:
         for key, order in self.orders.items():

@@ -36,7 +36,7 @@ def test_a_run_that_was_given_up_behind_a_cut_never_begins(desk: Desk, staged: S
     desk.tell(RegionDown(session=desk.link))
     desk.tell(staged)
     desk.welcome()
-    desk.stop(desk.core.orders[staged.key])
+    desk.stop(desk.core.store.commands[staged.key])
     desk.heartbeat()
     assert _launches(desk.outward) == 0
 

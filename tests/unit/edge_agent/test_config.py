@@ -48,7 +48,7 @@ def test_the_path_of_tasks_is_a_list_of_directories() -> None:
         ("site", "Germany", "site"),
         ("state_dir", "relative/path", "state_dir must be an absolute path"),
         ("capacity__cpu", "-1", "capacity.cpu"),
-        ("timing__reconnect_most", "1ms", "reconnect_most"),
+        ("timing__reconnect_max", "1ms", "reconnect_max"),
         ("task__cgroup", "maybe", "task.cgroup"),
         ("uid_bas", "1", "nearest is uid_base"),
     ],

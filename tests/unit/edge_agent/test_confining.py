@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.drivers.isolation import SHM_BYTES, hidden_devices, own_view
+from edge_agent.drivers.isolation import SHM_BYTES, hidden_devices, private_mounts
 from intertie.model.pool import Device
 
 SCRATCH = "/srv/agent/runs/r/scratch"
@@ -45,8 +45,8 @@ def test_a_part_of_a_gpu_hides_none(root: Path) -> None:
 
 
 def test_a_view_has_its_own_tmp_unless_something_needed_lies_in_the_shared_one(root: Path) -> None:
-    view = own_view(SCRATCH, 1 << 20, [], root=root)
+    view = private_mounts(SCRATCH, 1 << 20, [], root=root)
     assert (view.tmp_dir, view.shm_bytes) == (SCRATCH, 1 << 20)
-    assert own_view("/tmp/agent/scratch", 0, [], root=root).tmp_dir is None
-    beside = own_view(SCRATCH, 0, [], outside=["/var/tmp/env/bin"], root=root)
+    assert private_mounts("/tmp/agent/scratch", 0, [], root=root).tmp_dir is None
+    beside = private_mounts(SCRATCH, 0, [], outside=["/var/tmp/env/bin"], root=root)
     assert (beside.tmp_dir, beside.shm_bytes) == (None, SHM_BYTES)

@@ -49,7 +49,7 @@ def test_a_run_without_files_is_launched_at_once_under_its_own_row(desk: Desk) -
     order = desk.start()
     launch = desk.outward[-1]
     assert launch == StartProcess(key_of(order), order, 0, None, "k1")
-    assert desk.rows["order", str(key_of(order))] == order
+    assert desk.rows["command", str(key_of(order))] == order
     assert [u.state for u in desk.updates(order)] == [RunState.STARTING]
 
 
@@ -149,7 +149,8 @@ def test_a_node_outside_of_the_bounds_refuses_with_the_rule(desk: Desk) -> None:
 
 
 def test_without_a_site_of_its_own_a_node_is_where_its_region_is(bare_desk: Desk) -> None:
-    bare_desk.core.node = changed(bare_desk.core.node, site="")
+    bare_desk.site = ""
+    bare_desk.restart()
     bare_desk.ready()
     assert bare_desk.end(bare_desk.start(within=("FR",))).outcome is Outcome.REJECTED
 
@@ -258,7 +259,7 @@ def test_a_boot_proves_the_death_of_what_could_not_be_killed_before_it(desk: Des
     desk.restart()
     desk.supervisor(process)
     desk.exits(process, exit_code=None, lost=True, evidence={"lost": "1", "unkillable": "1"})
-    assert desk.core.runs[process.key].end.evidence == {"lost": "1"}
+    assert desk.core.store.runs[process.key].end.evidence == {"lost": "1"}
 
 
 def test_an_order_to_stop_what_cannot_be_killed_is_not_answered_for_ever(desk: Desk) -> None:
@@ -407,7 +408,7 @@ def _found(bare_desk: Desk, **end: Any) -> tuple[Any, StartRun]:
     if end:
         process = changed(process, end=ProcessEnd(at_ns=desk.clock.now().boot_ns, **end))
     assert desk.supervisor(process) == [], "nothing is stopped, nothing forgotten"
-    (listed,) = desk.core.processes.lacking_orders
+    (listed,) = desk.core.orphans.inventory
     assert (listed.task, listed.token, listed.needs_start_command) == (
         order.task,
         order.token,
@@ -424,8 +425,8 @@ def test_a_run_that_lives_though_the_journal_was_lost_goes_on_under_its_order(
     effects = desk.hear(order)
     assert not any(isinstance(effect, StartProcess | Stage | StopProcess) for effect in effects)
     assert desk.updates(order)[-1].state is RunState.RUNNING
-    assert desk.core.runs[key_of(order)].slot == 3
-    assert desk.core.processes.lacking_orders == ()
+    assert desk.core.store.runs[key_of(order)].slot == 3
+    assert desk.core.orphans.inventory == ()
 
 
 def test_samples_of_a_run_whose_journal_was_lost_are_cut_as_before(bare_desk: Desk) -> None:
@@ -454,4 +455,4 @@ def test_a_run_without_order_that_the_region_replaced_is_stopped_and_its_death_t
         assert isinstance(halt, StopProcess)
     desk.exits(desk.process(order), exit_code=None, signal=9)
     assert desk.end(order).state is RunState.ENDED
-    assert desk.core.processes.lacking_orders == ()
+    assert desk.core.orphans.inventory == ()

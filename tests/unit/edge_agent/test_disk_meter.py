@@ -57,7 +57,7 @@ def test_a_file_with_names_in_two_directories_of_a_run_counts_once(
 def test_beyond_what_a_scan_remembers_each_name_counts(
     run: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(quota, "MAX_REMEMBERED", 0)
+    monkeypatch.setattr(quota, "MAX_TRACKED_LINKS", 0)
     write(run / "file")
     os.link(run / "file", run / "name")
     assert measured(run) >= 2 * SIZE

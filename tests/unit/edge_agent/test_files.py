@@ -12,7 +12,7 @@ import pytest
 from edge_agent.domain.events import RunKey
 from edge_agent.staging.cache import BlobCache
 from edge_agent.staging.directories import TASK_DIRECTORIES, Directories
-from edge_agent.staging.tree_pool import Trees, remove_tree
+from edge_agent.staging.tree_pool import TreePool, remove_tree
 from intertie.errors import IntertieError
 from intertie.model.token import Epoch, Token
 from tests.support.waiting import eventually_sync
@@ -25,10 +25,10 @@ def key(sub: int = 1) -> RunKey:
 
 
 @pytest.fixture
-def trees(tmp_path: Path) -> Iterator[Trees]:
+def trees(tmp_path: Path) -> Iterator[TreePool]:
     directories = Directories(tmp_path, None)
     directories.prepare()
-    trees = Trees(directories)
+    trees = TreePool(directories)
     trees.start()
     yield trees
     trees.stop()
@@ -42,8 +42,10 @@ def gone(tmp_path: Path) -> None:
     eventually_sync(lambda: not list((tmp_path / "runs").iterdir()), what="the tree is gone")
 
 
-def test_the_directories_of_a_run_are_named_by_task_and_token(trees: Trees, tmp_path: Path) -> None:
-    directories = trees.make(key(), 0)
+def test_the_directories_of_a_run_are_named_by_task_and_token(
+    trees: TreePool, tmp_path: Path
+) -> None:
+    directories = trees.create(key(), 0)
     root = tmp_path / "runs" / "07-01a22e89-65ab-704c-b12f-be4a9bae32c3-1-2.1"
     assert Path(directories.root) == root
     assert root.stat().st_mode & 0o777 == 0o710
@@ -51,27 +53,27 @@ def test_the_directories_of_a_run_are_named_by_task_and_token(trees: Trees, tmp_
         assert (root / name).stat().st_mode & 0o777 == 0o700
 
 
-def test_a_name_that_is_no_task_makes_no_directory(trees: Trees, tmp_path: Path) -> None:
+def test_a_name_that_is_no_task_makes_no_directory(trees: TreePool, tmp_path: Path) -> None:
     with pytest.raises(IntertieError):
-        trees.make(RunKey("projects/p/tasks/../../etc", key().token), 0)
+        trees.create(RunKey("projects/p/tasks/../../etc", key().token), 0)
     assert not list((tmp_path / "runs").iterdir())
 
 
-def test_an_untouched_tree_is_used_again_without_its_logs(trees: Trees, tmp_path: Path) -> None:
-    directories = trees.make(key(), 0)
+def test_an_untouched_tree_is_used_again_without_its_logs(trees: TreePool, tmp_path: Path) -> None:
+    directories = trees.create(key(), 0)
     Path(directories.log("stdout") + ".0").write_text("printed")
     inode = Path(directories.root).stat().st_ino
     trees.discard(key())
     eventually_sync(lambda: trees._spare, what="a spare tree")
-    again = trees.make(key(2), 1)
+    again = trees.create(key(2), 1)
     assert Path(again.root).stat().st_ino == inode
     assert not list((Path(again.root) / "logs").iterdir())
     assert not spares(tmp_path)
 
 
 @pytest.mark.parametrize("touch", ["file", "mode", "attribute", "replaced"])
-def test_a_touched_tree_is_never_used_again(trees: Trees, tmp_path: Path, touch: str) -> None:
-    directories = trees.make(key(), 0)
+def test_a_touched_tree_is_never_used_again(trees: TreePool, tmp_path: Path, touch: str) -> None:
+    directories = trees.create(key(), 0)
     scratch = Path(directories.scratch)
     match touch:
         case "file":
@@ -90,8 +92,8 @@ def test_a_touched_tree_is_never_used_again(trees: Trees, tmp_path: Path, touch:
     assert not spares(tmp_path)
 
 
-def test_a_file_that_came_and_went_is_a_touch_too(trees: Trees, tmp_path: Path) -> None:
-    directories = trees.make(key(), 0)
+def test_a_file_that_came_and_went_is_a_touch_too(trees: TreePool, tmp_path: Path) -> None:
+    directories = trees.create(key(), 0)
     before = Path(directories.work).stat().st_ctime_ns
 
     def come_and_go() -> bool:
@@ -106,21 +108,21 @@ def test_a_file_that_came_and_went_is_a_touch_too(trees: Trees, tmp_path: Path) 
     assert not spares(tmp_path)
 
 
-def test_trees_of_an_earlier_life_are_not_trusted(trees: Trees, tmp_path: Path) -> None:
-    trees.make(key(), 0)
+def test_trees_of_an_earlier_life_are_not_trusted(trees: TreePool, tmp_path: Path) -> None:
+    trees.create(key(), 0)
     trees.discard(key())
     eventually_sync(lambda: spares(tmp_path), what="a spare tree")
-    later = Trees(Directories(tmp_path, None))
+    later = TreePool(Directories(tmp_path, None))
     later.start()
     assert not spares(tmp_path)
     later.stop()
 
 
 def test_what_forgotten_runs_left_is_removed_at_the_next_start(
-    trees: Trees, tmp_path: Path
+    trees: TreePool, tmp_path: Path
 ) -> None:
-    trees.make(key(1), 0)
-    kept = trees.make(key(2), 1)
+    trees.create(key(1), 0)
+    kept = trees.create(key(2), 1)
     trees.discard_unknown([key(2)])
     eventually_sync(lambda: len(list((tmp_path / "runs").iterdir())) == 1)
     assert Path(kept.root).exists()
@@ -155,8 +157,8 @@ async def put(cache: BlobCache, name: str, size: int) -> Path:
     async def fetch(part: Path) -> None:
         part.write_bytes(b"x" * size)
 
-    with cache.holding([name]):
-        return await cache.need(name, size, fetch)
+    with cache.pin([name]):
+        return await cache.get(name, size, fetch)
 
 
 async def test_the_blob_that_was_unused_longest_goes_first(cache: BlobCache) -> None:
@@ -168,7 +170,7 @@ async def test_the_blob_that_was_unused_longest_goes_first(cache: BlobCache) -> 
 
 
 async def test_a_blob_that_is_held_stays_beyond_the_bound(cache: BlobCache) -> None:
-    with cache.holding(["aa1"]):
+    with cache.pin(["aa1"]):
         held = await put(cache, "aa1", 90)
         await put(cache, "bb2", 90)
         assert held.exists()
@@ -186,10 +188,10 @@ async def test_a_failed_fetch_leaves_the_next_one_its_part(cache: BlobCache) -> 
         seen.append(part.read_bytes())
         part.write_bytes(b"whole")
 
-    with cache.holding(["aa1"]):
+    with cache.pin(["aa1"]):
         with pytest.raises(OSError, match="cut"):
-            await cache.need("aa1", 5, broken)
-        path = await cache.need("aa1", 5, resumed)
+            await cache.get("aa1", 5, broken)
+        path = await cache.get("aa1", 5, resumed)
     assert seen == [b"half"]
     assert path.read_bytes() == b"whole"
 
@@ -203,8 +205,8 @@ async def test_many_who_ask_at_once_fetch_once(cache: BlobCache) -> None:
         part.write_bytes(b"x")
 
     async def ask() -> Any:
-        with cache.holding(["aa1"]):
-            return await cache.need("aa1", 1, fetch)
+        with cache.pin(["aa1"]):
+            return await cache.get("aa1", 1, fetch)
 
     await asyncio.gather(*(ask() for _ in range(5)))
     assert len(fetches) == 1
@@ -228,8 +230,8 @@ def use(fetches: list[Path]) -> Any:
         part.write_bytes(WHOLE)
 
     async def use(cache: BlobCache) -> bytes:
-        with cache.holding([DIGEST]):
-            return (await cache.need(DIGEST, len(WHOLE), fetch)).read_bytes()
+        with cache.pin([DIGEST]):
+            return (await cache.get(DIGEST, len(WHOLE), fetch)).read_bytes()
 
     return use
 

@@ -87,7 +87,7 @@ def test_samples_add_up_whatever_happens_meanwhile(
     for what, amount in steps:
         _happen(desk, order, process, what, amount)
     run_for(desk, order, last_ms / 1000)
-    if not desk.core.telling.link:
+    if not desk.core.outbox.session:
         desk.attach()
     ran_ms = (desk.clock.now().boot_ns - begun_ns) // MS
     desk.exits(process, cpu_ms=10**9)
@@ -109,9 +109,9 @@ def _happen(desk: Desk, order: Any, process: Any, what: str, amount: int) -> Non
             run_for(desk, order, amount / 1000)
         case "step":
             desk.clock.step_utc(amount - 200_000)
-        case "away" if desk.core.telling.link:
+        case "away" if desk.core.outbox.session:
             desk.tell(RegionDown(session=desk.link))
-        case "back" if not desk.core.telling.link:
+        case "back" if not desk.core.outbox.session:
             desk.attach()
         case "restart":
             desk.restart()

@@ -14,7 +14,7 @@ from edge_agent.fingerprint.model import (
     Cpu,
     Deployment,
     DeviceCondition,
-    DeviceFault,
+    DeviceFailure,
     Disk,
     Ecc,
     Found,
@@ -60,7 +60,7 @@ GPU = NvidiaDevice(
 )
 
 
-def with_devices(*devices: NvidiaDevice, faults: tuple[DeviceFault, ...] = ()) -> NodeProbes:
+def with_devices(*devices: NvidiaDevice, faults: tuple[DeviceFailure, ...] = ()) -> NodeProbes:
     inventory = NvidiaInventory("550.54.15", (12, 4), devices, faults)
     return replace(PROBES, nvidia=Found(inventory, "nvml"))
 
@@ -130,7 +130,7 @@ def test_a_device_that_cannot_tell_its_health_is_not_called_sick() -> None:
 
 
 def test_a_lost_device_is_not_advertised_and_is_named_among_the_findings() -> None:
-    lost = DeviceFault("GPU-b", DeviceCondition.LOST, "GPU is lost", "nvmlDeviceGetName")
+    lost = DeviceFailure("GPU-b", DeviceCondition.LOST, "GPU is lost", "nvmlDeviceGetName")
     capability = node_capability(with_devices(GPU, faults=(lost,)))
     assert [device.uuid for device in capability.devices] == ["GPU-a"]
     assert capability.probe_details["nvidia/GPU-b"] == "LOST: GPU is lost (nvmlDeviceGetName)"

@@ -47,7 +47,7 @@ def test_a_device_is_read_with_all_that_it_tells(
     inventory = run_with_nvml(INVENTORY)["value"]
     assert inventory["driver"] == "550.54.15"
     assert inventory["cuda"] == [12, 4]
-    assert inventory["faults"] == []
+    assert inventory["failures"] == []
     (device,) = inventory["devices"]
     assert device["uuid"] == "GPU-a"
     assert device["name"] == "NVIDIA H100 80GB HBM3"
@@ -133,17 +133,17 @@ def test_a_device_lost_after_any_call_is_a_fault_and_hides_no_other(
     known = [device["uuid"] for device in inventory["devices"]]
     assert "GPU-b" in known
     if "GPU-a" not in known:
-        (fault,) = inventory["faults"]
-        assert fault["condition"] == "LOST"
-        assert fault["device"] == ("index 0" if calls < 2 else "GPU-a")
-        assert fault["source"].startswith("nvml")
+        (failure,) = inventory["failures"]
+        assert failure["condition"] == "LOST"
+        assert failure["device"] == ("index 0" if calls < 2 else "GPU-a")
+        assert failure["source"].startswith("nvml")
 
 
 def test_the_calls_of_the_lost_device_test_reach_to_the_end_of_the_inventory(
     run_with_nvml: RunWithNvml, nvml_state: Path
 ) -> None:
     write_state(nvml_state, [gpu_a(lost_after=16)])
-    assert run_with_nvml(INVENTORY)["value"]["faults"] == []
+    assert run_with_nvml(INVENTORY)["value"]["failures"] == []
 
 
 @pytest.mark.parametrize(
@@ -161,7 +161,7 @@ def test_a_device_that_cannot_be_used_is_a_typed_fault(
     write_state(nvml_state, [gpu_a(errors={function: code})])
     inventory = run_with_nvml(INVENTORY)["value"]
     assert inventory["devices"] == []
-    assert inventory["faults"][0]["condition"] == condition
+    assert inventory["failures"][0]["condition"] == condition
 
 
 def test_a_part_that_may_not_be_read_is_denied_and_the_device_stays(

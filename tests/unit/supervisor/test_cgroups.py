@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from edge_agent.supervisor.machine.cgroup import CgroupFs, Group, Mount, read_mounts
-from edge_agent.supervisor.machine.cgroup_v1 import HELD, RESIDUE_BYTES, BackendV1
+from edge_agent.supervisor.machine.cgroup_v1 import MAX_IDLE, RESIDUE_BYTES, BackendV1
 from edge_agent.supervisor.machine.cgroup_v2 import BackendV2
 from edge_agent.supervisor.machine.containment import detect, machine_mounts
 from edge_agent.supervisor.report import Usage
@@ -271,7 +271,7 @@ def test_a_v1_group_that_was_killed_can_not_fork_and_is_not_held(
 
 
 def test_no_more_than_a_bound_of_v1_groups_is_held(real_v1: BackendV1) -> None:
-    groups = [real_v1.create(f"g{n}", Limits(pids=n + 1)) for n in range(HELD + 3)]
-    assert [real_v1.release(group) for group in groups] == [None] * (HELD + 3)
-    assert len(real_v1.existing()) == HELD
+    groups = [real_v1.create(f"g{n}", Limits(pids=n + 1)) for n in range(MAX_IDLE + 3)]
+    assert [real_v1.release(group) for group in groups] == [None] * (MAX_IDLE + 3)
+    assert len(real_v1.existing()) == MAX_IDLE
     assert "g0" not in real_v1.existing()

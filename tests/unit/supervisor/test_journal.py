@@ -155,7 +155,7 @@ def test_a_forgotten_run_leaves_its_fence_and_fences_only_rise(tmp_path: Path) -
     for n, sub in ((3, 1), (2, 9)):
         run = run_of(n, ENDED)
         journal.save(run)
-        journal.forget("projects/p/tasks/t/runs/1", Token(1, n, sub), run.mark)
+        journal.purge("projects/p/tasks/t/runs/1", Token(1, n, sub), run.mark)
     journal.write(durable=False)
     kept = journal.load()
     assert kept.runs == []

@@ -106,7 +106,7 @@ def test_a_log_that_has_grown_is_rewritten_and_a_disk_without_room_puts_it_off(
     box.journal.rewrite((), {})
     with monkeypatch.context() as patch:
         patch.setattr("os.rename", lambda *_: (_ for _ in ()).throw(OSError(28, "No space")))
-        while not box.journal.bulky:
+        while not box.journal.needs_rewrite:
             box.outbox.save(Save(KEY, durable=True))
             assert box.commit(RUNS) == ([], None)
             if box.log.stat().st_size > 2_000:

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from edge_agent.supervisor import protocol
 from edge_agent.supervisor.protocol import Framer, Hello, ProtocolError
 from edge_agent.supervisor.report import Ended, RunView, StartFailure
-from edge_agent.supervisor.requests import change_of
+from edge_agent.supervisor.requests import parse_change
 from edge_agent.supervisor.spec import Limits, StartSpec, Token, read_start, read_stop, task_of
 
 SPEC = StartSpec(
@@ -93,7 +93,7 @@ def test_a_stop_without_a_field_names_it(field: str) -> None:
 )
 def test_a_bad_extend_names_the_field(body: dict[str, Any], field: str) -> None:
     with pytest.raises(ProtocolError) as refused:
-        change_of("extend", body, 1)
+        parse_change("extend", body, 1)
     assert refused.value.field == field
 
 
@@ -134,13 +134,13 @@ def test_anything_but_an_object_is_malformed(line: bytes) -> None:
 def test_both_sides_speak_the_newest_version_that_both_know(
     offered: list[int], agreed: int
 ) -> None:
-    assert protocol.agree_version(offered) == agreed
+    assert protocol.negotiate_version(offered) == agreed
 
 
 @pytest.mark.parametrize("offered", [[2, 3], [0, 0], None, [1], ["1", "1"], [True, True]])
 def test_no_common_version_is_refused(offered: Any) -> None:
     with pytest.raises(ProtocolError):
-        protocol.agree_version(offered)
+        protocol.negotiate_version(offered)
 
 
 def test_reports_come_out_of_the_wire_as_they_went_in() -> None:

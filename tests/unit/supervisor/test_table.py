@@ -152,7 +152,7 @@ def test_what_does_not_die_within_t_kill_is_reported_and_blocks_its_successor() 
     ended = table.runs[new].ended
     assert ended is not None
     assert ended.start_failure == StartFailure(
-        "predecessor", "EBUSY", "the run that this one replaces does not die"
+        "predecessor", "EBUSY", "the previous run of the task could not be killed"
     )
     table.handle(Exited(old, None, 9, 0, 0), 20_000 * MS)
     table.handle(Swept(old, 0, 0, FINAL), 20_000 * MS)
@@ -337,10 +337,10 @@ def test_only_an_ended_run_can_be_forgotten_and_its_fence_stays() -> None:
     assert refusal(table.handle(Purge(key_of(), 1), 0)) == protocol.NOT_ENDED
     table.handle(Exited(key_of(), 0, None, 0, 0), 0)
     table.handle(Swept(key_of(), 0, 0, FINAL), 0)
-    assert Reply(1, {"forgotten": True}) in table.handle(Purge(key_of(), 1), 0)
+    assert Reply(1, {"purged": True}) in table.handle(Purge(key_of(), 1), 0)
     assert table.runs == {}
     assert refusal(table.handle(Start(admission(key_of()), 1), 0)) == protocol.STALE_TOKEN
-    assert table.handle(Purge(key_of(), 1), 0) == [Reply(1, {"forgotten": False})]
+    assert table.handle(Purge(key_of(), 1), 0) == [Reply(1, {"purged": False})]
 
 
 def test_the_table_and_the_fences_are_bounded() -> None:

@@ -1,0 +1,173 @@
+"""Move a run through its phases: store each change, report it, and request the work it needs.
+
+`commands` and `processes` decide when a transition happens. This module carries it out.
+"""
+
+from collections.abc import Mapping
+
+from edge_agent.domain import usage
+from edge_agent.domain.checkpointing import CheckpointScheduler, with_offer
+from edge_agent.domain.events import (
+    CancelStaging,
+    Collect,
+    Collected,
+    ProcessEnd,
+    PurgeRun,
+    RunKey,
+    Stage,
+    StopProcess,
+)
+from edge_agent.domain.outbox import Outbox
+from edge_agent.domain.run import End, NodeRun, Phase, Stop, after_boot, transition
+from edge_agent.domain.snapshot import Exit
+from edge_agent.domain.state import RunStore, Step
+from intertie.model.states import Outcome
+from intertie.values import changed
+
+
+class RunLifecycle:
+    """Applies phase transitions, and tracks which runs are being staged or collected."""
+
+    def __init__(
+        self, step: Step, store: RunStore, outbox: Outbox, checkpoints: CheckpointScheduler
+    ) -> None:
+        self._step = step
+        self._store = store
+        self._outbox = outbox
+        self._checkpoints = checkpoints
+        self._staging: set[RunKey] = set()
+        self._collecting: set[RunKey] = set()
+
+    def update(self, run: NodeRun) -> None:
+        """Store the new state of a run and report it to the region."""
+        self._store.put(run)
+        self._outbox.flush(run)
+
+    def stage(self, run: NodeRun) -> None:
+        """Request the download of the run's files and checkpoint, unless it is in progress."""
+        assert run.phase is Phase.STAGING, f"{run.key} is {run.phase}"
+        if run.key not in self._staging:
+            self._staging.add(run.key)
+            self._step.emit(Stage(run.key, self._store.commands[run.key], run.slot))
+
+    def finish_staging(self, key: RunKey) -> NodeRun | None:
+        """Record that staging is over. Return the run if it is still waiting for the result."""
+        self._staging.discard(key)
+        run = self._store.runs.get(key)
+        return run if run is not None and run.phase is Phase.STAGING else None
+
+    def mark_running(self, run: NodeRun) -> None:
+        """Record that the program is running, and start taking checkpoints."""
+        if run.phase is Phase.STARTING:
+            run = transition(run, Phase.RUNNING)
+        self.update(run)
+        if run.phase is Phase.RUNNING:
+            self._checkpoints.on_running(run)
+
+    def mark_unkillable(self, run: NodeRun) -> None:
+        """Report that the run's processes survived SIGKILL."""
+        self._outbox.send_unkillable(run)
+
+    def stop_process(self, run: NodeRun, stop: Stop) -> None:
+        """Ask the task driver to stop a run. A shorter notice speeds up a stop in progress."""
+        reason = stop.reason[:200] or "1"
+        self._step.emit(StopProcess(key=run.key, n=run.n, reason=reason, notice_ms=stop.notice_ms))
+
+    def record_usage(
+        self, run: NodeRun, run_ms: int, cpu_ms: int, memory_peak: int, *, final: bool
+    ) -> NodeRun:
+        """Store new usage samples (see `usage.cut`). The caller must store the returned run."""
+        updated, samples = usage.cut(run, run_ms, cpu_ms, memory_peak, final=final)
+        self._outbox.add_samples(samples)
+        return updated
+
+    def end_unstarted(self, run: NodeRun, evidence: Mapping[str, str], message: str = "") -> None:
+        """End a run that never had a process, with zero run time and an empty final sample."""
+        now_ms = self._step.now.utc_ms
+        assert not run.sampled_ms, f"{run.key} has samples"
+        assert run.end is None, f"{run.key} has already ended"
+        if run.key in self._staging:
+            self._staging.remove(run.key)
+            self._step.emit(CancelStaging(run.key))
+        run = transition(run, Phase.ENDED, started_ms=now_ms)
+        run = self.record_usage(run, run_ms=0, cpu_ms=0, memory_peak=0, final=True)
+        end = End(at_ms=now_ms, run_ms=0, evidence=evidence, message=message)
+        self.update(changed(run, end=end, started_ms=0))
+
+    def end(self, run: NodeRun, process_end: ProcessEnd, run_ms: int) -> None:
+        """End a run whose processes are verified dead: record its final usage, then collect."""
+        self._checkpoints.on_exit(run.key)
+        evidence = dict(process_end.evidence)
+        if run.stop is not None and run.stop.outcome is Outcome.SUPERSEDED:
+            evidence["superseded"] = "1"
+        if not run.started_ns:
+            self.end_unstarted(run, evidence, process_end.message)
+            return
+        assert run.end is None, f"{run.key} has already ended"
+        run_ms = max(run.sampled_ms, run_ms)
+        cpu_ms = max(run.sampled_cpu_ms, process_end.cpu_ms)
+        run = self.record_usage(run, run_ms, cpu_ms, process_end.memory_peak, final=True)
+        assert run.sampled_ms == run_ms, f"{run.key}: sampled {run.sampled_ms} of {run_ms} ms"
+        end = End(
+            at_ms=run.started_ms + run_ms,
+            run_ms=run_ms,
+            exit_code=process_end.exit_code,
+            signal=process_end.signal,
+            evidence=evidence,
+            message=process_end.message,
+        )
+        collects = "superseded" not in evidence and self._may_have_files(run, process_end)
+        run = transition(run, Phase.COLLECTING if collects else Phase.ENDED, end=end)
+        run = after_boot(run, self._step.now.boot_id)
+        self._store.put(run)
+        if collects:
+            self.collect(run)
+        self._outbox.flush(run)
+
+    def _may_have_files(self, run: NodeRun, end: ProcessEnd) -> bool:
+        command = self._store.commands[run.key]
+        # These are collected even if the directory is empty: a gang needs a snapshot from every
+        # rank, and a failed restore must be reported.
+        needs_snapshot = command.nodes > 1 or command.checkpoint is not None
+        return bool(
+            command.outputs or end.has_outputs or end.log_bytes or needs_snapshot or end.lost
+        )
+
+    def collect(self, run: NodeRun) -> None:
+        """Request the upload of outputs, logs and the final snapshot, unless it is in progress."""
+        end = run.end
+        assert end is not None, f"{run.key} has not ended"
+        assert run.phase is Phase.COLLECTING, f"{run.key} is {run.phase}"
+        if run.key in self._collecting:
+            return
+        self._collecting.add(run.key)
+        forced = not end.evidence.keys().isdisjoint({"oom", "disk", "lost", "unkillable"})
+        exit_ = Exit(at_ms=end.at_ms, code=end.exit_code, signal=end.signal, forced=forced)
+        command, snapshot = self._store.commands[run.key], self._checkpoints.next_request(run)
+        self._step.emit(Collect(run.key, command, run.slot, snapshot, exit_))
+
+    def on_collected(self, event: Collected) -> None:
+        """Report the end of a run, now that its outputs and logs are stored in the region."""
+        self._collecting.discard(event.key)
+        run = self._store.runs.get(event.key)
+        if run is None or run.phase is not Phase.COLLECTING:
+            return
+        end = run.end
+        assert end is not None, f"{run.key} has not ended"
+        if event.saved is not None and event.saved.step > run.saved_step:
+            run = with_offer(run, event.saved)
+        evidence = dict(end.evidence)
+        if event.output_error and end.succeeded:
+            evidence["output"] = event.output_error
+        if event.warning:
+            evidence["output_warning"] = event.warning
+        if event.tail and not end.succeeded:
+            evidence["tail"] = event.tail
+        end = changed(end, outputs=event.outputs, logs=event.logs, evidence=evidence)
+        self.update(transition(run, Phase.ENDED, end=end))
+
+    def purge(self, run: NodeRun) -> None:
+        """Delete an ended run from the journal, the supervisor and the disk."""
+        self._store.erase(run)
+        self._outbox.purge(run.key)
+        self._step.emit(PurgeRun(run.key, run.n))

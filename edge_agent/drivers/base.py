@@ -1,0 +1,41 @@
+"""The task driver interface, modelled on Nomad's task drivers."""
+
+from typing import Protocol
+
+from edge_agent.domain.events import (
+    ExtendDeadline,
+    MeasureUsage,
+    PurgeRun,
+    StartProcess,
+    StopProcess,
+)
+
+
+class TaskDriver(Protocol):
+    """Runs the processes of tasks.
+
+    No method blocks or returns a result. A driver is created with an `EventSink` and posts its
+    results there. It also posts `ProcessUpdated` whenever a run starts or ends, which takes the
+    place of a `wait` call. It reports an end only after all processes of the run are dead.
+
+    A driver may drop requests while it is disconnected. After it reconnects it posts
+    `SupervisorUp`, and the core repeats the requests that are still needed.
+    """
+
+    def start(self, request: StartProcess) -> None:
+        """Run `request.command.execution`. Posts `ProcessUpdated` or `StartRejected`."""
+
+    def stop(self, request: StopProcess) -> None:
+        """Stop a run. Posts `ProcessUpdated` or `StopTargetMissing`."""
+
+    def stats(self, request: MeasureUsage) -> None:
+        """Measure the resource usage of a run. Posts `UsageMeasured` if it succeeds."""
+
+    def extend_deadline(self, request: ExtendDeadline) -> None:
+        """Extend the deadline of all `move` runs. It is enforced even if the agent dies."""
+
+    def destroy(self, request: PurgeRun) -> None:
+        """Delete the driver's record of an ended run."""
+
+    def recover(self) -> None:
+        """Post `SupervisorUp` with all runs of the driver, for a core that was just reloaded."""

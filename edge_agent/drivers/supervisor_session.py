@@ -1,0 +1,182 @@
+"""Keep a connection to the supervisor open, and start a supervisor if none is running."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from edge_agent.domain.events import (
+    EventSink,
+    Process,
+    ProcessUpdated,
+    RunKey,
+    SupervisorDown,
+    SupervisorUp,
+)
+from edge_agent.drivers import translate
+from edge_agent.drivers.supervisor_client import SupervisorClient
+from edge_agent.drivers.supervisor_process import SupervisorProcess
+from edge_agent.staging.directories import Directories
+from edge_agent.supervisor import protocol
+from edge_agent.supervisor.protocol import Hello, ProtocolError
+from edge_agent.supervisor.report import RunView
+from intertie.telemetry.logs import logger
+from intertie.values import changed
+
+_MIN_BACKOFF_S = 0.02
+_MAX_BACKOFF_S = 1.0
+_PING_INTERVAL_S = 10.0
+_TIMEOUT_S = 10.0
+_MOUNT_REMEDY = "Run the agent as root, with the right to mount; see docs/security.md."
+_log = logger(__name__)
+
+Request = Callable[[SupervisorClient], Awaitable[None]]
+
+
+class SupervisorSession:
+    """The connection that task drivers use. Not thread-safe.
+
+    It posts `SupervisorUp` with all runs after each connect, `ProcessUpdated` for each
+    notification, and `SupervisorDown` when the connection is lost.
+    """
+
+    def __init__(
+        self, process: SupervisorProcess, directories: Directories, post: EventSink
+    ) -> None:
+        self._process = process
+        self._directories = directories
+        self._post = post
+        self._client: SupervisorClient | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._requests: set[asyncio.Task[None]] = set()
+        self.listed_runs: frozenset[RunKey] = frozenset()
+        """The runs that the supervisor listed at the last connect."""
+        self.hello: Hello | None = None
+        self.is_up = asyncio.Event()
+
+    @property
+    def incarnation(self) -> str:
+        """`JOURNAL_ID/START_TIME` of the most recently connected supervisor.
+
+        A new incarnation with the same journal proves that the previous one's runs are dead.
+        """
+        return f"{self.journal}/{self.hello.started_boot_ns}" if self.hello else ""
+
+    @property
+    def journal(self) -> str:
+        """The ID of that supervisor's journal, or its boot ID if it does not report one."""
+        return (self.hello.journal or self.hello.boot_id) if self.hello else ""
+
+    def start(self) -> None:
+        """Start connecting in the background."""
+        self._task = asyncio.create_task(self._run(), name="supervisor")
+
+    async def wait_ready(self) -> None:
+        """Wait for the first connection. Raises as `SupervisorProcess.ensure_running` does."""
+        assert self._task is not None, "not started"
+        up = asyncio.create_task(self.is_up.wait())
+        try:
+            await asyncio.wait((up, self._task), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            up.cancel()
+        if self._task.done():
+            self._task.result()
+
+    async def wait_stopped(self) -> None:
+        """Wait until the session stops, and raise its error if it failed."""
+        assert self._task is not None, "not started"
+        await asyncio.wait((self._task,))
+        if not self._task.cancelled():
+            self._task.result()
+
+    async def stop(self) -> None:
+        """Disconnect. The supervisor and its tasks keep running."""
+        tasks = [*self._requests, *([self._task] if self._task is not None else [])]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        if self._client is not None:
+            self._client.close()
+
+    def reconnect(self) -> None:
+        """Close the connection, so that the next one lists all runs again."""
+        if self._client is not None:
+            self._client.close()
+
+    def submit(self, request: Request) -> None:
+        """Run a request in the background, or drop it if no supervisor is connected."""
+        if self._client is None:
+            return
+        task = asyncio.create_task(_run_request(request, self._client))
+        self._requests.add(task)
+        task.add_done_callback(self._requests.discard)
+
+    def post_update(self, view: RunView) -> None:
+        """Post the state of a run to the core."""
+        self._post(ProcessUpdated(self._to_process(view)))
+
+    async def _run(self) -> None:
+        backoff_s = _MIN_BACKOFF_S
+        while True:
+            try:
+                await self._serve()
+                backoff_s = _MIN_BACKOFF_S
+            except (OSError, TimeoutError):
+                self._process.ensure_running()
+            except ProtocolError as error:
+                _log.error("cannot use the supervisor", reason=error.reason, error=error.message)
+                backoff_s = _MAX_BACKOFF_S
+            await asyncio.sleep(backoff_s)
+            backoff_s = min(backoff_s * 1.5, _MAX_BACKOFF_S)
+
+    async def _serve(self) -> None:
+        """Connect, post the list of runs, and return when the connection closes."""
+        async with asyncio.timeout(_TIMEOUT_S):
+            client, hello = await SupervisorClient.connect(
+                self._process.socket_path, self.post_update
+            )
+        try:
+            async with asyncio.timeout(_TIMEOUT_S):
+                body = await client.request("list")
+            processes = [self._to_process(RunView.from_body(each)) for each in body["runs"]]
+            self._client, self.hello = client, hello
+            self.listed_runs = frozenset(process.key for process in processes)
+            listed = tuple(changed(p, slot=self._directories.slot(p.key)) for p in processes)
+            self._post(SupervisorUp(incarnation=self.incarnation, processes=listed))
+            self.is_up.set()
+            _log.info(
+                "supervisor connected", pid=hello.pid, backend=hello.backend, runs=len(processes)
+            )
+            if protocol.OWN_MOUNTS not in hello.features:
+                _log.warning("tasks share /tmp, /dev/shm and device files", remedy=_MOUNT_REMEDY)
+            await _ping_until_closed(client)
+        finally:
+            client.close()
+            if self._client is client:
+                self._client = None
+                self.is_up.clear()
+                self._post(SupervisorDown())
+                _log.warning("supervisor disconnected", pid=hello.pid)
+            self._process.reap()
+
+    def _to_process(self, view: RunView) -> Process:
+        process = translate.to_process(view)
+        if process.end is None or not self._directories.has_outputs(process.key):
+            return process
+        return changed(process, end=changed(process.end, has_outputs=True))
+
+
+async def _ping_until_closed(client: SupervisorClient) -> None:
+    while not client.closed.done():
+        await asyncio.wait({client.closed}, timeout=_PING_INTERVAL_S)
+        if not client.closed.done():
+            async with asyncio.timeout(_TIMEOUT_S):
+                await client.request("status")
+
+
+async def _run_request(request: Request, client: SupervisorClient) -> None:
+    # The coroutine is created here, so that a task cancelled before it starts does not leak one.
+    try:
+        await request(client)
+    except OSError:
+        return  # The connection was lost. The core reconciles after the next connect.
+    except ProtocolError as error:
+        _log.info("supervisor rejected a request", reason=error.reason, error=error.message)
