@@ -141,7 +141,9 @@ class Application(BaseApplication):
     async def ended(self) -> None:
         """Wait until the commit loop stops or leadership is lost, and raise the cause."""
         assert self._commit_loop is not None, "not started"
-        store_timeout_s = self.config.replicas.store_away / 1000 if self.config.is_shared else None
+        store_timeout_s = (
+            self.config.replicas.store_timeout / 1000 if self.config.is_shared else None
+        )
         await wait_stopped(self._commit_loop, store_timeout_s)
 
     async def stop(self) -> None:
@@ -217,14 +219,14 @@ class Application(BaseApplication):
             origins.keys,
             on_fork=lambda: self._alarm("log_fork"),
             on_corruption=lambda: self._alarm("log_changed"),
-            max_uncosigned=config.mirror.ahead,
+            max_uncosigned=config.mirror.max_uncosigned,
         )
         await mirror.start()
         tasks = TaskReader(commit_loop, self._clock)
         blobs = BlobStore(config.blobs_url, limits=config.blob.as_limits())
         egress = self._egress()
         blob_access = BlobAccess(
-            commit_loop, tasks, blobs, self._clock, config.blob.keep, egress.may_send
+            commit_loop, tasks, blobs, self._clock, config.blob.retention, egress.may_send
         )
         await blob_access.adopt()
         new_server = partial(

@@ -50,10 +50,10 @@ class TimingSection(Section):
         default=of_text("12s"),
         description="Time without messages after which a region's tasks are shown as UNKNOWN.",
     )
-    offer_wait: Millis = Field(
+    offer_timeout: Millis = Field(
         default=of_text("1s"), gt=0, description="How long a routing round waits for offers."
     )
-    hold: Millis = Field(
+    offer_hold: Millis = Field(
         default=of_text("3s"),
         description="How long a region reserves the resources that it offers.",
     )
@@ -65,7 +65,7 @@ class TimingSection(Section):
         gt=0,
         description="Age after which a round-trip measurement between regions is discarded.",
     )
-    digest_every: Millis = Field(
+    inventory_interval: Millis = Field(
         default=of_text("60s"),
         gt=0,
         description="Interval at which the federation and a region compare their run inventories.",
@@ -90,12 +90,12 @@ class TimingSection(Section):
             )
         if self.summary_max_age < 2 * self.heartbeat:
             raise ValueError("summary_max_age must be at least 2 heartbeats")
-        if self.hold <= self.offer_wait:
+        if self.offer_hold <= self.offer_timeout:
             raise ValueError(
                 "offer_hold must be longer than offer_timeout, or offers expire before they are "
                 "accepted"
             )
-        if self.grant_ahead < 2 * self.digest_every:
+        if self.grant_ahead < 2 * self.inventory_interval:
             raise ValueError(
                 "grant_ahead must be at least twice inventory_interval, at which grants are renewed"
             )
@@ -107,10 +107,10 @@ class TimingSection(Section):
             lease_ms=self.lease,
             delta_ms=self.delta,
             unknown_after_ms=self.unknown_after,
-            offer_wait_ms=self.offer_wait,
-            hold_ms=self.hold,
+            offer_wait_ms=self.offer_timeout,
+            hold_ms=self.offer_hold,
             summary_max_age_ms=self.summary_max_age,
-            inventory_interval_ms=self.digest_every,
+            inventory_interval_ms=self.inventory_interval,
             grant_ahead_ms=self.grant_ahead,
         )
 
@@ -134,25 +134,25 @@ class BlobSection(Section):
     max_size: Bytes = Field(
         default=1 << 40, gt=0, description="Maximum size of a blob, such as `4GiB`."
     )
-    unfinished: int = Field(
+    max_pending_uploads: int = Field(
         default=1_000, gt=0, description="Maximum number of unfinished uploads per identity."
     )
-    unfinished_size: Bytes = Field(
+    max_pending_size: Bytes = Field(
         default=1 << 40,
         gt=0,
         description="Maximum total size of the unfinished uploads of one identity.",
     )
-    give_up_after: Millis = Field(
+    upload_timeout: Millis = Field(
         default=of_text("1d"),
         gt=0,
         description="Idle time after which an unfinished upload is deleted.",
     )
-    keep: Millis = Field(
+    retention: Millis = Field(
         default=of_text("14d"),
         gt=0,
         description="How long a blob that no live task needs is kept after it was last uploaded or requested.",
     )
-    collect_every: Millis = Field(
+    gc_interval: Millis = Field(
         default=of_text("1h"),
         gt=0,
         description="Interval at which expired blobs and uploads are deleted.",
@@ -160,11 +160,11 @@ class BlobSection(Section):
 
     @model_validator(mode="after")
     def _check_consistency(self) -> "BlobSection":
-        if self.unfinished_size < self.max_size:
+        if self.max_pending_size < self.max_size:
             raise ValueError(
                 "max_pending_size must be at least max_size, or the largest blob cannot be uploaded"
             )
-        if self.keep < _MIN_BLOB_RETENTION_MS:
+        if self.retention < _MIN_BLOB_RETENTION_MS:
             raise ValueError(
                 "retention must be at least 10 minutes, so that a blob lasts until its task is "
                 "submitted"
@@ -175,8 +175,8 @@ class BlobSection(Section):
         """Convert to the blob store's limits."""
         return BlobLimits(
             max_blob_bytes=self.max_size,
-            max_owner_uploads=self.unfinished,
-            max_owner_bytes=self.unfinished_size,
+            max_owner_uploads=self.max_pending_uploads,
+            max_owner_bytes=self.max_pending_size,
         )
 
 
@@ -201,7 +201,7 @@ class RetentionSection(Section):
 class MirrorSection(Section):
     """The mirror of the regions' metering logs."""
 
-    ahead: int = Field(
+    max_uncosigned: int = Field(
         default=100_000,
         ge=MAX_PUSH,
         description=(
@@ -229,7 +229,7 @@ class ReplicasSection(Section):
             "other replica that ever started must satisfy a task's residency."
         ),
     )
-    store_away: Millis = Field(
+    store_timeout: Millis = Field(
         default=of_text("30s"),
         gt=0,
         description="Time without a response from the store after which the leader steps down.",

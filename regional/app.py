@@ -230,8 +230,8 @@ class Application(BaseApplication):
             log,
             self._clock,
             self._ids,
-            batch_delay_ms=config.log.group,
-            batch_size=config.log.records,
+            batch_delay_ms=config.log.batch_delay,
+            batch_size=config.log.batch_size,
             heartbeat_ms=config.log.heartbeat,
             on_append=self._on_append,
             alarm=self._alarm,
@@ -285,7 +285,7 @@ class Application(BaseApplication):
             commit_loop,
             self.nodes,
             jurisdiction=config.jurisdiction,
-            hello_timeout_s=config.timing.hello / 1000,
+            hello_timeout_s=config.timing.hello_timeout / 1000,
             idle_timeout_s=config.timing.unknown_after / 1000,
         )
         pool = PoolServicer(
@@ -365,7 +365,7 @@ class Application(BaseApplication):
             on_beacons=self._network.set_beacons,
             on_bans=audited_ban_handler(self._federation_bans, trail, self._clock),
         )
-        hello_timeout_s = config.timing.hello / 1000
+        hello_timeout_s = config.timing.hello_timeout / 1000
         self._clients = [
             FederationClient(target, self._federation_name, deps, hello_timeout_s=hello_timeout_s)
             for target in config.federation.targets
@@ -430,7 +430,7 @@ class Application(BaseApplication):
     def _on_fork(self) -> None:
         self._alarm("log_fork")
         if self._sequencer is not None:
-            self._sequencer.halt_after_fork()
+            self._sequencer.stop_after_fork()
         self._connect()
 
     def _federation_state(self) -> FederationState:

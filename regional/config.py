@@ -161,7 +161,7 @@ class TimingSection(Section):
         gt=0,
         description="Time without messages after which a node is shown as UNKNOWN.",
     )
-    summary: Millis = Field(
+    summary_interval: Millis = Field(
         default=of_text("2s"),
         gt=0,
         description="Interval between pool summaries sent to the federation.",
@@ -179,7 +179,7 @@ class TimingSection(Section):
             "for the same time."
         ),
     )
-    hello: Millis = Field(
+    hello_timeout: Millis = Field(
         default=of_text("10s"), gt=0, description="Timeout for the first message of a session."
     )
 
@@ -187,12 +187,12 @@ class TimingSection(Section):
 class LogSection(Section):
     """The metering log."""
 
-    group: Millis = Field(
+    batch_delay: Millis = Field(
         default=of_text("200ms"),
         ge=0,
         description="How long records are batched for one log checkpoint.",
     )
-    records: int = Field(
+    batch_size: int = Field(
         default=1_000, ge=1, le=1_000, description="Maximum records per transaction."
     )
     heartbeat: Millis = Field(
@@ -205,12 +205,12 @@ class LogSection(Section):
 class BlobSection(Section):
     """Retention of blobs that nodes and operators upload."""
 
-    give_up_after: Millis = Field(
+    upload_timeout: Millis = Field(
         default=of_text("1d"),
         gt=0,
         description="Idle time after which an unfinished upload is deleted.",
     )
-    keep: Millis = Field(
+    retention: Millis = Field(
         default=of_text("14d"),
         ge=of_text("1d"),
         description=(
@@ -218,7 +218,7 @@ class BlobSection(Section):
             "and checkpoints are kept as long as their run."
         ),
     )
-    collect_every: Millis = Field(
+    gc_interval: Millis = Field(
         default=of_text("1h"),
         gt=0,
         description="Interval at which expired blobs and uploads are deleted.",
@@ -252,13 +252,13 @@ class BeaconSection(Section):
         default="",
         description="host:port at which other regions reach the beacon. Default: `beacon.listen`.",
     )
-    per_second: int = Field(
+    max_echo_rate: int = Field(
         default=400,
         ge=4,
         le=100_000,
         description="Maximum echoes per second. One host may use a quarter of them.",
     )
-    every: Millis = Field(
+    interval: Millis = Field(
         default=of_text("5s"), ge=100, description="Average interval between probes of each beacon."
     )
     timeout: Millis = Field(
@@ -270,7 +270,7 @@ class BeaconSection(Section):
     window: int = Field(
         default=60, ge=1, le=10_000, description="Number of recent probes used for percentiles."
     )
-    keep: Millis = Field(
+    max_age: Millis = Field(
         default=of_text("10m"), gt=0, description="Age after which a probe is discarded."
     )
     via: dict[str, str] = Field(
@@ -363,7 +363,7 @@ class Config(ServiceSettings):
             delta_ms=timing.delta,
             drift=timing.drift,
             unknown_after_ms=timing.unknown_after,
-            summary_every_ms=timing.summary,
+            summary_every_ms=timing.summary_interval,
             notice_ms=timing.notice,
             gang_hold_ms=timing.gang_hold,
         )
@@ -384,7 +384,7 @@ class Config(ServiceSettings):
         return tuple(Key.parse(text) for text in self.federation.witnesses)
 
     @model_validator(mode="after")
-    def _fit_together(self) -> Self:
+    def _check_consistency(self) -> Self:
         timing = self.timing
         if timing.heartbeat * 3 > timing.agent_lease:
             message = (

@@ -27,7 +27,7 @@ async def wait_stopped(commit_loop: CommitLoop, store_timeout_s: float | None) -
     """Wait until the commit loop stops or leadership is lost, and raise the cause.
 
     Args:
-        pump: The running commit loop.
+        commit_loop: The running commit loop.
         store_timeout_s: Time without a response from the store after which the leader steps down.
             None for a single replica.
     """

@@ -122,12 +122,12 @@ def make_sweepers(
     collector = BlobCollector(
         blobs,
         clock,
-        upload_ms=config.blob.give_up_after,
-        keep_ms=config.blob.keep,
+        upload_ms=config.blob.upload_timeout,
+        keep_ms=config.blob.retention,
         let_go=let_go,
     )
     return (
         Sweeper("request ids", Retention(commit_loop.store, clock, REQUESTS).sweep),
-        Sweeper("blobs", collector.sweep, config.blob.collect_every / 1000),
+        Sweeper("blobs", collector.sweep, config.blob.gc_interval / 1000),
         Sweeper("finished tasks", TaskRetention(commit_loop, clock, config.retention.tasks).sweep),
     )

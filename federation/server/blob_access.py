@@ -38,7 +38,7 @@ class BlobAccess:
     """Decides which blobs a caller can access, and which blobs can be deleted.
 
     Args:
-        pump: Commits ownership rows.
+        commit_loop: Commits ownership rows.
         tasks: Provides the blobs that live tasks need.
         blobs: Its per-blob locks keep rows and content consistent.
         clock: Timestamps each use.

@@ -169,7 +169,7 @@ def _task_servicer(deps: ServiceDeps, tasks: TaskReader) -> TaskServicer:
         checkpoints=checkpoints,
         lists=TaskLister(tasks, deps.commit_loop.store, deps.tokens),
         watches=TaskWatcher(deps.event_feed, tasks, deps.tokens, deps.clock),
-        files=FileReader(tasks, deps.event_feed, deps.relay, deps.egress),
+        file_reader=FileReader(tasks, deps.event_feed, deps.relay, deps.egress),
         principal_of=deps.principal_of,
     )
 
@@ -195,16 +195,16 @@ def add_enrollment(
     commit_loop: CommitLoop,
     tasks: TaskReader,
     tokens: Tokens,
-    office: EnrollmentContext,
+    context: EnrollmentContext,
     admit: Admit,
     latencies: LatencyTracker,
 ) -> None:
     """Add EnrollmentService and RegionService to servers that have not started yet."""
-    approvals = Approvals(office, admit)
+    approvals = Approvals(context, admit)
     regions = RegionAdminServicer(
-        commit_loop, tasks, tokens, office.clock, latencies, office, approvals
+        commit_loop, tasks, tokens, context.clock, latencies, context, approvals
     )
-    enrollment = EnrollmentServicer(office, JoinHandler(office, approvals), tokens)
+    enrollment = EnrollmentServicer(context, JoinHandler(context, approvals), tokens)
     for server in servers:
         add_RegionServiceServicer_to_server(regions, server)
         add_EnrollmentServiceServicer_to_server(enrollment, server)

@@ -20,7 +20,12 @@ from intertie.sdk.membership.node_setup import closed_to_others
 Value = str | int | float | bool | list[str]
 Table = Mapping[str, Value]
 
-BEACON: Mapping[str, Value] = {"every": "250ms", "timeout": "2500ms", "window": 20, "keep": "1m"}
+BEACON: Mapping[str, Value] = {
+    "interval": "250ms",
+    "timeout": "2500ms",
+    "window": 20,
+    "max_age": "1m",
+}
 """Probes so often that a change is seen within seconds, and one slow answer of a busy machine is no
 p95; the longest round trip of a plan is in time.
 """
@@ -118,7 +123,7 @@ def region(layout: Layout, description: Description, name: str) -> dict[str, Tab
             "kill": "2s",
             "notice": "2s",
             "unknown_after": "3s",
-            "summary": "1s",
+            "summary_interval": "1s",
         },
         "log": {"heartbeat": "10s"},
         "peer_blobs": {peer: str(layout.process(peer) / "blobs") for peer in own.reads},

@@ -21,7 +21,7 @@ class Egress:
     """Checks reads against the residency policy.
 
     Args:
-        pump: Provides the latest policy that the region has received.
+        commit_loop: Provides the latest policy that the region has received.
         jurisdiction: Location of this region.
         clock: For transfer rules that expire.
     """

@@ -23,7 +23,7 @@ class LogReplayer:
     """Reports a restore to the core and replays the recovered records.
 
     Args:
-        pump: Submits events to the core.
+        commit_loop: Submits events to the core.
         log: The stored log.
         state: The state directory, where `intertie backup restore` leaves a marker file.
         on_done: Called when the log matches the witness and the replay is committed.

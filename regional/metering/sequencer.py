@@ -73,7 +73,7 @@ class Sequencer:
         if self._task is None:
             self._task = asyncio.create_task(self._run(), name="sequencer")
 
-    def halt_after_fork(self) -> None:
+    def stop_after_fork(self) -> None:
         """Stop appending until the process restarts, because the log has forked."""
         if self._task is not None:
             self._task.cancel()

@@ -120,18 +120,18 @@ class LogStore:
         Stops silently at the first missing leaf. Callers that need all leaves must count or hash
         them.
         """
-        at, before = start, -1
-        while before < at < end:
-            before = at
+        at, previous = start, -1
+        while previous < at < end:
+            previous = at
             first = await self._store.list_rows(
                 LEAVES, "", before=_order(at + 1), limit=1, descending=True
             )
             rest = await self._store.list_rows(LEAVES, "", after=_order(at), limit=_ROWS)
             for row in (*first, *rest):
-                begin, leaves = int(row.key), parse_bundle(row.body)
-                if at >= end or begin > at:
+                row_start, leaves = int(row.key), parse_bundle(row.body)
+                if at >= end or row_start > at:
                     break
-                page = leaves[at - begin : end - begin]
+                page = leaves[at - row_start : end - row_start]
                 at += len(page)
                 if page:
                     yield page

@@ -176,4 +176,4 @@ def _node(node: Node, now: Now) -> Condition:
 def _node_runbook(node: Node) -> str:
     if node.owes:
         return "A node with unfenced runs"
-    return "A node is set aside" if node.quarantined else "A node that never comes back"
+    return "A node is quarantined" if node.quarantined else "A node that never comes back"

@@ -222,7 +222,7 @@ async def test_cancel_is_idempotent_and_cannot_change_a_final_state(user: User) 
     again = await user.client.cancel_task(str(ended.name), "again")
     assert (again.state, again.cancel_reason) == (TaskState.CANCELLED, "no longer needed")
     done = await user.wait(await user.submit("true"))
-    with pytest.raises(IntertieError, match="has ended already"):
+    with pytest.raises(IntertieError, match="has already ended"):
         await user.client.cancel_task(str(done.name), "too late")
 
 

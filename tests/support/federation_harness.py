@@ -1,4 +1,4 @@
-"""A real replica on loopback with mutual TLS, SQLite below tmp_path, and clients of every role."""
+"""Harness for a real federation replica on loopback, with mutual TLS and SQLite."""
 
 import asyncio
 import json
@@ -12,6 +12,7 @@ import grpc.aio
 
 from federation.app import Application
 from federation.config import Config
+from intertie.api.federation.v1 import states_pb2, task_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.clock import SystemClock
@@ -27,14 +28,14 @@ from intertie.transport.rpc_errors import error_from_rpc
 from intertie.wire.tasks import spec_to_pb
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.pki import FederationPki
-from tests.support.waiting import WAIT_TIMEOUT_S
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 PARENT = "projects/demo"
 
 
 @dataclass
-class Place:
-    """A state directory with an identity, and everything that was started in the test."""
+class FederationHarness:
+    """Starts replicas, clients and fake regions for one test, and stops them afterwards."""
 
     pki: FederationPki
     state: Path
@@ -45,7 +46,7 @@ class Place:
             "timing.lease": "3s",
             "timing.delta": "100ms",
             "timing.unknown_after": "600ms",
-            "timing.digest_every": "60s",
+            "timing.inventory_interval": "60s",
         }
     )
     channels: list[grpc.aio.Channel] = field(default_factory=list)
@@ -69,7 +70,7 @@ class Place:
         return application
 
     async def spawn(self) -> tuple[asyncio.subprocess.Process, str]:
-        """A process of its own; returns it with its address."""
+        """Start a replica as a subprocess, and return it with its address."""
         process = await asyncio.create_subprocess_exec(
             sys.executable,
             "-m",
@@ -95,15 +96,15 @@ class Place:
         self.channels.append(channel)
         return channel
 
-    def region(self, address: str, region: str = "eu", **more: Any) -> FakeRegion:
-        """A scripted region under its own identity; `attach` begins its link."""
+    def region(self, address: str, region: str = "eu", **options: Any) -> FakeRegion:
+        """Create a fake region with its own identity. Call `attach` to connect it."""
         channel = self.channel(address, f"{region}:scheduler")
-        more.setdefault("log_vkey", "")
-        made = FakeRegion(channel, region, **more)
-        self.regions.append(made)
-        return made
+        options.setdefault("log_vkey", "")
+        fake = FakeRegion(channel, region, **options)
+        self.regions.append(fake)
+        return fake
 
-    def tasks(self, address: str, identity: str = "project/demo/ann") -> Any:
+    def tasks(self, address: str, identity: str = "project/demo/ann") -> TaskServiceStub:
         return TaskServiceStub(self.channel(address, identity))
 
     async def close(self) -> None:
@@ -133,8 +134,19 @@ def make_create(n: int = 1, *, parent: str = PARENT, **changes: Any) -> pb.Creat
     )
 
 
+async def wait_for_state(tasks: TaskServiceStub, name: str, state: str) -> task_pb2.Task:
+    """Wait until a task is in a state such as "RUNNING", and return it."""
+    number = states_pb2.TaskState.Value(f"TASK_STATE_{state}")
+
+    async def poll() -> task_pb2.Task | None:
+        task: task_pb2.Task = await tasks.GetTask(pb.GetTaskRequest(name=name))
+        return task if task.state == number else None
+
+    return await eventually(poll, what=f"{name} in {state}")
+
+
 async def refusal_of(call: Any) -> IntertieError:
-    """The error that a call ends with."""
+    """Await a call that must fail, and return its error."""
     try:
         if hasattr(call, "__aiter__"):
             async for _ in call:

@@ -1,6 +1,6 @@
-"""A real replica that lets others join, in a thread of its own, and the command line beside it.
+"""Harness for enrollment tests: real servers, driven through the CLI.
 
-The command line runs its own event loops, as for a user, so the servers have another one.
+The CLI starts its own event loops, so the servers run on a loop in a background thread.
 """
 
 import asyncio
@@ -47,8 +47,8 @@ class Background:
 
 
 @dataclass
-class Place:
-    """A federation with its administrator, and everything that a test starts beside it."""
+class JoinHarness:
+    """A federation with an administrator, and the regions and agents that a test starts."""
 
     path: Path
     pki: FederationPki
@@ -63,7 +63,7 @@ class Place:
         return self.replica.join_address
 
     def cli(self, *arguments: str, config: str = "admin.toml", expect: int = 0) -> Result:
-        """Run a command under a person's contexts."""
+        """Run a CLI command with the given contexts file, and check its exit code."""
         environment = {"INTERTIE_CONFIG": str(self.path / config), "COLUMNS": "200"}
         result = CliRunner().invoke(app, list(arguments), env=environment)
         assert result.exit_code == expect, result.output
@@ -74,21 +74,22 @@ class Place:
 
     def token(self, role: str, *arguments: str, config: str = "admin.toml") -> str:
         argv = ("token", "create", "--role", role, *arguments, "-o", "name")
-        made = self.cli(*argv, config=config)
-        return made.stdout.strip()
+        result = self.cli(*argv, config=config)
+        return result.stdout.strip()
 
-    def join(self, token: str, *arguments: str, config: str = "other.toml", expect: int = 0) -> Any:
+    def join(
+        self, token: str, *arguments: str, config: str = "other.toml", expect: int = 0
+    ) -> Result:
         argv = ("join", token, "--endpoint", self.endpoint, *arguments)
         return self.cli(*argv, config=config, expect=expect)
 
     def join_region(self, token: str, directory: Path, *arguments: str, expect: int = 0) -> Result:
         argv = ("--dir", str(directory), "--jurisdiction", JURISDICTION, "--host", "localhost")
         config = f"{directory.name}.toml"
-        result: Result = self.join(token, *argv, *arguments, config=config, expect=expect)
-        return result
+        return self.join(token, *argv, *arguments, config=config, expect=expect)
 
     def serve_region(self, directory: Path) -> RegionalApplication:
-        """Start the region's scheduler from the configuration that joining wrote."""
+        """Start a scheduler from the configuration that `intertie join` wrote."""
         flags = [
             "listen=127.0.0.1:0",
             "enrollment.listen=127.0.0.1:0",
@@ -100,7 +101,7 @@ class Place:
             "timing.heartbeat=200ms",
             "timing.kill=500ms",
             "timing.notice=0",
-            "timing.summary=200ms",
+            "timing.summary_interval=200ms",
         ]
         config = load(RegionalConfig, file=directory / "config.toml", flags=flags, environment={})
         region = RegionalApplication(config)
@@ -116,7 +117,7 @@ class Place:
         return str(self.json("task", "show", name, config=config)["state"])
 
     def use_region_address(self, region: str, application: RegionalApplication) -> None:
-        """The operator's context, with the port that the kernel chose."""
+        """Point the operator's context at the port that the scheduler actually bound."""
         contexts = load_contexts(self.path / f"{region}.toml")
         context = contexts.get()
         assert context.region is not None, "joining writes the region's own server"
@@ -130,15 +131,20 @@ class Place:
         return self.cli(*argv, "--node", node, config="node.toml", expect=expect)
 
     def serve_agent(self, directory: Path) -> AgentApplication:
-        flags = ["timing.kill=500ms", "uid_base=0", "task.cgroup=none", f"state_dir={self.short()}"]
+        flags = [
+            "timing.kill=500ms",
+            "uid_base=0",
+            "task.cgroup=none",
+            f"state_dir={self.short_state_dir()}",
+        ]
         config = load(AgentConfig, file=directory / "config.toml", flags=flags, environment={})
         agent = AgentApplication(config.as_settings())
         self.background.run(agent.start())
         self.agents.append(agent)
         return agent
 
-    def short(self) -> Path:
-        """A state directory whose path is short enough for a socket below it."""
+    def short_state_dir(self) -> Path:
+        """Create a state directory whose path is short enough for a Unix socket."""
         path = Path(tempfile.mkdtemp(prefix="agent-"))
         self.directories.append(path)
         return path
@@ -151,8 +157,8 @@ class Place:
 
     def reachability(self, region: str) -> str:
         listed = self.json("region", "list")["regions"]
-        found = {each["name"]: each["reachability"] for each in listed}
-        return str(found.get(f"regions/{region}", ""))
+        by_name = {each["name"]: each["reachability"] for each in listed}
+        return str(by_name.get(f"regions/{region}", ""))
 
 
 def write_contexts(path: Path, pki: FederationPki, endpoint: str) -> None:

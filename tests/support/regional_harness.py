@@ -1,4 +1,4 @@
-"""A real regional scheduler between a scripted federation and scripted agents, over mutual TLS."""
+"""Harness for a real regional scheduler with a fake federation and fake agents, over mTLS."""
 
 import asyncio
 import json
@@ -8,17 +8,20 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from intertie.api.regional.v1.pool_service_pb2_grpc import PoolServiceStub
 from intertie.blobs.store import BlobStore
 from intertie.clock import SystemClock
 from intertie.config import load
 from intertie.metering.log.note import Key
 from intertie.pki.authority import region_trust_pem
 from intertie.pki.load import IdentityDirectory
+from intertie.runtime.commit_loop import CommitLoop
 from intertie.telemetry.registry import Metrics
 from intertie.transport.channels import Channels
 from intertie.transport.server import Server
 from regional.app import Application
 from regional.config import Config
+from regional.metering.publisher import Publisher
 from tests.support.fakes.agent import FakeAgent
 from tests.support.fakes.federation import FakeFederation
 from tests.support.fakes.witness import FakeWitness
@@ -30,20 +33,20 @@ REGION, JURISDICTION = "eu", "DE/DE-HE/fra1"
 
 @dataclass
 class Process:
-    """`python -m regional` as a process of its own."""
+    """A `python -m regional` subprocess."""
 
     process: asyncio.subprocess.Process
     address: str
 
     async def kill(self) -> None:
-        """kill -9."""
+        """Send SIGKILL and wait for the exit."""
         self.process.kill()
         await self.process.wait()
 
 
 @dataclass
-class Place:
-    """Everything of one test: PKI, the scripted federation, the region's state directory."""
+class RegionHarness:
+    """Starts schedulers and fake agents for one test, and stops them afterwards."""
 
     path: Path
     pki: FederationPki
@@ -71,7 +74,7 @@ class Place:
         return f"{self.pki.trust_domain}/region/{REGION}/metering"
 
     def flags(self) -> list[str]:
-        """The configuration."""
+        """Return the configuration as KEY=VALUE flags."""
         identity = self.path / "scheduler"
         if not identity.exists():
             self.pki.directory(f"{REGION}:scheduler", path=identity)
@@ -91,27 +94,27 @@ class Place:
             "timing.delta": "100ms",
             "timing.unknown_after": "1s",
             "timing.notice": "0",
-            "log.group": "20ms",
+            "log.batch_delay": "20ms",
             **self.overrides,
         }
         return [f"{key}={value}" for key, value in settings.items()]
 
     async def start(self) -> Application:
-        """A scheduler in this process."""
+        """Start a scheduler in this process."""
         application = Application(load(Config, flags=self.flags(), environment={}))
         await application.start()
         self.applications.append(application)
         self.address = application.address
-        self.believe_log_key()
+        self.register_log_key()
         return application
 
-    def believe_log_key(self) -> None:
-        """The federation believes the region's log key."""
+    def register_log_key(self) -> None:
+        """Register the region's log key with the fake witness."""
         vkey = (self.state / "keys" / "log.vkey").read_text().strip()
         self.witness.logs[self.origin] = [Key.parse(vkey)]
 
     async def spawn(self) -> Process:
-        """A scheduler as a process of its own."""
+        """Start a scheduler as a subprocess."""
         process = await asyncio.create_subprocess_exec(
             sys.executable,
             "-m",
@@ -126,11 +129,13 @@ class Place:
         started = Process(process, json.loads(line)["address"])
         self.processes.append(started)
         self.address = started.address
-        self.believe_log_key()
+        self.register_log_key()
         return started
 
     def identity_channels(self, text: str) -> Channels:
-        """Channels of some identity. Outsiders trust the region too, so that it must refuse."""
+        """Return channels for an identity. They always trust the region, so any rejection is the
+        server's.
+        """
         identity = self.pki.identity(text)
         with (identity.path / "trust.pem").open("ab") as trust:
             trust.write(region_trust_pem(self.pki.regions["eu"]))
@@ -140,34 +145,38 @@ class Place:
         self.channels.append(channels)
         return channels
 
+    def pool(self, identity: str = "eu:operator/o1") -> PoolServiceStub:
+        """Return a PoolService stub for an identity."""
+        return PoolServiceStub(self.identity_channels(identity).get(self.address, self.server_name))
+
     @property
     def server_name(self) -> str:
-        """The name that the region proves."""
+        """The DNS name in the scheduler's certificate."""
         return self.pki.spiffe_id(f"{REGION}:scheduler").dns_name
 
     async def agent(self, node: str = "n1") -> FakeAgent:
-        """An attached agent."""
+        """Start a fake agent and wait until it is connected."""
         agent = self.make_agent(node)
         agent.start()
         await eventually(lambda: agent.is_attached, what=f"{node} attaches")
         return agent
 
     def make_agent(self, node: str = "n1") -> FakeAgent:
-        """An agent that has not attached yet."""
+        """Create a fake agent without starting it."""
         channels = self.identity_channels(f"{REGION}:node/{node}")
         agent = FakeAgent(node, lambda: self.address, self.server_name, channels, self.clock)
         self.agents.append(agent)
         return agent
 
-    async def attached(self) -> None:
-        """The region has a link and has told its pool."""
+    async def wait_connected(self) -> None:
+        """Wait until the region has connected to the federation and sent its summary."""
         await eventually(
             lambda: self.federation.is_attached(REGION) and self.federation.summary is not None,
             what="the region attaches",
         )
 
     async def close(self) -> None:
-        """Stop what was started."""
+        """Stop everything that the test started."""
         for agent in self.agents:
             await agent.stop()
         for application in self.applications:
@@ -179,3 +188,15 @@ class Place:
             await channels.close()
         self.federation.cut(REGION)
         await self.server.stop(0.2)
+
+
+def publisher_of(application: Application) -> Publisher:
+    """Return the log publisher of a running scheduler."""
+    assert application.publisher is not None
+    return application.publisher
+
+
+def commit_loop_of(application: Application) -> CommitLoop:
+    """Return the commit loop of a running scheduler."""
+    assert application._commit_loop is not None
+    return application._commit_loop

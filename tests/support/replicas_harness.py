@@ -1,4 +1,4 @@
-"""Replicas as real processes over one real PostgreSQL and one real etcd, on loopback with mTLS."""
+"""Harness for replica subprocesses that share a real PostgreSQL and a real etcd."""
 
 import asyncio
 import json
@@ -8,7 +8,7 @@ import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Protocol
 
 import grpc.aio
 
@@ -31,26 +31,27 @@ from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 PARENT = "projects/demo"
 TTL_S = 2
-OWNER = "federation/owner"
-PLACES = {"r1": "DE/DE-HE", "r2": "FR"}
-AGAIN = {
+LEADER_KEY = "federation/owner"
+JURISDICTIONS = {"r1": "DE/DE-HE", "r2": "FR"}
+RETRYABLE = {
     grpc.StatusCode.UNAVAILABLE,
     grpc.StatusCode.DEADLINE_EXCEEDED,
     grpc.StatusCode.CANCELLED,
 }
-"""What the SDK tries again too; a server that ends cancels the calls that it has not begun."""
-NOTHING: Mapping[str, object] = {}
+"""Status codes that the SDK also retries. A stopping server cancels calls that it has not started.
+"""
+NO_CHANGES: Mapping[str, object] = {}
 
 
 class Database(Protocol):
-    """Where the replicas keep their tasks."""
+    """The database that the replicas connect to."""
 
     def url(self) -> str: ...
 
 
 @dataclass
 class Replicas:
-    """A federation of several replicas, and what clients of it opened."""
+    """A federation of several replicas, with the clients that a test opens."""
 
     root: Path
     pki: FederationPki
@@ -63,7 +64,7 @@ class Replicas:
     settings: dict[str, object] = field(default_factory=dict)
 
     async def spawn(self, name: str) -> str:
-        """Start a replica, for the first time or again; returns its address."""
+        """Start or restart a replica, and return its address."""
         with (self.root / f"{name}.log").open("ab") as log:
             self.processes[name] = process = await asyncio.create_subprocess_exec(
                 *self.command(name),
@@ -76,8 +77,8 @@ class Replicas:
         assert line, self.log(name)
         return str(json.loads(line)["address"])
 
-    def command(self, name: str, changes: Mapping[str, object] = NOTHING) -> list[str]:
-        """How a replica is started, with other settings if wanted."""
+    def command(self, name: str, changes: Mapping[str, object] = NO_CHANGES) -> list[str]:
+        """Return the command line of a replica, with optional overrides."""
         port = self.ports.setdefault(name, self.free_port())
         identity = self.root / f"identity-{name}"
         if not identity.exists():
@@ -94,8 +95,8 @@ class Replicas:
             "replicas.address": address,
             "etcd.endpoints": json.dumps(list(self.etcd.endpoints)),
             "etcd.ttl_seconds": TTL_S,
-            "replicas.store_away": "3s",
-            "jurisdiction": PLACES.get(name, "DE"),
+            "replicas.store_timeout": "3s",
+            "jurisdiction": JURISDICTIONS.get(name, "DE"),
             "readers.demo": "DE",
             "timing.heartbeat": "300ms",
             "timing.lease": "3s",
@@ -116,29 +117,29 @@ class Replicas:
     def address(self, name: str) -> str:
         return f"127.0.0.1:{self.ports[name]}"
 
-    async def owner(self, not_: str = "", within_s: float = WAIT_TIMEOUT_S) -> str:
-        """The name of the replica that owns the shards and answers, once there is one."""
+    async def leader(self, not_: str = "", within_s: float = WAIT_TIMEOUT_S) -> str:
+        """Wait until a leader other than `not_` serves requests, and return its name."""
         client = EtcdClient(self.etcd.endpoints)
         by_address = {self.address(name): name for name in self.ports}
 
-        async def look() -> str:
-            entry = await client.get(OWNER)
+        async def current_leader() -> str:
+            entry = await client.get(LEADER_KEY)
             if entry is None:
                 return ""
             name = by_address.get(entry.value.split(b"\n")[-1].decode(), "")
             return "" if name == not_ else name
 
         try:
-            name = await eventually(look, within_s, what="an owner")
-            await self.serves(name)
+            name = await eventually(current_leader, within_s, what="an owner")
+            await self.wait_serving(name)
         finally:
             await client.close()
         return name
 
-    async def serves(self, name: str) -> None:
+    async def wait_serving(self, name: str) -> None:
         stub = self.tasks(name)
 
-        async def answers() -> bool:
+        async def responds() -> bool:
             try:
                 await stub.ListTasks(pb.ListTasksRequest(parent=PARENT), timeout=WAIT_TIMEOUT_S)
             except grpc.aio.AioRpcError as failure:
@@ -147,7 +148,7 @@ class Replicas:
                 return False
             return True
 
-        await eventually(answers, every_s=0.05, what=f"{name} answering: {self.log(name)[-2000:]}")
+        await eventually(responds, every_s=0.05, what=f"{name} answering: {self.log(name)[-2000:]}")
 
     def channel(self, target: str, identity: str = "project/demo/ann") -> grpc.aio.Channel:
         path = self.pki.directory(identity)
@@ -160,14 +161,14 @@ class Replicas:
         self.channels.append(channel)
         return channel
 
-    def tasks(self, name: str, identity: str = "project/demo/ann") -> Any:
+    def tasks(self, name: str, identity: str = "project/demo/ann") -> TaskServiceStub:
         return TaskServiceStub(self.channel(self.address(name), identity))
 
-    def anywhere(self) -> Any:
-        """The task service behind the addresses of all replicas."""
-        return TaskServiceStub(self.channel(self.everywhere()))
+    def any_replica_stub(self) -> TaskServiceStub:
+        """Return a TaskService stub that can use any replica."""
+        return TaskServiceStub(self.channel(self.all_addresses()))
 
-    def everywhere(self) -> str:
+    def all_addresses(self) -> str:
         return "ipv4:" + ",".join(self.address(name) for name in sorted(self.ports))
 
     def create(self, n: int, within: tuple[str, ...] = ()) -> pb.CreateTaskRequest:
@@ -177,19 +178,19 @@ class Replicas:
         return pb.CreateTaskRequest(parent=PARENT, spec=spec_to_pb(spec), request_id=request_id)
 
     def region(self, target: str, region: str = "eu") -> FakeRegion:
-        """A scripted region that dials this target and believes this federation's grants."""
+        """Create a fake region that connects to `target` and trusts the federation's grants."""
         public = bytes.fromhex((self.root / "keys" / "grant.pub").read_text().strip())
         channel = self.channel(target, f"{region}:scheduler")
-        made = FakeRegion(channel, region, grant_keys=(StatementKey(public),))
-        self.regions.append(made)
-        return made
+        fake = FakeRegion(channel, region, grant_keys=(StatementKey(public),))
+        self.regions.append(fake)
+        return fake
 
     def load(self) -> "Load":
-        """Callers that submit tasks from now on."""
+        """Start submitting tasks in the background."""
         return Load(self)
 
     async def names(self, name: str) -> list[str]:
-        """All tasks, as one replica lists them."""
+        """List the names of all tasks through one replica."""
         names, token, stub = [], "", self.tasks(name)
         while True:
             request = pb.ListTasksRequest(parent=PARENT, page_size=500, page_token=token)
@@ -218,13 +219,13 @@ class Replicas:
 
 
 class Load:
-    """Submits without end, each task until it is acknowledged; remembers what was and when."""
+    """Submits tasks continuously, retries each until it succeeds, and records the times."""
 
     def __init__(self, replicas: Replicas, workers: int = 4) -> None:
         self.acked: list[str] = []
         self.times_s: list[float] = []
         self._replicas = replicas
-        self._stub = replicas.anywhere()
+        self._stub = replicas.any_replica_stub()
         self._number = 0
         self._stopping = False
         self._tasks = [asyncio.create_task(self._work()) for _ in range(workers)]
@@ -237,7 +238,7 @@ class Load:
                 try:
                     task = await self._stub.CreateTask(request, timeout=2)
                 except grpc.aio.AioRpcError as failure:
-                    if failure.code() not in AGAIN:
+                    if failure.code() not in RETRYABLE:
                         raise
                     await asyncio.sleep(0)
                 else:
@@ -254,15 +255,15 @@ class Load:
         return max(later - earlier for earlier, later in pairs)
 
 
-def _make(root: Path, postgres: PostgresServer, etcd: EtcdServers) -> Replicas:
+def make_replicas(root: Path, postgres: PostgresServer, etcd: EtcdServers) -> Replicas:
     postgres.empty()
     pki = federation_pki(root / "pki", regions=["eu"])
     return Replicas(root, pki, postgres, etcd)
 
 
-async def _pair(replicas: Replicas) -> tuple[str, str]:
+async def start_pair(replicas: Replicas) -> tuple[str, str]:
     await asyncio.gather(*(replicas.spawn(name) for name in ("r1", "r2")))
-    owner = await replicas.owner()
-    other = "r2" if owner == "r1" else "r1"
-    await replicas.serves(other)
-    return owner, other
+    leader = await replicas.leader()
+    standby = "r2" if leader == "r1" else "r1"
+    await replicas.wait_serving(standby)
+    return leader, standby

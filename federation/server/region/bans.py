@@ -19,7 +19,7 @@ class BanPublisher:
 
     Args:
         bans: The list to watch.
-        links: The sessions of the regions.
+        sessions: The sessions of the regions.
         trust_domain: The federation's trust domain.
         is_loaded: Returns whether the list is complete. Loading it counts as a change.
     """

@@ -78,7 +78,7 @@ def _reachability_condition(subject: str, member: Member | None, now: Now) -> Co
         have += f", last seen {ago((now.boot_ns - member.last_seen_ns) // NS_PER_MS)} ago"
     return Condition(
         subject=subject,
-        name="link",
+        name="session",
         need=Reachability.REACHABLE.value,
         have=have,
         passed=reach is Reachability.REACHABLE,

@@ -51,14 +51,14 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
     """Serves the sessions of regions.
 
     Args:
-        pump: Receives events for the core.
-        links: The registry of open sessions.
+        commit_loop: Receives events for the core.
+        sessions: The registry of open sessions.
         on_chunk: Receives responses to ReadBytes, with the region that sent them.
         replica: ID of this replica.
         generation: Generation of the store.
         trust_domain: The federation's trust domain.
         policy: Returns the current residency policy, which each new session receives.
-        distances: Receives the measurements and coordinates of regions.
+        latencies: Receives the measurements and coordinates of regions.
         bans: Sends the ban list to each new session.
         idle_timeout_s: Time without messages after which a session is closed.
         grant_key: Verifies the grants that regions return during a resync.

@@ -82,9 +82,11 @@ def parse_filter(text: str) -> Filter:
         at += 3
         if at >= len(tokens):
             return Filter(tuple(comparisons))
-        kind, word, where = tokens[at]
-        if kind != "word" or word != "AND":
-            raise _syntax_error(where, f"expected AND, got {word!r}", "Join comparisons with AND.")
+        kind, token_text, where = tokens[at]
+        if kind != "word" or token_text != "AND":
+            raise _syntax_error(
+                where, f"expected AND, got {token_text!r}", "Join comparisons with AND."
+            )
         if len(comparisons) == MAX_COMPARISONS:
             raise invalid("filter", f"has more than {MAX_COMPARISONS} comparisons")
         at += 1

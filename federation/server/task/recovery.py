@@ -34,7 +34,7 @@ class ManualRecovery:
     """Serves RetryTask and FenceRun.
 
     Args:
-        pump: Submits requests to the core.
+        commit_loop: Submits requests to the core.
         tasks: Reads tasks.
         uploads: Checks that the files of a failed task are still stored.
         checkpoints: Checks that its checkpoint is still stored.

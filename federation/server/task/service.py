@@ -52,7 +52,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         checkpoints: Checkpoints,
         lists: TaskLister,
         watches: TaskWatcher,
-        files: FileReader,
+        file_reader: FileReader,
         principal_of: Callable[[Identity], str],
     ) -> None:
         self._commit_loop = commit_loop
@@ -64,7 +64,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         self._checkpoints = checkpoints
         self._lists = lists
         self._watches = watches
-        self._files = files
+        self._file_reader = file_reader
         self._principal_of = principal_of
 
     async def CreateTask(self, request: pb.CreateTaskRequest, context: Context) -> task_pb2.Task:
@@ -172,12 +172,12 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
     def ReadTaskLogs(
         self, request: pb.ReadTaskLogsRequest, context: Context
     ) -> AsyncIterator[pb.ReadTaskLogsResponse]:
-        return self._files.logs(request)
+        return self._file_reader.logs(request)
 
     def ReadTaskOutput(
         self, request: pb.ReadTaskOutputRequest, context: Context
     ) -> AsyncIterator[pb.ReadTaskOutputResponse]:
-        return self._files.output(request)
+        return self._file_reader.output(request)
 
     def ReadTaskCheckpoint(
         self, request: pb.ReadTaskCheckpointRequest, context: Context

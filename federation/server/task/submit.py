@@ -64,7 +64,7 @@ class Submissions:
     """Serves CreateTask, BatchCreateTasks and CancelTask.
 
     Args:
-        pump: Submits requests to the core.
+        commit_loop: Submits requests to the core.
         tasks: Reads tasks, to answer repeated requests.
         uploads: Checks that the project has uploaded the task's files.
         checkpoints: Resolves `resume_from`.
@@ -101,7 +101,7 @@ class Submissions:
         project = parse_project(request.parent)
         if request.submitter_signature:
             raise invalid("submitter_signature", _UNSUPPORTED_ORDER, remedy="Omit it.")
-        requested = self._check_and_default(_validated(_read(request)), project)
+        requested = self._check_and_default(_validated(_parse_spec(request)), project)
         if request.pending_uploads and not request.validate_only:
             raise invalid("pending_uploads", "needs validate_only", remedy="Upload them first.")
         relays = await self._ingress.check(project, requested)
@@ -109,7 +109,7 @@ class Submissions:
         (spec,) = await self._check_uploads(project, [request.request_id], [requested], pending)
         if isinstance(spec, IntertieError):
             raise spec
-        source = await self._source(project, request.request_id, spec)
+        source = await self._resume_source(project, request.request_id, spec)
         if request.validate_only:
             return self._dry_run_task(request, project, spec, principal)
         digest = request_digest(request)
@@ -145,7 +145,7 @@ class Submissions:
         specs = await self._parse_specs(items, project)
         specs = await self._check_uploads(project, [item.request_id for item in items], specs)
         read = [
-            await self._item(item, spec, project, actor, principal)
+            await self._batch_item(item, spec, project, actor, principal)
             for item, spec in zip(items, specs, strict=True)
         ]
         accepted = [
@@ -155,7 +155,9 @@ class Submissions:
         response = pb.BatchCreateTasksResponse()
         add = response.results.add
         for core_request in read:
-            _fill(add(), core_request if isinstance(core_request, IntertieError) else next(answers))
+            _fill_result(
+                add(), core_request if isinstance(core_request, IntertieError) else next(answers)
+            )
         return response
 
     async def cancel(self, request: pb.CancelTaskRequest, caller: Identity) -> Task:
@@ -234,13 +236,13 @@ class Submissions:
         specs: list[TaskSpec | IntertieError] = []
         async with self._parse_lock:
             for start in range(0, len(items), CHUNK_SIZE):
-                part = _map_step(_read, items[start : start + CHUNK_SIZE])
+                part = _map_step(_parse_spec, items[start : start + CHUNK_SIZE])
                 part = _map_step(_validated, part)
                 specs += _map_step(lambda spec: self._check_and_default(spec, project), part)
                 await asyncio.sleep(0)
         return specs
 
-    async def _source(self, project: str, request_id: str, spec: TaskSpec) -> Task | None:
+    async def _resume_source(self, project: str, request_id: str, spec: TaskSpec) -> Task | None:
         """Return the task to resume from, or None for a repeated request."""
         if not spec.resume_from:
             return None
@@ -249,7 +251,7 @@ class Submissions:
             return None
         return await self._checkpoints.source(project, spec)
 
-    async def _item(
+    async def _batch_item(
         self,
         item: pb.BatchCreateTasksItem,
         spec: TaskSpec | IntertieError,
@@ -262,7 +264,7 @@ class Submissions:
         try:
             relays = await self._ingress.check(project, spec)
             digest = request_digest(item)
-            source = await self._source(project, item.request_id, spec)
+            source = await self._resume_source(project, item.request_id, spec)
             return self._core_request(
                 project, item.request_id, digest, spec, actor, principal, relays, source
             )
@@ -336,7 +338,7 @@ class Submissions:
         return reply
 
 
-def _read(request: pb.CreateTaskRequest | pb.BatchCreateTasksItem) -> TaskSpec:
+def _parse_spec(request: pb.CreateTaskRequest | pb.BatchCreateTasksItem) -> TaskSpec:
     if not request.canonical_spec:
         spec = spec_from_pb(request.spec)
         check_size(encode_spec(spec))
@@ -384,7 +386,7 @@ def _not_uploaded(project: str, spec: TaskSpec, missing: AbstractSet[str]) -> In
     )
 
 
-def _fill(result: pb.BatchCreateTasksResult, reply: object) -> None:
+def _fill_result(result: pb.BatchCreateTasksResult, reply: object) -> None:
     if isinstance(reply, Task):
         result.task = str(reply.name)
     elif isinstance(reply, Replayed):

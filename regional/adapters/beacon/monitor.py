@@ -22,12 +22,12 @@ class NetworkMonitor:
         self._clock = clock
         self._transfers = Transfers()
         self._sessions: Callable[[], Sequence[FederationClient]] = tuple
-        self._beacon = Beacon(clock, settings.listen, settings.per_second)
+        self._beacon = Beacon(clock, settings.listen, settings.max_echo_rate)
         probing = ProbeSettings(
-            interval_ms=settings.every,
+            interval_ms=settings.interval,
             timeout_ms=settings.timeout,
             window=settings.window,
-            max_age_ms=settings.keep,
+            max_age_ms=settings.max_age,
             via=settings.via,
         )
         self._prober = Prober(clock, ids, rng, probing, self._report)

@@ -35,7 +35,7 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
 
     Args:
         core: Receives events for the core.
-        links: The registry of open sessions.
+        sessions: The registry of open sessions.
         jurisdiction: Location of the region. A node's site must be within it.
         hello_timeout_s: Timeout for the first message.
         idle_timeout_s: Time without messages after which a session is closed.

@@ -49,7 +49,7 @@ class LendingMethods:
     """A mixin of `PoolServicer`. It validates requests and submits them to the core.
 
     Args:
-        pump: Submits requests to the core.
+        commit_loop: Submits requests to the core.
         store: Holds the lending policy and the reclaims.
         tokens: Creates and verifies page tokens.
         ids: Generates the names of reclaims.

@@ -61,7 +61,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
     """Implements PoolService. See docs/protocol.md for the methods.
 
     Args:
-        pump: Submits requests to the core.
+        commit_loop: Submits requests to the core.
         store: Holds the runs.
         blobs: Holds the files of native tasks.
         log: The metering log.

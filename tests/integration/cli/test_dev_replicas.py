@@ -46,7 +46,7 @@ def owner(cluster: Cluster) -> str:
         if name not in cluster.processes.alive():
             continue
         for line in cluster.layout.log(name).read_text(encoding="utf-8").splitlines():
-            if '"event": "owns the shards"' in line:
+            if '"event": "became leader"' in line:
                 said[json.loads(line)["time"]] = name
     return said[max(said)] if said else ""
 

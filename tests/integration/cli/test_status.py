@@ -21,7 +21,7 @@ def test_a_status_tells_each_condition_of_the_replica_and_its_region(place: Plac
     assert found["r1", "store"]["passed"]
     assert found["r1", "certificate"]["passed"]
     assert found["r1", "guard"]["have"] == "open"
-    assert found["regions/eu", "link"]["have"].startswith("REACHABLE")
+    assert found["regions/eu", "session"]["have"].startswith("REACHABLE")
     assert found["regions/eu", "certificate"]["passed"]
     assert found["regions/eu", "clock"]["passed"]
     assert ("r1", "etcd") not in found, "there is none here"
@@ -44,7 +44,7 @@ def test_a_backup_makes_the_status_well_again(place: Place, tmp_path: Any) -> No
 def test_a_region_that_is_unreachable_does_not_hold(place: Place) -> None:
     place.background.run(_detach(place))
     try:
-        eventually_sync(lambda: not conditions(place)["regions/eu", "link"].get("passed"))
+        eventually_sync(lambda: not conditions(place)["regions/eu", "session"].get("passed"))
         assert "A region is unreachable" in place.ok("status")
     finally:
         place.attach()

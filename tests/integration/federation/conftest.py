@@ -1,4 +1,4 @@
-"""A real replica on loopback with mutual TLS, SQLite below tmp_path, and clients of every role."""
+"""Fixtures for tests of a real federation replica."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -10,7 +10,7 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.metering.dsse import StatementKey
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import (
-    Place,
+    FederationHarness,
 )
 from tests.support.pki import FederationPki, federation_pki
 
@@ -21,27 +21,27 @@ def pki(tmp_path: Path) -> FederationPki:
 
 
 @pytest.fixture
-async def place(tmp_path: Path, pki: FederationPki) -> AsyncIterator[Place]:
+async def harness(tmp_path: Path, pki: FederationPki) -> AsyncIterator[FederationHarness]:
     pki.directory("federation/r1", path=tmp_path / "identity-r1")
-    place = Place(pki, tmp_path / "state")
-    yield place
-    await place.close()
+    harness = FederationHarness(pki, tmp_path / "state")
+    yield harness
+    await harness.close()
 
 
 @pytest.fixture
-async def replica(place: Place) -> Application:
-    return await place.start()
+async def replica(harness: FederationHarness) -> Application:
+    return await harness.start()
 
 
 @pytest.fixture
-async def eu(place: Place, replica: Application) -> FakeRegion:
-    """An attached region that believes this federation's grants."""
-    public = bytes.fromhex((place.state / "keys" / "grant.pub").read_text().strip())
-    region = place.region(replica.address, grant_keys=(StatementKey(public),))
+async def eu(harness: FederationHarness, replica: Application) -> FakeRegion:
+    """A connected fake region that verifies the federation's grants."""
+    public = bytes.fromhex((harness.state / "keys" / "grant.pub").read_text().strip())
+    region = harness.region(replica.address, grant_keys=(StatementKey(public),))
     await region.attach()
     return region
 
 
 @pytest.fixture
-def tasks(place: Place, replica: Application) -> TaskServiceStub:
-    return place.tasks(replica.address)
+def tasks(harness: FederationHarness, replica: Application) -> TaskServiceStub:
+    return harness.tasks(replica.address)

@@ -1,8 +1,9 @@
-"""The audit log of a replica: who did what, who was refused, and what if an entry is changed."""
+"""The audit log of a replica: actions, rejected calls and tamper detection."""
 
 import asyncio
 import sqlite3
 from itertools import islice
+from pathlib import Path
 from typing import Any
 
 import grpc.aio
@@ -13,6 +14,7 @@ from intertie.api.federation.v1 import audit_service_pb2 as pb
 from intertie.api.federation.v1 import region_service_pb2 as region_pb
 from intertie.api.federation.v1.audit_service_pb2_grpc import AuditServiceStub
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
+from intertie.api.federation.v1.task_service_pb2 import CreateTaskRequest
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.audit.entry import AUDIT, AuditEntry, Kind, Wanted, settled
 from intertie.audit.export import ExportHeader
@@ -21,32 +23,39 @@ from intertie.errors import IntertieError, Reason
 from intertie.sdk.audit.client import AuditClient
 from intertie.sdk.connection import Endpoint
 from tests.support.fakes.region_client import FakeRegion
-from tests.support.federation_harness import Place, make_create, make_request_id, reason_of
+from tests.support.federation_harness import (
+    FederationHarness,
+    make_create,
+    make_request_id,
+    reason_of,
+)
 from tests.support.waiting import eventually
 
 ADMIN = "admin/root"
 ANN = "spiffe://intertie.example/project/demo/ann"
 
 
-def auditor(place: Place, address: str, identity: str = ADMIN) -> AuditClient:
-    domain = place.pki.trust_domain
+def auditor(harness: FederationHarness, address: str, identity: str = ADMIN) -> AuditClient:
+    domain = harness.pki.trust_domain
     return AuditClient(
         Endpoint(
             target=address,
             server_name=f"federation.{domain}",
-            identity=place.pki.directory(identity),
+            identity=harness.pki.directory(identity),
             trust_domain=domain,
         )
     )
 
 
-async def entries(place: Place, replica: Application, **wanted: Any) -> list[AuditEntry]:
-    async with auditor(place, replica.address) as client:
+async def entries(
+    harness: FederationHarness, replica: Application, **wanted: Any
+) -> list[AuditEntry]:
+    async with auditor(harness, replica.address) as client:
         return settled([entry async for entry in client.list_entries(Wanted(**wanted))])
 
 
-async def verified(place: Place, replica: Application) -> Report:
-    async with auditor(place, replica.address) as client:
+async def verified(harness: FederationHarness, replica: Application) -> Report:
+    async with auditor(harness, replica.address) as client:
         parts = aiter(client.export())
         header = await anext(parts)
         assert isinstance(header, ExportHeader)
@@ -57,79 +66,73 @@ async def verified(place: Place, replica: Application) -> Report:
     return verifier.finish()
 
 
-async def test_an_act_is_recorded_with_who_what_why_and_outcome(
-    place: Place,
-    replica: Application,
-    eu: FakeRegion,
+async def test_action_is_recorded_with_actor_reason_and_outcome(
+    harness: FederationHarness, replica: Application, eu: FakeRegion
 ) -> None:
-    regions = RegionServiceStub(place.channel(replica.address, ADMIN))
+    regions = RegionServiceStub(harness.channel(replica.address, ADMIN))
     cordon = region_pb.CordonRegionRequest(
         name="regions/eu", reason="new switches", request_id=make_request_id(1)
     )
     cordon.until.FromSeconds(3600)
     await regions.CordonRegion(cordon)
 
-    async def told() -> bool:
-        acts = await entries(place, replica, kinds=frozenset({Kind.ACT, Kind.OUTCOME}))
+    async def is_recorded() -> bool:
+        acts = await entries(harness, replica, kinds=frozenset({Kind.ACT, Kind.OUTCOME}))
         return [(act.act, act.outcome) for act in acts] == [("RegionService/CordonRegion", "OK")]
 
-    await eventually(told)
-    (act,) = await entries(place, replica, subject="regions/eu", kinds=frozenset({Kind.ACT}))
+    await eventually(is_recorded)
+    (act,) = await entries(harness, replica, subject="regions/eu", kinds=frozenset({Kind.ACT}))
     assert act.actor == "spiffe://intertie.example/admin/root"
     assert (act.subject, act.reason) == ("regions/eu", "new switches")
     assert act.details == '{"until": "3600s"}'
 
 
-async def test_an_act_that_fails_says_why(
-    place: Place,
-    replica: Application,
+async def test_failed_action_records_its_error(
+    harness: FederationHarness, replica: Application
 ) -> None:
-    regions = RegionServiceStub(place.channel(replica.address, ADMIN))
+    regions = RegionServiceStub(harness.channel(replica.address, ADMIN))
     remove = region_pb.RemoveRegionRequest(
         name="regions/nowhere", reason="a test", request_id=make_request_id(1)
     )
     assert await reason_of(regions.RemoveRegion(remove)) is Reason.NOT_FOUND
 
-    async def told() -> bool:
-        return [act.outcome for act in await entries(place, replica)] == ["NOT_FOUND"]
+    async def is_recorded() -> bool:
+        return [act.outcome for act in await entries(harness, replica)] == ["NOT_FOUND"]
 
-    await eventually(told)
+    await eventually(is_recorded)
 
 
-async def test_refused_calls_are_counted_and_not_written_one_by_one(
-    place: Place,
-    replica: Application,
+async def test_rejected_calls_are_aggregated(
+    harness: FederationHarness, replica: Application
 ) -> None:
-    regions = RegionServiceStub(place.channel(replica.address))
+    regions = RegionServiceStub(harness.channel(replica.address))
     request = region_pb.CordonRegionRequest(name="regions/eu", reason="mine now")
     for _ in range(20):
         assert await reason_of(regions.CordonRegion(request)) is Reason.PERMISSION_DENIED
 
-    async def told() -> bool:
-        found = await entries(place, replica, kinds=frozenset({Kind.REFUSED}))
+    async def is_recorded() -> bool:
+        found = await entries(harness, replica, kinds=frozenset({Kind.REFUSED}))
         assert {(e.actor, e.act, e.outcome) for e in found} <= {
             (ANN, "RegionService/CordonRegion", "PERMISSION_DENIED")
         }
         assert len(found) <= 3
         return sum(entry.count for entry in found) == 20
 
-    await eventually(told)
+    await eventually(is_recorded)
 
 
-async def test_a_change_in_the_database_is_found_and_named(
-    place: Place,
-    replica: Application,
-    tasks: TaskServiceStub,
+async def test_tampered_event_is_detected_and_located(
+    harness: FederationHarness, replica: Application, tasks: TaskServiceStub
 ) -> None:
-    made = [await tasks.CreateTask(make_create(n)) for n in range(1, 30)]
-    assert (await verified(place, replica)).findings == []
-    shard = int(made[0].name.rpartition("/")[2][:2], 16)
-    await asyncio.to_thread(_alter, place.state / "store.sqlite", shard)
-    (found,) = (await verified(place, replica)).findings
+    created = [await tasks.CreateTask(make_create(n)) for n in range(1, 30)]
+    assert (await verified(harness, replica)).findings == []
+    shard = int(created[0].name.rpartition("/")[2][:2], 16)
+    await asyncio.to_thread(_alter, harness.state / "store.sqlite", shard)
+    (found,) = (await verified(harness, replica)).findings
     assert (found.shard, found.seq, found.what) == (shard, 1, "is not as it was written")
 
 
-def _alter(path: Any, shard: int) -> None:
+def _alter(path: Path, shard: int) -> None:
     with sqlite3.connect(path) as database:
         (body,) = database.execute(
             "SELECT body FROM events WHERE shard = ? AND seq = 1", (shard,)
@@ -141,26 +144,24 @@ def _alter(path: Any, shard: int) -> None:
     database.close()
 
 
-async def test_a_killed_replica_goes_on_with_its_chains(
-    place: Place,
-) -> None:
-    process, address = await place.spawn()
-    tasks = place.tasks(address)
+async def test_hash_chains_continue_after_sigkill(harness: FederationHarness) -> None:
+    process, address = await harness.spawn()
+    tasks = harness.tasks(address)
     calls = [asyncio.ensure_future(_created(tasks, make_create(n))) for n in range(1, 200)]
     for acknowledged in islice(asyncio.as_completed(calls), 41):
         await acknowledged
     process.kill()
     acked = sum(await asyncio.gather(*calls))
     await process.wait()
-    replica = await place.start()
-    await place.tasks(replica.address).CreateTask(make_create(1_000))
-    report = await verified(place, replica)
+    replica = await harness.start()
+    await harness.tasks(replica.address).CreateTask(make_create(1_000))
+    report = await verified(harness, replica)
     assert report.findings == []
     assert report.entries > acked > 40
 
 
-async def _created(tasks: TaskServiceStub, request: Any) -> bool:
-    """Whether a submission was acknowledged."""
+async def _created(tasks: TaskServiceStub, request: CreateTaskRequest) -> bool:
+    """Return whether a submission was acknowledged."""
     try:
         await tasks.CreateTask(request)
     except grpc.aio.AioRpcError:
@@ -168,19 +169,21 @@ async def _created(tasks: TaskServiceStub, request: Any) -> bool:
     return True
 
 
-async def test_a_region_and_the_federation_tell_each_other_where_their_logs_stand(
-    place: Place, replica: Application, eu: FakeRegion
+async def test_region_and_federation_exchange_log_heads(
+    harness: FederationHarness, replica: Application, eu: FakeRegion
 ) -> None:
-    stub = AuditServiceStub(place.channel(replica.address, "eu:scheduler"))
+    stub = AuditServiceStub(harness.channel(replica.address, "eu:scheduler"))
     head = pb.LogHead(shard=AUDIT, seq=7, link="ab" * 32)
-    answer = await stub.ExchangeHeads(pb.ExchangeHeadsRequest(head=head))
-    (entry,) = await entries(place, replica, kinds=frozenset({Kind.TOLD}))
+    response = await stub.ExchangeHeads(pb.ExchangeHeadsRequest(head=head))
+    (entry,) = await entries(harness, replica, kinds=frozenset({Kind.TOLD}))
     assert (entry.subject, entry.heads[0].seq, entry.heads[0].link) == ("regions/eu", 7, "ab" * 32)
-    assert answer.head.seq >= entry.seq
+    assert response.head.seq >= entry.seq
 
 
-async def test_only_administrators_read_it(place: Place, replica: Application) -> None:
-    async with auditor(place, replica.address, "project/demo/ann") as client:
+async def test_only_admins_can_read_the_audit_log(
+    harness: FederationHarness, replica: Application
+) -> None:
+    async with auditor(harness, replica.address, "project/demo/ann") as client:
         with pytest.raises(IntertieError) as refused:
             [entry async for entry in client.list_entries(Wanted())]
     assert refused.value.reason is Reason.PERMISSION_DENIED

@@ -1,4 +1,4 @@
-"""Blobs of clients on a real replica: who may know of what, what is refused, what is given back."""
+"""Access control, quotas and garbage collection of blobs on a real replica."""
 
 import hashlib
 import sqlite3
@@ -16,10 +16,15 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.clock import SystemClock
 from intertie.errors import IntertieError, Reason
 from intertie.model.spec import FileRef, RunSpec
-from intertie.ports import Now
+from intertie.ports import NS_PER_MS, Now
 from intertie.values import changed
 from tests.support.fakes.region_client import FakeRegion
-from tests.support.federation_harness import Place, make_create, make_request_id, refusal_of
+from tests.support.federation_harness import (
+    FederationHarness,
+    make_create,
+    make_request_id,
+    refusal_of,
+)
 from tests.support.waiting import eventually
 
 DATA = b"the weights of a project" * 1_000
@@ -28,32 +33,32 @@ ABSENT = hashlib.sha256(b"nobody has this").hexdigest()
 
 
 @pytest.fixture
-def blobs(place: Place) -> Callable[..., Any]:
-    """A client of the replica that was started last, or of the one at an address."""
+def blobs(harness: FederationHarness) -> Callable[..., BlobServiceStub]:
+    """Return a factory of blob stubs, for the latest replica by default."""
 
-    def stub(identity: str = "project/demo/ann", address: str = "") -> Any:
-        address = address or place.applications[-1].address
-        return BlobServiceStub(place.channel(address, identity))
+    def stub(identity: str = "project/demo/ann", address: str = "") -> BlobServiceStub:
+        address = address or harness.applications[-1].address
+        return BlobServiceStub(harness.channel(address, identity))
 
     return stub
 
 
-async def upload(stub: Any, data: bytes = DATA) -> Any:
+async def upload(stub: BlobServiceStub, data: bytes = DATA) -> None:
     sha256 = hashlib.sha256(data).hexdigest()
     first = blob_pb.UploadBlobRequest(sha256=sha256, size_bytes=len(data), offset=0, data=data)
-    return await stub.UploadBlob(iter([first]))
+    await stub.UploadBlob(iter([first]))
 
 
-async def read(stub: Any, sha256: str = SHA) -> bytes:
+async def read(stub: BlobServiceStub, sha256: str = SHA) -> bytes:
     return b"".join([c.data async for c in stub.ReadBlob(blob_pb.ReadBlobRequest(sha256=sha256))])
 
 
-async def exists(stub: Any, sha256: str = SHA) -> bool:
+async def exists(stub: BlobServiceStub, sha256: str = SHA) -> bool:
     (stat,) = (await stub.StatBlobs(blob_pb.StatBlobsRequest(sha256=[sha256]))).blobs
     return bool(stat.exists)
 
 
-def with_file(n: int = 1, *, sha256: str = SHA, **more: Any) -> Any:
+def with_file(n: int = 1, *, sha256: str = SHA, **more: Any) -> pb.CreateTaskRequest:
     files = (FileRef(path="weights.bin", sha256=sha256, size=len(DATA)),)
     return make_create(n, run=RunSpec(command=("true",), files=files), **more)
 
@@ -61,9 +66,8 @@ def with_file(n: int = 1, *, sha256: str = SHA, **more: Any) -> Any:
 # --- projects -------------------------------------------------------------------------------------
 
 
-async def test_a_blob_is_seen_by_the_project_that_uploaded_it_and_by_no_other(
-    replica: Application,
-    blobs: Callable[..., Any],
+async def test_blob_is_visible_only_to_the_project_that_uploaded_it(
+    replica: Application, blobs: Callable[..., BlobServiceStub]
 ) -> None:
     ann, bob, eve = blobs(), blobs("project/demo/bob"), blobs("project/other/eve")
     await upload(ann)
@@ -76,9 +80,8 @@ async def test_a_blob_is_seen_by_the_project_that_uploaded_it_and_by_no_other(
     assert hidden.message.replace(SHA, "") == absent.message.replace(ABSENT, "")
 
 
-async def test_naming_a_digest_is_not_having_its_bytes(
-    replica: Application,
-    blobs: Callable[..., Any],
+async def test_knowing_a_digest_does_not_give_access_to_the_blob(
+    replica: Application, blobs: Callable[..., BlobServiceStub]
 ) -> None:
     await upload(blobs())
     eve = blobs("project/other/eve")
@@ -97,8 +100,8 @@ async def test_naming_a_digest_is_not_having_its_bytes(
     assert await read(eve) == DATA
 
 
-async def test_uploading_again_costs_the_owner_nothing(
-    replica: Application, blobs: Callable[..., Any]
+async def test_repeated_upload_sends_no_data(
+    replica: Application, blobs: Callable[..., BlobServiceStub]
 ) -> None:
     ann = blobs()
     await upload(ann)
@@ -106,12 +109,12 @@ async def test_uploading_again_costs_the_owner_nothing(
     assert (await ann.UploadBlob(iter([again]))).size_bytes == len(DATA)
 
 
-async def test_who_uploaded_what_outlives_a_restart(
-    place: Place, replica: Application, blobs: Callable[..., Any]
+async def test_blob_ownership_survives_a_restart(
+    harness: FederationHarness, replica: Application, blobs: Callable[..., BlobServiceStub]
 ) -> None:
     await upload(blobs())
     await replica.stop()
-    again = await place.start()
+    again = await harness.start()
     assert await read(blobs(address=again.address)) == DATA
     assert not await exists(blobs("project/other/eve", again.address))
 
@@ -119,10 +122,10 @@ async def test_who_uploaded_what_outlives_a_restart(
 # --- tasks ----------------------------------------------------------------------------------------
 
 
-async def test_a_task_may_name_only_what_its_project_uploaded(
-    place: Place,
+async def test_task_can_reference_only_blobs_of_its_project(
+    harness: FederationHarness,
     replica: Application,
-    blobs: Callable[..., Any],
+    blobs: Callable[..., BlobServiceStub],
     tasks: TaskServiceStub,
 ) -> None:
     await upload(blobs("project/other/eve"))
@@ -133,111 +136,109 @@ async def test_a_task_may_name_only_what_its_project_uploaded(
         assert refused.reason is Reason.INVALID_FIELD
         assert [v.field for v in refused.fields] == ["run.files[0].sha256"]
         assert SHA in refused.message
-        assert "upload what lies beside" in refused.remedy
+        assert "upload local files" in refused.remedy
     await upload(blobs())
     assert (await tasks.CreateTask(with_file())).name
 
 
-async def test_items_of_a_batch_are_refused_one_by_one(
-    blobs: Callable[..., Any],
-    tasks: TaskServiceStub,
+async def test_batch_items_with_missing_blobs_fail_individually(
+    blobs: Callable[..., BlobServiceStub], tasks: TaskServiceStub
 ) -> None:
     await upload(blobs())
     items = [
         pb.BatchCreateTasksItem(spec=request.spec, request_id=request.request_id)
         for request in (with_file(1), with_file(2, sha256=ABSENT), make_create(3))
     ]
-    answer = await tasks.BatchCreateTasks(
+    response = await tasks.BatchCreateTasks(
         pb.BatchCreateTasksRequest(parent="projects/demo", requests=items)
     )
-    assert [bool(result.task) for result in answer.results] == [True, False, True]
-    assert ABSENT in answer.results[1].status.message
+    assert [bool(result.task) for result in response.results] == [True, False, True]
+    assert ABSENT in response.results[1].status.message
 
 
-async def test_an_item_without_blob_and_with_a_spoilt_request_id_spoils_no_other(
+async def test_item_with_a_missing_blob_and_a_bad_request_id_fails_alone(
     tasks: TaskServiceStub,
 ) -> None:
     items = [
         pb.BatchCreateTasksItem(spec=with_file(1).spec, request_id="no id\0"),
         pb.BatchCreateTasksItem(spec=make_create(2).spec, request_id=make_create(2).request_id),
     ]
-    answer = await tasks.BatchCreateTasks(
+    response = await tasks.BatchCreateTasks(
         pb.BatchCreateTasksRequest(parent="projects/demo", requests=items)
     )
-    assert [bool(result.task) for result in answer.results] == [False, True]
+    assert [bool(result.task) for result in response.results] == [False, True]
 
 
-async def test_a_repeated_submission_is_answered_when_its_blob_is_gone(
-    place: Place,
+async def test_repeated_submission_succeeds_after_its_blob_is_deleted(
+    harness: FederationHarness,
     replica: Application,
-    blobs: Callable[..., Any],
+    blobs: Callable[..., BlobServiceStub],
     tasks: TaskServiceStub,
 ) -> None:
     await upload(blobs())
-    made = await tasks.CreateTask(with_file())
-    await tasks.CancelTask(pb.CancelTaskRequest(name=made.name, request_id=make_request_id(99)))
+    created = await tasks.CreateTask(with_file())
+    await tasks.CancelTask(pb.CancelTaskRequest(name=created.name, request_id=make_request_id(99)))
     await replica.stop()
-    place.overrides |= {"blob.keep": "10m", "blob.collect_every": "1h"}
-    for path in (place.state / "blobs").rglob(SHA):
+    harness.overrides |= {"blob.retention": "10m", "blob.gc_interval": "1h"}
+    for path in (harness.state / "blobs").rglob(SHA):
         path.unlink()
-    again = await place.start()
-    stub = place.tasks(again.address)
-    assert (await stub.CreateTask(with_file())).name == made.name
+    again = await harness.start()
+    stub = harness.tasks(again.address)
+    assert (await stub.CreateTask(with_file())).name == created.name
 
 
 # --- regions --------------------------------------------------------------------------------------
 
 
-async def test_a_region_reads_a_blob_while_a_live_task_at_it_needs_it(
-    place: Place,
+async def test_region_can_read_a_blob_only_while_its_live_task_needs_it(
+    harness: FederationHarness,
     replica: Application,
-    blobs: Callable[..., Any],
+    blobs: Callable[..., BlobServiceStub],
     tasks: TaskServiceStub,
     eu: FakeRegion,
 ) -> None:
     await upload(blobs())
     at_eu, at_us = blobs("eu:scheduler"), blobs("us:scheduler")
     assert not await exists(at_eu)
-    made = await tasks.CreateTask(with_file())
-    await eu.run_of(made.name)
+    created = await tasks.CreateTask(with_file())
+    await eu.run_of(created.name)
     assert await exists(at_eu)
     assert await read(at_eu) == DATA
     assert not await exists(at_us)
     refused = await refusal_of(at_us.ReadBlob(blob_pb.ReadBlobRequest(sha256=SHA)))
     assert refused.reason is Reason.NOT_FOUND
-    await eu.end(made.name)
+    await eu.end(created.name)
 
-    async def over() -> bool:
+    async def is_hidden() -> bool:
         return not await exists(at_eu)
 
-    await eventually(over)
+    await eventually(is_hidden)
 
 
-# --- what is given back ---------------------------------------------------------------------------
+# --- garbage collection -----------------------------------------------------------------------
 
 
-async def test_a_blob_goes_when_no_task_needs_it_and_nobody_asked_for_long(
-    place: Place,
-    blobs: Callable[..., Any],
+async def test_unused_blob_is_deleted_after_the_retention_period(
+    harness: FederationHarness, blobs: Callable[..., BlobServiceStub]
 ) -> None:
-    clock = _Shifted()
-    place.overrides |= {"blob.keep": "10m", "blob.collect_every": "50ms"}
-    replica = await place.start(clock)
-    stub, tasks = blobs(address=replica.address), place.tasks(replica.address)
+    clock = _ShiftedClock()
+    harness.overrides |= {"blob.retention": "10m", "blob.gc_interval": "50ms"}
+    replica = await harness.start(clock)
+    stub, tasks = blobs(address=replica.address), harness.tasks(replica.address)
     unneeded = b"nobody's" * 10
     await upload(stub)
     await upload(stub, unneeded)
-    made = await tasks.CreateTask(with_file())
+    created = await tasks.CreateTask(with_file())
     clock.shift_ms = 601_000
 
     def there(sha256: str) -> bool:
-        return bool(list((place.state / "blobs").glob(f"*/{sha256}")))
+        return bool(list((harness.state / "blobs").glob(f"*/{sha256}")))
 
     await eventually(lambda: not there(hashlib.sha256(unneeded).hexdigest()))
     assert there(SHA), "a live task needs it"
     clock.shift_ms = 0
-    assert await exists(stub)  # asked for: kept on for another while
-    await tasks.CancelTask(pb.CancelTaskRequest(name=made.name, request_id=make_request_id(99)))
+    assert await exists(stub)  # The request renews the retention period.
+    await tasks.CancelTask(pb.CancelTaskRequest(name=created.name, request_id=make_request_id(99)))
     clock.shift_ms = 1_300_000
     await eventually(lambda: not there(SHA))
     clock.shift_ms = 0
@@ -248,15 +249,14 @@ async def test_a_blob_goes_when_no_task_needs_it_and_nobody_asked_for_long(
     assert (await tasks.CreateTask(with_file(2))).name
 
 
-async def test_an_identity_has_so_many_unfinished_uploads(
-    place: Place,
-    blobs: Callable[..., Any],
+async def test_pending_uploads_are_limited_per_identity(
+    harness: FederationHarness, blobs: Callable[..., BlobServiceStub]
 ) -> None:
-    place.overrides |= {"blob.unfinished": "2"}
-    replica = await place.start()
+    harness.overrides |= {"blob.max_pending_uploads": "2"}
+    replica = await harness.start()
     ann, bob = blobs(address=replica.address), blobs("project/demo/bob", replica.address)
 
-    async def part(stub: Any, number: int) -> IntertieError:
+    async def part(stub: BlobServiceStub, number: int) -> IntertieError:
         sha256 = hashlib.sha256(b"%d" % number).hexdigest()
         first = blob_pb.UploadBlobRequest(sha256=sha256, size_bytes=10, offset=0, data=b"part")
         return await refusal_of(stub.UploadBlob(iter([first])))
@@ -267,39 +267,36 @@ async def test_an_identity_has_so_many_unfinished_uploads(
     assert (await part(bob, 3)).reason is Reason.OFFSET_MISMATCH
 
 
-MS = 1_000_000
-
-
-class _Shifted(SystemClock):
-    """The real clock, some time later."""
+class _ShiftedClock(SystemClock):
+    """The system clock, shifted forward by `shift_ms`."""
 
     shift_ms = 0
 
     def now(self) -> Now:
         now = super().now()
-        utc_ms, boot_ns = now.utc_ms + self.shift_ms, now.boot_ns + self.shift_ms * MS
+        utc_ms, boot_ns = now.utc_ms + self.shift_ms, now.boot_ns + self.shift_ms * NS_PER_MS
         return changed(now, utc_ms=utc_ms, boot_ns=boot_ns)
 
 
-async def test_a_store_of_before_keeps_what_its_live_tasks_need(
-    place: Place,
+async def test_store_without_ownership_rows_keeps_blobs_of_live_tasks(
+    harness: FederationHarness,
     replica: Application,
-    blobs: Callable[..., Any],
+    blobs: Callable[..., BlobServiceStub],
     tasks: TaskServiceStub,
 ) -> None:
     await upload(blobs())
     await tasks.CreateTask(with_file())
     await replica.stop()
-    _as_before_rows(replica)
-    again = await place.start()
+    _delete_ownership_rows(replica)
+    again = await harness.start()
     assert await exists(blobs(address=again.address))
-    stub = place.tasks(again.address)
+    stub = harness.tasks(again.address)
     assert (await stub.CreateTask(with_file(2))).name
     assert not await exists(blobs("project/other/eve", again.address))
 
 
-def _as_before_rows(replica: Application) -> None:
-    """Take from the store of a stopped replica what older versions did not write."""
+def _delete_ownership_rows(replica: Application) -> None:
+    """Delete the ownership rows from a stopped replica's store, as in older versions."""
     path = replica.config.state_dir / "store.sqlite"
     space, name, _ = ADOPTED
     with sqlite3.connect(path) as connection:

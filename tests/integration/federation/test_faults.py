@@ -1,4 +1,4 @@
-"""A killed process and a full disk: nothing acked is lost, nothing is acked that is not kept."""
+"""Durability under SIGKILL and a full disk: a task is acknowledged only if it is stored."""
 
 import asyncio
 import subprocess
@@ -15,7 +15,7 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import Reason
 from intertie.transport.rpc_errors import error_from_rpc
 from tests.support.faulty_store import FaultyStore
-from tests.support.federation_harness import Place, make_create, make_request_id
+from tests.support.federation_harness import FederationHarness, make_create, make_request_id
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 PARENT = "projects/demo"
@@ -43,11 +43,11 @@ async def all_names(tasks: TaskServiceStub) -> set[str]:
 
 
 @pytest.mark.parametrize("after", [1, 4])
-async def test_no_acked_task_is_lost_when_the_process_is_killed_amid_batches(
-    place: Place, after: int
+async def test_sigkill_during_batches_loses_no_acknowledged_task(
+    harness: FederationHarness, after: int
 ) -> None:
-    process, address = await place.spawn()
-    tasks = place.tasks(address)
+    process, address = await harness.spawn()
+    tasks = harness.tasks(address)
     acked: set[str] = set()
     answered = asyncio.Event()
 
@@ -64,11 +64,11 @@ async def test_no_acked_task_is_lost_when_the_process_is_killed_amid_batches(
     ended = await asyncio.gather(*calls, return_exceptions=True)
     assert any(isinstance(end, grpc.aio.AioRpcError) for end in ended), "nothing was under way"
 
-    _, address = await place.spawn()
-    again = place.tasks(address)
+    _, address = await harness.spawn()
+    again = harness.tasks(address)
     kept = await all_names(again)
     assert acked <= kept
-    # Repeated with the same request_ids, all are there, and none is there twice.
+    # Retrying with the same request IDs creates each task exactly once.
     for n in range(40):
         response = await again.BatchCreateTasks(batch(n * BATCH))
         acked.update(result.task for result in response.results)
@@ -76,23 +76,23 @@ async def test_no_acked_task_is_lost_when_the_process_is_killed_amid_batches(
     assert len(acked) == 40 * BATCH
 
 
-async def test_a_process_that_is_told_to_stop_ends_well(
-    place: Place,
-) -> None:
-    process, address = await place.spawn()
-    await place.tasks(address).CreateTask(make_create())
+async def test_sigterm_exits_with_code_0(harness: FederationHarness) -> None:
+    process, address = await harness.spawn()
+    await harness.tasks(address).CreateTask(make_create())
     process.terminate()
     assert await asyncio.wait_for(process.wait(), WAIT_TIMEOUT_S) == 0
 
 
-async def test_a_second_process_on_the_same_state_is_refused(place: Place) -> None:
-    await place.start()
+async def test_second_process_on_the_same_state_directory_is_rejected(
+    harness: FederationHarness,
+) -> None:
+    await harness.start()
     with pytest.raises(Exception, match="is used by process"):
-        await place.start()
+        await harness.start()
 
 
-async def test_a_port_that_is_taken_is_named(place: Place, replica: Application) -> None:
-    other = type(place)(place.pki, place.state.with_name("other"))
+async def test_port_in_use_is_reported(harness: FederationHarness, replica: Application) -> None:
+    other = type(harness)(harness.pki, harness.state.with_name("other"))
     other.overrides["listen"] = replica.address
     with pytest.raises(Exception, match=replica.address):
         await other.start()
@@ -101,7 +101,7 @@ async def test_a_port_that_is_taken_is_named(place: Place, replica: Application)
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of 8 MiB that can be filled up."""
+    """An 8 MiB file system that a test can fill."""
     mounted = tmp_path / "disk"
     mounted.mkdir()
     mount = subprocess.run(
@@ -116,12 +116,11 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", str(mounted)], check=True)
 
 
-async def test_on_a_full_disk_it_stops_acking_keeps_reading_and_recovers(
-    small_disk: Path,
-    place: Place,
+async def test_full_disk_rejects_writes_serves_reads_and_recovers(
+    small_disk: Path, harness: FederationHarness
 ) -> None:
-    here = type(place)(place.pki, small_disk / "state")
-    here.overrides["identity_dir"] = place.state.parent / "identity-r1"
+    here = type(harness)(harness.pki, small_disk / "state")
+    here.overrides["identity_dir"] = harness.state.parent / "identity-r1"
     replica = await here.start()
     try:
         tasks = here.tasks(replica.address)
@@ -141,33 +140,32 @@ async def test_on_a_full_disk_it_stops_acking_keeps_reading_and_recovers(
         assert read.name == first.name
         ballast.unlink()
 
-        async def takes_again() -> bool:
+        async def accepts_again() -> bool:
             try:
                 await tasks.CreateTask(make_create(n))
             except grpc.aio.AioRpcError:
                 return False
             return True
 
-        await eventually(takes_again, every_s=0.1)
+        await eventually(accepts_again, every_s=0.1)
         assert len(await all_names(tasks)) == n
     finally:
         await here.close()
 
 
 def _free(path: Path) -> int:
-    answer = subprocess.run(
+    response = subprocess.run(
         ["df", "--output=avail", "-B1", str(path)], capture_output=True, text=True, check=True
     )
-    return int(answer.stdout.split()[1])
+    return int(response.stdout.split()[1])
 
 
-async def test_regions_attach_again_after_the_store_was_away(
-    small_disk: Path,
-    place: Place,
+async def test_regions_reconnect_after_a_store_outage(
+    small_disk: Path, harness: FederationHarness
 ) -> None:
-    here = type(place)(place.pki, small_disk / "state")
-    here.overrides["identity_dir"] = place.state.parent / "identity-r1"
-    here.overrides["timing.unknown_after"] = "60s"  # a region may be silent on a busy machine
+    here = type(harness)(harness.pki, small_disk / "state")
+    here.overrides["identity_dir"] = harness.state.parent / "identity-r1"
+    here.overrides["timing.unknown_after"] = "60s"  # Tolerate slow heartbeats on a busy machine.
     replica = await here.start()
     try:
         tasks = here.tasks(replica.address)
@@ -193,30 +191,29 @@ async def test_regions_attach_again_after_the_store_was_away(
             return True
 
         await eventually(attached, every_s=0.1)
-        made = await tasks.CreateTask(make_create(900))
-        await region.run_of(made.name)
+        created = await tasks.CreateTask(make_create(900))
+        await region.run_of(created.name)
     finally:
         await here.close()
 
 
-async def test_reads_show_nothing_that_is_not_durable_yet(
-    replica: Application,
-    tasks: TaskServiceStub,
+async def test_reads_show_only_committed_state(
+    replica: Application, tasks: TaskServiceStub
 ) -> None:
-    made = await tasks.CreateTask(make_create())
+    created = await tasks.CreateTask(make_create())
     pump = replica._commit_loop
     assert pump is not None
     store = FaultyStore(pump.store)
     pump.store = store
     gate = store.delay()
-    cancel = pb.CancelTaskRequest(name=made.name, request_id=make_request_id(2))
+    cancel = pb.CancelTaskRequest(name=created.name, request_id=make_request_id(2))
     cancelled = asyncio.ensure_future(tasks.CancelTask(cancel))
     await gate.reached()
-    assert (await tasks.GetTask(pb.GetTaskRequest(name=made.name))).state == PENDING
-    assert (await tasks.ExplainTask(pb.ExplainTaskRequest(name=made.name))).state == PENDING
+    assert (await tasks.GetTask(pb.GetTaskRequest(name=created.name))).state == PENDING
+    assert (await tasks.ExplainTask(pb.ExplainTaskRequest(name=created.name))).state == PENDING
     (listed,) = (await tasks.ListTasks(pb.ListTasksRequest(parent="projects/demo"))).tasks
     assert listed.state == PENDING
     gate.release()
     assert (await cancelled).state == states_pb2.TASK_STATE_CANCELLED
-    explained = await tasks.ExplainTask(pb.ExplainTaskRequest(name=made.name))
+    explained = await tasks.ExplainTask(pb.ExplainTaskRequest(name=created.name))
     assert explained.state == states_pb2.TASK_STATE_CANCELLED

@@ -1,4 +1,4 @@
-"""The replica beside a real etcd, and without one."""
+"""A replica with a real etcd, including etcd outages and restores."""
 
 import asyncio
 import shutil
@@ -25,7 +25,7 @@ from intertie.ports import Put, ShardCommit
 from intertie.store.codec import encode
 from intertie.store.open import open_store
 from tests.support.etcd_server import EtcdNode, EtcdServers, etcd_binary, running_etcd
-from tests.support.federation_harness import Place, make_create, reason_of, refusal_of
+from tests.support.federation_harness import FederationHarness, make_create, reason_of, refusal_of
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 
@@ -37,17 +37,17 @@ def etcd(tmp_path: Path) -> Iterator[EtcdServers]:
         yield servers
 
 
-def over(place: Place, endpoint: str) -> Any:
-    place.overrides["etcd.endpoints"] = f'["{endpoint}"]'
-    place.overrides["etcd.ttl_seconds"] = "2"
-    return place
+def with_etcd(harness: FederationHarness, endpoint: str) -> FederationHarness:
+    harness.overrides["etcd.endpoints"] = f'["{endpoint}"]'
+    harness.overrides["etcd.ttl_seconds"] = "2"
+    return harness
 
 
-async def test_a_replica_registers_and_gives_its_session_up_when_it_stops(
-    place: Place, etcd: EtcdServers
+async def test_replica_registers_in_etcd_and_deregisters_on_stop(
+    harness: FederationHarness, etcd: EtcdServers
 ) -> None:
     client = EtcdClient(etcd.endpoints)
-    replica = await over(place, etcd.endpoints[0]).start()
+    replica = await with_etcd(harness, etcd.endpoints[0]).start()
 
     async def registered() -> bool:
         return await client.get("replicas/r1/session") is not None
@@ -58,13 +58,12 @@ async def test_a_replica_registers_and_gives_its_session_up_when_it_stops(
     await client.close()
 
 
-async def test_a_ban_in_etcd_reaches_the_replica_and_is_lifted_again(
-    place: Place,
-    etcd: EtcdServers,
+async def test_ban_in_etcd_applies_and_survives_an_etcd_outage(
+    harness: FederationHarness, etcd: EtcdServers
 ) -> None:
     client = EtcdClient(etcd.endpoints)
-    replica = await over(place, etcd.endpoints[0]).start()
-    tasks = place.tasks(replica.address)
+    replica = await with_etcd(harness, etcd.endpoints[0]).start()
+    tasks = harness.tasks(replica.address)
     listing = pb.ListTasksRequest(parent="projects/demo")
     await tasks.ListTasks(listing)
     key = "bans/id/spiffe://intertie.example/project/demo/ann"
@@ -77,7 +76,7 @@ async def test_a_ban_in_etcd_reaches_the_replica_and_is_lifted_again(
 
 
 async def restart(etcd: EtcdServers, between: Callable[[EtcdNode], None]) -> None:
-    """End the only member, do something to its files, and start it again."""
+    """Kill the only etcd member, call `between`, and start it again."""
     (node,) = etcd.nodes
     node.kill()
     between(node)
@@ -85,12 +84,10 @@ async def restart(etcd: EtcdServers, between: Callable[[EtcdNode], None]) -> Non
     await asyncio.to_thread(etcd.wait_healthy, node)
 
 
-async def test_an_etcd_that_is_restored_from_before_a_ban_gets_it_back(
-    place: Place,
-    etcd: EtcdServers,
-    tmp_path: Path,
+async def test_ban_is_rewritten_after_etcd_is_restored(
+    harness: FederationHarness, etcd: EtcdServers, tmp_path: Path
 ) -> None:
-    replica = await over(place, etcd.endpoints[0]).start()
+    replica = await with_etcd(harness, etcd.endpoints[0]).start()
     await restart(etcd, lambda node: node.save(tmp_path / "copy"))
     client = EtcdClient(etcd.endpoints)
     key = "bans/id/spiffe://intertie.example/project/demo/ann"
@@ -104,7 +101,7 @@ async def test_an_etcd_that_is_restored_from_before_a_ban_gets_it_back(
         return entry is not None and entry.value == b"lost laptop"
 
     await eventually(is_back, every_s=0.1, what="the ban in the restored etcd")
-    tasks = place.tasks(replica.address)
+    tasks = harness.tasks(replica.address)
     listing = pb.ListTasksRequest(parent="projects/demo")
     assert await reason_of(tasks.ListTasks(listing)) is Reason.BANNED
 
@@ -115,48 +112,44 @@ async def test_an_etcd_that_is_restored_from_before_a_ban_gets_it_back(
     await client.close()
 
 
-async def test_submissions_go_on_without_any_etcd(
-    place: Place,
-) -> None:
-    replica = await over(place, "127.0.0.1:9").start()
-    made = await asyncio.wait_for(
-        place.tasks(replica.address).CreateTask(make_create()), WAIT_TIMEOUT_S
+async def test_submissions_work_while_etcd_is_unreachable(harness: FederationHarness) -> None:
+    replica = await with_etcd(harness, "127.0.0.1:9").start()
+    created = await asyncio.wait_for(
+        harness.tasks(replica.address).CreateTask(make_create()), WAIT_TIMEOUT_S
     )
-    assert made.name
+    assert created.name
 
 
 async def kept(client: EtcdClient) -> Entry | None:
     return await client.get(KEY)
 
 
-async def test_a_restored_store_is_noticed_at_its_start_though_no_region_is_attached(
-    place: Place,
-    etcd: EtcdServers,
-    tmp_path: Path,
+async def test_restored_store_is_detected_at_startup_without_regions(
+    harness: FederationHarness, etcd: EtcdServers, tmp_path: Path
 ) -> None:
-    over(place, etcd.endpoints[0])
-    await (await place.start()).stop()
-    shutil.copytree(place.state, tmp_path / "copy")
-    replica = await place.start()
-    await place.tasks(replica.address).CreateTask(make_create())
+    with_etcd(harness, etcd.endpoints[0])
+    await (await harness.start()).stop()
+    shutil.copytree(harness.state, tmp_path / "copy")
+    replica = await harness.start()
+    await harness.tasks(replica.address).CreateTask(make_create())
     client = EtcdClient(etcd.endpoints)
     await eventually(lambda: kept(client), what="the mark in etcd")
     await replica.stop()
-    shutil.rmtree(place.state)
-    shutil.copytree(tmp_path / "copy", place.state)
-    replica = await place.start()
-    refused = await refusal_of(place.tasks(replica.address).CreateTask(make_create(2)))
+    shutil.rmtree(harness.state)
+    shutil.copytree(tmp_path / "copy", harness.state)
+    replica = await harness.start()
+    refused = await refusal_of(harness.tasks(replica.address).CreateTask(make_create(2)))
     assert refused.reason is Reason.STORE_BEHIND
     assert "etcd was given the mark 1/" in refused.message
     await replica.stop()
-    begun = await restore(replica.config, "the disk died")
-    assert begun.number == 2
-    replica = await place.start()
-    assert (await place.tasks(replica.address).CreateTask(make_create(2))).name
+    started = await restore(replica.config, "the disk died")
+    assert started.number == 2
+    replica = await harness.start()
+    assert (await harness.tasks(replica.address).CreateTask(make_create(2))).name
     await client.close()
 
 
-async def have_left(url: str, **at_ms: int) -> None:
+async def mark_as_left(url: str, **at_ms: int) -> None:
     store = open_store(url)
     head = await store.acquire(0)
     left = (RegionRecord(id=id_, state=RegionState.LEFT, state_ms=ms) for id_, ms in at_ms.items())
@@ -165,37 +158,36 @@ async def have_left(url: str, **at_ms: int) -> None:
     await store.close()
 
 
-async def test_tasks_of_a_restored_copy_wait_for_a_region_that_joined_since(
-    place: Place,
-    etcd: EtcdServers,
+async def test_restored_tasks_wait_for_regions_that_joined_after_the_backup(
+    harness: FederationHarness, etcd: EtcdServers
 ) -> None:
-    replica = await over(place, etcd.endpoints[0]).start()
-    made = await place.tasks(replica.address).CreateTask(make_create())
+    replica = await with_etcd(harness, etcd.endpoints[0]).start()
+    created = await harness.tasks(replica.address).CreateTask(make_create())
     await replica.stop()
-    await have_left(replica.config.store_url, back=1, gone=3)
+    await mark_as_left(replica.config.store_url, back=1, gone=3)
     client = EtcdClient(etcd.endpoints)
     keys: Any = dict.fromkeys(("subject", "key_sha256", "key_pem", "secret_sha256"), "")
     for region in ("back", "gone", "late", "refused"):
         state = JoinState.REJECTED if region == "refused" else JoinState.APPROVED
-        asked = JoinRequest(
+        req = JoinRequest(
             id=region, region=region, jurisdiction="DE", state=state, decided_ms=2, **keys
         )
-        await client.txn((), (Write(JOINS + region, encode(asked)),))
+        await client.txn((), (Write(JOINS + region, encode(req)),))
     await client.close()
     await restore(replica.config, "the disk died")
-    replica = await place.start()
-    task = await place.tasks(replica.address).GetTask(pb.GetTaskRequest(name=made.name))
+    replica = await harness.start()
+    task = await harness.tasks(replica.address).GetTask(pb.GetTaskRequest(name=created.name))
     assert task.wait.detail.endswith("it may have run since at back, late")
 
 
-async def test_while_etcd_is_away_the_guard_holds_back_what_would_move(
-    place: Place, etcd: EtcdServers
+async def test_circuit_breaker_opens_during_an_etcd_outage(
+    harness: FederationHarness, etcd: EtcdServers
 ) -> None:
-    place.overrides["timing.lease"] = "60s"  # longer than it takes to find etcd away
-    replica = await over(place, etcd.endpoints[0]).start()
-    eu = place.region(replica.address)
+    harness.overrides["timing.lease"] = "60s"  # Longer than it takes to detect the outage.
+    replica = await with_etcd(harness, etcd.endpoints[0]).start()
+    eu = harness.region(replica.address)
     await eu.attach()
-    regions = RegionServiceStub(place.channel(replica.address, "admin/root"))
+    regions = RegionServiceStub(harness.channel(replica.address, "admin/root"))
 
     async def is_frozen() -> bool:
         status = await regions.GetCircuitBreaker(region_pb.GetCircuitBreakerRequest())

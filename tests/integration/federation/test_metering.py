@@ -1,4 +1,4 @@
-"""The mirror and witness over real calls: pushed, cosigned, pulled, proven, billed."""
+"""MeteringService on a real replica: mirroring, cosigning, receipts and statements."""
 
 import json
 from collections.abc import Sequence
@@ -32,7 +32,7 @@ from intertie.metering.observation import with_tolerance
 from intertie.metering.records import RunKey, Span
 from intertie.model.states import Outcome
 from tests.support.fakes.region_client import FakeRegion
-from tests.support.federation_harness import Place, make_create, refusal_of
+from tests.support.federation_harness import FederationHarness, make_create, refusal_of
 from tests.support.waiting import eventually
 
 ORIGIN = "intertie.example/region/eu/metering"
@@ -76,20 +76,24 @@ def log() -> Log:
 
 
 @pytest.fixture
-async def eu(place: Place, replica: Application, log: Log) -> FakeRegion:
-    """A region that has told its log key."""
-    region: FakeRegion = place.region(replica.address, log_vkey=log.signer.key.vkey)
+async def eu(harness: FederationHarness, replica: Application, log: Log) -> FakeRegion:
+    """A region that has registered its log key."""
+    region: FakeRegion = harness.region(replica.address, log_vkey=log.signer.key.vkey)
     await region.attach()
     return region
 
 
 @pytest.fixture
-def scheduler(place: Place, replica: Application, eu: FakeRegion) -> Any:
-    return MeteringServiceStub(place.channel(replica.address, "eu:scheduler"))
+def scheduler(
+    harness: FederationHarness, replica: Application, eu: FakeRegion
+) -> MeteringServiceStub:
+    return MeteringServiceStub(harness.channel(replica.address, "eu:scheduler"))
 
 
-def reader(place: Place, replica: Application, identity: str = "billing/bob") -> Any:
-    return MeteringServiceStub(place.channel(replica.address, identity))
+def reader(
+    harness: FederationHarness, replica: Application, identity: str = "billing/bob"
+) -> MeteringServiceStub:
+    return MeteringServiceStub(harness.channel(replica.address, identity))
 
 
 async def push(
@@ -100,11 +104,16 @@ async def push(
     return int((await scheduler.PushEntries(request)).mirrored_size)
 
 
-async def cosign(scheduler: MeteringServiceStub, body: bytes) -> Any:
-    return await scheduler.AddLogCheckpoint(pb.AddLogCheckpointRequest(body=body))
+async def cosign(scheduler: MeteringServiceStub, body: bytes) -> pb.AddLogCheckpointResponse:
+    response: pb.AddLogCheckpointResponse = await scheduler.AddLogCheckpoint(
+        pb.AddLogCheckpointRequest(body=body)
+    )
+    return response
 
 
-async def pull(stub: Any, start: int = 0, end: int = 0) -> tuple[list[bytes], list[bytes]]:
+async def pull(
+    stub: MeteringServiceStub, start: int = 0, end: int = 0
+) -> tuple[list[bytes], list[bytes]]:
     request = pb.PullEntriesRequest(origin=ORIGIN, start=start, end=end)
     entries: list[bytes] = []
     hashes: list[bytes] = []
@@ -115,21 +124,21 @@ async def pull(stub: Any, start: int = 0, end: int = 0) -> tuple[list[bytes], li
     return entries, hashes
 
 
-async def published(stub: Any) -> Sequence[bytes]:
+async def published(stub: MeteringServiceStub) -> Sequence[bytes]:
     response = await stub.GetLogCheckpoint(pb.GetLogCheckpointRequest(origin=ORIGIN))
     return list(response.notes)
 
 
-async def test_a_log_is_cosigned_and_read_by_billing_as_it_was_written(
-    place: Place, replica: Application, scheduler: MeteringServiceStub, log: Log
+async def test_cosigned_log_is_readable_by_billing(
+    harness: FederationHarness, replica: Application, scheduler: MeteringServiceStub, log: Log
 ) -> None:
     log.add_heartbeats(700)
     assert await push(scheduler, log) == 700
-    billing = reader(place, replica)
+    billing = reader(harness, replica)
     assert await published(billing) == []
-    answer = await cosign(scheduler, log.request(0))
-    assert (answer.status, answer.content_type) == (200, "text/plain; charset=utf-8")
-    note = add_lines(log.signed(), answer.body)
+    response = await cosign(scheduler, log.request(0))
+    assert (response.status, response.content_type) == (200, "text/plain; charset=utf-8")
+    note = add_lines(log.signed(), response.body)
     assert await published(billing) == [note]
     trust = parse_trust((await billing.GetTrustFile(pb.GetTrustFileRequest())).trust.decode())
     assert open_checkpoint(note, trust).checkpoint.size == 700
@@ -138,29 +147,29 @@ async def test_a_log_is_cosigned_and_read_by_billing_as_it_was_written(
     assert (await pull(billing, 690, 695))[0] == log.leaves[690:695]
 
 
-async def test_a_log_that_grows_is_proven_consistent_each_time(
+async def test_growing_log_is_cosigned_with_consistency_proofs(
     scheduler: MeteringServiceStub, log: Log
 ) -> None:
     size = 0
     for step in (1, 7, 250, 3, 600):
         log.add_heartbeats(step)
         await push(scheduler, log, size)
-        answer = await cosign(scheduler, log.request(size))
-        assert answer.status == 200, answer.body
+        response = await cosign(scheduler, log.request(size))
+        assert response.status == 200, response.body
         size = len(log.leaves)
     known = await scheduler.GetWitnessed(pb.GetWitnessedRequest(origin=ORIGIN))
     assert known.mirrored_size == size
     assert Checkpoint.parse(Note.parse(known.note).text).size == size
 
 
-async def test_a_checkpoint_from_another_size_is_told_the_latest(
+async def test_checkpoint_from_a_stale_size_gets_the_latest_size(
     scheduler: MeteringServiceStub, log: Log
 ) -> None:
     log.add_heartbeats(5)
     await cosign(scheduler, log.request(0))
     log.add_heartbeats(5)
-    answer = await cosign(scheduler, log.request(3))
-    assert (answer.status, answer.content_type, answer.body) == (409, SIZE_TYPE, b"5\n")
+    response = await cosign(scheduler, log.request(3))
+    assert (response.status, response.content_type, response.body) == (409, SIZE_TYPE, b"5\n")
 
 
 def alarms(replica: Application) -> float:
@@ -168,7 +177,7 @@ def alarms(replica: Application) -> float:
     return replica.metrics.registry.get_sample_value("intertie_alarms_total", labels) or 0.0
 
 
-async def test_a_second_history_is_never_cosigned(
+async def test_forked_log_is_not_cosigned(
     replica: Application, scheduler: MeteringServiceStub, log: Log
 ) -> None:
     log.add_heartbeats(5)
@@ -180,7 +189,7 @@ async def test_a_second_history_is_never_cosigned(
     assert alarms(replica) == 1
 
 
-async def test_what_is_no_request_or_badly_signed_is_refused_by_status(
+async def test_malformed_or_badly_signed_checkpoint_is_rejected(
     scheduler: MeteringServiceStub, log: Log
 ) -> None:
     log.add_heartbeats(2)
@@ -189,9 +198,8 @@ async def test_what_is_no_request_or_badly_signed_is_refused_by_status(
     assert (await cosign(scheduler, stranger.request(0))).status == 403
 
 
-async def test_pushing_again_changes_nothing_and_a_gap_is_refused(
-    scheduler: MeteringServiceStub,
-    log: Log,
+async def test_push_is_idempotent_and_rejects_gaps(
+    scheduler: MeteringServiceStub, log: Log
 ) -> None:
     log.add_heartbeats(10)
     assert await push(scheduler, log, 0, 6) == 6
@@ -203,10 +211,8 @@ async def test_pushing_again_changes_nothing_and_a_gap_is_refused(
     assert refused.metadata["expected_offset"] == "10"
 
 
-async def test_entries_that_were_cosigned_cannot_be_replaced(
-    replica: Application,
-    scheduler: MeteringServiceStub,
-    log: Log,
+async def test_cosigned_entries_cannot_be_replaced(
+    replica: Application, scheduler: MeteringServiceStub, log: Log
 ) -> None:
     log.add_heartbeats(10)
     await push(scheduler, log)
@@ -216,8 +222,8 @@ async def test_entries_that_were_cosigned_cannot_be_replaced(
     assert alarms(replica) == 1
 
 
-async def test_entries_that_no_checkpoint_covers_may_be_replaced(
-    place: Place, replica: Application, scheduler: MeteringServiceStub, log: Log
+async def test_uncosigned_entries_can_be_replaced(
+    harness: FederationHarness, replica: Application, scheduler: MeteringServiceStub, log: Log
 ) -> None:
     log.add_heartbeats(10)
     await push(scheduler, log)
@@ -228,14 +234,11 @@ async def test_entries_that_no_checkpoint_covers_may_be_replaced(
     log.add_heartbeats(30)
     assert await push(scheduler, log, 10) == 40
     assert (await cosign(scheduler, log.request(10))).status == 200
-    assert (await pull(reader(place, replica)))[0] == log.leaves
+    assert (await pull(reader(harness, replica)))[0] == log.leaves
 
 
-async def test_a_checkpoint_over_entries_that_differ_from_the_mirror_drops_them(
-    place: Place,
-    replica: Application,
-    scheduler: MeteringServiceStub,
-    log: Log,
+async def test_checkpoint_drops_mirrored_entries_that_do_not_match(
+    harness: FederationHarness, replica: Application, scheduler: MeteringServiceStub, log: Log
 ) -> None:
     log.add_heartbeats(10)
     await push(scheduler, log)
@@ -244,15 +247,14 @@ async def test_a_checkpoint_over_entries_that_differ_from_the_mirror_drops_them(
     await scheduler.PushEntries(pb.PushEntriesRequest(origin=ORIGIN, start=10, entries=junk))
     log.add_heartbeats(5)
     assert (await cosign(scheduler, log.request(10))).status == 200
-    billing = reader(place, replica)
+    billing = reader(harness, replica)
     assert Checkpoint.parse(Note.parse((await published(billing))[0]).text).size == 10
     assert await push(scheduler, log, 10) == 15
     assert Checkpoint.parse(Note.parse((await published(billing))[0]).text).size == 15
 
 
-async def test_entries_that_do_not_hash_to_what_was_cosigned_are_not_mirrored(
-    scheduler: MeteringServiceStub,
-    log: Log,
+async def test_entries_that_do_not_match_the_cosigned_root_are_rejected(
+    scheduler: MeteringServiceStub, log: Log
 ) -> None:
     log.add_heartbeats(5)
     await cosign(scheduler, log.request(0))
@@ -261,26 +263,26 @@ async def test_entries_that_do_not_hash_to_what_was_cosigned_are_not_mirrored(
     assert await push(scheduler, log) == 5
 
 
-async def test_the_mirror_and_the_witness_survive_a_restart(
-    place: Place, replica: Application, scheduler: MeteringServiceStub, log: Log
+async def test_mirror_and_witness_survive_a_restart(
+    harness: FederationHarness, replica: Application, scheduler: MeteringServiceStub, log: Log
 ) -> None:
     log.add_heartbeats(300)
     await push(scheduler, log)
     first = await cosign(scheduler, log.request(0))
     note = add_lines(log.signed(), first.body)
     await replica.stop()
-    again = await place.start()
-    stub = reader(place, again, "eu:scheduler")
+    again = await harness.start()
+    stub = reader(harness, again, "eu:scheduler")
     known = await stub.GetWitnessed(pb.GetWitnessedRequest(origin=ORIGIN))
     assert (known.note, known.mirrored_size) == (note, 300)
     log.add_heartbeats(300)
     await push(stub, log, 300)
     assert (await cosign(stub, log.request(300))).status == 200
-    assert (await pull(reader(place, again)))[0] == log.leaves
+    assert (await pull(reader(harness, again)))[0] == log.leaves
 
 
-async def test_a_region_with_another_log_key_is_refused(
-    place: Place, replica: Application, eu: FakeRegion
+async def test_region_with_a_different_log_key_is_rejected(
+    harness: FederationHarness, replica: Application, eu: FakeRegion
 ) -> None:
     await eu.detach()
     other = Signer.from_seed(ORIGIN, b"\5" * 32)
@@ -289,7 +291,7 @@ async def test_a_region_with_another_log_key_is_refused(
         await eu.attach()
 
 
-# --- who may see what -----------------------------------------------------------------------------
+# --- access control ---------------------------------------------------------------------------
 
 
 def usage(project: str, interval: int, *, grant: str = "") -> records.Body:
@@ -308,17 +310,14 @@ def usage(project: str, interval: int, *, grant: str = "") -> records.Body:
     return records.usage(key, span, meter="cpu.held_core_ms", interval=interval, quantity=1_000)
 
 
-async def test_a_project_sees_its_own_records_and_only_hashes_of_others(
-    place: Place,
-    replica: Application,
-    scheduler: MeteringServiceStub,
-    log: Log,
+async def test_project_sees_its_own_records_and_hashes_of_others(
+    harness: FederationHarness, replica: Application, scheduler: MeteringServiceStub, log: Log
 ) -> None:
     log.add(usage("demo", 1), usage("other", 2), records.heartbeat("eu", 1))
     await push(scheduler, log)
-    answer = await cosign(scheduler, log.request(0))
-    note = add_lines(log.signed(), answer.body)
-    demo = reader(place, replica, "project/demo/ann")
+    response = await cosign(scheduler, log.request(0))
+    note = add_lines(log.signed(), response.body)
+    demo = reader(harness, replica, "project/demo/ann")
     entries, hashes = await pull(demo)
     assert entries == [log.leaves[0], b"", log.leaves[2]]
     assert hashes == [b"", leaf_hash(log.leaves[1]), b""]
@@ -333,36 +332,30 @@ async def test_a_project_sees_its_own_records_and_only_hashes_of_others(
     assert early.reason is Reason.NOT_COSIGNED
 
 
-async def test_a_project_with_a_regions_name_sees_nothing_of_the_regions_own_work(
-    place: Place,
-    replica: Application,
-    scheduler: MeteringServiceStub,
-    log: Log,
+async def test_project_named_like_a_region_cannot_see_native_usage(
+    harness: FederationHarness, replica: Application, scheduler: MeteringServiceStub, log: Log
 ) -> None:
     log.add(usage("eu", 1))
     await push(scheduler, log)
     await cosign(scheduler, log.request(0))
-    namesake = reader(place, replica, "project/eu/ann")
+    namesake = reader(harness, replica, "project/eu/ann")
     assert await pull(namesake) == ([b""], [leaf_hash(log.leaves[0])])
     refused = await refusal_of(namesake.GetStatement(pb.GetStatementRequest()))
     assert refused.reason is Reason.PERMISSION_DENIED
     assert "name of the region" in refused.message
 
 
-async def test_a_region_touches_its_own_log_only(
-    place: Place,
-    replica: Application,
-    eu: FakeRegion,
-    log: Log,
+async def test_region_can_access_only_its_own_log(
+    harness: FederationHarness, replica: Application, eu: FakeRegion, log: Log
 ) -> None:
     log.add_heartbeats(1)
-    us = reader(place, replica, "us:scheduler")
+    us = reader(harness, replica, "us:scheduler")
     calls = [
         us.PushEntries(pb.PushEntriesRequest(origin=ORIGIN, entries=log.leaves)),
         us.AddLogCheckpoint(pb.AddLogCheckpointRequest(body=log.request(0))),
         us.GetWitnessed(pb.GetWitnessedRequest(origin=ORIGIN)),
         us.PullEntries(pb.PullEntriesRequest(origin=ORIGIN)),
-        reader(place, replica, "us:operator/joe").GetLogCheckpoint(
+        reader(harness, replica, "us:operator/joe").GetLogCheckpoint(
             pb.GetLogCheckpointRequest(origin=ORIGIN)
         ),
     ]
@@ -370,29 +363,27 @@ async def test_a_region_touches_its_own_log_only(
         assert (await refusal_of(call)).reason is Reason.PERMISSION_DENIED
 
 
-async def test_grants_are_handed_to_billing_and_to_their_own_project_only(
-    place: Place,
-    replica: Application,
-    eu: FakeRegion,
+async def test_grants_are_visible_only_to_billing_and_their_project(
+    harness: FederationHarness, replica: Application, eu: FakeRegion
 ) -> None:
-    tasks = place.tasks(replica.address)
-    made = await tasks.CreateTask(make_create())
+    tasks = harness.tasks(replica.address)
+    created = await tasks.CreateTask(make_create())
 
     async def granted() -> str:
-        task = await tasks.GetTask(task_service_pb2.GetTaskRequest(name=made.name))
+        task = await tasks.GetTask(task_service_pb2.GetTaskRequest(name=created.name))
         return str(task.runs[0].grant_sha256) if task.runs else ""
 
     cited = await eventually(granted)
-    billing = reader(place, replica)
+    billing = reader(harness, replica)
     keys = (await billing.GetTrustFile(pb.GetTrustFileRequest())).grant_keys.decode()
     public = bytes.fromhex(keys.splitlines()[-1].removeprefix("grant-key "))
     request = pb.GetGrantsRequest(sha256=["0" * 64, cited, cited])
     for who in ("billing/bob", "project/demo/ann"):
-        (got,) = (await reader(place, replica, who).GetGrants(request)).grants
+        (got,) = (await reader(harness, replica, who).GetGrants(request)).grants
         signed = SignedGrant(got.grant, got.index, tuple(got.proof), got.envelope)
         grant = verify_grant(signed, [StatementKey(public)])
-        assert (grant.sha256, grant.task) == (cited, made.name.rpartition("/")[2])
-    other = reader(place, replica, "project/other/bob")
+        assert (grant.sha256, grant.task) == (cited, created.name.rpartition("/")[2])
+    other = reader(harness, replica, "project/other/bob")
     assert not (await other.GetGrants(request)).grants
     for bad, reason in (
         (["0" * 63], Reason.INVALID_FIELD),
@@ -416,49 +407,56 @@ class Granted:
 
 
 @pytest.fixture
-async def granted(
-    place: Place,
-    replica: Application,
-    eu: FakeRegion,
-) -> Granted:
-    tasks = place.tasks(replica.address)
-    made = await tasks.CreateTask(make_create())
+async def granted(harness: FederationHarness, replica: Application, eu: FakeRegion) -> Granted:
+    tasks = harness.tasks(replica.address)
+    created = await tasks.CreateTask(make_create())
 
     async def cited() -> str:
-        task = await tasks.GetTask(task_service_pb2.GetTaskRequest(name=made.name))
+        task = await tasks.GetTask(task_service_pb2.GetTaskRequest(name=created.name))
         return str(task.runs[0].grant_sha256) if task.runs else ""
 
-    return Granted(made.name.rpartition("/")[2], await eventually(cited))
+    return Granted(created.name.rpartition("/")[2], await eventually(cited))
 
 
-async def stated(place: Place, replica: Application, payer: str = "demo") -> dict[str, Any]:
-    billing = reader(place, replica)
-    answer = await billing.GetStatement(pb.GetStatementRequest(payer=payer))
-    public = bytes.fromhex((place.state / "keys" / "grant.pub").read_text().strip())
+async def get_statement(
+    harness: FederationHarness, replica: Application, payer: str = "demo"
+) -> dict[str, Any]:
+    billing = reader(harness, replica)
+    response = await billing.GetStatement(pb.GetStatementRequest(payer=payer))
+    public = bytes.fromhex((harness.state / "keys" / "grant.pub").read_text().strip())
     kind = "application/vnd.intertie.statement+json"
-    payload = open_envelope(answer.envelope, kind, [StatementKey(public)])
-    assert payload == answer.statement
+    payload = open_envelope(response.envelope, kind, [StatementKey(public)])
+    assert payload == response.statement
     statement: dict[str, Any] = json.loads(payload)
     return statement
 
 
-async def test_a_statement_bills_what_was_granted_and_counts_the_rest_apart(
-    place: Place, replica: Application, scheduler: MeteringServiceStub, log: Log, granted: Granted
+async def test_statement_bills_granted_usage_and_counts_the_rest(
+    harness: FederationHarness,
+    replica: Application,
+    scheduler: MeteringServiceStub,
+    log: Log,
+    granted: Granted,
 ) -> None:
     log.add(granted.usage(1), usage("demo", 2))
     await push(scheduler, log)
     await cosign(scheduler, log.request(0))
-    statement = await stated(place, replica)
+    statement = await get_statement(harness, replica)
     assert statement["unpriced_records"] == 1
     assert statement["refused_records"] == {"no_grant": 1}
     assert [line["quantity"] for line in statement["lines"]] == [1_000]
     assert statement["logs"] == {ORIGIN: 2}
 
 
-async def test_each_record_is_compared_with_its_own_grant_also_after_one_that_fitted(
-    place: Place, replica: Application, scheduler: MeteringServiceStub, log: Log, granted: Granted
+async def test_each_record_is_checked_against_its_own_grant(
+    harness: FederationHarness,
+    replica: Application,
+    scheduler: MeteringServiceStub,
+    log: Log,
+    granted: Granted,
 ) -> None:
-    elsewhere = f"ff{granted.task[2:]}"  # cited before the honest record, from another shard
+    # Cites the grant from another shard, before the valid record does.
+    elsewhere = f"ff{granted.task[2:]}"
     log.add(
         granted.usage(9, task=elsewhere),
         granted.usage(1),
@@ -473,7 +471,7 @@ async def test_each_record_is_compared_with_its_own_grant_also_after_one_that_fi
     log.add({k: v for k, v in granted.usage(10).items() if k != "grant_sha256"})
     await push(scheduler, log)
     await cosign(scheduler, log.request(0))
-    statement = await stated(place, replica)
+    statement = await get_statement(harness, replica)
     assert [line["quantity"] for line in statement["lines"]] == [1_000]
     assert statement["refused_records"] == {
         "meter_not_granted": 1,
@@ -485,16 +483,20 @@ async def test_each_record_is_compared_with_its_own_grant_also_after_one_that_fi
     }
 
 
-async def test_no_more_than_the_cap_of_a_grant_is_stated(
-    place: Place, replica: Application, scheduler: MeteringServiceStub, log: Log, granted: Granted
+async def test_statement_is_capped_by_the_grant(
+    harness: FederationHarness,
+    replica: Application,
+    scheduler: MeteringServiceStub,
+    log: Log,
+    granted: Granted,
 ) -> None:
     log.add(granted.usage(1))
     log.add(records.adjustment(log.leaves[0], n=1, quantity=HOUR_MS, reason="inflated"))
     await push(scheduler, log)
     await cosign(scheduler, log.request(0))
-    statement = await stated(place, replica)
+    statement = await get_statement(harness, replica)
     (got,) = (
-        await reader(place, replica).GetGrants(pb.GetGrantsRequest(sha256=[granted.sha256]))
+        await reader(harness, replica).GetGrants(pb.GetGrantsRequest(sha256=[granted.sha256]))
     ).grants
     elapsed_ms = SystemClock().now().utc_ms - parse_grant(got.grant).assigned_ms
     (line,) = statement["lines"]
@@ -503,8 +505,12 @@ async def test_no_more_than_the_cap_of_a_grant_is_stated(
     assert [entry["reason"] for entry in statement["upward_adjustments"]] == ["inflated"]
 
 
-async def test_a_region_cannot_make_a_statement_too_large_to_fetch(
-    place: Any, replica: Application, scheduler: MeteringServiceStub, log: Log, granted: Granted
+async def test_region_cannot_make_a_statement_too_large_to_fetch(
+    harness: FederationHarness,
+    replica: Application,
+    scheduler: MeteringServiceStub,
+    log: Log,
+    granted: Granted,
 ) -> None:
     log.add(granted.usage(1))
     for n in range(1, 901):
@@ -527,13 +533,17 @@ async def test_a_region_cannot_make_a_statement_too_large_to_fetch(
     )
     await push(scheduler, log)
     await cosign(scheduler, log.request(0))
-    statement = await stated(place, replica)
+    statement = await get_statement(harness, replica)
     assert len(statement["upward_adjustments"]) + statement["upward_adjustments_omitted"] == 900
     assert statement["times"] == []
 
 
-async def test_a_leaf_that_is_no_record_stops_no_statement(
-    place: Place, replica: Application, scheduler: MeteringServiceStub, log: Log, granted: Granted
+async def test_malformed_entry_does_not_break_a_statement(
+    harness: FederationHarness,
+    replica: Application,
+    scheduler: MeteringServiceStub,
+    log: Log,
+    granted: Granted,
 ) -> None:
     log.leaves += [
         b'{"payer":"demo"}',
@@ -543,14 +553,14 @@ async def test_a_leaf_that_is_no_record_stops_no_statement(
     log.add(granted.usage(1))
     await push(scheduler, log)
     await cosign(scheduler, log.request(0))
-    statement = await stated(place, replica)
+    statement = await get_statement(harness, replica)
     assert statement["unreadable_records"] == {ORIGIN: 3}
     assert [line["quantity"] for line in statement["lines"]] == [1_000]
 
 
-async def test_a_payer_who_used_nothing_gets_a_statement_without_a_total(
-    place: Place, replica: Application, scheduler: MeteringServiceStub, log: Log
+async def test_payer_without_usage_gets_an_empty_statement(
+    harness: FederationHarness, replica: Application, scheduler: MeteringServiceStub, log: Log
 ) -> None:
-    await place.tasks(replica.address).CreateTask(make_create())
-    statement = await stated(place, replica, "demo")
+    await harness.tasks(replica.address).CreateTask(make_create())
+    statement = await get_statement(harness, replica, "demo")
     assert (statement["lines"], statement["totals"]) == ([], [])

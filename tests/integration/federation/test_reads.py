@@ -1,4 +1,4 @@
-"""Reads: lists, filters, tokens, watches, and who may see what."""
+"""Reading tasks: lists, filters, page tokens, watches and authorization."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -15,7 +15,7 @@ from intertie.errors import Reason
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.faulty_store import Fault, FaultyStore
 from tests.support.federation_harness import (
-    Place,
+    FederationHarness,
     make_create,
     make_request_id,
     reason_of,
@@ -31,21 +31,17 @@ async def names(tasks: TaskServiceStub, **more: Any) -> list[str]:
     return [task.spec.name for task in listed.tasks]
 
 
-async def test_lists_show_the_newest_first_whether_live_or_done(
-    tasks: TaskServiceStub,
-) -> None:
-    made = [await tasks.CreateTask(make_create(n, name=f"t{n}")) for n in range(6)]
+async def test_list_shows_live_and_finished_tasks_newest_first(tasks: TaskServiceStub) -> None:
+    created = [await tasks.CreateTask(make_create(n, name=f"t{n}")) for n in range(6)]
     for n in (0, 2, 4):
-        request = pb.CancelTaskRequest(name=made[n].name, request_id=make_request_id(90 + n))
+        request = pb.CancelTaskRequest(name=created[n].name, request_id=make_request_id(90 + n))
         await tasks.CancelTask(request)
     assert await names(tasks) == ["t5", "t4", "t3", "t2", "t1", "t0"]
     assert await names(tasks, filter="state = CANCELLED") == ["t4", "t2", "t0"]
     assert await names(tasks, filter='state != "CANCELLED"') == ["t5", "t3", "t1"]
 
 
-async def test_pages_follow_each_other_without_gap_or_repeat(
-    tasks: TaskServiceStub,
-) -> None:
+async def test_pages_have_no_gaps_or_duplicates(tasks: TaskServiceStub) -> None:
     for n in range(7):
         await tasks.CreateTask(make_create(n, name=f"t{n}"))
     seen: list[str] = []
@@ -64,9 +60,7 @@ async def test_pages_follow_each_other_without_gap_or_repeat(
     assert seen == [f"t{n}" for n in reversed(range(7))]
 
 
-async def test_filters_join_labels_names_and_states(
-    tasks: TaskServiceStub,
-) -> None:
+async def test_filters_match_labels_names_and_states(tasks: TaskServiceStub) -> None:
     await tasks.CreateTask(make_create(1, name="a", labels={"team": "vision"}))
     await tasks.CreateTask(make_create(2, name="b", labels={"team": "speech"}))
     assert await names(tasks, filter='labels.team = "vision"') == ["a"]
@@ -79,14 +73,14 @@ async def test_filters_join_labels_names_and_states(
     [
         ("stat = PENDING", "Did you mean state?"),
         ("state = PENDIN", "Did you mean PENDING?"),
-        ("state > PENDING", "'>' is not served"),
+        ("state > PENDING", "'>' is not supported"),
         ("state = PENDING OR state = FAILED", "expected AND"),
-        ("state =", "not complete"),
-        ("(state = PENDING)", "'(' is not served"),
+        ("state =", "incomplete"),
+        ("(state = PENDING)", "'(' is not supported"),
     ],
     ids=["field", "value", "operator", "or", "short", "parenthesis"],
 )
-async def test_a_filter_beyond_what_is_served_is_refused_by_its_place(
+async def test_invalid_filter_is_rejected_with_its_position(
     tasks: TaskServiceStub, text: str, part: str
 ) -> None:
     refused = await refusal_of(tasks.ListTasks(pb.ListTasksRequest(parent=PARENT, filter=text)))
@@ -95,9 +89,7 @@ async def test_a_filter_beyond_what_is_served_is_refused_by_its_place(
     assert "at character" in str(refused)
 
 
-async def test_a_page_token_works_for_the_same_question_only(
-    tasks: TaskServiceStub,
-) -> None:
+async def test_page_token_is_bound_to_its_request(tasks: TaskServiceStub) -> None:
     for n in range(3):
         await tasks.CreateTask(make_create(n))
     page = await tasks.ListTasks(pb.ListTasksRequest(parent=PARENT, page_size=1))
@@ -113,31 +105,28 @@ async def test_a_page_token_works_for_the_same_question_only(
     assert await reason_of(tasks.ListTaskEvents(events)) is Reason.TOKEN_INVALID
 
 
-async def test_runs_and_events_are_read_by_name(
-    tasks: TaskServiceStub,
-    eu: FakeRegion,
-) -> None:
-    made = await tasks.CreateTask(make_create())
-    await eu.run_of(made.name)
+async def test_runs_and_events_are_read_by_name(tasks: TaskServiceStub, eu: FakeRegion) -> None:
+    created = await tasks.CreateTask(make_create())
+    await eu.run_of(created.name)
 
     async def running() -> Any:
-        run = await tasks.GetRun(pb.GetRunRequest(name=f"{made.name}/runs/1"))
+        run = await tasks.GetRun(pb.GetRunRequest(name=f"{created.name}/runs/1"))
         return run if run.state == states_pb2.RUN_STATE_RUNNING else None
 
-    async def begun() -> bool:
-        return bool((await tasks.ListRuns(pb.ListRunsRequest(parent=made.name))).runs)
+    async def started() -> bool:
+        return bool((await tasks.ListRuns(pb.ListRunsRequest(parent=created.name))).runs)
 
-    await eventually(begun)
+    await eventually(started)
     run = await eventually(running)
     assert (run.region, run.node) == ("eu", "n1")
-    assert await reason_of(tasks.GetRun(pb.GetRunRequest(name=f"{made.name}/runs/2"))) is (
+    assert await reason_of(tasks.GetRun(pb.GetRunRequest(name=f"{created.name}/runs/2"))) is (
         Reason.NOT_FOUND
     )
     seen = []
     token = ""
     while True:
         page = await tasks.ListTaskEvents(
-            pb.ListTaskEventsRequest(parent=made.name, page_size=1, page_token=token)
+            pb.ListTaskEventsRequest(parent=created.name, page_size=1, page_token=token)
         )
         seen += [event.reason for event in page.events]
         token = page.next_page_token
@@ -150,7 +139,7 @@ async def test_runs_and_events_are_read_by_name(
 
 
 async def events_of(stream: Any, count: int) -> tuple[list[str], str]:
-    """The first changes of a watch as `task:reason`, and the token after them."""
+    """Read at least `count` events as `task:reason`, and return them with the resume token."""
     seen: list[str] = []
     token = ""
     async with asyncio.timeout(WAIT_TIMEOUT_S):
@@ -163,53 +152,48 @@ async def events_of(stream: Any, count: int) -> tuple[list[str], str]:
     return seen, token
 
 
-async def test_a_watch_shows_each_change_with_the_present_state(
-    tasks: TaskServiceStub,
-) -> None:
+async def test_watch_sends_each_event_with_the_current_state(tasks: TaskServiceStub) -> None:
     stream = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT))
     first: asyncio.Task[Any] = asyncio.ensure_future(anext(aiter(stream)))
-    made = await tasks.CreateTask(make_create())
+    created = await tasks.CreateTask(make_create())
 
-    async def came() -> bool:
+    async def has_response() -> bool:
         if not first.done():
             await tasks.CreateTask(make_create(2))
         return first.done()
 
-    await eventually(came)
+    await eventually(has_response)
     response = first.result()
     assert response.events[0].reason == "SUBMITTED"
     assert response.tasks[0].state == states_pb2.TASK_STATE_PENDING
-    assert response.tasks[0].name in {made.name, response.events[0].task}
+    assert response.tasks[0].name in {created.name, response.events[0].task}
     stream.cancel()
 
 
-async def test_a_watch_that_resumes_misses_nothing_and_repeats_nothing(
-    place: Place,
-    replica: Application,
-    tasks: TaskServiceStub,
+async def test_resumed_watch_has_no_gaps_or_duplicates(
+    harness: FederationHarness, replica: Application, tasks: TaskServiceStub
 ) -> None:
     await tasks.CreateTask(make_create(0))
     stream = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, tasks=[], send_initial=True))
     first = await anext(aiter(stream))
     token = first.resume_token
     stream.cancel()
-    made = [(await tasks.CreateTask(make_create(n))).name for n in range(1, 30)]
+    created = [(await tasks.CreateTask(make_create(n))).name for n in range(1, 30)]
     seen: list[str] = []
     while len(seen) < 29:
         resumed = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, resume_token=token))
         more, token = await events_of(resumed, min(7, 29 - len(seen)))
         seen += more
-    assert sorted(seen) == sorted(f"{name}:SUBMITTED" for name in made)
+    assert sorted(seen) == sorted(f"{name}:SUBMITTED" for name in created)
 
 
-async def token_of_now(tasks: TaskServiceStub) -> str:
+async def current_token(tasks: TaskServiceStub) -> str:
     stream = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, send_initial=True))
     return (await events_of(stream, 0))[1]
 
 
-async def test_a_resumed_watch_sees_both_a_persons_change_and_a_run_update_that_came_at_once(
-    tasks: TaskServiceStub,
-    eu: FakeRegion,
+async def test_resumed_watch_sees_a_concurrent_cancel_and_run_update(
+    tasks: TaskServiceStub, eu: FakeRegion
 ) -> None:
     one, other = [(await tasks.CreateTask(make_create(n))).name for n in range(2)]
 
@@ -219,31 +203,29 @@ async def test_a_resumed_watch_sees_both_a_persons_change_and_a_run_update_that_
     for name in (one, other):
         await eu.run_of(name)
     await eventually(both_run)
-    resume = pb.WatchTasksRequest(parent=PARENT, resume_token=await token_of_now(tasks))
+    resume = pb.WatchTasksRequest(parent=PARENT, resume_token=await current_token(tasks))
     cancel = pb.CancelTaskRequest(name=one, request_id=make_request_id(9))
     await asyncio.gather(tasks.CancelTask(cancel), eu.end(other))
     seen, _ = await events_of(tasks.WatchTasks(resume), 3)
     assert sorted(seen) == sorted([f"{one}:CANCEL", f"{one}:CANCELLED", f"{other}:SUCCEEDED"])
 
 
-async def test_a_watch_sees_an_end_that_was_committed_and_never_published(
-    replica: Application,
-    tasks: TaskServiceStub,
+async def test_watch_sees_an_event_from_an_unconfirmed_commit(
+    replica: Application, tasks: TaskServiceStub
 ) -> None:
-    made = await tasks.CreateTask(make_create())
-    watch = pb.WatchTasksRequest(parent=PARENT, resume_token=await token_of_now(tasks))
+    created = await tasks.CreateTask(make_create())
+    watch = pb.WatchTasksRequest(parent=PARENT, resume_token=await current_token(tasks))
     stream = tasks.WatchTasks(watch)
     assert replica._commit_loop is not None
     store = replica._commit_loop.store = FaultyStore(replica._commit_loop.store)
     store.inject(Fault.FAIL_AFTER)
-    cancel = pb.CancelTaskRequest(name=made.name, request_id=make_request_id(9))
+    cancel = pb.CancelTaskRequest(name=created.name, request_id=make_request_id(9))
     assert await reason_of(tasks.CancelTask(cancel)) is Reason.STORE_UNAVAILABLE
-    assert (await events_of(stream, 1))[0] == [f"{made.name}:CANCEL"]
+    assert (await events_of(stream, 1))[0] == [f"{created.name}:CANCEL"]
 
 
-async def test_a_reload_wakes_watchers_before_their_heartbeat(
-    replica: Application,
-    tasks: TaskServiceStub,
+async def test_reload_wakes_watchers_before_their_heartbeat(
+    replica: Application, tasks: TaskServiceStub
 ) -> None:
     assert replica._commit_loop is not None
     store = replica._commit_loop.store = FaultyStore(replica._commit_loop.store)
@@ -253,66 +235,60 @@ async def test_a_reload_wakes_watchers_before_their_heartbeat(
     await eventually(watcher.done, what="the watcher wakes")
 
 
-async def test_a_watch_resumes_after_a_restart_of_the_replica(
-    place: Place,
-    replica: Application,
-    tasks: TaskServiceStub,
+async def test_watch_resumes_after_a_replica_restart(
+    harness: FederationHarness, replica: Application, tasks: TaskServiceStub
 ) -> None:
     stream = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, send_initial=True))
     token = (await anext(aiter(stream))).resume_token
     stream.cancel()
-    made = [(await tasks.CreateTask(make_create(n))).name for n in range(5)]
+    created = [(await tasks.CreateTask(make_create(n))).name for n in range(5)]
     await replica.stop()
-    second = await place.start()
-    again = place.tasks(second.address)
+    second = await harness.start()
+    again = harness.tasks(second.address)
     resumed = again.WatchTasks(pb.WatchTasksRequest(parent=PARENT, resume_token=token))
     seen, _ = await events_of(resumed, 5)
-    assert sorted(seen) == sorted(f"{name}:SUBMITTED" for name in made)
+    assert sorted(seen) == sorted(f"{name}:SUBMITTED" for name in created)
 
 
-async def test_a_watch_of_one_task_sends_its_state_first_and_then_only_its_changes(
+async def test_watch_of_one_task_sends_its_state_then_only_its_events(
     tasks: TaskServiceStub,
 ) -> None:
-    made = await tasks.CreateTask(make_create(1))
+    created = await tasks.CreateTask(make_create(1))
     await tasks.CreateTask(make_create(2))
     stream = tasks.WatchTasks(
-        pb.WatchTasksRequest(parent=PARENT, tasks=[made.name], send_initial=True)
+        pb.WatchTasksRequest(parent=PARENT, tasks=[created.name], send_initial=True)
     )
     responses: AsyncIterator[Any] = aiter(stream)
     first = await anext(responses)
-    assert [task.name for task in first.tasks] == [made.name]
+    assert [task.name for task in first.tasks] == [created.name]
     await tasks.CreateTask(make_create(3))
-    await tasks.CancelTask(pb.CancelTaskRequest(name=made.name, request_id=make_request_id(9)))
+    await tasks.CancelTask(pb.CancelTaskRequest(name=created.name, request_id=make_request_id(9)))
     second = await anext(responses)
     assert [event.reason for event in second.events] == ["CANCEL"]
     assert second.tasks[0].state == states_pb2.TASK_STATE_CANCELLED
     stream.cancel()
 
 
-async def test_a_watch_token_is_bound_to_what_is_watched(
-    tasks: TaskServiceStub,
-) -> None:
-    made = await tasks.CreateTask(make_create(1))
+async def test_resume_token_is_bound_to_its_request(tasks: TaskServiceStub) -> None:
+    created = await tasks.CreateTask(make_create(1))
     stream = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, send_initial=True))
     token = (await anext(aiter(stream))).resume_token
     stream.cancel()
-    other = pb.WatchTasksRequest(parent=PARENT, tasks=[made.name], resume_token=token)
+    other = pb.WatchTasksRequest(parent=PARENT, tasks=[created.name], resume_token=token)
     assert await reason_of(tasks.WatchTasks(other)) is Reason.TOKEN_INVALID
     altered = pb.WatchTasksRequest(parent=PARENT, resume_token=token[:-3] + "AAA")
     assert await reason_of(tasks.WatchTasks(altered)) is Reason.TOKEN_INVALID
 
 
-# --- who may --------------------------------------------------------------------------------------
+# --- authorization ----------------------------------------------------------------------------
 
 
-async def test_another_projects_task_is_invisible_in_every_call(
-    place: Place,
-    replica: Application,
-    tasks: TaskServiceStub,
+async def test_task_of_another_project_is_inaccessible_in_every_call(
+    harness: FederationHarness, replica: Application, tasks: TaskServiceStub
 ) -> None:
-    made = await tasks.CreateTask(make_create())
-    eve = place.tasks(replica.address, "project/other/eve")
-    name = made.name
+    created = await tasks.CreateTask(make_create())
+    eve = harness.tasks(replica.address, "project/other/eve")
+    name = created.name
     for call in (
         eve.GetTask(pb.GetTaskRequest(name=name)),
         eve.CancelTask(pb.CancelTaskRequest(name=name, request_id=make_request_id(9))),
@@ -332,37 +308,33 @@ async def test_another_projects_task_is_invisible_in_every_call(
 
 
 @pytest.mark.parametrize("identity", ["billing/bob", "eu:operator/joe", "eu:node/n1"])
-async def test_roles_that_have_no_business_with_tasks_are_refused(
-    place: Place, replica: Application, identity: str
+async def test_other_roles_cannot_access_tasks(
+    harness: FederationHarness, replica: Application, identity: str
 ) -> None:
-    stub = place.tasks(replica.address, identity)
+    stub = harness.tasks(replica.address, identity)
     assert await reason_of(stub.CreateTask(make_create())) is Reason.PERMISSION_DENIED
     listing = stub.ListTasks(pb.ListTasksRequest(parent=PARENT))
     assert await reason_of(listing) is Reason.PERMISSION_DENIED
 
 
-async def test_an_admin_reads_every_project_and_submits_in_none(
-    place: Place,
-    replica: Application,
-    tasks: TaskServiceStub,
+async def test_admin_can_read_any_project_but_cannot_submit(
+    harness: FederationHarness, replica: Application, tasks: TaskServiceStub
 ) -> None:
-    made = await tasks.CreateTask(make_create())
-    admin = place.tasks(replica.address, "admin/root")
-    assert (await admin.GetTask(pb.GetTaskRequest(name=made.name))).name == made.name
+    created = await tasks.CreateTask(make_create())
+    admin = harness.tasks(replica.address, "admin/root")
+    assert (await admin.GetTask(pb.GetTaskRequest(name=created.name))).name == created.name
     assert await reason_of(admin.CreateTask(make_create(2))) is Reason.PERMISSION_DENIED
 
 
-async def test_an_operator_reads_its_own_region_only(
-    place: Place,
-    replica: Application,
-    eu: FakeRegion,
+async def test_operator_can_read_only_its_own_region(
+    harness: FederationHarness, replica: Application, eu: FakeRegion
 ) -> None:
-    stub = RegionServiceStub(place.channel(replica.address, "us:operator/joe"))
+    stub = RegionServiceStub(harness.channel(replica.address, "us:operator/joe"))
     request = region_service_pb2.GetRegionRequest(name="regions/eu")
     assert await reason_of(stub.GetRegion(request)) is Reason.PERMISSION_DENIED
 
 
-async def test_a_call_without_a_known_task_or_with_a_broken_name_says_which(
+async def test_unknown_and_malformed_task_names_get_different_errors(
     tasks: TaskServiceStub,
 ) -> None:
     missing = f"{PARENT}/tasks/01-00000000-0000-7000-8000-000000000000"
@@ -375,64 +347,54 @@ async def test_a_call_without_a_known_task_or_with_a_broken_name_says_which(
 
 # --- large tasks ----------------------------------------------------------------------------------
 
-STOCK_BYTES = 4 << 20
-"""What a client of gRPC takes unless it is told otherwise."""
+DEFAULT_MESSAGE_LIMIT = 4 << 20
+"""The default message size limit of a gRPC client."""
 
 
-async def large_tasks(
-    tasks: TaskServiceStub,
-) -> list[str]:
-    """More of them than such a message holds."""
+async def large_tasks(tasks: TaskServiceStub) -> list[str]:
+    """Create tasks whose total size exceeds the default message limit."""
     requests = [make_create(n) for n in range(24)]
     for request in requests:
         request.spec.run.env.update({"A": "a" * 100_000, "B": "b" * 100_000})
     return sorted([(await tasks.CreateTask(request)).name for request in requests])
 
 
-async def test_pages_of_large_tasks_end_early_and_leave_none_out(
-    tasks: TaskServiceStub,
-) -> None:
-    made = await large_tasks(tasks)
+async def test_pages_of_large_tasks_are_shortened_without_gaps(tasks: TaskServiceStub) -> None:
+    created = await large_tasks(tasks)
     pages = [await tasks.ListTasks(pb.ListTasksRequest(parent=PARENT))]
     while token := pages[-1].next_page_token:
         pages.append(await tasks.ListTasks(pb.ListTasksRequest(parent=PARENT, page_token=token)))
-    assert max(page.ByteSize() for page in pages) < STOCK_BYTES
-    assert sorted(task.name for page in pages for task in page.tasks) == made
+    assert max(page.ByteSize() for page in pages) < DEFAULT_MESSAGE_LIMIT
+    assert sorted(task.name for page in pages for task in page.tasks) == created
 
 
-async def test_a_watch_of_large_tasks_may_be_resumed_after_each_part(
-    tasks: TaskServiceStub,
-) -> None:
-    token = await token_of_now(tasks)
-    made = await large_tasks(tasks)
+async def test_watch_of_large_tasks_can_resume_after_each_message(tasks: TaskServiceStub) -> None:
+    token = await current_token(tasks)
+    created = await large_tasks(tasks)
     seen: list[str] = []
-    while len(seen) < len(made):
+    while len(seen) < len(created):
         resumed = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, resume_token=token))
         part, token = await events_of(resumed, 1)
-        assert len(part) < len(made)
+        assert len(part) < len(created)
         seen += part
-    assert sorted(seen) == [f"{name}:SUBMITTED" for name in made]
+    assert sorted(seen) == [f"{name}:SUBMITTED" for name in created]
 
 
-async def test_a_watch_gives_its_first_token_when_all_large_tasks_are_told(
-    tasks: TaskServiceStub,
-) -> None:
-    made = await large_tasks(tasks)
-    stream = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, tasks=made, send_initial=True))
+async def test_watch_sends_its_first_token_after_all_initial_tasks(tasks: TaskServiceStub) -> None:
+    created = await large_tasks(tasks)
+    stream = tasks.WatchTasks(pb.WatchTasksRequest(parent=PARENT, tasks=created, send_initial=True))
     seen: list[str] = []
     async for part in stream:
-        assert part.ByteSize() < STOCK_BYTES
+        assert part.ByteSize() < DEFAULT_MESSAGE_LIMIT
         seen += [task.name for task in part.tasks]
         if part.resume_token:
             break
     stream.cancel()
-    assert seen == made
+    assert seen == created
 
 
-async def test_a_spec_that_no_link_could_carry_is_refused(
-    tasks: TaskServiceStub,
-) -> None:
-    request = make_create()  # JSON takes six bytes for each of these
+async def test_spec_above_the_size_limit_is_rejected(tasks: TaskServiceStub) -> None:
+    request = make_create()  # JSON escapes each of these characters as six bytes.
     request.spec.run.env.update({"A": "\1" * 125_000, "B": "\1" * 125_000})
     request.spec.run.command.append("\1" * 125_000)
     assert "the limit is 2097152" in (await refusal_of(tasks.CreateTask(request))).message

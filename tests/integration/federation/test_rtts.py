@@ -1,6 +1,6 @@
-"""Round trips that regions report, over a real replica: listed, held against bounds, refused."""
+"""Round-trip times that regions report to a real replica."""
 
-from typing import Any
+from collections.abc import Awaitable, Callable
 
 import pytest
 
@@ -13,8 +13,10 @@ from intertie.model.federation_session import Beacons, RoundTrip, RttReport
 from intertie.model.spec import Latency
 from intertie.wire.tasks import spec_to_pb
 from tests.support.fakes.region_client import FakeRegion
-from tests.support.federation_harness import Place, make_spec
+from tests.support.federation_harness import FederationHarness, make_spec
 from tests.support.waiting import eventually
+
+ListRtts = Callable[[], Awaitable[dict[tuple[str, str], int | None]]]
 
 
 def report(region: str, p95_us: int) -> RttReport:
@@ -22,30 +24,30 @@ def report(region: str, p95_us: int) -> RttReport:
 
 
 @pytest.fixture
-def listed(place: Place, replica: Application) -> Any:
-    stub = RegionServiceStub(place.channel(replica.address))
+def listed(harness: FederationHarness, replica: Application) -> ListRtts:
+    stub = RegionServiceStub(harness.channel(replica.address))
 
     async def ask() -> dict[tuple[str, str], int | None]:
-        answer = await stub.ListRtts(regions_pb.ListRttsRequest())
-        return {(r.origin, r.region): r.p95_us if r.measured else None for r in answer.rtts}
+        response = await stub.ListRtts(regions_pb.ListRttsRequest())
+        return {(r.origin, r.region): r.p95_us if r.measured else None for r in response.rtts}
 
     return ask
 
 
-async def test_what_a_region_measured_is_listed_and_held_against_a_bound(
-    place: Place,
+async def test_reported_rtt_is_listed_and_checked_against_max_rtt(
+    harness: FederationHarness,
     replica: Application,
     eu: FakeRegion,
     tasks: TaskServiceStub,
-    listed: Any,
+    listed: ListRtts,
 ) -> None:
-    us = place.region(replica.address, "us", jurisdiction="US/US-VA/iad1")
+    us = harness.region(replica.address, "us", jurisdiction="US/US-VA/iad1")
     await us.attach()
     assert await listed() == dict.fromkeys([("eu", "eu"), ("eu", "us"), ("us", "eu"), ("us", "us")])
-    asked = spec_to_pb(make_spec(latency=Latency(max_rtt=50, origin="us")))
+    req = spec_to_pb(make_spec(latency=Latency(max_rtt=50, origin="us")))
 
     async def verdict() -> tuple[str, bool]:
-        plan = await tasks.PlanTask(pb.PlanTaskRequest(spec=asked, parent="projects/demo"))
+        plan = await tasks.PlanTask(pb.PlanTaskRequest(spec=req, parent="projects/demo"))
         (found,) = [r for r in plan.verdicts if r.region == "eu"]
         (check,) = [c for c in found.checks if c.name == "latency"]
         return check.have, check.passed
@@ -66,10 +68,10 @@ async def test_what_a_region_measured_is_listed_and_held_against_a_bound(
     await eventually(is_too_far, what="a bound that does not hold")
 
 
-async def test_a_region_that_speaks_of_beacons_hears_where_they_are(
-    place: Place, replica: Application
+async def test_region_with_the_beacons_feature_receives_the_beacon_list(
+    harness: FederationHarness, replica: Application
 ) -> None:
-    us = place.region(replica.address, "us", features=("beacons",))
+    us = harness.region(replica.address, "us", features=("beacons",))
     await us.attach()
     await eventually(lambda: us.received_of(Beacons), what="the beacons")
     assert us.received_of(Beacons)[0] == Beacons(beacons=())

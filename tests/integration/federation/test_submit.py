@@ -1,4 +1,4 @@
-"""Submitting over a real server: durable before the answer, once per id, refused by name."""
+"""Submitting and cancelling tasks on a real replica: durability, idempotency and validation."""
 
 from collections.abc import Callable
 from typing import Any
@@ -15,7 +15,7 @@ from intertie.transport.status import error_of
 from intertie.wire.canonical import encode_spec
 from intertie.wire.tasks import spec_from_pb, spec_to_pb
 from tests.support.federation_harness import (
-    Place,
+    FederationHarness,
     make_create,
     make_request_id,
     make_spec,
@@ -26,32 +26,26 @@ from tests.support.federation_harness import (
 PARENT = "projects/demo"
 
 
-async def test_a_created_task_is_read_back_as_it_was_asked_for(
-    tasks: TaskServiceStub,
-) -> None:
-    made = await tasks.CreateTask(make_create(name="nightly", labels={"team": "vision"}))
-    assert made.name.startswith(f"{PARENT}/tasks/")
-    read = await tasks.GetTask(pb.GetTaskRequest(name=made.name))
-    assert read.name == made.name
+async def test_created_task_is_read_back_unchanged(tasks: TaskServiceStub) -> None:
+    created = await tasks.CreateTask(make_create(name="nightly", labels={"team": "vision"}))
+    assert created.name.startswith(f"{PARENT}/tasks/")
+    read = await tasks.GetTask(pb.GetTaskRequest(name=created.name))
+    assert read.name == created.name
     assert dict(read.spec.labels) == {"team": "vision"}
-    assert read.state == made.state
+    assert read.state == created.state
 
 
-async def test_a_task_survives_a_restart_of_its_replica(
-    place: Place,
-) -> None:
-    first = await place.start()
-    made = await place.tasks(first.address).CreateTask(make_create())
+async def test_task_survives_a_replica_restart(harness: FederationHarness) -> None:
+    first = await harness.start()
+    created = await harness.tasks(first.address).CreateTask(make_create())
     await first.stop()
-    second = await place.start()
-    read = await place.tasks(second.address).GetTask(pb.GetTaskRequest(name=made.name))
-    assert read.name == made.name
-    assert read.etag == made.etag
+    second = await harness.start()
+    read = await harness.tasks(second.address).GetTask(pb.GetTaskRequest(name=created.name))
+    assert read.name == created.name
+    assert read.etag == created.etag
 
 
-async def test_the_same_request_id_and_payload_make_one_task(
-    tasks: TaskServiceStub,
-) -> None:
+async def test_repeated_request_creates_one_task(tasks: TaskServiceStub) -> None:
     first = await tasks.CreateTask(make_create(7))
     second = await tasks.CreateTask(make_create(7))
     assert first.name == second.name
@@ -59,28 +53,23 @@ async def test_the_same_request_id_and_payload_make_one_task(
     assert [task.name for task in listed.tasks] == [first.name]
 
 
-async def test_the_same_request_id_with_another_payload_is_refused(
-    tasks: TaskServiceStub,
-) -> None:
-    made = await tasks.CreateTask(make_create(7))
+async def test_request_id_reused_with_another_payload_is_rejected(tasks: TaskServiceStub) -> None:
+    created = await tasks.CreateTask(make_create(7))
     refused = await refusal_of(tasks.CreateTask(make_create(7, name="other")))
     assert refused.reason is Reason.REQUEST_ID_REUSED
-    assert refused.metadata["made"] == made.name
+    assert refused.metadata["made"] == created.name
 
 
 async def test_two_projects_may_use_the_same_request_id(
-    place: Place,
-    replica: Application,
+    harness: FederationHarness, replica: Application
 ) -> None:
-    first = await place.tasks(replica.address).CreateTask(make_create(7))
-    other = place.tasks(replica.address, "project/other/eve")
+    first = await harness.tasks(replica.address).CreateTask(make_create(7))
+    other = harness.tasks(replica.address, "project/other/eve")
     second = await other.CreateTask(make_create(7, parent="projects/other"))
     assert first.name != second.name
 
 
-async def test_items_of_a_batch_succeed_and_fail_each_by_itself(
-    tasks: TaskServiceStub,
-) -> None:
+async def test_batch_items_succeed_or_fail_independently(tasks: TaskServiceStub) -> None:
     bad = spec_to_pb(make_spec(run=RunSpec()))
     items = [
         pb.BatchCreateTasksItem(spec=make_create(1).spec, request_id=make_create(1).request_id),
@@ -99,9 +88,7 @@ async def test_items_of_a_batch_succeed_and_fail_each_by_itself(
     assert again[0].task == results[0].task
 
 
-async def test_a_spec_may_come_as_its_canonical_bytes(
-    tasks: TaskServiceStub,
-) -> None:
+async def test_spec_can_be_sent_as_canonical_bytes(tasks: TaskServiceStub) -> None:
     plain = make_create(1, labels={"team": "vision"})
     data = encode_spec(spec_from_pb(plain.spec))
     items = [
@@ -112,8 +99,8 @@ async def test_a_spec_may_come_as_its_canonical_bytes(
         ),
     ]
     batch = pb.BatchCreateTasksRequest(parent=PARENT, requests=items)
-    made, both, newer = (await tasks.BatchCreateTasks(batch)).results
-    one = await tasks.GetTask(pb.GetTaskRequest(name=made.task))
+    created, both, newer = (await tasks.BatchCreateTasks(batch)).results
+    one = await tasks.GetTask(pb.GetTaskRequest(name=created.task))
     assert one.spec == (await tasks.CreateTask(plain)).spec
     assert [error_of(refused.status).fields[0].field for refused in (both, newer)] == [
         "canonical_spec",
@@ -121,9 +108,7 @@ async def test_a_spec_may_come_as_its_canonical_bytes(
     ]
 
 
-async def test_a_batch_has_between_one_and_a_thousand_items(
-    tasks: TaskServiceStub,
-) -> None:
+async def test_batch_must_have_1_to_1000_items(tasks: TaskServiceStub) -> None:
     empty = pb.BatchCreateTasksRequest(parent=PARENT)
     assert await reason_of(tasks.BatchCreateTasks(empty)) is Reason.INVALID_FIELD
     item = pb.BatchCreateTasksItem(spec=make_create(1).spec, request_id=make_create(1).request_id)
@@ -131,38 +116,35 @@ async def test_a_batch_has_between_one_and_a_thousand_items(
     assert await reason_of(tasks.BatchCreateTasks(many)) is Reason.TOO_LARGE
 
 
-async def test_a_full_batch_is_durable_and_listed_whole(
-    place: Place,
-    replica: Application,
+async def test_full_batch_is_durable_and_fully_listed(
+    harness: FederationHarness, replica: Application
 ) -> None:
-    tasks = place.tasks(replica.address)
+    tasks = harness.tasks(replica.address)
     items = [
         pb.BatchCreateTasksItem(spec=make_create(n).spec, request_id=make_create(n).request_id)
         for n in range(1_000)
     ]
     request = pb.BatchCreateTasksRequest(parent=PARENT, requests=items)
-    made = [result.task for result in (await tasks.BatchCreateTasks(request)).results]
-    assert len(set(made)) == 1_000
+    created = [result.task for result in (await tasks.BatchCreateTasks(request)).results]
+    assert len(set(created)) == 1_000
     await replica.stop()
-    second = await place.start()
+    second = await harness.start()
     listed: list[str] = []
     token = ""
     while True:
-        page = await place.tasks(second.address).ListTasks(
+        page = await harness.tasks(second.address).ListTasks(
             pb.ListTasksRequest(parent=PARENT, page_size=300, page_token=token)
         )
         listed += [task.name for task in page.tasks]
         token = page.next_page_token
         if not token:
             break
-    assert sorted(listed) == sorted(made)
+    assert sorted(listed) == sorted(created)
     orders = [name.rpartition("/")[2][3:] for name in listed]
     assert orders == sorted(orders, reverse=True)
 
 
-async def test_an_array_makes_its_tasks_at_once_with_one_spec(
-    tasks: TaskServiceStub,
-) -> None:
+async def test_array_creates_its_tasks_with_a_shared_spec(tasks: TaskServiceStub) -> None:
     first = await tasks.CreateTask(make_create(array=4, name="sweep"))
     listed = await tasks.ListTasks(
         pb.ListTasksRequest(parent=PARENT, filter=f'group = "{first.group}"')
@@ -171,9 +153,7 @@ async def test_an_array_makes_its_tasks_at_once_with_one_spec(
     assert {task.spec.name for task in listed.tasks} == {"sweep"}
 
 
-async def test_validate_only_checks_everything_and_creates_nothing(
-    tasks: TaskServiceStub,
-) -> None:
+async def test_validate_only_checks_everything_and_creates_nothing(tasks: TaskServiceStub) -> None:
     request = make_create(1)
     request.validate_only = True
     checked = await tasks.CreateTask(request)
@@ -185,7 +165,7 @@ async def test_validate_only_checks_everything_and_creates_nothing(
 
 
 @pytest.mark.parametrize(
-    ("break_it", "reason", "field"),
+    ("corrupt", "reason", "field"),
     [
         (lambda r: r.spec.run.ClearField("command"), Reason.INVALID_FIELD, "run"),
         (lambda r: setattr(r.spec, "array", -1), Reason.INVALID_FIELD, "array"),
@@ -202,31 +182,27 @@ async def test_validate_only_checks_everything_and_creates_nothing(
     ],
     ids=["nothing-to-run", "array", "project", "no-id", "order", "env", "argv", "unsupported"],
 )
-async def test_a_bad_request_is_refused_by_the_path_of_its_field(
+async def test_invalid_request_names_the_field(
     tasks: TaskServiceStub,
-    break_it: Callable[[Any], None],
+    corrupt: Callable[[pb.CreateTaskRequest], None],
     reason: Reason,
     field: str,
 ) -> None:
     request = make_create(1)
-    break_it(request)
+    corrupt(request)
     refused = await refusal_of(tasks.CreateTask(request))
     assert refused.reason is reason
     assert field in [violation.field for violation in refused.fields]
 
 
-async def test_an_environment_of_ten_megabytes_is_refused_by_its_size(
-    tasks: TaskServiceStub,
-) -> None:
+async def test_oversized_environment_is_rejected(tasks: TaskServiceStub) -> None:
     request = make_create(1)
     request.spec.run.env.update({f"A{n}": "x" * 100_000 for n in range(100)})
     assert await reason_of(tasks.CreateTask(request)) is Reason.TOO_LARGE
     assert (await tasks.CreateTask(make_create(2))).name
 
 
-async def test_an_enum_of_a_newer_version_is_refused_not_guessed(
-    tasks: TaskServiceStub,
-) -> None:
+async def test_unknown_enum_value_is_rejected(tasks: TaskServiceStub) -> None:
     request = make_create(1)
     raw = request.spec.SerializeToString() + bytes([0x28, 0x63])  # kind = 99
     request.spec.CopyFrom(task_spec_pb2.TaskSpec.FromString(raw))
@@ -241,31 +217,25 @@ def cancel(name: str, request_id: str, **more: Any) -> pb.CancelTaskRequest:
     return pb.CancelTaskRequest(name=name, reason="enough", request_id=request_id, **more)
 
 
-async def test_a_waiting_task_is_cancelled_and_stays_cancelled(
-    tasks: TaskServiceStub,
-) -> None:
-    made = await tasks.CreateTask(make_create())
-    request = cancel(made.name, make_request_id(50))
+async def test_cancelling_a_pending_task_is_idempotent(tasks: TaskServiceStub) -> None:
+    created = await tasks.CreateTask(make_create())
+    request = cancel(created.name, make_request_id(50))
     done = await tasks.CancelTask(request)
     assert done.state == states_pb2.TASK_STATE_CANCELLED
     assert (await tasks.CancelTask(request)).etag == done.etag
-    assert (await tasks.CancelTask(cancel(made.name, make_request_id(51)))).etag == done.etag
-    events = await tasks.ListTaskEvents(pb.ListTaskEventsRequest(parent=made.name))
+    assert (await tasks.CancelTask(cancel(created.name, make_request_id(51)))).etag == done.etag
+    events = await tasks.ListTaskEvents(pb.ListTaskEventsRequest(parent=created.name))
     assert [event.reason for event in events.events] == ["SUBMITTED", "CANCEL"]
 
 
-async def test_a_cancel_under_an_old_etag_is_refused(
-    tasks: TaskServiceStub,
-) -> None:
-    made = await tasks.CreateTask(make_create())
+async def test_cancel_with_a_stale_etag_is_rejected(tasks: TaskServiceStub) -> None:
+    created = await tasks.CreateTask(make_create())
     assert (
-        await reason_of(tasks.CancelTask(cancel(made.name, make_request_id(50), etag="77")))
+        await reason_of(tasks.CancelTask(cancel(created.name, make_request_id(50), etag="77")))
         is Reason.ETAG_MISMATCH
     )
 
 
-async def test_cancelling_what_does_not_exist_is_not_found(
-    tasks: TaskServiceStub,
-) -> None:
+async def test_cancelling_an_unknown_task_is_not_found(tasks: TaskServiceStub) -> None:
     name = f"{PARENT}/tasks/01-00000000-0000-7000-8000-000000000000"
     assert await reason_of(tasks.CancelTask(cancel(name, make_request_id(50)))) is Reason.NOT_FOUND

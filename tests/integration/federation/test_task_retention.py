@@ -1,6 +1,4 @@
-"""Final tasks of a real replica after their time: what goes, what stays, what readers are told."""
-
-from typing import Any
+"""Purging of finished tasks on a real replica."""
 
 import pytest
 
@@ -8,7 +6,7 @@ from federation.adapters import retention as task_retention
 from federation.adapters.retention import TaskRetention
 from federation.app import Application
 from federation.domain.core import DONE, SPEC
-from intertie.api.federation.v1 import states_pb2
+from intertie.api.federation.v1 import states_pb2, task_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.clock import SystemClock
@@ -20,8 +18,8 @@ from tests.support.federation_harness import make_create, make_request_id, refus
 DAY_MS = 86_400_000
 
 
-class Later(SystemClock):
-    """The real clock, some days later by the wall."""
+class ShiftedClock(SystemClock):
+    """The system clock, with UTC shifted forward by some days."""
 
     def __init__(self, days: float) -> None:
         super().__init__()
@@ -34,7 +32,7 @@ class Later(SystemClock):
 
 def sweeper(replica: Application, days: float) -> TaskRetention:
     assert replica._commit_loop is not None
-    return TaskRetention(replica._commit_loop, Later(days), 90 * DAY_MS)
+    return TaskRetention(replica._commit_loop, ShiftedClock(days), 90 * DAY_MS)
 
 
 async def kept(replica: Application, kind: str) -> int:
@@ -43,15 +41,16 @@ async def kept(replica: Application, kind: str) -> int:
     return sum([1 for shard in range(64) async for _ in store.scan(shard, kind)])
 
 
-async def cancelled(tasks: TaskServiceStub, request: pb.CreateTaskRequest, request_id: str) -> Any:
-    made = await tasks.CreateTask(request)
-    await tasks.CancelTask(pb.CancelTaskRequest(name=made.name, request_id=request_id))
-    return made
+async def cancelled(
+    tasks: TaskServiceStub, request: pb.CreateTaskRequest, request_id: str
+) -> task_pb2.Task:
+    created: task_pb2.Task = await tasks.CreateTask(request)
+    await tasks.CancelTask(pb.CancelTaskRequest(name=created.name, request_id=request_id))
+    return created
 
 
-async def test_a_final_task_is_forgotten_after_its_time_and_a_live_one_is_not(
-    replica: Application,
-    tasks: TaskServiceStub,
+async def test_finished_task_is_purged_after_retention_and_a_live_one_is_kept(
+    replica: Application, tasks: TaskServiceStub
 ) -> None:
     ended = await cancelled(tasks, make_create(1), make_request_id(91))
     live = await tasks.CreateTask(make_create(2))
@@ -68,9 +67,8 @@ async def test_a_final_task_is_forgotten_after_its_time_and_a_live_one_is_not(
     assert [task.name for task in listed.tasks] == [live.name]
 
 
-async def test_a_watcher_that_comes_back_late_gets_the_changes_of_forgotten_tasks(
-    replica: Application,
-    tasks: TaskServiceStub,
+async def test_late_watcher_gets_the_events_of_purged_tasks(
+    replica: Application, tasks: TaskServiceStub
 ) -> None:
     token = await _token(tasks)
     ended = await cancelled(tasks, make_create(1), make_request_id(91))
@@ -84,10 +82,8 @@ async def test_a_watcher_that_comes_back_late_gets_the_changes_of_forgotten_task
     assert not message.tasks
 
 
-async def test_the_shared_spec_of_an_array_goes_a_sweep_after_its_last_task(
-    replica: Application,
-    tasks: TaskServiceStub,
-    monkeypatch: pytest.MonkeyPatch,
+async def test_array_spec_is_purged_one_sweep_after_its_last_task(
+    replica: Application, tasks: TaskServiceStub, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(task_retention, "BATCH_SIZE", 2)
     first = await tasks.CreateTask(make_create(1, array=3))
@@ -109,7 +105,7 @@ async def test_the_shared_spec_of_an_array_goes_a_sweep_after_its_last_task(
 
 
 async def _token(tasks: TaskServiceStub) -> str:
-    """Where the changes of the project stand now."""
+    """Return a resume token for the current position."""
     watch = tasks.WatchTasks(pb.WatchTasksRequest(parent="projects/demo", send_initial=True))
     async for message in watch:
         watch.cancel()

@@ -1,7 +1,4 @@
-"""A real replica that lets others join, in a thread of its own, and the command line beside it.
-
-The command line runs its own event loops, as for a user, so the servers have another one.
-"""
+"""Fixtures for enrollment tests, which drive real servers through the CLI."""
 
 import os
 import shutil
@@ -20,13 +17,13 @@ from intertie.devcluster.cluster import supervisor_pids
 from intertie.pki.authority import create_intermediate
 from intertie.pki.ca_files import write_authority
 from tests.support.etcd_server import etcd_binary, running_etcd
-from tests.support.joining_harness import Background, Place, write_contexts
+from tests.support.joining_harness import Background, JoinHarness, write_contexts
 from tests.support.pki import FederationPki, federation_pki
 
 
 @pytest.fixture(autouse=True)
 def log_file(tmp_path: Path) -> Iterator[Path]:
-    """The servers' log goes to a file: on stdout it would mix with that of the commands."""
+    """Send the servers' logs to a file, so that they do not mix with CLI output."""
     path = tmp_path / "log.txt"
     with path.open("w") as file:
         structlog.configure(logger_factory=structlog.PrintLoggerFactory(file=file))
@@ -40,11 +37,13 @@ def pki(tmp_path: Path) -> FederationPki:
 
 
 @pytest.fixture
-def place(
+def harness(
     request: pytest.FixtureRequest, tmp_path: Path, pki: FederationPki, log_file: Path
-) -> Iterator[Place]:
-    """A place. Parameters: `intermediate`, the replica does not hold the root's key; `etcd`, what
-    there is of tokens and identities is in a real etcd.
+) -> Iterator[JoinHarness]:
+    """Start a federation.
+
+    With the parameter `intermediate`, it signs with an intermediate CA. With `etcd`, it stores
+    tokens and identities in a real etcd.
     """
     assert log_file.exists(), "servers log into it"
     pki.directory("federation/r1", path=tmp_path / "identity")
@@ -70,21 +69,21 @@ def place(
         flags += [f'etcd.endpoints=["{servers.endpoints[0]}"]', "etcd.ttl_seconds=2"]
     replica = Application(load(Config, flags=flags, environment={}))
     background = Background()
-    place = Place(tmp_path, pki, background, replica)
+    harness = JoinHarness(tmp_path, pki, background, replica)
     try:
         background.run(replica.start())
         write_contexts(tmp_path / "admin.toml", pki, replica.address)
-        yield place
+        yield harness
     finally:
-        for agent in place.agents:
+        for agent in harness.agents:
             supervisors = supervisor_pids(agent.directories.state)
             background.run(agent.stop())
             for pid in supervisors:
                 os.kill(pid, signal.SIGTERM)
-        for region in place.regions:
+        for region in harness.regions:
             background.run(region.stop())
         background.run(replica.stop())
         background.close()
-        for directory in place.directories:
+        for directory in harness.directories:
             shutil.rmtree(directory, ignore_errors=True)
         etcd.close()

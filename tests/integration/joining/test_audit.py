@@ -1,91 +1,95 @@
-"""Who let whom in is in the audit logs of both sides, and neither can rewrite its own unseen."""
+"""Enrollment is audited on both sides, and neither side can rewrite its log undetected."""
 
 import json
 from pathlib import Path
-from typing import Any
 
 from intertie.audit.chain import GENESIS, link
 from intertie.audit.entry import AUDIT
-from tests.support.joining_harness import Place
+from regional.app import Application
+from tests.support.joining_harness import JoinHarness
 from tests.support.waiting import eventually_sync
 
 ROOT = "spiffe://intertie.example/admin/root"
 
 
-def _acts(place: Place, *arguments: str, config: str = "admin.toml") -> list[tuple[str, str, str]]:
-    found = place.json("audit", "list", "--kind", "act", *arguments, config=config)["entries"]
+def _acts(
+    harness: JoinHarness, *arguments: str, config: str = "admin.toml"
+) -> list[tuple[str, str, str]]:
+    found = harness.json("audit", "list", "--kind", "act", *arguments, config=config)["entries"]
     return [
         (act["act"].partition("/")[2], act.get("actor", ""), act.get("outcome", ""))
         for act in found
     ]
 
 
-def _join(place: Place, directory: Path) -> Any:
-    place.join_region(place.token("region", "--region", "eu", "--pre-approved"), directory)
-    region = place.serve_region(directory)
-    place.use_region_address("eu", region)
+def _join(harness: JoinHarness, directory: Path) -> Application:
+    harness.join_region(harness.token("region", "--region", "eu", "--pre-approved"), directory)
+    region = harness.serve_region(directory)
+    harness.use_region_address("eu", region)
     return region
 
 
-def test_joining_is_recorded_with_actors_reasons_and_without_secrets(
-    place: Place, tmp_path: Path
+def test_join_is_audited_with_actors_and_reasons_but_no_secrets(
+    harness: JoinHarness, tmp_path: Path
 ) -> None:
-    token = place.token("region", "--region", "eu")
-    place.join_region(token, tmp_path / "eu", "--no-wait")
-    place.cli("region", "approve", "eu", "--reason", "they signed")
+    token = harness.token("region", "--region", "eu")
+    harness.join_region(token, tmp_path / "eu", "--no-wait")
+    harness.cli("region", "approve", "eu", "--reason", "they signed")
     secret = token.split(".")[2]
-    place.join_region(token.replace(secret, "A" * len(secret)), tmp_path / "other", expect=6)
-    wanted = [
+    harness.join_region(token.replace(secret, "A" * len(secret)), tmp_path / "other", expect=6)
+    expected = [
         ("CreateJoinToken", ROOT, "OK"),
         ("RequestJoin", "anonymous", "OK"),
         ("ApproveJoinRequest", ROOT, "OK"),
     ]
-    eventually_sync(lambda: _acts(place) == wanted, what="three acts")
-    (approved,) = place.json("audit", "list", "--act", "Approve")["entries"]
+    eventually_sync(lambda: _acts(harness) == expected, what="three acts")
+    (approved,) = harness.json("audit", "list", "--act", "Approve")["entries"]
     assert approved["reason"] == "they signed"
-    place.cli("audit", "export", str(tmp_path / "logs"))
+    harness.cli("audit", "export", str(tmp_path / "logs"))
     assert secret not in (tmp_path / "logs").read_text()
 
 
-def test_a_region_s_operator_sees_and_verifies_the_region_s_own_log(
-    place: Place, tmp_path: Path
+def test_operator_can_list_and_verify_the_audit_log_of_the_region(
+    harness: JoinHarness, tmp_path: Path
 ) -> None:
-    _join(place, tmp_path / "eu")
-    place.token("node", config="eu.toml")
-    wanted = [("CreateNodeToken", "spiffe://eu.intertie.example/operator/owner", "OK")]
-    eventually_sync(lambda: _acts(place, "--region", config="eu.toml") == wanted, what="it")
-    place.cli("identity", "revoke", "spiffe://eu.intertie.example/node/n9", "--reason", "stolen")
-    wanted.append(("Banned", "federation", "OK"))
-    eventually_sync(lambda: _acts(place, "--region", config="eu.toml") == wanted, what="a ban")
-    assert "OK: every log" in place.cli("audit", "verify", "--region", config="eu.toml").stdout
+    _join(harness, tmp_path / "eu")
+    harness.token("node", config="eu.toml")
+    expected = [("CreateNodeToken", "spiffe://eu.intertie.example/operator/owner", "OK")]
+    eventually_sync(lambda: _acts(harness, "--region", config="eu.toml") == expected, what="it")
+    harness.cli("identity", "revoke", "spiffe://eu.intertie.example/node/n9", "--reason", "stolen")
+    expected.append(("Banned", "federation", "OK"))
+    eventually_sync(lambda: _acts(harness, "--region", config="eu.toml") == expected, what="a ban")
+    assert "OK: every log" in harness.cli("audit", "verify", "--region", config="eu.toml").stdout
 
 
-def test_a_log_written_anew_is_found_by_what_the_other_side_was_told(
-    place: Place, tmp_path: Path
+def test_rewritten_log_is_detected_by_the_exchanged_heads(
+    harness: JoinHarness, tmp_path: Path
 ) -> None:
-    _join(place, tmp_path / "eu")
-    place.token("node", config="eu.toml")
-    (act,) = place.json("audit", "list", "--region", config="eu.toml")["entries"]
-    eventually_sync(lambda: _told(place) >= int(act["seq"]), what="a head that covers it")
-    ours, theirs = tmp_path / "eu.log", tmp_path / "federation.log"
-    place.cli("audit", "export", "--region", str(ours), config="eu.toml")
-    place.cli("audit", "export", str(theirs))
-    against = ("--against", str(theirs))
-    assert "OK: every log" in place.cli("audit", "verify", str(ours), *against).stdout
-    _write_anew(ours)
-    assert "OK: every log" in place.cli("audit", "verify", str(ours)).stdout
-    found = place.cli("audit", "verify", str(ours), *against, expect=1).stdout
+    _join(harness, tmp_path / "eu")
+    harness.token("node", config="eu.toml")
+    (act,) = harness.json("audit", "list", "--region", config="eu.toml")["entries"]
+    eventually_sync(
+        lambda: _exchanged_seq(harness) >= int(act["seq"]), what="a head that covers it"
+    )
+    region_log, federation_log = tmp_path / "eu.log", tmp_path / "federation.log"
+    harness.cli("audit", "export", "--region", str(region_log), config="eu.toml")
+    harness.cli("audit", "export", str(federation_log))
+    against = ("--against", str(federation_log))
+    assert "OK: every log" in harness.cli("audit", "verify", str(region_log), *against).stdout
+    _rewrite_log(region_log)
+    assert "OK: every log" in harness.cli("audit", "verify", str(region_log)).stdout
+    found = harness.cli("audit", "verify", str(region_log), *against, expect=1).stdout
     assert "the log was rewritten" in found
 
 
-def _told(place: Place) -> int:
-    """How far the region's log was when the federation was last told."""
-    told = place.json("audit", "list", "--kind", "told", "--subject", "regions/eu")["entries"]
-    return max([int(head["seq"]) for entry in told for head in entry["heads"]], default=0)
+def _exchanged_seq(harness: JoinHarness) -> int:
+    """Return the highest sequence number of the region's log that the federation received."""
+    entries = harness.json("audit", "list", "--kind", "told", "--subject", "regions/eu")["entries"]
+    return max([int(head["seq"]) for entry in entries for head in entry["heads"]], default=0)
 
 
-def _write_anew(export: Path) -> None:
-    """What somebody does who may write the database and knows how logs are chained."""
+def _rewrite_log(export: Path) -> None:
+    """Modify an exported log and recompute its hash chain, as an attacker would."""
     header, *entries = [json.loads(line) for line in export.read_text().splitlines()]
     before = GENESIS
     for entry in entries:

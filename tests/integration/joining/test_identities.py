@@ -1,4 +1,4 @@
-"""Certificates that are renewed, and identities that are banned while they are in use."""
+"""Certificate renewal, and bans of identities that are in use."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -17,17 +17,19 @@ from intertie.pki.load import load
 from intertie.sdk.client import Client
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.membership.admin import AdminClient
-from tests.support.joining_harness import Place
+from tests.support.joining_harness import JoinHarness
 from tests.support.waiting import eventually_sync
 
 TD = "intertie.example"
 CUT_WITHIN_S = 5
 
 
-def joined(place: Place, name: str = "ann") -> Path:
-    """A client of the project; its contexts are in `<name>.toml`."""
-    place.join(place.token("client", "--project", "demo", "--name", name), config=f"{name}.toml")
-    return Path(load_contexts(place.path / f"{name}.toml").get().identity)
+def joined(harness: JoinHarness, name: str = "ann") -> Path:
+    """Enroll a project member with contexts in `<name>.toml`, and return the identity path."""
+    harness.join(
+        harness.token("client", "--project", "demo", "--name", name), config=f"{name}.toml"
+    )
+    return Path(load_contexts(harness.path / f"{name}.toml").get().identity)
 
 
 def renewal_of(connection: Any) -> Renewal:
@@ -45,44 +47,46 @@ def serial(path: Path) -> str:
     return load(path, TD).identity.serial
 
 
-def test_a_person_joins_and_their_client_renews(place: Place) -> None:
-    identity = joined(place)
+def test_user_joins_and_the_client_renews_its_certificate(harness: JoinHarness) -> None:
+    identity = joined(harness)
     before = serial(identity)
 
-    async def go() -> None:
-        async with AdminClient(load_contexts(place.path / "ann.toml").get().federation()) as ann:
+    async def scenario() -> None:
+        async with AdminClient(load_contexts(harness.path / "ann.toml").get().federation()) as ann:
             renewal = renewal_of(ann.connection)
             await renewal.renew()
             assert (await ann.who_am_i()).subject == f"spiffe://{TD}/project/demo/ann"
 
-    asyncio.run(go())
+    asyncio.run(scenario())
     assert serial(identity) != before
     assert not (identity / PENDING).exists()
-    [listed] = place.json("identity", "list")["identities"]
+    [listed] = harness.json("identity", "list")["identities"]
     assert listed["serial"] == serial(identity)
 
 
-def test_the_same_command_joins_a_person_once(place: Place) -> None:
-    token = place.token("billing", "--name", "erp")
+def test_repeated_join_creates_one_identity(harness: JoinHarness) -> None:
+    token = harness.token("billing", "--name", "erp")
     for _ in range(2):
-        assert f"joined as spiffe://{TD}/billing/erp" in place.join(token, config="erp.toml").stdout
-    assert place.json("whoami", config="erp.toml")["role"] == "billing"
-    assert len(place.json("identity", "list")["identities"]) == 1
+        assert (
+            f"joined as spiffe://{TD}/billing/erp" in harness.join(token, config="erp.toml").stdout
+        )
+    assert harness.json("whoami", config="erp.toml")["role"] == "billing"
+    assert len(harness.json("identity", "list")["identities"]) == 1
 
 
-def test_a_token_may_come_from_stdin(place: Place) -> None:
-    token = place.token("admin", "--name", "bob")
-    environment = {"INTERTIE_CONFIG": str(place.path / "bob.toml")}
-    argv = ["join", "-", "--endpoint", place.endpoint]
+def test_token_can_be_read_from_stdin(harness: JoinHarness) -> None:
+    token = harness.token("admin", "--name", "bob")
+    environment = {"INTERTIE_CONFIG": str(harness.path / "bob.toml")}
+    argv = ["join", "-", "--endpoint", harness.endpoint]
     assert CliRunner().invoke(app, argv, input=f"{token}\n", env=environment).exit_code == 0
-    assert place.json("whoami", config="bob.toml")["role"] == "admin"
+    assert harness.json("whoami", config="bob.toml")["role"] == "admin"
 
 
-def test_an_older_certificate_does_not_renew(place: Place) -> None:
-    identity = joined(place)
-    endpoint = load_contexts(place.path / "ann.toml").get().federation()
+def test_superseded_certificate_cannot_renew(harness: JoinHarness) -> None:
+    identity = joined(harness)
+    endpoint = load_contexts(harness.path / "ann.toml").get().federation()
 
-    async def go() -> Reason:
+    async def scenario() -> Reason:
         async with AdminClient(endpoint) as thief, AdminClient(endpoint) as ann:
             await thief.who_am_i()
             await renewal_of(ann.connection).renew()
@@ -91,20 +95,20 @@ def test_an_older_certificate_does_not_renew(place: Place) -> None:
                 await stolen.renew()
             return caught.value.reason
 
-    assert asyncio.run(go()) is Reason.PERMISSION_DENIED
+    assert asyncio.run(scenario()) is Reason.PERMISSION_DENIED
     assert (identity / PENDING).exists()
 
 
 @pytest.mark.alone
-@pytest.mark.parametrize("place", ["store", "etcd"], indirect=True)
-def test_a_ban_of_a_person_cuts_an_open_stream_within_five_seconds(place: Place) -> None:
-    joined(place)
-    context = load_contexts(place.path / "ann.toml").get()
+@pytest.mark.parametrize("harness", ["store", "etcd"], indirect=True)
+def test_ban_closes_an_open_stream_within_five_seconds(harness: JoinHarness) -> None:
+    joined(harness)
+    context = load_contexts(harness.path / "ann.toml").get()
 
-    async def go() -> Reason:
+    async def scenario() -> Reason:
         async with (
             Client(context.federation(), project="demo") as ann,
-            AdminClient(load_contexts(place.path / "admin.toml").get().federation()) as root,
+            AdminClient(load_contexts(harness.path / "admin.toml").get().federation()) as root,
         ):
             await ann.create_task(TaskSpec(run=RunSpec(command=("true",))))
             stream = ann.watch_tasks(send_initial=True)
@@ -114,72 +118,82 @@ def test_a_ban_of_a_person_cuts_an_open_stream_within_five_seconds(place: Place)
                 await asyncio.wait_for(to_the_end(stream), CUT_WITHIN_S)
             return caught.value.reason
 
-    assert asyncio.run(go()) is Reason.BANNED
-    assert "is banned" in place.cli("whoami", config="ann.toml", expect=6).output
-    [listed] = place.json("identity", "list")["identities"]
+    assert asyncio.run(scenario()) is Reason.BANNED
+    assert "is banned" in harness.cli("whoami", config="ann.toml", expect=6).output
+    [listed] = harness.json("identity", "list")["identities"]
     assert listed["banned"]
 
 
-def test_a_banned_serial_leaves_the_name_to_a_new_key(place: Place) -> None:
-    stolen = serial(joined(place))
-    place.cli("identity", "revoke", stolen.upper(), "--reason", "stolen laptop")
-    assert "is banned" in place.cli("whoami", config="ann.toml", expect=6).output
-    joined(place)
-    assert place.json("whoami", config="ann.toml")["project"] == "demo"
-    place.cli("identity", "revoke", "no-hex", "--reason", "x", expect=2)
-    place.cli("identity", "revoke", "spiffe://other.example/x", "--reason", "x", expect=6)
+def test_ban_of_a_serial_frees_the_name_for_a_new_key(harness: JoinHarness) -> None:
+    stolen = serial(joined(harness))
+    harness.cli("identity", "revoke", stolen.upper(), "--reason", "stolen laptop")
+    assert "is banned" in harness.cli("whoami", config="ann.toml", expect=6).output
+    joined(harness)
+    assert harness.json("whoami", config="ann.toml")["project"] == "demo"
+    harness.cli("identity", "revoke", "no-hex", "--reason", "x", expect=2)
+    harness.cli("identity", "revoke", "spiffe://other.example/x", "--reason", "x", expect=6)
 
 
-def test_a_ban_of_a_scheduler_cuts_its_link_and_keeps_it_out(place: Place, tmp_path: Path) -> None:
-    place.join_region(place.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu")
-    place.serve_region(tmp_path / "eu")
-    eventually_sync(lambda: place.reachability("eu") == "REACHABILITY_REACHABLE", what="eu")
-    place.cli("identity", "revoke", f"spiffe://eu.{TD}/scheduler", "--reason", "stolen")
-    eventually_sync(lambda: place.reachability("eu") != "REACHABILITY_REACHABLE", what="cut")
+def test_ban_of_a_scheduler_closes_its_session(harness: JoinHarness, tmp_path: Path) -> None:
+    harness.join_region(
+        harness.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu"
+    )
+    harness.serve_region(tmp_path / "eu")
+    eventually_sync(lambda: harness.reachability("eu") == "REACHABILITY_REACHABLE", what="eu")
+    harness.cli("identity", "revoke", f"spiffe://eu.{TD}/scheduler", "--reason", "stolen")
+    eventually_sync(lambda: harness.reachability("eu") != "REACHABILITY_REACHABLE", what="cut")
 
 
-def test_a_node_renews_with_its_region_and_stays_attached(place: Place, tmp_path: Path) -> None:
-    place.join_region(place.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu")
-    region = place.serve_region(tmp_path / "eu")
-    place.use_region_address("eu", region)
-    token = place.token("node", config="eu.toml")
-    place.join_node(token, tmp_path / "n1", region, "n1")
-    agent = place.serve_agent(tmp_path / "n1")
-    eventually_sync(lambda: place.nodes("eu.toml") == ["n1"], what="the node")
+def test_node_renews_its_certificate_with_the_region(harness: JoinHarness, tmp_path: Path) -> None:
+    harness.join_region(
+        harness.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu"
+    )
+    region = harness.serve_region(tmp_path / "eu")
+    harness.use_region_address("eu", region)
+    token = harness.token("node", config="eu.toml")
+    harness.join_node(token, tmp_path / "n1", region, "n1")
+    agent = harness.serve_agent(tmp_path / "n1")
+    eventually_sync(lambda: harness.nodes("eu.toml") == ["n1"], what="the node")
     before = serial(tmp_path / "n1" / "identity")
     renewal = agent._renewal
     assert renewal is not None
-    place.background.run(renewal.renew())
+    harness.background.run(renewal.renew())
     assert serial(tmp_path / "n1" / "identity") != before
-    [used] = place.json("token", "list", config="eu.toml")["tokens"]
+    [used] = harness.json("token", "list", config="eu.toml")["tokens"]
     assert used["uses"] == 1
-    told = place.join_node(token, tmp_path / "n2", region, "n2", expect=6)
-    assert "was used already, for another key" in told.output
+    result = harness.join_node(token, tmp_path / "n2", region, "n2", expect=6)
+    assert "was used already, for another key" in result.output
 
 
-def test_a_scheduler_renews_itself_by_its_own_ca(place: Place, tmp_path: Path) -> None:
-    place.join_region(place.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu")
-    region = place.serve_region(tmp_path / "eu")
+def test_scheduler_renews_its_certificate_with_its_own_ca(
+    harness: JoinHarness, tmp_path: Path
+) -> None:
+    harness.join_region(
+        harness.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu"
+    )
+    region = harness.serve_region(tmp_path / "eu")
     before = serial(tmp_path / "eu" / "identity")
     renewal = region._renewal
     assert renewal is not None
-    place.background.run(renewal.renew())
+    harness.background.run(renewal.renew())
     assert serial(tmp_path / "eu" / "identity") != before
-    place.use_region_address("eu", region)
-    assert place.nodes("eu.toml") == []
+    harness.use_region_address("eu", region)
+    assert harness.nodes("eu.toml") == []
 
 
-def test_a_node_token_is_taken_back(place: Place, tmp_path: Path) -> None:
-    place.join_region(place.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu")
-    region = place.serve_region(tmp_path / "eu")
-    place.use_region_address("eu", region)
-    token = place.token("node", "--max-uses", "5", "--network", "10.0.0.0/8", config="eu.toml")
-    told = place.join_node(token, tmp_path / "n1", region, "n1", expect=6)
-    assert "may not be used from 127.0.0.1" in told.output
-    [listed] = place.json("token", "list", config="eu.toml")["tokens"]
+def test_node_token_can_be_revoked(harness: JoinHarness, tmp_path: Path) -> None:
+    harness.join_region(
+        harness.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu"
+    )
+    region = harness.serve_region(tmp_path / "eu")
+    harness.use_region_address("eu", region)
+    token = harness.token("node", "--max-uses", "5", "--network", "10.0.0.0/8", config="eu.toml")
+    result = harness.join_node(token, tmp_path / "n1", region, "n1", expect=6)
+    assert "may not be used from 127.0.0.1" in result.output
+    [listed] = harness.json("token", "list", config="eu.toml")["tokens"]
     id_ = listed["name"].removeprefix("joinTokens/")
-    place.cli("token", "revoke", id_, "--reason", "printed", config="eu.toml")
-    told = place.join_node(token, tmp_path / "n1", region, "n1", expect=6)
-    assert "was taken back" in told.output
-    wrong = place.join(token, "--dir", str(tmp_path / "n1"), expect=6)
+    harness.cli("token", "revoke", id_, "--reason", "printed", config="eu.toml")
+    result = harness.join_node(token, tmp_path / "n1", region, "n1", expect=6)
+    assert "was taken back" in result.output
+    wrong = harness.join(token, "--dir", str(tmp_path / "n1"), expect=6)
     assert "nodes join at their region" in wrong.output

@@ -1,6 +1,7 @@
-"""What a joining server refuses, over real TLS, and how clearly it says so."""
+"""Rejected join requests and their error messages, over real TLS."""
 
 import asyncio
+from collections.abc import Awaitable
 from pathlib import Path
 from typing import Any
 
@@ -17,17 +18,17 @@ from intertie.errors import IntertieError, Reason
 from intertie.pki.authority import create_root, new_key, root_pin
 from intertie.pki.issue import create_csr
 from intertie.sdk.membership.joiner import Joiner
-from tests.support.joining_harness import Place
+from tests.support.joining_harness import JoinHarness
 
-PLACE: dict[str, Any] = {"jurisdiction": "DE/DE-HE/fra1"}
+LOCATION: dict[str, Any] = {"jurisdiction": "DE/DE-HE/fra1"}
 MINUTE_MS = 60_000
 
 
-async def refused(joiner_of: Any, csr: bytes = b"", **more: Any) -> IntertieError:
-    """Why a join is refused."""
+async def refused(joiner_of: Awaitable[Joiner], csr: bytes = b"", **more: Any) -> IntertieError:
+    """Send a join request that must fail, and return its error."""
     async with await joiner_of as joiner:
         with pytest.raises(IntertieError) as caught:
-            await joiner.request_join(csr or create_csr(new_key()), **(PLACE | more))
+            await joiner.request_join(csr or create_csr(new_key()), **(LOCATION | more))
     return caught.value
 
 
@@ -37,85 +38,93 @@ def why(problem: IntertieError) -> str:
     return problem.metadata["why"]
 
 
-def test_another_key_gets_nothing_from_a_used_token(place: Place) -> None:
-    token = place.token("region", "--region", "eu")
+def test_used_token_is_rejected_for_another_key(harness: JoinHarness) -> None:
+    token = harness.token("region", "--region", "eu")
 
-    async def go() -> None:
+    async def scenario() -> None:
         key = create_csr(new_key())
-        async with await Joiner.open(place.endpoint, token) as joiner:
-            first = await joiner.request_join(key, **PLACE)
-            assert await joiner.request_join(key, **PLACE) == first, "the same key may come again"
+        async with await Joiner.open(harness.endpoint, token) as joiner:
+            first = await joiner.request_join(key, **LOCATION)
+            assert await joiner.request_join(key, **LOCATION) == first, (
+                "the same key may come again"
+            )
             assert (await joiner.get_join()).state == first.state
-        assert why(await refused(Joiner.open(place.endpoint, token))) == "used"
+        assert why(await refused(Joiner.open(harness.endpoint, token))) == "used"
 
-    asyncio.run(go())
-
-
-def test_a_second_region_of_the_same_name_is_refused(place: Place, tmp_path: Path) -> None:
-    place.join_region(place.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu")
-    second = place.token("region", "--region", "eu", "--pre-approved")
-    told = place.join_region(second, tmp_path / "eu-2", expect=7)
-    assert "is taken by another key" in told.output
+    asyncio.run(scenario())
 
 
-def test_a_directory_of_another_region_is_refused(place: Place, tmp_path: Path) -> None:
-    place.join_region(place.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu")
-    other = place.token("region", "--region", "us", "--pre-approved")
-    told = place.join_region(other, tmp_path / "eu", expect=2)
-    assert "holds region eu, and the token is for us" in told.output
-    place.join_region(other, tmp_path / "us")
+def test_duplicate_region_name_is_rejected(harness: JoinHarness, tmp_path: Path) -> None:
+    harness.join_region(
+        harness.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu"
+    )
+    second = harness.token("region", "--region", "eu", "--pre-approved")
+    result = harness.join_region(second, tmp_path / "eu-2", expect=7)
+    assert "is taken by another key" in result.output
 
 
-def test_a_request_is_not_repeated_with_another_place(place: Place, tmp_path: Path) -> None:
-    token = place.token("region", "--region", "eu")
-    place.join_region(token, tmp_path / "eu", "--no-wait")
-    place.cli("region", "approve", "eu")
+def test_directory_of_another_region_is_rejected(harness: JoinHarness, tmp_path: Path) -> None:
+    harness.join_region(
+        harness.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu"
+    )
+    other = harness.token("region", "--region", "us", "--pre-approved")
+    result = harness.join_region(other, tmp_path / "eu", expect=2)
+    assert "holds region eu, and the token is for us" in result.output
+    harness.join_region(other, tmp_path / "us")
+
+
+def test_repeated_join_cannot_change_the_jurisdiction(harness: JoinHarness, tmp_path: Path) -> None:
+    token = harness.token("region", "--region", "eu")
+    harness.join_region(token, tmp_path / "eu", "--no-wait")
+    harness.cli("region", "approve", "eu")
     elsewhere = ("--dir", str(tmp_path / "eu"), "--jurisdiction", "DE/DE-BY/muc")
-    told = place.join(token, *elsewhere, expect=2)
-    assert "DE/DE-BY/muc is not DE/DE-HE/fra1, for which eu asked with this token" in told.output
+    result = harness.join(token, *elsewhere, expect=2)
+    assert "DE/DE-BY/muc is not DE/DE-HE/fra1, for which eu asked with this token" in result.output
     assert not (tmp_path / "eu" / "config.toml").exists()
-    place.join_region(token, tmp_path / "eu")
+    harness.join_region(token, tmp_path / "eu")
 
 
-def test_a_region_that_does_not_say_where_it_is_is_told_to(place: Place) -> None:
-    told = place.join(place.token("region", "--region", "eu"), "--check", expect=2)
-    assert "--jurisdiction: must be given for a region" in told.output
+def test_region_must_give_a_jurisdiction(harness: JoinHarness) -> None:
+    result = harness.join(harness.token("region", "--region", "eu"), "--check", expect=2)
+    assert "--jurisdiction: must be given for a region" in result.output
 
 
-def test_a_removed_region_stays_removed(place: Place, tmp_path: Path) -> None:
-    place.join_region(place.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu")
-    waiting = place.token("region", "--region", "eu")
-    place.cli("region", "remove", "eu", "--reason", "gone", "--yes")
-    told = place.join_region(waiting, tmp_path / "eu", expect=6)
-    assert "was removed from the federation, for good" in told.output
-    place.cli("token", "create", "--role", "region", "--region", "eu", expect=6)
+def test_removed_region_cannot_join_again(harness: JoinHarness, tmp_path: Path) -> None:
+    harness.join_region(
+        harness.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu"
+    )
+    waiting = harness.token("region", "--region", "eu")
+    harness.cli("region", "remove", "eu", "--reason", "gone", "--yes")
+    result = harness.join_region(waiting, tmp_path / "eu", expect=6)
+    assert "was permanently removed from the federation" in result.output
+    harness.cli("token", "create", "--role", "region", "--region", "eu", expect=6)
 
 
-def test_a_token_of_another_federation_is_unknown_here(place: Place) -> None:
-    pin = parse_join_string(place.token("region", "--region", "eu")).pin
+def test_token_of_another_federation_is_unknown(harness: JoinHarness) -> None:
+    pin = parse_join_string(harness.token("region", "--region", "eu")).pin
     foreign = new_join_string(Purpose.REGION, pin, SystemIds()).reveal()
-    problem = asyncio.run(refused(Joiner.open(place.endpoint, foreign)))
+    problem = asyncio.run(refused(Joiner.open(harness.endpoint, foreign)))
     assert why(problem) == "unknown"
 
 
-def test_a_server_with_another_root_is_told_nothing(place: Place) -> None:
+def test_token_is_not_sent_to_a_server_with_another_root(harness: JoinHarness) -> None:
     other = root_pin(create_root("other.example", SystemClock().now()).cert)
     token = new_join_string(Purpose.REGION, other, SystemIds()).reveal()
-    told = place.join(token, "--dir", "x", "--jurisdiction", "DE/DE-HE/fra1", expect=6)
-    assert "its root is not the one that the token names" in told.output
-    assert "somebody may be between you and the server" in told.output
+    result = harness.join(token, "--dir", "x", "--jurisdiction", "DE/DE-HE/fra1", expect=6)
+    assert "its root is not the one that the token names" in result.output
+    assert "somebody may be between you and the server" in result.output
 
 
-def test_a_clock_that_is_eleven_minutes_off_is_named(place: Place) -> None:
-    token = place.token("region", "--region", "eu")
+def test_clock_skew_of_eleven_minutes_is_reported(harness: JoinHarness) -> None:
+    token = harness.token("region", "--region", "eu")
     clock = SystemClock(offset_ms=11 * MINUTE_MS)
-    problem = asyncio.run(refused(Joiner.open(place.endpoint, token, clock=clock)))
+    problem = asyncio.run(refused(Joiner.open(harness.endpoint, token, clock=clock)))
     assert problem.reason is Reason.CLOCK_SKEW
     assert "11.0 minutes ahead" in problem.message
 
 
-def test_names_in_a_csr_are_ignored(place: Place) -> None:
-    token = place.token("client", "--project", "demo", "--name", "ann")
+def test_names_in_a_csr_are_ignored(harness: JoinHarness) -> None:
+    token = harness.token("client", "--project", "demo", "--name", "ann")
     key = new_key()
     builder = (
         x509.CertificateSigningRequestBuilder()
@@ -132,13 +141,13 @@ def test_names_in_a_csr_are_ignored(place: Place) -> None:
     )
     csr = builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
-    async def go() -> bytes:
-        async with await Joiner.open(place.endpoint, token) as joiner:
+    async def scenario() -> bytes:
+        async with await Joiner.open(harness.endpoint, token) as joiner:
             credentials = (await joiner.request_join(csr)).credentials
             assert credentials is not None
             return credentials.cert_pem
 
-    names = x509.load_pem_x509_certificate(asyncio.run(go())).extensions
+    names = x509.load_pem_x509_certificate(asyncio.run(scenario())).extensions
     sans = names.get_extension_for_class(x509.SubjectAlternativeName).value
     uris = sans.get_values_for_type(x509.UniformResourceIdentifier)
     assert uris == ["spiffe://intertie.example/project/demo/ann"]
@@ -146,7 +155,7 @@ def test_names_in_a_csr_are_ignored(place: Place) -> None:
 
 
 @pytest.mark.parametrize(
-    ("more", "told"),
+    ("more", "field"),
     [
         ({"jurisdiction": "Atlantis"}, "jurisdiction"),
         ({"jurisdiction": "UK/UK-LND/dc1"}, "jurisdiction"),
@@ -154,70 +163,72 @@ def test_names_in_a_csr_are_ignored(place: Place) -> None:
         ({"csr": b"-----BEGIN NONSENSE-----"}, "csr_pem"),
     ],
 )
-def test_a_bad_field_is_named_and_uses_nothing_up(place: Place, more: Any, told: str) -> None:
-    token = place.token("region", "--region", "eu")
-    problem = asyncio.run(refused(Joiner.open(place.endpoint, token), **more))
-    assert problem.fields[0].field == told
-    place.join_region(token, place.path / "eu", "--no-wait")
+def test_invalid_field_is_named_and_does_not_use_up_the_token(
+    harness: JoinHarness, more: dict[str, Any], field: str
+) -> None:
+    token = harness.token("region", "--region", "eu")
+    problem = asyncio.run(refused(Joiner.open(harness.endpoint, token), **more))
+    assert problem.fields[0].field == field
+    harness.join_region(token, harness.path / "eu", "--no-wait")
 
 
-def test_guesses_are_slowed_down_and_a_right_token_of_elsewhere_is_not(place: Place) -> None:
-    pin = parse_join_string(place.token("region", "--region", "eu")).pin
+def test_wrong_tokens_are_rate_limited(harness: JoinHarness) -> None:
+    pin = parse_join_string(harness.token("region", "--region", "eu")).pin
 
-    async def go() -> list[Reason]:
+    async def scenario() -> list[Reason]:
         token = new_join_string(Purpose.REGION, pin, SystemIds()).reveal()
         found = []
-        async with await Joiner.open(place.endpoint, token) as joiner:
+        async with await Joiner.open(harness.endpoint, token) as joiner:
             for _ in range(MOST + 1):
                 with pytest.raises(IntertieError) as caught:
-                    await joiner.request_join(b"x", **PLACE)
+                    await joiner.request_join(b"x", **LOCATION)
                 found.append(caught.value.reason)
         return found
 
-    reasons = asyncio.run(go())
+    reasons = asyncio.run(scenario())
     assert set(reasons[:-1]) == {Reason.JOIN_TOKEN_INVALID}
     assert reasons[-1] is Reason.RATE_LIMITED
 
 
-def test_the_joining_port_serves_nothing_else(place: Place) -> None:
-    place.cli("whoami")
-    told = place.cli(
+def test_join_port_serves_no_other_methods(harness: JoinHarness) -> None:
+    harness.cli("whoami")
+    result = harness.cli(
         "context",
         "add",
         "x",
         "--endpoint",
-        place.endpoint,
+        harness.endpoint,
         "--identity",
-        str(place.pki.directory("admin/root")),
+        str(harness.pki.directory("admin/root")),
     )
-    assert told.exit_code == 0
-    assert "client certificate" in place.cli("whoami", expect=6).output
+    assert result.exit_code == 0
+    assert "client certificate" in harness.cli("whoami", expect=6).output
 
 
-def test_a_check_says_what_is_in_order_and_changes_nothing(place: Place) -> None:
-    token = place.token("region", "--region", "eu")
+def test_check_reports_success_and_changes_nothing(harness: JoinHarness) -> None:
+    token = harness.token("region", "--region", "eu")
     argv = ("--jurisdiction", "DE/DE-HE/fra1", "--host", "localhost", "--check")
     for _ in range(2):
-        told = place.join(token, *argv)
-        assert told.stdout.count("ok  ") == 4
-    assert place.json("region", "requests")["joins"] == []
+        result = harness.join(token, *argv)
+        assert result.stdout.count("ok  ") == 4
+    assert harness.json("region", "requests")["joins"] == []
 
 
-def test_an_unreachable_federation_is_told_with_a_remedy(place: Place) -> None:
-    token = place.token("client", "--project", "demo", "--name", "ann")
-    told = place.cli("join", token, "--endpoint", "127.0.0.1:1", config="x.toml", expect=5)
-    assert "Check the address" in told.output
+def test_unreachable_federation_error_has_a_remedy(harness: JoinHarness) -> None:
+    token = harness.token("client", "--project", "demo", "--name", "ann")
+    result = harness.cli("join", token, "--endpoint", "127.0.0.1:1", config="x.toml", expect=5)
+    assert "Check the address" in result.output
 
 
-def test_a_rejected_region_hears_why(place: Place, tmp_path: Path) -> None:
-    token = place.token("region", "--region", "eu")
-    place.join_region(token, tmp_path / "eu", "--no-wait")
-    place.cli("region", "reject", "eu", "--reason", "not a member of the campus")
-    told = place.join_region(token, tmp_path / "eu", expect=4)
-    assert "not a member of the campus" in told.output
+def test_rejected_region_gets_the_reason(harness: JoinHarness, tmp_path: Path) -> None:
+    token = harness.token("region", "--region", "eu")
+    harness.join_region(token, tmp_path / "eu", "--no-wait")
+    harness.cli("region", "reject", "eu", "--reason", "not a member of the campus")
+    result = harness.join_region(token, tmp_path / "eu", expect=4)
+    assert "not a member of the campus" in result.output
 
 
-async def test_a_chain_without_the_pinned_root_is_not_believed(place: Place) -> None:
+async def test_chain_without_the_pinned_root_is_rejected(harness: JoinHarness) -> None:
     with pytest.raises(IntertieError) as caught:
-        await fetch_pinned(place.endpoint, "0" * 64)
+        await fetch_pinned(harness.endpoint, "0" * 64)
     assert caught.value.reason is Reason.IDENTITY_INVALID

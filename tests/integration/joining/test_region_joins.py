@@ -1,38 +1,38 @@
-"""A region joins by a token, is approved, and attaches."""
+"""A region joins with a token, is approved, and connects."""
 
 import re
 from pathlib import Path
 
-from tests.support.joining_harness import Place
+from tests.support.joining_harness import JoinHarness
 from tests.support.waiting import eventually_sync
 
 
-def test_a_region_joins_by_a_token_is_approved_and_attaches(place: Place, tmp_path: Path) -> None:
-    token = place.token("region", "--region", "eu")
+def test_region_joins_is_approved_and_connects(harness: JoinHarness, tmp_path: Path) -> None:
+    token = harness.token("region", "--region", "eu")
     directory = tmp_path / "eu"
-    assert "region approve" in place.join_region(token, directory, "--no-wait").output
-    [asked] = place.json("region", "requests")["joins"]
-    assert asked["subject"] == "spiffe://eu.intertie.example/scheduler"
-    assert asked["jurisdiction"] == "DE/DE-HE/fra1"
-    assert asked["address"] == "127.0.0.1"
-    [listed] = place.json("region", "list")["regions"]
+    assert "region approve" in harness.join_region(token, directory, "--no-wait").output
+    [request] = harness.json("region", "requests")["joins"]
+    assert request["subject"] == "spiffe://eu.intertie.example/scheduler"
+    assert request["jurisdiction"] == "DE/DE-HE/fra1"
+    assert request["address"] == "127.0.0.1"
+    [listed] = harness.json("region", "list")["regions"]
     assert (listed["name"], listed["state"]) == ("regions/eu", "REGION_STATE_REQUESTED")
-    place.cli("region", "approve", "eu")
-    again = place.cli("region", "approve", "eu", expect=7).output
+    harness.cli("region", "approve", "eu")
+    again = harness.cli("region", "approve", "eu", expect=7).output
     assert re.search(r"eu was approved already, at 20\S+Z by \S*admin/root", again)
-    joined = place.join_region(token, directory)
+    joined = harness.join_region(token, directory)
     assert f"next: intertie regional serve --config {directory / 'config.toml'}" in joined.stdout
     assert (directory / "ca" / "ca-key.pem").stat().st_mode & 0o777 == 0o600
-    place.serve_region(directory)
-    eventually_sync(lambda: place.reachability("eu") == "REACHABILITY_REACHABLE", what="eu")
-    assert place.json("region", "requests")["joins"] == []
+    harness.serve_region(directory)
+    eventually_sync(lambda: harness.reachability("eu") == "REACHABILITY_REACHABLE", what="eu")
+    assert harness.json("region", "requests")["joins"] == []
 
 
-def test_a_pre_approved_region_joins_at_once(place: Place, tmp_path: Path) -> None:
-    token = place.token("region", "--region", "eu", "--pre-approved")
-    assert "joined intertie.example" in place.join_region(token, tmp_path / "eu").stdout
-    place.use_region_address("eu", place.serve_region(tmp_path / "eu"))
-    eventually_sync(lambda: place.reachability("eu") == "REACHABILITY_REACHABLE", what="eu")
-    told = place.cli("pool", "lending", config="eu.toml").stdout
-    assert told.splitlines()[0].split() == ["region", "eu"], "an owner sees whose capacity it is"
-    assert place.cli("pool", "reclaims", config="eu.toml").stdout.startswith("REGION")
+def test_pre_approved_region_joins_immediately(harness: JoinHarness, tmp_path: Path) -> None:
+    token = harness.token("region", "--region", "eu", "--pre-approved")
+    assert "joined intertie.example" in harness.join_region(token, tmp_path / "eu").stdout
+    harness.use_region_address("eu", harness.serve_region(tmp_path / "eu"))
+    eventually_sync(lambda: harness.reachability("eu") == "REACHABILITY_REACHABLE", what="eu")
+    result = harness.cli("pool", "lending", config="eu.toml").stdout
+    assert result.splitlines()[0].split() == ["region", "eu"], "an owner sees whose capacity it is"
+    assert harness.cli("pool", "reclaims", config="eu.toml").stdout.startswith("REGION")

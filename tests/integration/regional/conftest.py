@@ -1,4 +1,4 @@
-"""A real regional scheduler between a scripted federation and scripted agents, over mutual TLS."""
+"""Fixtures for tests of a real regional scheduler."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -18,11 +18,11 @@ from intertie.transport.server import Server
 from tests.support.fakes.federation import FakeFederation
 from tests.support.fakes.witness import FakeWitness
 from tests.support.pki import federation_pki
-from tests.support.regional_harness import REGION, Place
+from tests.support.regional_harness import REGION, RegionHarness
 
 
 @pytest.fixture
-async def place(tmp_path: Path) -> AsyncIterator[Place]:
+async def harness(tmp_path: Path) -> AsyncIterator[RegionHarness]:
     clock = SystemClock()
     pki = federation_pki(tmp_path / "pki", regions=[REGION, "us"])
     federation = FakeFederation(clock)
@@ -36,11 +36,11 @@ async def place(tmp_path: Path) -> AsyncIterator[Place]:
     blob_service_pb2_grpc.add_BlobServiceServicer_to_server(served, server)
     port = server.listen("127.0.0.1:0")
     await server.start()
-    made = Place(tmp_path, pki, federation, witness, blobs, server, f"127.0.0.1:{port}")
+    created = RegionHarness(tmp_path, pki, federation, witness, blobs, server, f"127.0.0.1:{port}")
     try:
-        yield made
+        yield created
     finally:
-        await made.close()
+        await created.close()
 
 
 @pytest.fixture

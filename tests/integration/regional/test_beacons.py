@@ -27,35 +27,35 @@ def now_ns() -> int:
 
 @pytest.fixture
 async def beacon() -> AsyncIterator[Beacon]:
-    made = Beacon(SystemClock(), "127.0.0.1:0", 400)
-    await made.start()
-    yield made
-    await made.stop()
+    created = Beacon(SystemClock(), "127.0.0.1:0", 400)
+    await created.start()
+    yield created
+    await created.stop()
 
 
 @pytest.fixture
 async def prober() -> AsyncIterator[Callable[..., tuple[Prober, list[RttReport]]]]:
-    made: list[Prober] = []
+    created: list[Prober] = []
 
-    def make(rhythm: ProbeSettings = QUICK) -> tuple[Prober, list[RttReport]]:
-        heard: list[RttReport] = []
-        found = Prober(SystemClock(), SystemIds(), random.Random(1), rhythm, heard.append)
+    def make(settings: ProbeSettings = QUICK) -> tuple[Prober, list[RttReport]]:
+        reports: list[RttReport] = []
+        found = Prober(SystemClock(), SystemIds(), random.Random(1), settings, reports.append)
         found.start()
-        made.append(found)
-        return found, heard
+        created.append(found)
+        return found, reports
 
     yield make
-    for each in made:
+    for each in created:
         await each.stop()
 
 
-async def test_a_probe_is_echoed_and_its_round_trip_known(beacon: Beacon) -> None:
+async def test_probe_measures_the_round_trip(beacon: Beacon) -> None:
     rtt_us = await ask(f"127.0.0.1:{beacon.port}", NONCE, now_ns, 5.0)
     assert rtt_us is not None
     assert 0 < rtt_us < 5_000_000
 
 
-async def test_where_nobody_listens_or_answers_a_probe_is_lost() -> None:
+async def test_unanswered_probe_is_lost() -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as mute:
         mute.bind(("127.0.0.1", 0))
         port = mute.getsockname()[1]
@@ -64,7 +64,7 @@ async def test_where_nobody_listens_or_answers_a_probe_is_lost() -> None:
     assert await ask("no-such-host.invalid:9", NONCE, now_ns, 5.0) is None
 
 
-async def test_an_answer_to_another_probe_is_none(beacon: Beacon) -> None:
+async def test_echo_with_a_wrong_nonce_is_ignored(beacon: Beacon) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as liar:
         liar.bind(("127.0.0.1", 0))
         liar.setblocking(False)
@@ -78,13 +78,13 @@ async def test_an_answer_to_another_probe_is_none(beacon: Beacon) -> None:
     assert beacon.port
 
 
-async def test_a_beacon_answers_no_more_than_its_rate_and_nothing_but_probes() -> None:
-    made = Beacon(SystemClock(), "127.0.0.1:0", 8)
-    await made.start()
+async def test_beacon_limits_its_rate_and_ignores_other_packets() -> None:
+    created = Beacon(SystemClock(), "127.0.0.1:0", 8)
+    await created.start()
     try:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asking:
             asking.setblocking(False)
-            asking.connect(("127.0.0.1", made.port))
+            asking.connect(("127.0.0.1", created.port))
             asking.send(b"x" * 24)
             asking.send(probe(NONCE) + b"more")
             for _ in range(50):
@@ -92,30 +92,31 @@ async def test_a_beacon_answers_no_more_than_its_rate_and_nothing_but_probes() -
             loop = asyncio.get_running_loop()
             answers = [await loop.sock_recv(asking, 100) for _ in range(2)]
             assert answers == [echo(probe(NONCE))] * 2
-            assert made.answered <= 4  # 2 a second for one host, and the seconds this took
+            # Two per second for one host, with a margin for the test's duration.
+            assert created.answered <= 4
     finally:
-        await made.stop()
+        await created.stop()
 
 
-def test_a_rate_gives_what_it_promises_and_saves_up_one_second() -> None:
+def test_rate_limiter_allows_a_burst_of_one_second() -> None:
     rate = Rate(4, 0)
     assert [rate.take(0) for _ in range(5)] == [True] * 4 + [False]
     assert [rate.take(250_000_000) for _ in range(2)] == [True, False]
     assert sum(rate.take(3_600_000_000_000) for _ in range(9)) == 4
 
 
-async def test_a_port_that_is_taken_is_named(beacon: Beacon) -> None:
+async def test_port_in_use_is_reported(beacon: Beacon) -> None:
     with pytest.raises(IntertieError, match=r"beacon\.listen") as caught:
         await Beacon(SystemClock(), f"127.0.0.1:{beacon.port}", 4).start()
     assert caught.value.reason is Reason.CONFIG_INVALID
 
 
-async def test_all_named_beacons_are_probed_and_those_that_answer_are_reported(
+async def test_prober_reports_only_beacons_that_respond(
     beacon: Beacon, prober: Callable[..., tuple[Prober, list[RttReport]]]
 ) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as mute:
         mute.bind(("127.0.0.1", 0))
-        found, heard = prober()
+        found, reports = prober()
         found.set_beacons(
             Beacons(
                 beacons=(
@@ -126,20 +127,20 @@ async def test_all_named_beacons_are_probed_and_those_that_answer_are_reported(
         )
 
         def is_full() -> bool:
-            trips = heard[-1].round_trips if heard else ()
+            trips = reports[-1].round_trips if reports else ()
             return [t.region for t in trips] == ["eu"] and trips[0].samples == QUICK.window
 
         await eventually(is_full, what="a full window of the one that answers")
-    (trip,) = heard[-1].round_trips
+    (trip,) = reports[-1].round_trips
     assert 0 < trip.p50_us <= trip.p95_us
 
 
-async def test_a_beacon_is_reached_by_the_way_that_the_operator_names(
+async def test_via_overrides_the_advertised_address(
     beacon: Beacon, prober: Callable[..., tuple[Prober, list[RttReport]]]
 ) -> None:
     via = {"eu": f"127.0.0.1:{beacon.port}"}
-    found, heard = prober(
+    found, reports = prober(
         ProbeSettings(interval_ms=100, timeout_ms=200, window=5, max_age_ms=60_000, via=via)
     )
     found.set_beacons(Beacons(beacons=(Named(region="eu", address="no-such-host.invalid:1"),)))
-    await eventually(lambda: heard and heard[-1].round_trips, what="a round trip")
+    await eventually(lambda: reports and reports[-1].round_trips, what="a round trip")

@@ -1,4 +1,4 @@
-"""kill -9 of a real scheduler process at any point: nothing that was acknowledged is lost."""
+"""A scheduler process loses nothing that it acknowledged when it is killed with SIGKILL."""
 
 import json
 import random
@@ -7,87 +7,89 @@ from typing import Any
 from intertie.metering.log.merkle import CompactRange
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
-from tests.support.regional_harness import Place
+from tests.support.regional_harness import Process, RegionHarness
 from tests.support.waiting import eventually, let_pass
 
 
-def _records(place: Place) -> list[dict[str, Any]]:
-    size = place.witness.size(place.origin)
-    return [json.loads(entry) for entry in place.witness.mirror.get(place.origin, [])[:size]]
+def _records(harness: RegionHarness) -> list[dict[str, Any]]:
+    size = harness.witness.size(harness.origin)
+    return [json.loads(entry) for entry in harness.witness.mirror.get(harness.origin, [])[:size]]
 
 
-def _ends(place: Place) -> dict[str, dict[str, Any]]:
-    ends = [r for r in _records(place) if r["kind"] == "run_end"]
+def _ends(harness: RegionHarness) -> dict[str, dict[str, Any]]:
+    ends = [r for r in _records(harness) if r["kind"] == "run_end"]
     by_task = {r["task"]: r for r in ends}
     assert len(by_task) == len(ends), "one end per task"
     return by_task
 
 
-async def _restart(place: Place, started: Any) -> Any:
+async def _restart(harness: RegionHarness, started: Process) -> Process:
     await started.kill()
-    return await place.spawn()
+    return await harness.spawn()
 
 
-async def test_an_acknowledged_assignment_survives(place: Place, spec: TaskSpec) -> None:
-    started = await place.spawn()
-    await place.attached()
-    task = place.federation.assign("eu", spec).task
-    await eventually(lambda: place.federation.ack(task), what="the answer")
-    await _restart(place, started)
-    agent = await place.agent()
+async def test_acknowledged_assignment_survives(harness: RegionHarness, spec: TaskSpec) -> None:
+    started = await harness.spawn()
+    await harness.wait_connected()
+    task = harness.federation.assign("eu", spec).task
+    await eventually(lambda: harness.federation.ack(task), what="the answer")
+    await _restart(harness, started)
+    agent = await harness.agent()
     await eventually(lambda: agent.runs, what="the start")
     assert agent.run_of(task).command.token.sub == 1
 
 
-async def test_a_running_task_is_adopted_and_ends_once(place: Place, spec: TaskSpec) -> None:
-    started = await place.spawn()
-    agent = await place.agent()
-    await place.attached()
-    task = place.federation.assign("eu", spec).task
+async def test_running_task_is_adopted_and_ends_once(
+    harness: RegionHarness, spec: TaskSpec
+) -> None:
+    started = await harness.spawn()
+    agent = await harness.agent()
+    await harness.wait_connected()
+    task = harness.federation.assign("eu", spec).task
     await eventually(
-        lambda: task in place.federation.updates
-        and place.federation.updates[task].state is RunState.RUNNING,
+        lambda: task in harness.federation.updates
+        and harness.federation.updates[task].state is RunState.RUNNING,
         what="RUNNING",
     )
     agent.sample(task)
     await eventually(lambda: not agent.run_of(task).unacked, what="the sample is kept")
     await started.kill()
     agent.end(task)
-    await place.spawn()
+    await harness.spawn()
     await eventually(
-        lambda: place.federation.updates[task].outcome is Outcome.SUCCEEDED, what="end"
+        lambda: harness.federation.updates[task].outcome is Outcome.SUCCEEDED, what="end"
     )
-    await eventually(lambda: _ends(place), what="the record")
-    (end,) = _ends(place).values()
+    await eventually(lambda: _ends(harness), what="the record")
+    (end,) = _ends(harness).values()
     assert end["complete"] is True
-    intervals = {r["rid"].split("/")[3] for r in _records(place) if r["kind"] == "usage"}
+    intervals = {r["rid"].split("/")[3] for r in _records(harness) if r["kind"] == "usage"}
     assert intervals == {"1", "2"}
 
 
-async def test_usage_that_waits_for_the_log_survives(place: Place, spec: TaskSpec) -> None:
-    place.witness.is_unavailable = True
-    started = await place.spawn()
-    agent = await place.agent()
-    await place.attached()
-    task = place.federation.assign("eu", spec).task
+async def test_pending_usage_survives(harness: RegionHarness, spec: TaskSpec) -> None:
+    harness.witness.is_unavailable = True
+    started = await harness.spawn()
+    agent = await harness.agent()
+    await harness.wait_connected()
+    task = harness.federation.assign("eu", spec).task
     await eventually(lambda: agent.runs, what="the start")
     agent.end(task)
     await eventually(lambda: not agent.runs, what="the agent may forget")
     await started.kill()
-    place.witness.is_unavailable = False
-    await place.spawn()
-    await eventually(lambda: _ends(place), what="the record")
+    harness.witness.is_unavailable = False
+    await harness.spawn()
+    await eventually(lambda: _ends(harness), what="the record")
 
 
-async def test_many_tasks_through_many_kills_end_once_with_complete_usage(
-    place: Place, spec: TaskSpec
+async def test_tasks_end_once_with_complete_usage_across_repeated_kills(
+    harness: RegionHarness, spec: TaskSpec
 ) -> None:
     rng = random.Random(7)
-    started = await place.spawn()
-    agents = [await place.agent(node) for node in ("n1", "n2")]
-    await place.attached()
-    tasks = [place.federation.assign("eu", spec).task for _ in range(40)]
-    await eventually(lambda: all(place.federation.ack(t) for t in tasks), what="all answers")
+    started = await harness.spawn()
+    agents = [await harness.agent(node) for node in ("n1", "n2")]
+    await harness.wait_connected()
+    tasks = [harness.federation.assign("eu", spec).task for _ in range(40)]
+    await eventually(lambda: all(harness.federation.ack(t) for t in tasks), what="all answers")
     finished: set[str] = set()
 
     def end_some() -> bool:
@@ -101,24 +103,24 @@ async def test_many_tasks_through_many_kills_end_once_with_complete_usage(
     for _ in range(3):
         end_some()
         await let_pass(rng.random() * 0.3, "the scheduler works until it is killed")
-        started = await _restart(place, started)
+        started = await _restart(harness, started)
     await eventually(end_some, every_s=0.05, what="all have ended on their nodes")
     await eventually(
-        lambda: all(place.federation.updates[t].outcome for t in tasks), what="all told"
+        lambda: all(harness.federation.updates[t].outcome for t in tasks), what="all told"
     )
-    assert {place.federation.updates[t].outcome for t in tasks} == {Outcome.SUCCEEDED}
-    assert {place.federation.updates[t].token.sub for t in tasks} == {1}
-    await eventually(lambda: len(_ends(place)) == len(tasks), what="all in the log")
-    assert all(end["complete"] for end in _ends(place).values())
-    records = _records(place)
+    assert {harness.federation.updates[t].outcome for t in tasks} == {Outcome.SUCCEEDED}
+    assert {harness.federation.updates[t].token.sub for t in tasks} == {1}
+    await eventually(lambda: len(_ends(harness)) == len(tasks), what="all in the log")
+    assert all(end["complete"] for end in _ends(harness).values())
+    records = _records(harness)
     assert [r["seq"] for r in records] == list(range(len(records)))
     assert len({r["rid"] for r in records}) == len(records)
-    state = place.witness.states[place.origin]
-    mirror = place.witness.mirror[place.origin]
+    state = harness.witness.states[harness.origin]
+    mirror = harness.witness.mirror[harness.origin]
     assert CompactRange().absorb(mirror[: state.size]).root() == state.root
 
 
-async def test_a_scheduler_that_is_asked_to_stop_ends_with_success(place: Place) -> None:
-    started = await place.spawn()
+async def test_sigterm_exits_with_code_0(harness: RegionHarness) -> None:
+    started = await harness.spawn()
     started.process.terminate()
     assert await started.process.wait() == 0

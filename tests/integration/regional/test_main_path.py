@@ -1,4 +1,4 @@
-"""From an assignment to a cosigned record, over real links."""
+"""The main path through a region, from an assignment to cosigned usage records."""
 
 import json
 from typing import Any
@@ -7,41 +7,43 @@ from intertie.metering.log.checkpoint import Checkpoint
 from intertie.metering.log.note import Note
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
-from tests.support.regional_harness import Place
+from tests.support.regional_harness import RegionHarness, publisher_of
 from tests.support.waiting import eventually
 
 
-def _records(place: Place) -> list[dict[str, Any]]:
-    entries = place.witness.mirror.get(place.origin, [])
-    return [json.loads(entry) for entry in entries[: place.witness.size(place.origin)]]
+def _records(harness: RegionHarness) -> list[dict[str, Any]]:
+    entries = harness.witness.mirror.get(harness.origin, [])
+    return [json.loads(entry) for entry in entries[: harness.witness.size(harness.origin)]]
 
 
-async def test_an_assignment_runs_to_its_end_with_cosigned_complete_usage(
-    place: Place, spec: TaskSpec
+async def test_assignment_ends_with_complete_cosigned_usage(
+    harness: RegionHarness, spec: TaskSpec
 ) -> None:
-    application = await place.start()
-    agent = await place.agent()
-    await place.attached()
-    task = place.federation.assign("eu", spec).task
-    await eventually(lambda: place.federation.ack(task), what="the ack")
-    assert place.federation.ack(task).accepted
+    application = await harness.start()
+    agent = await harness.agent()
+    await harness.wait_connected()
+    task = harness.federation.assign("eu", spec).task
+    await eventually(lambda: harness.federation.ack(task), what="the ack")
+    assert harness.federation.ack(task).accepted
     await eventually(
-        lambda: task in place.federation.updates
-        and place.federation.updates[task].state is RunState.RUNNING,
+        lambda: task in harness.federation.updates
+        and harness.federation.updates[task].state is RunState.RUNNING,
         what="RUNNING",
     )
     agent.end(task, exit_code=0)
     await eventually(
-        lambda: place.federation.updates[task].outcome is Outcome.SUCCEEDED, what="end"
+        lambda: harness.federation.updates[task].outcome is Outcome.SUCCEEDED, what="end"
     )
     await eventually(lambda: not agent.runs, what="the agent may forget the run")
-    await eventually(lambda: any(r["kind"] == "run_end" for r in _records(place)), what="a leaf")
-    records = _records(place)
+    await eventually(lambda: any(r["kind"] == "run_end" for r in _records(harness)), what="a leaf")
+    records = _records(harness)
     assert [r["seq"] for r in records] == list(range(len(records)))
     (end,) = [r for r in records if r["kind"] == "run_end"]
     assert end["complete"] is True
     assert {r["kind"] for r in records} == {"usage", "placement", "run_end"}
     assert all(r["grant_sha256"] for r in records)
-    await eventually(lambda: application.publisher.cosigned_size == len(records), what="cosigned")
-    head = Checkpoint.parse(Note.parse(place.witness.states[place.origin].signed).text)
+    await eventually(
+        lambda: publisher_of(application).cosigned_size == len(records), what="cosigned"
+    )
+    head = Checkpoint.parse(Note.parse(harness.witness.states[harness.origin].signed).text)
     assert head.size == len(records)

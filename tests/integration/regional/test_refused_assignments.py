@@ -1,4 +1,4 @@
-"""Assignments that a region does not accept, whatever the federation says."""
+"""Assignments that a region rejects."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -14,12 +14,12 @@ from intertie.model.spec import Residency, TaskSpec, Tolerance
 from intertie.model.token import Epoch
 from intertie.values import changed
 from intertie.wire.canonical import decode_spec, encode_spec
-from tests.support.regional_harness import Place
+from tests.support.regional_harness import RegionHarness
 from tests.support.waiting import eventually
 
 
 def _resigned(assign: Assign, signer: StatementSigner, **changes: Any) -> Assign:
-    """The assignment with another grant, well signed by this key."""
+    """Return the assignment with a modified grant, validly signed by `signer`."""
     grant = replace(parse_grant(assign.grant), **changes)
     (signed,) = sign_grants([grant.encode()], signer)
     return changed(
@@ -45,7 +45,7 @@ def _more_than_granted(assign: Assign, _: StatementSigner) -> Assign:
 
 
 def _other_spec(assign: Assign, _: StatementSigner) -> Assign:
-    """Another task that is as well formed as the one that was granted."""
+    """Replace the granted spec with a different valid one."""
     spec = decode_spec(assign.assignment.spec)
     other = changed(spec, run=changed(spec.run, command=("another", "program")))
     return _assignment(assign, spec=encode_spec(other))
@@ -67,77 +67,77 @@ CASES: dict[str, Callable[[Assign, StatementSigner], Assign]] = {
 
 
 @pytest.mark.parametrize("case", sorted(CASES))
-async def test_a_grant_that_does_not_hold_is_refused(
-    place: Place, spec: TaskSpec, case: str
-) -> None:
-    await place.start()
-    agent = await place.agent()
-    await place.attached()
-    signer = place.federation.signer
+async def test_invalid_grant_is_rejected(harness: RegionHarness, spec: TaskSpec, case: str) -> None:
+    await harness.start()
+    agent = await harness.agent()
+    await harness.wait_connected()
+    signer = harness.federation.signer
     altered = CASES[case]
-    task = place.federation.assign("eu", spec, altered=lambda a: altered(a, signer)).task
-    await eventually(lambda: place.federation.ack(task), what="the answer")
-    ack = place.federation.ack(task)
+    task = harness.federation.assign("eu", spec, altered=lambda a: altered(a, signer)).task
+    await eventually(lambda: harness.federation.ack(task), what="the answer")
+    ack = harness.federation.ack(task)
     assert (ack.accepted, ack.reason) == (False, "GRANT_INVALID")
     assert agent.runs == {}
 
 
-async def test_a_grant_of_another_task_is_refused(place: Place, spec: TaskSpec) -> None:
-    await place.start()
-    await place.attached()
-    other = place.federation.new_task()
-    place.federation.assign("eu", spec, altered=lambda a: _assignment(a, task=other))
-    await eventually(lambda: place.federation.ack(other), what="the answer")
-    assert place.federation.ack(other).reason == "GRANT_INVALID"
+async def test_grant_of_another_task_is_rejected(harness: RegionHarness, spec: TaskSpec) -> None:
+    await harness.start()
+    await harness.wait_connected()
+    other = harness.federation.new_task()
+    harness.federation.assign("eu", spec, altered=lambda a: _assignment(a, task=other))
+    await eventually(lambda: harness.federation.ack(other), what="the answer")
+    assert harness.federation.ack(other).reason == "GRANT_INVALID"
 
 
-@pytest.mark.parametrize("spoil", [lambda b: b[:-1], lambda b: b + b" ", lambda b: b"{}"])
-async def test_a_spec_that_is_not_canonical_is_refused(
-    place: Place, spec: TaskSpec, spoil: Any
+@pytest.mark.parametrize("corrupt", [lambda b: b[:-1], lambda b: b + b" ", lambda b: b"{}"])
+async def test_non_canonical_spec_is_rejected(
+    harness: RegionHarness, spec: TaskSpec, corrupt: Callable[[bytes], bytes]
 ) -> None:
-    await place.start()
-    await place.attached()
-    task = place.federation.assign(
-        "eu", spec, altered=lambda a: _assignment(a, spec=spoil(a.assignment.spec))
+    await harness.start()
+    await harness.wait_connected()
+    task = harness.federation.assign(
+        "eu", spec, altered=lambda a: _assignment(a, spec=corrupt(a.assignment.spec))
     ).task
-    await eventually(lambda: place.federation.ack(task), what="the answer")
-    assert place.federation.ack(task).accepted is False
+    await eventually(lambda: harness.federation.ack(task), what="the answer")
+    assert harness.federation.ack(task).accepted is False
 
 
-async def test_a_spec_that_no_federation_may_accept_is_refused(
-    place: Place, spec: TaskSpec
+async def test_invalid_spec_is_rejected_despite_a_valid_grant(
+    harness: RegionHarness, spec: TaskSpec
 ) -> None:
-    await place.start()
-    await place.attached()
+    await harness.start()
+    await harness.wait_connected()
     bad = encode_spec(changed(spec, tolerance=Tolerance(max_attempts=-4)))
-    signer, digest = place.federation.signer, sha256(bad).hexdigest()
+    signer, digest = harness.federation.signer, sha256(bad).hexdigest()
 
     def granted(assign: Assign) -> Assign:
         return _resigned(_assignment(assign, spec=bad), signer, spec_sha256=digest)
 
-    task = place.federation.assign("eu", spec, altered=granted).task
-    await eventually(lambda: place.federation.ack(task), what="the answer")
-    assert place.federation.ack(task).reason == "INVALID_FIELD"
+    task = harness.federation.assign("eu", spec, altered=granted).task
+    await eventually(lambda: harness.federation.ack(task), what="the answer")
+    assert harness.federation.ack(task).reason == "INVALID_FIELD"
 
 
-async def test_residency_is_checked_by_the_region_itself(place: Place, spec: TaskSpec) -> None:
-    await place.start()
-    await place.attached()
+async def test_region_checks_residency_itself(harness: RegionHarness, spec: TaskSpec) -> None:
+    await harness.start()
+    await harness.wait_connected()
     bound = changed(spec, residency=Residency(within=("FR",)))
-    task = place.federation.assign("eu", bound).task
-    await eventually(lambda: place.federation.ack(task), what="the answer")
-    ack = place.federation.ack(task)
+    task = harness.federation.assign("eu", bound).task
+    await eventually(lambda: harness.federation.ack(task), what="the answer")
+    ack = harness.federation.ack(task)
     assert (ack.accepted, ack.reason) == (False, "RESIDENCY_VIOLATION")
 
 
-async def test_an_older_epoch_is_refused_and_the_newer_goes_on(
-    place: Place, spec: TaskSpec
+async def test_stale_epoch_is_rejected_and_the_newer_run_continues(
+    harness: RegionHarness, spec: TaskSpec
 ) -> None:
-    await place.start()
-    agent = await place.agent()
-    await place.attached()
-    task = place.federation.assign("eu", spec, epoch=Epoch(1, 2)).task
-    await eventually(lambda: place.federation.ack(task), what="the first answer")
-    place.federation.assign("eu", spec, task=task, epoch=Epoch(1, 1))
-    await eventually(lambda: place.federation.ack(task).reason == "STALE_TOKEN", what="the refusal")
+    await harness.start()
+    agent = await harness.agent()
+    await harness.wait_connected()
+    task = harness.federation.assign("eu", spec, epoch=Epoch(1, 2)).task
+    await eventually(lambda: harness.federation.ack(task), what="the first answer")
+    harness.federation.assign("eu", spec, task=task, epoch=Epoch(1, 1))
+    await eventually(
+        lambda: harness.federation.ack(task).reason == "STALE_TOKEN", what="the refusal"
+    )
     assert len(agent.runs) == 1

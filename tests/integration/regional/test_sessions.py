@@ -1,126 +1,154 @@
-"""Sessions of replicas in etcd, and what keeps two schedulers from sharing state."""
+"""Sessions of a region with its agents and with the federation."""
 
-from pathlib import Path
-from typing import Any
-
+import grpc.aio
 import pytest
+from structlog.testing import capture_logs
 
-from intertie.clock import SystemClock
-from intertie.enrollment.session import Session, remember_incarnation
-from intertie.errors import IntertieError, Reason
-from intertie.etcd.model.memory import MemoryEtcd
-from intertie.etcd.port import Write
-from intertie.model.spec import TaskSpec
-from intertie.pki.bans import Bans
-from tests.support.regional_harness import Place
+from intertie.api.agent.v1 import session_service_pb2 as pb
+from intertie.api.agent.v1.session_service_pb2_grpc import AgentSessionServiceStub
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.agent_session import AgentHello, FromAgent, Heartbeat, UsageSample
+from intertie.model.token import Epoch, Token
+from intertie.telemetry.metrics import ALARMS
+from intertie.transport.rpc_errors import error_from_rpc, told_why
+from intertie.values import changed
+from intertie.wire.agent import agent_message_to_pb
+from tests.support.fakes.agent import SMALL
+from tests.support.regional_harness import RegionHarness
 from tests.support.waiting import consistently, eventually
 
-
-def _session(
-    etcd: Any, incarnation: str, earlier: tuple[str, ...] = (), bans: Bans | None = None
-) -> tuple[Session, Any]:
-    taken: list[bool] = []
-    session = Session(
-        etcd,
-        SystemClock(),
-        "replicas/r/session",
-        incarnation,
-        bans=Bans() if bans is None else bans,
-        earlier=earlier,
-        ttl_s=2,
-        taken=lambda: taken.append(True),
-    )
-    session.start()
-    return session, taken
+HELLO = AgentHello(
+    node="n1",
+    incarnation="i1",
+    boot_id="b1",
+    site="",
+    software="t",
+    protocol_min=1,
+    protocol_max=1,
+    capability=SMALL,
+)
+TASK = "projects/vision/tasks/03-01890000-0000-7000-8000-000000000001"
 
 
-async def test_a_second_process_of_a_replica_is_refused_with_an_alarm() -> None:
-    etcd = MemoryEtcd(SystemClock())
-    first, first_taken = _session(etcd, "r1")
-    await eventually(lambda: first.is_held, what="the session")
-    second, second_taken = _session(etcd, "r2")
-    await eventually(lambda: second_taken, what="the alarm")
-    await consistently(lambda: first.is_held and not second.is_held, 0.2)
-    assert not first_taken
-    await second.stop()
-    await first.stop()
+async def _attach(harness: RegionHarness, identity: str, *messages: FromAgent) -> IntertieError:
+    """Send messages on a new session, and return the error that ends it."""
+    channels = harness.identity_channels(identity)
+    stub = AgentSessionServiceStub(channels.get(harness.address, harness.server_name))
+    call = told_why(stub.Attach())
+    try:
+        await call.write(pb.AttachRequest(messages=[agent_message_to_pb(m) for m in messages]))
+        async for _ in call:
+            pass
+    except grpc.aio.AioRpcError as failure:
+        return error_from_rpc(failure)
+    return error(Reason.UNREACHABLE, "ended without an error")
 
 
-async def test_a_successor_from_the_same_state_directory_takes_over_at_once(
-    tmp_path: Path,
+async def test_duplicate_node_id_is_rejected_while_the_first_agent_is_alive(
+    harness: RegionHarness,
 ) -> None:
-    etcd = MemoryEtcd(SystemClock())
-    assert remember_incarnation(tmp_path, "r1") == ()
-    killed, _ = _session(etcd, "r1")
-    await eventually(lambda: killed.is_held, what="the session")
-    earlier = remember_incarnation(tmp_path, "r2")
-    assert earlier == ("r1",)
-    successor, taken = _session(etcd, "r2", earlier)
-    await eventually(lambda: successor.is_held, what="the takeover")
-    assert not taken
-    await successor.stop()
-    await killed.stop()
+    application = await harness.start()
+    first = await harness.agent("n1")
+    second = harness.make_agent("n1")
+    second.incarnation = "another-process"
+    second.start()
+    await eventually(lambda: second.problem, what="the refusal")
+    assert second.problem.reason is Reason.SESSION_TAKEN
+    assert application.metrics.counter(ALARMS, "node_session_taken")._value.get() >= 1
+    await consistently(lambda: first.is_attached and not second.is_attached, 0.3)
+    await first.stop()
+    await eventually(lambda: second.is_attached, what="the second takes over")
 
 
-async def test_a_replica_follows_the_ban_list() -> None:
-    etcd, bans = MemoryEtcd(SystemClock()), Bans()
-    session, _ = _session(etcd, "r1", bans=bans)
-    node = "spiffe://eu.intertie.example/node/n1"
-    await etcd.txn((), (Write(f"bans/id/{node}", b""), Write("bans/serial/0aB", b"")))
-    await eventually(lambda: bans.ids, what="the ban")
-    await eventually(lambda: bans.serials, what="the other ban")
-    assert bans.ids == {node}
-    assert bans.serials == {"ab"}
-    await session.stop()
+async def test_repeated_connection_error_is_logged_once(harness: RegionHarness) -> None:
+    harness.federation.session_error = error(Reason.PERMISSION_DENIED, "eu left the federation.")
+    with capture_logs() as logs:
+        await harness.start()
+        await eventually(lambda: harness.federation.refused_sessions >= 4, what="more dials")
+    endings = [line for line in logs if line["event"] == "federation session ended"]
+    assert ["left the federation" in line["problem"] for line in endings] == [True]
 
 
-async def test_only_the_last_incarnations_are_remembered(tmp_path: Path) -> None:
-    for n in range(20):
-        earlier = remember_incarnation(tmp_path, f"r{n}")
-    assert earlier[-1] == "r18"
-    assert len(earlier) <= 9
+async def test_reconnecting_agent_replaces_its_old_session(harness: RegionHarness) -> None:
+    application = await harness.start()
+    first = await harness.agent("n1")
+    again = harness.make_agent("n1")
+    again.start()
+    await eventually(lambda: again.is_attached, what="the new stream")
+    await first.stop()
+    assert len(application.nodes) == 1
 
 
-async def test_two_schedulers_cannot_use_one_state_directory(place: Place) -> None:
-    await place.start()
-    with pytest.raises(IntertieError) as refusal:
-        await place.start()
-    assert refusal.value.reason is Reason.STATE_DIR_IN_USE
+@pytest.mark.parametrize(
+    ("identity", "hello", "reason"),
+    [
+        ("eu:node/n2", HELLO, Reason.PERMISSION_DENIED),
+        ("eu:operator/o1", HELLO, Reason.PERMISSION_DENIED),
+        ("project/vision/ann", HELLO, Reason.PERMISSION_DENIED),
+        ("eu:node/n1", changed(HELLO, protocol_min=7, protocol_max=9), Reason.VERSION_UNSUPPORTED),
+        ("eu:node/n1", changed(HELLO, site="FR/FR-75/par1"), Reason.RESIDENCY_VIOLATION),
+        ("eu:node/n1", changed(HELLO, incarnation=""), Reason.INVALID_FIELD),
+        ("eu:node/n1", Heartbeat(seq=1), Reason.INVALID_FIELD),
+    ],
+)
+async def test_invalid_hello_is_rejected_with_a_reason(
+    harness: RegionHarness, identity: str, hello: FromAgent, reason: Reason
+) -> None:
+    await harness.start()
+    assert (await _attach(harness, identity, hello)).reason is reason
 
 
-async def test_a_port_that_is_taken_is_named(place: Place) -> None:
-    application = await place.start()
-    place.overrides |= {"listen": application.address, "state_dir": str(place.path / "other")}
-    with pytest.raises(IntertieError) as refusal:
-        await place.start()
-    assert refusal.value.reason is Reason.PORT_IN_USE
+@pytest.mark.parametrize(
+    "broken",
+    [
+        UsageSample(
+            task=TASK,
+            token=Token(Epoch(1, 1), 1),
+            interval=1,
+            start_ms=2_000,
+            end_ms=1_000,
+            boot_ms=5,
+            cpu_used_ms=1,
+            memory_peak=1,
+        ),
+        changed(HELLO),
+    ],
+)
+async def test_invalid_message_ends_only_its_session(
+    harness: RegionHarness, broken: FromAgent
+) -> None:
+    application = await harness.start()
+    problem = await _attach(harness, "eu:node/n1", HELLO, broken)
+    assert problem.reason is Reason.INVALID_FIELD
+    assert application.publisher is not None
+    await harness.agent("n1")
 
 
-async def test_a_lost_log_key_is_not_replaced_in_silence(place: Place, spec: TaskSpec) -> None:
-    application = await place.start()
-    agent = await place.agent()
-    await place.attached()
-    place.federation.assign("eu", spec)
-    await eventually(lambda: agent.runs, what="the start")
-    await eventually(lambda: application.publisher.cosigned_size > 0, what="the first leaf")
-    await application.stop()
-    (place.state / "keys" / "log.key").unlink()
-    with pytest.raises(IntertieError) as refusal:
-        await place.start()
-    assert refusal.value.reason is Reason.CONFIG_INVALID
-    assert "log.key" in str(refusal.value)
+async def test_region_reconnects_after_its_session_breaks(harness: RegionHarness) -> None:
+    await harness.start()
+    await harness.wait_connected()
+    harness.federation.cut("eu")
+    await eventually(lambda: len(harness.federation.hellos) >= 2, what="the second link")
+    first, second = harness.federation.hellos[:2]
+    assert first.incarnation == second.incarnation
 
 
-async def test_a_session_that_nobody_renews_is_waited_out_and_one_that_lives_is_not() -> None:
-    etcd, key = MemoryEtcd(SystemClock()), "replicas/r/session"
-    await etcd.txn((), (Write(key, b"crashed", (await etcd.grant(2)).lease),))
-    taken: list[bool] = []
-    same: Any = {"bans": Bans(), "earlier": (), "taken": lambda: taken.append(True)}
-    restored = Session(etcd, SystemClock(), key, "r2", ttl_s=60, **same)
-    rival = Session(etcd, SystemClock(), key, "r3", ttl_s=2, **same)
-    restored.start(patiently=True)
-    await eventually(lambda: restored.is_held, what="the session")
-    assert await rival.has_rival()
-    assert not taken
-    await rival.stop()
-    await restored.stop()
+async def test_rejected_region_retries_and_keeps_serving_its_nodes(harness: RegionHarness) -> None:
+    harness.federation.session_error = error(
+        Reason.SESSION_TAKEN, "Another process is attached as eu."
+    )
+    await harness.start()
+    agent = await harness.agent()
+    await consistently(lambda: not harness.federation.hellos, 0.3)
+    harness.federation.session_error = None
+    await harness.wait_connected()
+    assert agent.is_attached
+
+
+async def test_banned_node_is_disconnected(harness: RegionHarness) -> None:
+    application = await harness.start()
+    agent = await harness.agent("n1")
+    application.bans.ban(ids=[str(harness.pki.spiffe_id("eu:node/n1"))])
+    await eventually(lambda: not agent.is_attached, what="the cut")
+    await eventually(lambda: agent.problem, what="the reason")
+    assert agent.problem.reason is Reason.BANNED

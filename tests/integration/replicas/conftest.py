@@ -1,4 +1,4 @@
-"""Replicas as real processes over one real PostgreSQL and one real etcd, on loopback with mTLS."""
+"""Fixtures for tests of several replicas with a real PostgreSQL and a real etcd."""
 
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -8,7 +8,7 @@ import pytest_asyncio
 
 from intertie.devcluster.postgres import PostgresServer, postgres_programs, running_postgres
 from tests.support.etcd_server import EtcdServers, etcd_binary, running_etcd
-from tests.support.replicas_harness import Replicas, _make, _pair
+from tests.support.replicas_harness import Replicas, make_replicas, start_pair
 
 
 @pytest.fixture(scope="module")
@@ -31,23 +31,23 @@ def etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdServers]:
 async def replicas(
     tmp_path: Path, postgres: PostgresServer, etcd: EtcdServers
 ) -> AsyncIterator[Replicas]:
-    federation = _make(tmp_path, postgres, etcd)
+    federation = make_replicas(tmp_path, postgres, etcd)
     yield federation
     await federation.close()
 
 
 @pytest.fixture
 async def pair(replicas: Replicas) -> tuple[str, str]:
-    """Two replicas: the owner, and the one that stands by."""
-    return await _pair(replicas)
+    """Start two replicas and return the names of the leader and the standby."""
+    return await start_pair(replicas)
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def both(
     tmp_path_factory: pytest.TempPathFactory, postgres: PostgresServer, etcd: EtcdServers
 ) -> AsyncIterator[tuple[Replicas, str, str]]:
-    """A federation with its owner and the other, for tests that leave both as they are."""
-    federation = _make(tmp_path_factory.mktemp("both"), postgres, etcd)
-    owner, other = await _pair(federation)
-    yield federation, owner, other
+    """A shared leader and standby, for tests that do not stop either."""
+    federation = make_replicas(tmp_path_factory.mktemp("both"), postgres, etcd)
+    leader, standby = await start_pair(federation)
+    yield federation, leader, standby
     await federation.close()

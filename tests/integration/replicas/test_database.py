@@ -1,30 +1,29 @@
-"""Replicas whose PostgreSQL fails over to its standby, or has no connection left."""
+"""Replicas during a PostgreSQL failover and when connections are exhausted."""
 
 import tempfile
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import asyncpg
 import grpc.aio
 import pytest
 
 from intertie.devcluster.postgres import postgres_programs, running_postgres
-from tests.support.replicas_harness import Replicas
+from tests.support.replicas_harness import Load, Replicas
 from tests.support.waiting import eventually
 
 pytestmark = [
     pytest.mark.timeout(240),
     pytest.mark.skipif(postgres_programs() is None, reason="PostgreSQL is not installed"),
 ]
-MOST = 24
-"""Connections that the server has."""
+MAX_CONNECTIONS = 24
+"""The server's max_connections."""
 
 
 @dataclass(frozen=True)
 class Hosts:
-    """A database on several servers, of which one takes writes."""
+    """A database on several servers, of which one is the primary."""
 
     ports: tuple[int, ...]
 
@@ -34,18 +33,18 @@ class Hosts:
 
 
 async def start(replicas: Replicas) -> str:
-    """Two replicas; the name of the owner."""
+    """Start two replicas and return the name of the leader."""
     for name in ("r1", "r2"):
         await replicas.spawn(name)
-    return str(await replicas.owner())
+    return str(await replicas.leader())
 
 
-async def more(load: Any, count: int, what: str) -> None:
-    wanted = len(load.acked) + count
-    await eventually(lambda: len(load.acked) >= wanted, what=what)
+async def wait_for_acks(load: Load, count: int, what: str) -> None:
+    target = len(load.acked) + count
+    await eventually(lambda: len(load.acked) >= target, what=what)
 
 
-async def test_a_federation_goes_on_at_the_standby_of_its_database(replicas: Replicas) -> None:
+async def test_federation_survives_a_database_failover(replicas: Replicas) -> None:
     with (
         running_postgres() as primary,
         tempfile.TemporaryDirectory(prefix="intertie-postgres-") as directory,
@@ -55,12 +54,12 @@ async def test_a_federation_goes_on_at_the_standby_of_its_database(replicas: Rep
             replicas.postgres = Hosts((standby.port, primary.port))
             await start(replicas)
             load = replicas.load()
-            await more(load, 50, "tasks before the failover")
+            await wait_for_acks(load, 50, "tasks before the failover")
             primary.kill()
             standby.sql("SELECT pg_promote()")
-            await more(load, 50, "tasks after the failover")
+            await wait_for_acks(load, 50, "tasks after the failover")
             await load.stop()
-            names = await replicas.names(await replicas.owner())
+            names = await replicas.names(await replicas.leader())
             assert len(names) == len(set(names)), "a repeated request made a second task"
             assert set(load.acked) <= set(names)
         finally:
@@ -68,43 +67,44 @@ async def test_a_federation_goes_on_at_the_standby_of_its_database(replicas: Rep
             standby.stop()
 
 
-async def test_a_federation_without_a_connection_left_acks_nothing_until_there_is_one(
+async def test_federation_acknowledges_nothing_while_connections_are_exhausted(
     replicas: Replicas,
 ) -> None:
-    settings = [f"max_connections = {MOST}", "superuser_reserved_connections = 0"]
+    settings = [f"max_connections = {MAX_CONNECTIONS}", "superuser_reserved_connections = 0"]
     with running_postgres(settings=settings) as server:
         replicas.postgres = server
-        owner = await start(replicas)
+        leader = await start(replicas)
         load = replicas.load()
-        await more(load, 20, "tasks before")
+        await wait_for_acks(load, 20, "tasks before")
         others: list[asyncpg.Connection] = []
 
         async def all_taken() -> bool:
-            """Whoever ends the sessions of the federation is quicker to open new ones.
+            """Terminate the federation's connections and take their slots before it reconnects.
 
-            A session is out of the server's list before its place is free: we count our own.
+            A backend leaves pg_stat_activity before its slot is free, so count the test's own
+            connections.
             """
             with suppress(asyncpg.TooManyConnectionsError):
                 while True:
                     others.append(await asyncpg.connect(server.url()))
-            ours = [other.get_server_pid() for other in others]
+            own_pids = [standby.get_server_pid() for standby in others]
             ended = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity"
             foreign = f"{ended} WHERE backend_type = 'client backend' AND pid <> ALL($1::int[])"
-            await others[0].fetchval(foreign, ours)
-            return len(others) == MOST
+            await others[0].fetchval(foreign, own_pids)
+            return len(others) == MAX_CONNECTIONS
 
         try:
             await eventually(all_taken, what="every connection taken by others")
             with pytest.raises(grpc.aio.AioRpcError) as refused:
-                await replicas.tasks(owner).CreateTask(replicas.create(10**6), timeout=10)
+                await replicas.tasks(leader).CreateTask(replicas.create(10**6), timeout=10)
             assert refused.value.code() in {
                 grpc.StatusCode.UNAVAILABLE,
                 grpc.StatusCode.DEADLINE_EXCEEDED,
             }
         finally:
-            for other in others:
-                await other.close()
-        await more(load, 20, "tasks afterwards")
+            for connection in others:
+                await connection.close()
+        await wait_for_acks(load, 20, "tasks afterwards")
         await load.stop()
-        assert set(load.acked) <= set(await replicas.names(await replicas.owner()))
+        assert set(load.acked) <= set(await replicas.names(await replicas.leader()))
         await replicas.close()

@@ -1,7 +1,6 @@
-"""Any replica takes any call: one that stands by passes it on, with who called."""
+"""A standby forwards every call to the leader, with the caller's identity."""
 
 import hashlib
-from typing import Any
 
 import grpc.aio
 import pytest
@@ -19,10 +18,10 @@ from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.api.federation.v1.enrollment_service_pb2 import WhoAmIRequest
 from intertie.api.federation.v1.enrollment_service_pb2_grpc import EnrollmentServiceStub
 from intertie.api.federation.v1.states_pb2 import TASK_STATE_SUCCEEDED
-from intertie.errors import IntertieError, Reason
+from intertie.errors import Reason
 from intertie.model.states import Outcome
 from intertie.transport.methods import METHODS
-from intertie.transport.rpc_errors import error_from_rpc
+from tests.support.federation_harness import refusal_of
 from tests.support.replicas_harness import Replicas
 from tests.support.waiting import eventually
 
@@ -31,33 +30,25 @@ PARENT = "projects/demo"
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
-async def refused(call: Any) -> IntertieError:
-    with pytest.raises(grpc.aio.AioRpcError) as caught:
-        await call
-    return error_from_rpc(caught.value)
-
-
-async def test_every_service_of_a_replica_is_passed_on() -> None:
+async def test_every_service_is_forwarded() -> None:
     passed = {service.full_name for service in services()}
     named = {method.split("/")[1] for method in METHODS}
-    ours = {name for name in named if ".federation." in name or ".metering." in name}
-    assert passed == ours
+    expected = {name for name in named if ".federation." in name or ".metering." in name}
+    assert passed == expected
 
 
-async def test_a_replica_that_stands_by_takes_every_kind_of_call(
-    both: tuple[Replicas, str, str],
-) -> None:
-    replicas, owner, other = both
-    there, here = replicas.tasks(owner), replicas.tasks(other)
+async def test_standby_forwards_unary_and_streaming_calls(both: tuple[Replicas, str, str]) -> None:
+    replicas, leader, standby = both
+    at_leader, here = replicas.tasks(leader), replicas.tasks(standby)
     task = await here.CreateTask(replicas.create(1))
-    assert (await there.GetTask(pb.GetTaskRequest(name=task.name))).name == task.name
-    again = await there.CreateTask(replicas.create(1))
+    assert (await at_leader.GetTask(pb.GetTaskRequest(name=task.name))).name == task.name
+    again = await at_leader.CreateTask(replicas.create(1))
     assert again.name == task.name, "a request_id is known at every replica"
-    wrong = await refused(here.GetTask(pb.GetTaskRequest(name=f"{PARENT}/tasks/00-nothing")))
-    assert wrong.reason in {Reason.NOT_FOUND, Reason.INVALID_FIELD}
+    rejection = await refusal_of(here.GetTask(pb.GetTaskRequest(name=f"{PARENT}/tasks/00-nothing")))
+    assert rejection.reason in {Reason.NOT_FOUND, Reason.INVALID_FIELD}
     data = b"a script"
     digest = hashlib.sha256(data).hexdigest()
-    blobs = BlobServiceStub(replicas.channel(replicas.address(other)))
+    blobs = BlobServiceStub(replicas.channel(replicas.address(standby)))
     chunk = UploadBlobRequest(sha256=digest, size_bytes=len(data), offset=0, data=data)
     await blobs.UploadBlob(iter([chunk]))
     stat = await blobs.StatBlobs(StatBlobsRequest(sha256=[digest]))
@@ -66,52 +57,52 @@ async def test_a_replica_that_stands_by_takes_every_kind_of_call(
     assert b"".join(read) == data
 
 
-async def test_who_calls_is_told_to_the_owner_and_has_no_other_rights_there(
-    both: tuple[Replicas, str, str],
-) -> None:
-    replicas, _, other = both
-    task = await replicas.tasks(other).CreateTask(replicas.create(11))
-    who = EnrollmentServiceStub(replicas.channel(replicas.address(other)))
-    told = await who.WhoAmI(WhoAmIRequest())
-    assert told.subject.endswith("/project/demo/ann")
-    assert told.serial, "by which it renews, and may be banned"
-    stranger = replicas.tasks(other, "project/else/eve")
-    wrong = await refused(stranger.GetTask(pb.GetTaskRequest(name=task.name)))
-    assert wrong.reason is Reason.PERMISSION_DENIED
-    wrong = await refused(replicas.tasks(other, "billing/meter").CreateTask(replicas.create(12)))
-    assert wrong.reason is Reason.PERMISSION_DENIED
-    channel = replicas.channel(replicas.address(other), "project/else/eve")
+async def test_leader_authorizes_the_original_caller(both: tuple[Replicas, str, str]) -> None:
+    replicas, _, standby = both
+    task = await replicas.tasks(standby).CreateTask(replicas.create(11))
+    who = EnrollmentServiceStub(replicas.channel(replicas.address(standby)))
+    identity = await who.WhoAmI(WhoAmIRequest())
+    assert identity.subject.endswith("/project/demo/ann")
+    assert identity.serial, "by which it renews, and may be banned"
+    stranger = replicas.tasks(standby, "project/else/eve")
+    rejection = await refusal_of(stranger.GetTask(pb.GetTaskRequest(name=task.name)))
+    assert rejection.reason is Reason.PERMISSION_DENIED
+    rejection = await refusal_of(
+        replicas.tasks(standby, "billing/meter").CreateTask(replicas.create(12))
+    )
+    assert rejection.reason is Reason.PERMISSION_DENIED
+    channel = replicas.channel(replicas.address(standby), "project/else/eve")
     forged = channel.unary_unary(
         "/intertie.api.federation.v1.TaskService/GetTask",
         request_serializer=pb.GetTaskRequest.SerializeToString,
     )
     behalf = (("intertie-on-behalf-of", f"spiffe://{replicas.pki.trust_domain}/project/demo/ann"),)
-    wrong = await refused(forged(pb.GetTaskRequest(name=task.name), metadata=behalf))
-    assert wrong.reason is Reason.PERMISSION_DENIED
+    rejection = await refusal_of(forged(pb.GetTaskRequest(name=task.name), metadata=behalf))
+    assert rejection.reason is Reason.PERMISSION_DENIED
 
 
-async def test_what_either_replica_refuses_is_in_one_audit_log(
+async def test_rejections_of_both_replicas_reach_one_audit_log(
     both: tuple[Replicas, str, str],
 ) -> None:
-    replicas, owner, other = both
-    for name, caller in ((owner, "billing/here"), (other, "billing/there")):
-        wrong = await refused(replicas.tasks(name, caller).CreateTask(replicas.create(21)))
-        assert wrong.reason is Reason.PERMISSION_DENIED
-    log = AuditServiceStub(replicas.channel(replicas.address(other), "admin/root"))
-    wanted = ListAuditEntriesRequest(kinds=["AUDIT_KIND_REFUSED"], actor="billing/")
+    replicas, leader, standby = both
+    for name, caller in ((leader, "billing/here"), (standby, "billing/there")):
+        rejection = await refusal_of(replicas.tasks(name, caller).CreateTask(replicas.create(21)))
+        assert rejection.reason is Reason.PERMISSION_DENIED
+    log = AuditServiceStub(replicas.channel(replicas.address(standby), "admin/root"))
+    target = ListAuditEntriesRequest(kinds=["AUDIT_KIND_REFUSED"], actor="billing/")
 
-    async def both_told() -> bool:
-        found = (await log.ListAuditEntries(wanted)).entries
+    async def both_recorded() -> bool:
+        found = (await log.ListAuditEntries(target)).entries
         return {"here", "there"} <= {entry.actor.rpartition("/")[2] for entry in found}
 
-    await eventually(both_told, what="both refusals")
+    await eventually(both_recorded, what="both refusals")
 
 
-async def test_page_and_watch_tokens_of_one_replica_hold_at_the_other(
+async def test_page_and_resume_tokens_work_on_either_replica(
     both: tuple[Replicas, str, str],
 ) -> None:
-    replicas, owner, other = both
-    there, here = replicas.tasks(owner), replicas.tasks(other)
+    replicas, leader, standby = both
+    there, here = replicas.tasks(leader), replicas.tasks(standby)
     names = {(await here.CreateTask(replicas.create(n))).name for n in range(21, 26)}
     first = await here.ListTasks(pb.ListTasksRequest(parent=PARENT, page_size=2))
     rest = await there.ListTasks(
@@ -138,44 +129,44 @@ async def test_page_and_watch_tokens_of_one_replica_hold_at_the_other(
     resumed.cancel()
 
 
-async def test_a_region_linked_through_a_replica_that_stands_by_gets_work(
+async def test_region_connected_through_a_standby_gets_tasks(
     both: tuple[Replicas, str, str],
 ) -> None:
-    replicas, _, other = both
-    region = replicas.region(replicas.address(other))
+    replicas, _, standby = both
+    region = replicas.region(replicas.address(standby))
     await region.attach()
-    made = [await replicas.tasks(other).CreateTask(replicas.create(n)) for n in range(31, 34)]
+    made = [await replicas.tasks(standby).CreateTask(replicas.create(n)) for n in range(31, 34)]
     runs = [await region.run_of(task.name) for task in made]
     await region.end(runs[0].task, Outcome.SUCCEEDED)
 
     async def has_ended() -> bool:
-        task = await replicas.tasks(other).GetTask(pb.GetTaskRequest(name=made[0].name))
+        task = await replicas.tasks(standby).GetTask(pb.GetTaskRequest(name=made[0].name))
         return bool(task.state == TASK_STATE_SUCCEEDED)
 
     await eventually(has_ended, what="the end of the first task")
 
 
-async def test_bytes_of_a_restricted_task_go_by_no_replica_that_may_not_have_them(
+async def test_residency_applies_to_the_leader_and_the_standby(
     both: tuple[Replicas, str, str],
 ) -> None:
-    """One of the two is in France, and both count, whichever leads and whichever is called."""
-    replicas, owner, other = both
+    """One replica is in France. Both are checked, regardless of which leads or is called."""
+    replicas, leader, standby = both
     if not replicas.regions:
-        await replicas.region(replicas.address(other)).attach()
+        await replicas.region(replicas.address(standby)).attach()
     region = replicas.regions[-1]
-    for name in (owner, other):
-        wrong = await refused(replicas.tasks(name).CreateTask(replicas.create(41, ("DE",))))
-        assert wrong.reason is Reason.RESIDENCY_VIOLATION
-        assert "replica r2: FR is not within DE" in wrong.message
-        wrong = await refused(replicas.tasks(name).CreateTask(replicas.create(41, ("FR",))))
-        assert "replica r1: DE/DE-HE is not within FR" in wrong.message
-    european = await replicas.tasks(other).CreateTask(replicas.create(42, ("DE", "FR")))
+    for name in (leader, standby):
+        rejection = await refusal_of(replicas.tasks(name).CreateTask(replicas.create(41, ("DE",))))
+        assert rejection.reason is Reason.RESIDENCY_VIOLATION
+        assert "replica r2: FR is not within DE" in rejection.message
+        rejection = await refusal_of(replicas.tasks(name).CreateTask(replicas.create(41, ("FR",))))
+        assert "replica r1: DE/DE-HE is not within FR" in rejection.message
+    european = await replicas.tasks(standby).CreateTask(replicas.create(42, ("DE", "FR")))
     run = await region.run_of(european.name)
     region.logs[european.name, "stdout"] = b"words"
     await region.end(run.task, Outcome.SUCCEEDED)
 
     async def read(name: str) -> bytes:
-        chunks = replicas.tasks(other).ReadTaskLogs(pb.ReadTaskLogsRequest(name=name))
+        chunks = replicas.tasks(standby).ReadTaskLogs(pb.ReadTaskLogsRequest(name=name))
         return b"".join([chunk.data async for chunk in chunks])
 
     async def is_read() -> bool:
@@ -184,7 +175,7 @@ async def test_bytes_of_a_restricted_task_go_by_no_replica_that_may_not_have_the
         except grpc.aio.AioRpcError as failure:
             if failure.code() is not grpc.StatusCode.UNAVAILABLE:
                 raise
-            await region.detach()  # a busy machine was silent for longer than a link may be
+            await region.detach()  # The session timed out on a busy machine.
             await region.attach()
             return False
 

@@ -1,4 +1,4 @@
-"""`intertie status` of several replicas: who owns, who stands by, shards, etcd, the database."""
+"""Status conditions with several replicas: leader, standbys, shards, etcd and the database."""
 
 import signal
 from collections.abc import Mapping
@@ -13,21 +13,21 @@ from tests.support.waiting import eventually
 
 
 async def conditions(replicas: Replicas, name: str) -> Mapping[str, Condition]:
-    """Of the replica itself, as a call at this one tells them."""
+    """Return the leader's own conditions, requested through the named replica."""
     stub = StatusServiceStub(replicas.channel(replicas.address(name), "admin/root"))
     status = STATUS.from_pb(await stub.GetStatus(GetStatusRequest(), timeout=10))
     return {each.name: each for each in status.conditions if each.subject == status.id}
 
 
-async def test_a_status_tells_of_all_replicas_their_shards_and_what_they_stand_on(
+async def test_status_reports_replicas_shards_and_dependencies(
     replicas: Replicas, pair: tuple[str, str]
 ) -> None:
-    owner, other = pair
-    found = await conditions(replicas, other)
+    leader, standby = pair
+    found = await conditions(replicas, standby)
     have = found["replicas"].have
     assert found["replicas"].passed
-    assert f"{owner} owns the shards (" in have
-    assert f"{other} stands by (" in have
+    assert f"{leader} is the leader (" in have
+    assert f"{standby} is a standby (" in have
     assert found["shards"].passed
     assert found["shards"].have.startswith("64 of 64")
     assert found["etcd"].passed
@@ -35,29 +35,29 @@ async def test_a_status_tells_of_all_replicas_their_shards_and_what_they_stand_o
     assert found["backup"].have == "archive_mode is off"
     assert not found["backup"].passed
 
-    await replicas.kill(other)
+    await replicas.kill(standby)
 
     async def is_alone() -> bool:
-        return not (await conditions(replicas, owner))["replicas"].passed
+        return not (await conditions(replicas, leader))["replicas"].passed
 
     await eventually(is_alone, every_s=0.2, what="the owner alone")
 
 
-async def test_a_status_names_the_member_of_etcd_that_does_not_answer(
+async def test_status_names_an_unreachable_etcd_member(
     replicas: Replicas, pair: tuple[str, str]
 ) -> None:
-    owner, _ = pair
+    leader, _ = pair
     (node,) = replicas.etcd.nodes
     node.kill()
     try:
-        found = await conditions(replicas, owner)
+        found = await conditions(replicas, leader)
         assert found["etcd members"].have == f"0 of 1; not {node.endpoint}"
         assert "replicas" not in found, "nobody can say who stands by"
     finally:
         replicas.etcd.start_node(node)
 
 
-async def test_who_follows_a_frozen_owner_serves_although_its_port_for_joining_is_taken(
+async def test_new_leader_serves_while_a_frozen_leader_holds_the_join_port(
     replicas: Replicas,
 ) -> None:
     write_authority(replicas.root / "ca", replicas.pki.root)
@@ -68,20 +68,20 @@ async def test_who_follows_a_frozen_owner_serves_although_its_port_for_joining_i
     }
     for name in ("r1", "r2"):
         await replicas.spawn(name)
-    owner = await replicas.owner()
-    other = "r2" if owner == "r1" else "r1"
-    assert (await conditions(replicas, owner))["joining"].have == "served"
+    leader = await replicas.leader()
+    standby = "r2" if leader == "r1" else "r1"
+    assert (await conditions(replicas, leader))["joining"].have == "served"
 
-    replicas.processes[owner].send_signal(signal.SIGSTOP)
-    assert await replicas.owner(not_=owner) == other
-    await replicas.tasks(other).CreateTask(replicas.create(1))
-    found = (await conditions(replicas, other))["joining"]
+    replicas.processes[leader].send_signal(signal.SIGSTOP)
+    assert await replicas.leader(not_=leader) == standby
+    await replicas.tasks(standby).CreateTask(replicas.create(1))
+    found = (await conditions(replicas, standby))["joining"]
     assert found.have == f"{listen} is taken by another process."
     assert found.runbook == "Nobody can join"
 
-    await replicas.kill(owner)
+    await replicas.kill(leader)
 
     async def is_served() -> bool:
-        return (await conditions(replicas, other))["joining"].passed
+        return (await conditions(replicas, standby))["joining"].passed
 
     await eventually(is_served, every_s=0.5, what="the port for joining")

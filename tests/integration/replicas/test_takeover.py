@@ -1,4 +1,4 @@
-"""Replicas that die, freeze and leave: another takes the shards; nothing acknowledged is lost."""
+"""Failover when the leader is killed, frozen or stopped. No acknowledged task is lost."""
 
 import asyncio
 import signal
@@ -15,82 +15,81 @@ from tests.support.waiting import eventually
 PARENT = "projects/demo"
 LEASE_S = 2.0
 ALLOWED_S = 3.0
-"""Beyond the lease, within which tasks must be accepted again: 2 s (see `bench.failover`), and one
-for a machine that is busy with other things."""
+"""Allowed downtime beyond the lease: 2 s (see `bench.failover`), plus 1 s for a busy machine."""
 
 
 @pytest.mark.alone
-async def test_a_killed_owner_is_followed_within_its_lease_and_loses_no_acked_task(
+async def test_killed_leader_is_replaced_in_time_and_loses_no_task(
     replicas: Replicas, pair: tuple[str, str]
 ) -> None:
-    owner, other = pair
+    leader, standby = pair
     load = replicas.load()
     await eventually(lambda: len(load.acked) >= 50, 20.0, what="tasks before the kill")
-    await replicas.kill(owner)
+    await replicas.kill(leader)
     before = len(load.acked)
     await eventually(lambda: len(load.acked) >= before + 50, 20.0, what="tasks after the kill")
     await load.stop()
-    assert await replicas.owner() == other
-    names = await replicas.names(other)
+    assert await replicas.leader() == standby
+    names = await replicas.names(standby)
     assert len(names) == len(set(names)), "a repeated request made a second task"
     assert set(load.acked) <= set(names)
     assert load.longest_gap_s() <= LEASE_S + ALLOWED_S
 
 
 @pytest.mark.alone
-async def test_an_owner_that_leaves_in_good_order_is_followed_at_once(
+async def test_stopped_leader_is_replaced_immediately(
     replicas: Replicas, pair: tuple[str, str]
 ) -> None:
-    owner, other = pair
+    leader, standby = pair
     load = replicas.load()
     await eventually(lambda: len(load.acked) >= 20, 20.0, what="tasks before the restart")
-    replicas.processes[owner].send_signal(signal.SIGTERM)
-    assert await replicas.processes[owner].wait() == 0
-    assert await replicas.owner(not_=owner, within_s=LEASE_S) == other
-    await replicas.spawn(owner)
-    await replicas.serves(owner)
-    assert await replicas.owner() == other, "a replica that comes back takes nothing"
+    replicas.processes[leader].send_signal(signal.SIGTERM)
+    assert await replicas.processes[leader].wait() == 0
+    assert await replicas.leader(not_=leader, within_s=LEASE_S) == standby
+    await replicas.spawn(leader)
+    await replicas.wait_serving(leader)
+    assert await replicas.leader() == standby, "a replica that comes back takes nothing"
     before = len(load.acked)
     await eventually(lambda: len(load.acked) >= before + 20, 10.0, what="tasks afterwards")
     await load.stop()
-    assert set(load.acked) <= set(await replicas.names(owner))
+    assert set(load.acked) <= set(await replicas.names(leader))
 
 
-async def test_an_owner_that_was_frozen_wakes_as_one_that_stands_by_and_acks_nothing(
+async def test_frozen_leader_wakes_up_as_a_standby(
     replicas: Replicas, pair: tuple[str, str]
 ) -> None:
-    owner, other = pair
-    there = replicas.tasks(owner)
+    leader, standby = pair
+    there = replicas.tasks(leader)
     await there.CreateTask(replicas.create(1))
-    replicas.processes[owner].send_signal(signal.SIGSTOP)
-    assert await replicas.owner(not_=owner) == other
-    made = await replicas.tasks(other).CreateTask(replicas.create(2))
-    # Waits at the frozen replica, whose memory still says that it owns the shards.
+    replicas.processes[leader].send_signal(signal.SIGSTOP)
+    assert await replicas.leader(not_=leader) == standby
+    made = await replicas.tasks(standby).CreateTask(replicas.create(2))
+    # These calls wait at the frozen replica, which still considers itself the leader.
     late = asyncio.ensure_future(there.CreateTask(replicas.create(3), timeout=20))
     asked = asyncio.ensure_future(there.GetTask(pb.GetTaskRequest(name=made.name), timeout=20))
-    replicas.processes[owner].send_signal(signal.SIGCONT)
+    replicas.processes[leader].send_signal(signal.SIGCONT)
     answers = await asyncio.gather(late, asked, return_exceptions=True)
-    await eventually(lambda: "stands by" in replicas.log(owner).split("owns the shards")[-1], 15.0)
-    await replicas.serves(owner)
-    names = await replicas.names(owner)
-    assert set(names) == set(await replicas.names(other))
+    await eventually(
+        lambda: "became standby" in replicas.log(leader).split("became leader")[-1], 15.0
+    )
+    await replicas.wait_serving(leader)
+    names = await replicas.names(leader)
+    assert set(names) == set(await replicas.names(standby))
     if not isinstance(answers[0], BaseException):
         assert answers[0].name in names, "acknowledged by a replica that had lost its shards"
     repeated = await there.CreateTask(replicas.create(3))
-    assert (await replicas.tasks(other).GetTask(pb.GetTaskRequest(name=repeated.name))).name
-    assert await replicas.owner() == other
+    assert (await replicas.tasks(standby).GetTask(pb.GetTaskRequest(name=repeated.name))).name
+    assert await replicas.leader() == standby
 
 
-async def test_a_region_finds_its_runs_known_at_the_next_owner(
-    replicas: Replicas, pair: tuple[str, str]
-) -> None:
-    owner, other = pair
-    region = replicas.region(replicas.everywhere())
+async def test_runs_survive_a_failover(replicas: Replicas, pair: tuple[str, str]) -> None:
+    leader, standby = pair
+    region = replicas.region(replicas.all_addresses())
     await region.attach()
-    task = await replicas.tasks(other).CreateTask(replicas.create(1))
+    task = await replicas.tasks(standby).CreateTask(replicas.create(1))
     run = await region.run_of(task.name)
-    await replicas.kill(owner)
-    assert await replicas.owner(not_=owner) == other
+    await replicas.kill(leader)
+    assert await replicas.leader(not_=leader) == standby
     await region.detach()
 
     async def attaches() -> bool:
@@ -104,18 +103,20 @@ async def test_a_region_finds_its_runs_known_at_the_next_owner(
     await region.end(run.task, Outcome.SUCCEEDED)
 
     async def has_ended() -> bool:
-        shown = await replicas.tasks(other).GetTask(pb.GetTaskRequest(name=task.name))
-        return bool(shown.state == TASK_STATE_SUCCEEDED)
+        current = await replicas.tasks(standby).GetTask(pb.GetTaskRequest(name=task.name))
+        return bool(current.state == TASK_STATE_SUCCEEDED)
 
     await eventually(has_ended, 10.0, what="the end, told to the next owner")
-    # What it was given may be repeated; another run would have another epoch.
+    # The assignment may be resent, but a second run would have a different epoch.
     epochs = {assign.assignment.epoch for assign in region.received_of(Assign)}
     assert len(epochs) == 1, "the run was given out again"
 
 
-async def test_loss_of_etcd_stops_no_submission(replicas: Replicas, pair: tuple[str, str]) -> None:
-    owner, _ = pair
-    there = replicas.tasks(owner)
+async def test_etcd_outage_does_not_block_submissions(
+    replicas: Replicas, pair: tuple[str, str]
+) -> None:
+    leader, _ = pair
+    there = replicas.tasks(leader)
     (node,) = replicas.etcd.nodes
     node.kill()
     try:
@@ -124,10 +125,10 @@ async def test_loss_of_etcd_stops_no_submission(replicas: Replicas, pair: tuple[
     finally:
         replicas.etcd.start_node(node)
         await asyncio.to_thread(replicas.etcd.wait_healthy, node)
-    assert len(await replicas.names(owner)) == 19
+    assert len(await replicas.names(leader)) == 19
 
 
-async def test_replicas_that_share_a_database_keep_out_one_that_does_not(
+async def test_standalone_replica_cannot_use_a_shared_database(
     replicas: Replicas, pair: tuple[str, str]
 ) -> None:
     process = await asyncio.create_subprocess_exec(
@@ -135,6 +136,6 @@ async def test_replicas_that_share_a_database_keep_out_one_that_does_not(
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
     )
-    _, said = await asyncio.wait_for(process.communicate(), 30)
+    _, stderr = await asyncio.wait_for(process.communicate(), 30)
     assert process.returncode == 7
-    assert b"STATE_DIR_IN_USE" in said or b"is used by" in said
+    assert b"STATE_DIR_IN_USE" in stderr or b"is used by" in stderr

@@ -40,7 +40,7 @@ _IN_TEXT = re.compile(
     re.MULTILINE,
 )
 _WITHOUT_PREFIX = re.compile(rf"`((?:{'|'.join(COMMANDS)})\s+[a-z-][^`]*)`")
-_NOT_COMMANDS = ("import", "itself", "command", "high water", "federation link ended")
+_NOT_COMMANDS = ("import", "itself", "command", "high water", "federation session ended")
 """Prose and log messages that the two patterns above match."""
 _FENCED = re.compile(r"^ *```(\w*)\n(.*?)^ *```", re.DOTALL | re.MULTILINE)
 

@@ -62,7 +62,7 @@ def test_flags_are_stronger_than_the_environment() -> None:
         ({"federation__witnesses": '["x+00000000+AAAA"]'}, "federation.witnesses.0"),
         ({"timing__heartbeat": "5"}, "timing.heartbeat"),
         ({"listenn": "x"}, "listenn"),
-        ({"log__records": "0"}, "log.records"),
+        ({"log__batch_size": "0"}, "log.batch_size"),
     ],
 )
 def test_a_bad_value_is_named_by_its_key(changes: dict[str, str], field: str) -> None:

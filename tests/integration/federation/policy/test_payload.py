@@ -1,4 +1,4 @@
-"""A restricted payload is neither sent to nor stored by a replica that may not have it."""
+"""A restricted payload is not sent to, or stored by, a replica outside its residency."""
 
 import hashlib
 import uuid
@@ -46,7 +46,7 @@ Connect = Callable[[str, str], AbstractAsyncContextManager[Client]]
 
 @pytest.fixture
 def received(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Method and request of every call that reaches the replica."""
+    """Record the method and request of every call that reaches the replica."""
     calls: list[str] = []
     enter = IdentityLayer.enter
 
@@ -60,7 +60,7 @@ def received(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 @pytest.fixture
 def connect(tmp_path: Path, pki: FederationPki) -> Connect:
-    """Start a replica, given its jurisdiction and the project's, and write the task's files."""
+    """Write the task's files, and return a function that starts a replica and connects."""
     (tmp_path / "code").mkdir()
     for name in ("code/canary.py", "canary.bin"):
         (tmp_path / name).write_text(CANARY)
@@ -102,7 +102,7 @@ def connect(tmp_path: Path, pki: FederationPki) -> Connect:
         ("", "DE", {"residency.within": "[EU]"}),
     ],
 )
-async def test_the_client_sends_a_restricted_payload_only_with_allow_relay(
+async def test_client_sends_a_restricted_payload_only_with_allow_relay(
     connect: Connect,
     received: list[str],
     tmp_path: Path,
@@ -132,7 +132,7 @@ async def test_the_client_sends_a_restricted_payload_only_with_allow_relay(
         assert all(mark in "".join(received) for mark in marks)
 
 
-async def test_a_replica_that_may_have_the_payload_is_no_relay(
+async def test_replica_within_the_residency_is_not_listed_as_a_relay(
     connect: Connect, tmp_path: Path
 ) -> None:
     spec = parse_spec(TASK, changes={"residency": "{within: [EU], data_class: personal}"})
@@ -142,7 +142,7 @@ async def test_a_replica_that_may_have_the_payload_is_no_relay(
         assert (await client.create_task(spec, base=tmp_path)).relays == ()
 
 
-async def test_the_server_stores_no_spec_from_a_client_that_skips_the_check(
+async def test_server_does_not_store_a_spec_that_skipped_the_client_check(
     connect: Connect, tmp_path: Path
 ) -> None:
     spec = encode_spec(

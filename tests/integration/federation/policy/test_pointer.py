@@ -1,11 +1,11 @@
-"""The pointer to the policy in a real etcd: set, lost with it, and found again."""
+"""The policy pointer in a real etcd, including data loss and outages."""
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
+from federation.app import Application
 from federation.server.policy import store
 from federation.server.policy.store import POINTER
 from intertie.api.federation.v1 import policy_service_pb2 as pb
@@ -15,9 +15,10 @@ from intertie.etcd.client import EtcdClient
 from intertie.etcd.port import Remove
 from intertie.residency import Policy, Zone
 from tests.support.etcd_server import EtcdServers, etcd_binary, running_etcd
-from tests.support.federation_harness import Place, make_request_id, refusal_of
+from tests.support.federation_harness import FederationHarness, make_request_id, refusal_of
 
 EU = Policy(zones=(Zone("EU", ("DE", "FR")),))
+Start = Callable[[], Awaitable[tuple[Application, PolicyServiceStub]]]
 ONLY_FR = Policy(zones=(Zone("EU", ("FR",)),))
 
 
@@ -37,14 +38,14 @@ async def ledger(etcd: EtcdServers) -> AsyncIterator[EtcdClient]:
 
 
 @pytest.fixture
-def start(place: Place, etcd: EtcdServers) -> Any:
-    """Start a replica over etcd; the stub of its policy service."""
-    place.overrides["etcd.endpoints"] = f'["{etcd.endpoints[0]}"]'
-    place.overrides["etcd.ttl_seconds"] = "2"
+def start(harness: FederationHarness, etcd: EtcdServers) -> Start:
+    """Return a function that starts a replica with etcd and returns it with a policy stub."""
+    harness.overrides["etcd.endpoints"] = f'["{etcd.endpoints[0]}"]'
+    harness.overrides["etcd.ttl_seconds"] = "2"
 
-    async def begin() -> Any:
-        replica = await place.start()
-        return replica, PolicyServiceStub(place.channel(replica.address, "admin/root"))
+    async def begin() -> tuple[Application, PolicyServiceStub]:
+        replica = await harness.start()
+        return replica, PolicyServiceStub(harness.channel(replica.address, "admin/root"))
 
     return begin
 
@@ -55,9 +56,8 @@ def setting(policy: Policy, request_id: str, etag: str = "") -> pb.SetPolicyRequ
     )
 
 
-async def test_a_pointer_that_was_lost_is_written_again_and_no_older_policy_comes_back(
-    start: Any,
-    ledger: EtcdClient,
+async def test_lost_pointer_is_rewritten_without_a_rollback(
+    start: Start, ledger: EtcdClient
 ) -> None:
     replica, policies = await start()
     first = await policies.SetPolicy(setting(EU, make_request_id(1)))
@@ -74,10 +74,8 @@ async def test_a_pointer_that_was_lost_is_written_again_and_no_older_policy_come
     assert await ledger.get(POINTER) is not None
 
 
-async def test_while_etcd_is_away_the_last_known_policy_holds_and_none_is_set(
-    start: Any,
-    etcd: EtcdServers,
-    monkeypatch: pytest.MonkeyPatch,
+async def test_etcd_outage_keeps_the_last_policy_and_rejects_changes(
+    start: Start, etcd: EtcdServers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(store, "POINTER_TIMEOUT_S", 0.5)
     replica, policies = await start()
@@ -92,5 +90,5 @@ async def test_while_etcd_is_away_the_last_known_policy_holds_and_none_is_set(
     assert (held.revision, held.sha256) == (1, EU.sha256)
     etcd.start_node(etcd.nodes[0])
     etcd.wait_healthy(etcd.nodes[0])
-    made = await policies.SetPolicy(setting(ONLY_FR, make_request_id(3), first.etag))
-    assert made.revision == 2
+    created = await policies.SetPolicy(setting(ONLY_FR, make_request_id(3), first.etag))
+    assert created.revision == 2

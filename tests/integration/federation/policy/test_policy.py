@@ -1,6 +1,7 @@
-"""The residency policy over a real replica: set, followed, cited, and enforced on reads."""
+"""Setting, distributing and enforcing the residency policy on a real replica."""
 
 import hashlib
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -21,44 +22,48 @@ from intertie.residency import NO_POLICY, Policy, Zone
 from intertie.sdk.policy.file import load_policy
 from intertie.values import changed
 from tests.support.fakes.region_client import FakeRegion
-from tests.support.federation_harness import Place, make_create, make_request_id, refusal_of
+from tests.support.federation_harness import (
+    FederationHarness,
+    make_create,
+    make_request_id,
+    refusal_of,
+)
 from tests.support.pki import FederationPki
 from tests.support.waiting import eventually
 
 EXAMPLE = Path(__file__).resolve().parents[4] / "examples" / "policy.yaml"
 EU = Policy(zones=(Zone("EU", ("DE", "FR")),), data_classes=(("personal", "of people"),))
+SetPolicy = Callable[..., Awaitable[pb.Policy]]
 ONLY_FR = Policy(zones=(Zone("EU", ("FR",)),))
 
 
 @pytest.fixture
-def policies(place: Place, replica: Application) -> Any:
-    return PolicyServiceStub(place.channel(replica.address, "admin/root"))
+def policies(harness: FederationHarness, replica: Application) -> PolicyServiceStub:
+    return PolicyServiceStub(harness.channel(replica.address, "admin/root"))
 
 
 @pytest.fixture
-def change(
-    policies: PolicyServiceStub,
-) -> Any:
-    async def set_policy(policy: Policy, n: int, etag: str = "") -> pb.Policy:
+def set_policy(policies: PolicyServiceStub) -> SetPolicy:
+    async def submit(policy: Policy, n: int, etag: str = "") -> pb.Policy:
         request = pb.SetPolicyRequest(
             body=policy.canonical, etag=etag, reason="a test", request_id=make_request_id(n)
         )
         version: pb.Policy = await policies.SetPolicy(request)
         return version
 
-    return set_policy
+    return submit
 
 
-async def test_before_any_policy_is_set_there_is_revision_0(policies: PolicyServiceStub) -> None:
+async def test_initial_policy_has_revision_0(policies: PolicyServiceStub) -> None:
     held = await policies.GetPolicy(pb.GetPolicyRequest())
     assert (held.revision, held.sha256, held.body) == (0, NO_POLICY, b"")
 
 
-async def test_versions_are_kept_by_digest_and_listed_newest_first(
-    policies: PolicyServiceStub, change: Any
+async def test_versions_are_stored_by_digest_and_listed_newest_first(
+    policies: PolicyServiceStub, set_policy: SetPolicy
 ) -> None:
-    first = await change(EU, 1)
-    second = await change(load_policy(EXAMPLE), 2, first.etag)
+    first = await set_policy(EU, 1)
+    second = await set_policy(load_policy(EXAMPLE), 2, first.etag)
     assert (second.revision, second.creator) == (2, "spiffe://intertie.example/admin/root")
     kept = await policies.GetPolicy(pb.GetPolicyRequest(name=first.name))
     assert kept.body == EU.canonical
@@ -70,160 +75,157 @@ async def test_versions_are_kept_by_digest_and_listed_newest_first(
     assert ([version.revision for version in rest.policies], rest.next_page_token) == ([1], "")
 
 
-async def test_of_two_edits_at_once_the_second_is_refused(
-    change: Any,
-) -> None:
-    first = await change(EU, 1)
-    await change(ONLY_FR, 2, first.etag)
-    late = await refusal_of(change(EU, 3, first.etag))
+async def test_concurrent_edit_fails_with_etag_mismatch(set_policy: SetPolicy) -> None:
+    first = await set_policy(EU, 1)
+    await set_policy(ONLY_FR, 2, first.etag)
+    late = await refusal_of(set_policy(EU, 3, first.etag))
     assert late.reason is Reason.ETAG_MISMATCH
     assert "revision 2" in late.message
 
 
-async def test_a_repeated_request_makes_no_second_version(change: Any) -> None:
-    assert await change(EU, 1) == await change(EU, 1)
+async def test_repeated_request_creates_no_second_version(set_policy: SetPolicy) -> None:
+    assert await set_policy(EU, 1) == await set_policy(EU, 1)
 
 
-async def test_only_administrators_set_it(
-    place: Place,
-    replica: Application,
+async def test_only_admins_can_set_the_policy(
+    harness: FederationHarness, replica: Application
 ) -> None:
-    stub = PolicyServiceStub(place.channel(replica.address))
+    stub = PolicyServiceStub(harness.channel(replica.address))
     request = pb.SetPolicyRequest(body=EU.canonical, reason="x", request_id=make_request_id(1))
     assert (await refusal_of(stub.SetPolicy(request))).reason is Reason.PERMISSION_DENIED
     assert (await stub.GetPolicy(pb.GetPolicyRequest())).revision == 0
 
 
-async def test_bytes_that_are_no_policy_are_refused(
-    policies: PolicyServiceStub,
-) -> None:
+async def test_malformed_policy_is_rejected(policies: PolicyServiceStub) -> None:
     request = pb.SetPolicyRequest(body=b"{}", reason="x", request_id=make_request_id(1))
     assert (await refusal_of(policies.SetPolicy(request))).reason is Reason.INVALID_FIELD
 
 
-async def test_the_policy_outlives_the_replica(
-    place: Place, replica: Application, change: Any
+async def test_policy_survives_a_restart(
+    harness: FederationHarness, replica: Application, set_policy: SetPolicy
 ) -> None:
-    await change(EU, 1)
+    await set_policy(EU, 1)
     await replica.stop()
-    again = await place.start()
-    stub = PolicyServiceStub(place.channel(again.address))
+    again = await harness.start()
+    stub = PolicyServiceStub(harness.channel(again.address))
     held = await stub.GetPolicy(pb.GetPolicyRequest())
     assert (held.revision, held.body) == (1, EU.canonical)
 
 
-async def test_an_unknown_zone_is_refused_at_submit_with_the_nearest(
-    tasks: TaskServiceStub,
-    change: Any,
+async def test_unknown_zone_is_rejected_with_a_suggestion(
+    tasks: TaskServiceStub, set_policy: SetPolicy
 ) -> None:
-    await change(load_policy(EXAMPLE), 1)
-    fault = await refusal_of(tasks.CreateTask(make_create(residency=Residency(within=("EEAA",)))))
-    assert fault.fields[0].field == "residency.within[0]"
-    assert "the nearest is EEA" in fault.message
-    asked = make_create(residency=Residency(within=("EEAA",)))
-    planned = await refusal_of(
-        tasks.PlanTask(task_service_pb2.PlanTaskRequest(parent=asked.parent, spec=asked.spec))
+    await set_policy(load_policy(EXAMPLE), 1)
+    rejection = await refusal_of(
+        tasks.CreateTask(make_create(residency=Residency(within=("EEAA",))))
     )
-    assert planned.message == fault.message
+    assert rejection.fields[0].field == "residency.within[0]"
+    assert "the nearest is EEA" in rejection.message
+    req = make_create(residency=Residency(within=("EEAA",)))
+    planned = await refusal_of(
+        tasks.PlanTask(task_service_pb2.PlanTaskRequest(parent=req.parent, spec=req.spec))
+    )
+    assert planned.message == rejection.message
 
 
-async def test_bounds_that_are_at_odds_by_the_zones_of_the_policy_are_refused(
-    tasks: TaskServiceStub,
-    change: Any,
+async def test_contradictory_residency_is_rejected(
+    tasks: TaskServiceStub, set_policy: SetPolicy
 ) -> None:
-    await change(load_policy(EXAMPLE), 1)
+    await set_policy(load_policy(EXAMPLE), 1)
     at_odds = make_create(residency=Residency(within=("DE",), not_within=("EEA",)))
-    fault = await refusal_of(tasks.CreateTask(at_odds))
-    assert fault.reason is Reason.SPEC_CONTRADICTION
-    assert "all of DE lies in residency.not_within" in fault.message
+    rejection = await refusal_of(tasks.CreateTask(at_odds))
+    assert rejection.reason is Reason.SPEC_CONTRADICTION
+    assert "all of DE lies in residency.not_within" in rejection.message
 
 
-async def test_a_region_hears_the_policy_and_a_grant_cites_it(
-    place: Place, replica: Application, tasks: TaskServiceStub, change: Any
+async def test_region_receives_the_policy_and_grants_cite_it(
+    harness: FederationHarness, replica: Application, tasks: TaskServiceStub, set_policy: SetPolicy
 ) -> None:
-    await change(EU, 1)
-    region = place.region(replica.address, features=("policy",))
+    await set_policy(EU, 1)
+    region = harness.region(replica.address, features=("policy",))
     await region.attach()
     (update,) = await eventually(lambda: region.received_of(PolicyUpdate))
     assert (update.revision, update.sha256, update.body) == (1, EU.sha256, EU.canonical)
-    await change(ONLY_FR, 2)
+    await set_policy(ONLY_FR, 2)
     await eventually(lambda: len(region.received_of(PolicyUpdate)) == 2)
     await tasks.CreateTask(make_create())
     (assign,) = await eventually(lambda: region.received_of(Assign))
     assert parse_grant(assign.grant).policy_sha256 == ONLY_FR.sha256
 
 
-async def test_a_rehearsal_says_what_would_change_and_changes_nothing(
-    policies: PolicyServiceStub, tasks: TaskServiceStub, eu: FakeRegion, change: Any
+async def test_rehearsal_reports_changes_without_applying_them(
+    policies: PolicyServiceStub, tasks: TaskServiceStub, eu: FakeRegion, set_policy: SetPolicy
 ) -> None:
-    await change(EU, 1)
-    made = await tasks.CreateTask(make_create(residency=Residency(within=("EU",))))
-    await eu.run_of(made.name)
-    told = await policies.RehearsePolicy(pb.RehearsePolicyRequest(body=ONLY_FR.canonical))
-    (found,) = told.changes
-    assert (found.task, found.region, found.assigned) == (made.name, "eu", True)
+    await set_policy(EU, 1)
+    created = await tasks.CreateTask(make_create(residency=Residency(within=("EU",))))
+    await eu.run_of(created.name)
+    rehearsal = await policies.RehearsePolicy(pb.RehearsePolicyRequest(body=ONLY_FR.canonical))
+    (found,) = rehearsal.changes
+    assert (found.task, found.region, found.assigned) == (created.name, "eu", True)
     assert (found.allowed_now, found.allowed_then, found.rule) == (True, False, "within EU")
     assert (await policies.GetPolicy(pb.GetPolicyRequest())).revision == 1
 
 
-async def test_logs_of_a_restricted_task_are_for_declared_readers_within(
-    place: Place,
-    pki: FederationPki,
+async def test_restricted_logs_require_a_declared_reader_within_the_residency(
+    harness: FederationHarness, pki: FederationPki
 ) -> None:
-    place.overrides |= {"jurisdiction": "FR", "readers.demo": "US"}
-    replica = await place.start()
-    tasks = place.tasks(replica.address)
-    region = place.region(replica.address)
+    harness.overrides |= {"jurisdiction": "FR", "readers.demo": "US"}
+    replica = await harness.start()
+    tasks = harness.tasks(replica.address)
+    region = harness.region(replica.address)
     await region.attach()
-    made = await tasks.CreateTask(make_create(residency=Residency(within=("DE", "FR"))))
+    created = await tasks.CreateTask(make_create(residency=Residency(within=("DE", "FR"))))
     free = await tasks.CreateTask(make_create(2))
-    for name in (made.name, free.name):
+    for name in (created.name, free.name):
         await region.run_of(name)
-    fault = await refusal_of(
-        tasks.ReadTaskLogs(task_service_pb2.ReadTaskLogsRequest(name=made.name))
+    rejection = await refusal_of(
+        tasks.ReadTaskLogs(task_service_pb2.ReadTaskLogsRequest(name=created.name))
     )
-    assert fault.reason is Reason.RESIDENCY_VIOLATION
-    assert "the reader: US is not within DE, FR (rule: within DE, FR)" in fault.message
-    undeclared = place.tasks(replica.address, "admin/root")
-    fault = await refusal_of(
-        undeclared.ReadTaskLogs(task_service_pb2.ReadTaskLogsRequest(name=made.name))
+    assert rejection.reason is Reason.RESIDENCY_VIOLATION
+    assert "the reader: US is not within DE, FR (rule: within DE, FR)" in rejection.message
+    undeclared = harness.tasks(replica.address, "admin/root")
+    rejection = await refusal_of(
+        undeclared.ReadTaskLogs(task_service_pb2.ReadTaskLogsRequest(name=created.name))
     )
-    assert fault.metadata["rule"] == "undeclared reader"
+    assert rejection.metadata["rule"] == "undeclared reader"
     free_logs = tasks.ReadTaskLogs(task_service_pb2.ReadTaskLogsRequest(name=free.name))
     assert (await refusal_of(free_logs)).reason is Reason.NOT_FOUND, "the region was asked"
 
 
 @pytest.fixture
-def in_china(place: Place) -> None:
-    place.overrides["jurisdiction"] = "CN/CN-GZ"
+def in_china(harness: FederationHarness) -> None:
+    harness.overrides["jurisdiction"] = "CN/CN-GZ"
 
 
 @pytest.mark.usefixtures("in_china")
 @pytest.mark.parametrize("whose", ["item", "task"])
-async def test_who_is_said_to_have_a_copy_gets_classed_data_only_where_a_rule_lets_them_go(
-    place: Place,
+async def test_declared_copy_does_not_give_a_region_access_to_classified_data(
+    harness: FederationHarness,
     replica: Application,
-    change: Any,
+    set_policy: SetPolicy,
     tasks: TaskServiceStub,
     eu: FakeRegion,
     whose: str,
 ) -> None:
-    """A task may claim a copy at a region: that brings the task there, and no bytes."""
-    await change(EU, 1)
-    blobs = BlobServiceStub(place.channel(replica.address, "project/demo/ann"))
-    at_eu = BlobServiceStub(place.channel(replica.address, "eu:scheduler"))
+    """Declaring a copy in a region attracts the task, but must not release the blob."""
+    await set_policy(EU, 1)
+    blobs = BlobServiceStub(harness.channel(replica.address, "project/demo/ann"))
+    at_eu = BlobServiceStub(harness.channel(replica.address, "eu:scheduler"))
     classed, free = b"of people", b"of nobody"
     for data in (classed, free):
         await blobs.UploadBlob(iter([chunk(data)]))
     item = DataItem(name="people", uri=uri(classed), size=len(classed), at=("eu",))
     other = DataItem(name="others", uri=uri(free), size=len(free))
     if whose == "item":
-        asked: dict[str, Any] = {"data": (changed(item, data_class="personal"), other)}
-        asked["residency"] = Residency(allow_relay=True)
+        req: dict[str, Any] = {"data": (changed(item, data_class="personal"), other)}
+        req["residency"] = Residency(allow_relay=True)
     else:
-        asked = {"data": (item,), "residency": Residency(data_class="personal", allow_relay=True)}
-    made = await tasks.CreateTask(make_create(1, **asked))
-    await eu.run_of(made.name)
+        req = {
+            "data": (item,),
+            "residency": Residency(data_class="personal", allow_relay=True),
+        }
+    created = await tasks.CreateTask(make_create(1, **req))
+    await eu.run_of(created.name)
     stats = await at_eu.StatBlobs(StatBlobsRequest(sha256=[sha(classed), sha(free)]))
     assert [stat.exists for stat in stats.blobs] == [False, whose == "item"]
 

@@ -29,7 +29,7 @@ def test_what_is_declared_is_an_estimate_of_one_direction(tmp_path: Path) -> Non
 @pytest.mark.parametrize(
     ("pairs", "why"),
     [
-        ({}, "pairs: is not a list"),
+        ({}, "pairs: must be a list"),
         ([PAIR, PAIR], "pairs[1]: eu to cn is declared twice"),
         ([PAIR | {"p95_ms": -1}], "pairs[0]: p95_ms: -1 is not in 0..60000"),
         ([PAIR | {"p95_ms": float("nan")}], "pairs[0]: p95_ms: nan"),
@@ -62,5 +62,5 @@ def test_bandwidths_are_declared_by_region_in_megabits(tmp_path: Path) -> None:
 
 
 def test_a_file_of_another_kind_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(IntertieError, match="type: is not"):
+    with pytest.raises(IntertieError, match="type: must be"):
         read_latencies(written(tmp_path, [], "intertie.prices/v1"))

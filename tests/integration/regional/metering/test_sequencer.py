@@ -1,9 +1,8 @@
-"""The only writer of the log against a store that fails, and bodies that are no records."""
+"""The sequencer with a failing store and with invalid pending rows."""
 
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -13,7 +12,7 @@ from intertie.metering.log.merkle import CompactRange
 from intertie.metering.records import Body, RunKey, Span
 from intertie.metering.sequence import LogState
 from intertie.model.states import Outcome
-from intertie.ports import Put, ShardCommit
+from intertie.ports import Put, ShardCommit, ShardHead
 from intertie.store.open import open_store
 from regional.domain.core import PENDING, SHARD
 from regional.metering.sequencer import Sequencer
@@ -26,9 +25,9 @@ ORIGIN = "intertie.example/region/eu/metering"
 
 
 class Log:
-    """A sequencer over a store with faults in front."""
+    """A sequencer on a store with fault injection."""
 
-    def __init__(self, store: FaultyStore, heads: dict[int, Any]) -> None:
+    def __init__(self, store: FaultyStore, heads: dict[int, ShardHead]) -> None:
         self.store, self.heads = store, heads
         self.log = LogStore(store, lambda: self.heads, ORIGIN, "eu")
         self.states: list[LogState] = []
@@ -44,7 +43,7 @@ class Log:
             alarm=self.alarms.append,
         )
 
-    async def pend(self, *bodies: Body) -> None:
+    async def add_pending(self, *bodies: Body) -> None:
         puts = [Put(PENDING, body["rid"], records.pending_bytes(body)) for body in bodies]
         await self.store.commit([ShardCommit(SHARD, self.heads[SHARD].epoch, 0, puts)])
 
@@ -53,7 +52,7 @@ class Log:
         return [leaf async for piece in self.log.leaves(0, size) for leaf in piece]
 
     async def drained(self, count: int) -> None:
-        """All is sequenced."""
+        """Wait until the log has `count` leaves and nothing is pending."""
 
         async def done() -> bool:
             return len(await self.leaves()) == count and not await self.log.pending(1)
@@ -65,9 +64,9 @@ class Log:
 async def log(tmp_path: Path) -> AsyncIterator[Log]:
     store = FaultyStore(open_store(f"sqlite:///{tmp_path / 'store.sqlite'}"))
     heads = {shard: await store.acquire(shard) for shard in (SHARD, LOG_SHARD)}
-    made = Log(store, heads)
-    yield made
-    await made.sequencer.stop()
+    created = Log(store, heads)
+    yield created
+    await created.sequencer.stop()
     await store.close()
 
 
@@ -92,8 +91,8 @@ def _usage(task: int, interval: int = 1, quantity: int = 5) -> Body:
     )
 
 
-async def test_all_that_is_pending_becomes_leaves_in_rows_of_their_own_batch(log: Log) -> None:
-    await log.pend(*(_usage(n) for n in range(620)))
+async def test_all_pending_rows_become_leaves(log: Log) -> None:
+    await log.add_pending(*(_usage(n) for n in range(620)))
     log.sequencer.start()
     await log.drained(620)
     leaves = await log.leaves()
@@ -107,10 +106,8 @@ async def test_all_that_is_pending_becomes_leaves_in_rows_of_their_own_batch(log
 
 
 @pytest.mark.parametrize("fault", [Fault.FAIL_BEFORE, Fault.FAIL_AFTER])
-async def test_a_commit_of_unknown_outcome_loses_and_doubles_nothing(
-    log: Log, fault: Fault
-) -> None:
-    await log.pend(*(_usage(n) for n in range(120)))
+async def test_unconfirmed_commit_loses_and_duplicates_nothing(log: Log, fault: Fault) -> None:
+    await log.add_pending(*(_usage(n) for n in range(120)))
     log.store.inject(fault, Fault.NONE, fault)
     log.sequencer.start()
     await log.drained(120)
@@ -118,9 +115,9 @@ async def test_a_commit_of_unknown_outcome_loses_and_doubles_nothing(
     assert len(set(rids)) == 120
 
 
-async def test_another_owner_of_the_shards_is_followed(log: Log) -> None:
-    """The core was loaded again: epochs have grown, and the sequencer goes on under the new ones."""
-    await log.pend(*(_usage(n) for n in range(3)))
+async def test_sequencer_continues_under_new_shard_epochs(log: Log) -> None:
+    """Reloading the core increments the epochs."""
+    await log.add_pending(*(_usage(n) for n in range(3)))
     newer = {shard: await log.store.acquire(shard) for shard in (SHARD, LOG_SHARD)}
     tried = log.store.commits
     log.sequencer.start()
@@ -130,42 +127,42 @@ async def test_another_owner_of_the_shards_is_followed(log: Log) -> None:
     await log.drained(3)
 
 
-async def test_what_another_owner_appended_in_between_is_not_overwritten(log: Log) -> None:
+async def test_records_of_another_process_are_not_overwritten(log: Log) -> None:
     await log.sequencer.step()
     other = Log(log.store, {shard: await log.store.acquire(shard) for shard in log.heads})
-    await other.pend(_usage(1))
+    await other.add_pending(_usage(1))
     await other.sequencer.step()
     (theirs,) = await other.leaves()
     log.heads.update({shard: await log.store.acquire(shard) for shard in log.heads})
-    await log.pend(_usage(2))
+    await log.add_pending(_usage(2))
     log.sequencer.start()
     await log.drained(2)
     assert (await log.leaves())[0] == theirs
 
 
-async def test_a_replay_is_dropped_and_a_conflict_is_kept_apart_with_an_alarm(log: Log) -> None:
-    await log.pend(_usage(1), _usage(2))
+async def test_duplicate_is_dropped_and_conflict_raises_an_alarm(log: Log) -> None:
+    await log.add_pending(_usage(1), _usage(2))
     log.sequencer.start()
     await log.drained(2)
-    await log.pend(_usage(1), _usage(2, quantity=9), _usage(3))
+    await log.add_pending(_usage(1), _usage(2, quantity=9), _usage(3))
     log.sequencer.wake()
     await log.drained(3)
     assert log.alarms == ["usage_conflict"]
-    (apart,) = [row async for row in log.store.scan(LOG_SHARD, REJECTED)]
-    assert apart.key == _usage(2)["rid"]
+    (rejected,) = [row async for row in log.store.scan(LOG_SHARD, REJECTED)]
+    assert rejected.key == _usage(2)["rid"]
 
 
-async def test_one_poisonous_body_does_not_stop_the_others(log: Log) -> None:
+async def test_invalid_row_does_not_block_the_others(log: Log) -> None:
     bad = Put(PENDING, "zz-poison", b'{"kind":"usage"}')
     await log.store.commit([ShardCommit(SHARD, log.heads[SHARD].epoch, 0, [bad])])
-    await log.pend(_usage(1))
+    await log.add_pending(_usage(1))
     log.sequencer.start()
     await log.drained(1)
     assert log.alarms == ["usage_poison"]
 
 
-async def test_where_usage_stands_survives_a_restart_until_the_run_ends(log: Log) -> None:
-    await log.pend(_usage(1), _usage(1, interval=2))
+async def test_spans_survive_a_restart_until_the_run_ends(log: Log) -> None:
+    await log.add_pending(_usage(1), _usage(1, interval=2))
     await log.sequencer.step()
     assert list((await log.log.spans()).values()) == [(0, 1)]
     again = Log(log.store, log.heads)
@@ -183,14 +180,14 @@ async def test_where_usage_stands_survives_a_restart_until_the_run_ends(log: Log
         cause="task",
         complete=True,
     )
-    await again.pend(_usage(1, interval=3), end)
+    await again.add_pending(_usage(1, interval=3), end)
     await again.sequencer.step()
     last = records.parse_record((await again.leaves())[-1])
     assert (last["kind"], last["first_seq"], last["last_seq"]) == ("run_end", 0, 2)
     assert await again.log.spans() == {}
 
 
-async def test_a_sequencer_that_is_cancelled_as_it_is_woken_ends(log: Log) -> None:
+async def test_cancellation_during_a_wakeup_is_not_lost(log: Log) -> None:
     await log.sequencer.step()
     resting = asyncio.create_task(log.sequencer._wait_for_batch())
     await asyncio.sleep(0)

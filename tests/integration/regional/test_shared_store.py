@@ -1,4 +1,4 @@
-"""A scheduler on PostgreSQL, where another one can take its store while it lives."""
+"""A scheduler on PostgreSQL, where another process can take over its store."""
 
 from collections.abc import Iterator
 
@@ -7,7 +7,7 @@ import pytest
 from intertie.devcluster.postgres import PostgresServer, postgres_programs, running_postgres
 from intertie.model.agent_session import AgentLease
 from tests.support.fault_proxy import FaultProxy
-from tests.support.regional_harness import Place
+from tests.support.regional_harness import RegionHarness
 from tests.support.waiting import consistently, eventually
 
 
@@ -19,23 +19,26 @@ def postgres() -> Iterator[PostgresServer]:
         yield server
 
 
-async def test_a_scheduler_that_is_cut_off_from_its_database_renews_no_lease(
-    postgres: PostgresServer, place: Place
+async def test_scheduler_renews_no_lease_while_its_database_is_unreachable(
+    postgres: PostgresServer, harness: RegionHarness
 ) -> None:
-    way = FaultProxy(f"127.0.0.1:{postgres.port}")
-    await way.open()
-    place.overrides["store"] = f"postgresql://intertie@{way.endpoint}/postgres"
-    await place.spawn()
-    await place.attached()
-    agent = await place.agent()
+    proxy = FaultProxy(f"127.0.0.1:{postgres.port}")
+    await proxy.open()
+    harness.overrides["store"] = f"postgresql://intertie@{proxy.endpoint}/postgres"
+    await harness.spawn()
+    await harness.wait_connected()
+    agent = await harness.agent()
 
     def renewed() -> int:
-        return max((said.seq for said in agent.received if isinstance(said, AgentLease)), default=0)
+        return max(
+            (message.seq for message in agent.received if isinstance(message, AgentLease)),
+            default=0,
+        )
 
     await eventually(lambda: renewed() > 2, what="leases before the cut")
-    await way.disconnect()
+    await proxy.disconnect()
     asked_before = agent._heartbeats
     await consistently(lambda: renewed() <= asked_before, 1.0)
-    await way.open()
+    await proxy.open()
     await eventually(lambda: renewed() > asked_before, what="leases when the database is back")
-    await way.disconnect()
+    await proxy.disconnect()

@@ -1,9 +1,8 @@
-"""The mirror keeps few entries without a checkpoint; a region's publisher goes on all the same."""
+"""The mirror's limit on uncosigned entries, and how a region's publisher handles it."""
 
 import random
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -29,19 +28,23 @@ WITNESS = Signer.from_seed("intertie.example/witness", b"\2" * 32, ED25519_COSIG
 AHEAD = 10
 
 
-class Calls:
-    """What a region calls, answered by the real mirror; faults are raised instead, in turn."""
+class MirrorStub:
+    """A stub backed by the real mirror. AddLogCheckpoint first raises any queued `faults`."""
 
     def __init__(self, mirror: Mirror) -> None:
         self.mirror = mirror
         self.faults: list[IntertieError] = []
         self.refused: list[IntertieError] = []
 
-    async def GetWitnessed(self, request: Any, **_: Any) -> Any:
+    async def GetWitnessed(
+        self, request: pb.GetWitnessedRequest, **_: object
+    ) -> pb.GetWitnessedResponse:
         head = await self.mirror.head(request.origin)
         return pb.GetWitnessedResponse(note=head.witnessed, mirrored_size=head.mirrored)
 
-    async def PushEntries(self, request: Any, **_: Any) -> Any:
+    async def PushEntries(
+        self, request: pb.PushEntriesRequest, **_: object
+    ) -> pb.PushEntriesResponse:
         try:
             size = await self.mirror.push(request.origin, request.start, list(request.entries))
         except IntertieError as refusal:
@@ -49,7 +52,9 @@ class Calls:
             raise
         return pb.PushEntriesResponse(mirrored_size=size)
 
-    async def AddLogCheckpoint(self, request: Any, **_: Any) -> Any:
+    async def AddLogCheckpoint(
+        self, request: pb.AddLogCheckpointRequest, **_: object
+    ) -> pb.AddLogCheckpointResponse:
         if self.faults:
             raise self.faults.pop()
         found = await self.mirror.add_checkpoint(request.body)
@@ -61,7 +66,7 @@ class Calls:
 @pytest.fixture
 async def mirror(tmp_path: Path) -> AsyncIterator[Mirror]:
     store = open_store(f"sqlite:///{tmp_path / 'federation' / 'store.sqlite'}")
-    made = Mirror(
+    created = Mirror(
         store,
         FakeClock(),
         WITNESS,
@@ -70,8 +75,8 @@ async def mirror(tmp_path: Path) -> AsyncIterator[Mirror]:
         on_corruption=lambda: None,
         max_uncosigned=AHEAD,
     )
-    await made.start()
-    yield made
+    await created.start()
+    yield created
     await store.close()
 
 
@@ -82,7 +87,7 @@ async def region(tmp_path: Path) -> AsyncIterator[tuple[Store, dict[int, ShardHe
     await store.close()
 
 
-async def pend(region: tuple[Store, dict[int, ShardHead]], first: int, count: int) -> None:
+async def add_pending(region: tuple[Store, dict[int, ShardHead]], first: int, count: int) -> None:
     store, heads = region
     key = records.RunKey(
         region="eu",
@@ -104,7 +109,7 @@ async def pend(region: tuple[Store, dict[int, ShardHead]], first: int, count: in
     await store.commit([ShardCommit(SHARD, heads[SHARD].epoch, 0, puts)])
 
 
-async def test_entries_beyond_the_bound_are_refused_until_a_checkpoint(mirror: Mirror) -> None:
+async def test_entries_beyond_the_limit_are_rejected_until_a_checkpoint(mirror: Mirror) -> None:
     entries = [b"%d" % n for n in range(AHEAD + 1)]
     with pytest.raises(IntertieError, match="limit is 10") as refused:
         await mirror.push(ORIGIN, 0, entries)
@@ -116,11 +121,11 @@ async def test_entries_beyond_the_bound_are_refused_until_a_checkpoint(mirror: M
 
 
 @pytest.mark.parametrize("away", [0, 2], ids=["at-once", "after-backoff"])
-async def test_a_publisher_with_more_than_the_bound_has_it_cosigned_and_mirrors_the_rest(
+async def test_publisher_mirrors_a_backlog_larger_than_the_limit(
     mirror: Mirror, region: tuple[Store, dict[int, ShardHead]], away: int
 ) -> None:
     store, heads = region
-    calls = Calls(mirror)
+    calls = MirrorStub(mirror)
     gone = error(Reason.UNREACHABLE, "The witness is away.", remedy="Try again.")
     calls.faults = [gone] * away
     log = LogStore(store, lambda: heads, ORIGIN, "eu")
@@ -152,16 +157,16 @@ async def test_a_publisher_with_more_than_the_bound_has_it_cosigned_and_mirrors_
         alarm=lambda _: None,
     )
     for first in (1, 51):
-        await pend(region, first, 5 * AHEAD)
+        await add_pending(region, first, 5 * AHEAD)
         while await sequencer.step():
             pass
     publisher.start()
 
-    async def shown() -> bool:
+    async def is_published() -> bool:
         return (await mirror.head(ORIGIN)).published_size == 10 * AHEAD
 
     try:
-        await eventually(shown, what="all entries under a cosigned checkpoint")
+        await eventually(is_published, what="all entries under a cosigned checkpoint")
     finally:
         await publisher.stop()
     assert len(calls.refused) == 1 + away

@@ -1,7 +1,7 @@
-"""The page "First federation on three hosts" is run, command by command, on one host.
+"""Run the commands of "First federation on three hosts" in docs/joining.md.
 
-Host names become localhost, ports free ones, and each host of the page is a directory with a home
-of its own. Services run as the real processes that their commands start.
+All hosts become localhost with free ports, and each gets its own home directory. The services run
+as real processes.
 """
 
 import os
@@ -30,7 +30,7 @@ COMMAND_S = 60
 
 @dataclass(frozen=True)
 class Step:
-    """One thing to do on a host: a command, or a file to write."""
+    """One step on a host: a command to run or a file to write."""
 
     host: str
     command: str = ""
@@ -39,7 +39,7 @@ class Step:
 
 
 def steps() -> Iterator[Step]:
-    """What the page says, in order."""
+    """Yield the steps of the page in order."""
     section = PAGE.read_text().partition("## First federation on three hosts")[2]
     section = section.partition("\n## ")[0]
     for part in section.split("\n### On ")[1:]:
@@ -55,7 +55,7 @@ def steps() -> Iterator[Step]:
 
 @dataclass
 class Hosts:
-    """The hosts of the page, in one directory."""
+    """Simulates the hosts of the page as directories."""
 
     root: Path
     ports: dict[str, str]
@@ -63,10 +63,11 @@ class Hosts:
     services: list[subprocess.Popen[bytes]] = field(default_factory=list)
 
     def here(self, text: str) -> str:
-        """The text as it is true on this machine."""
+        """Replace the hosts, ports and token of the page with local values."""
         for port, free in self.ports.items():
             text = text.replace(f":{port}", f":{free}")
-        if "--jurisdiction" in text:  # the region's ports are defaults, which the page leaves out
+        # The page omits the region's ports, because it uses the defaults.
+        if "--jurisdiction" in text:
             agents, joiners = self.ports["7171"], self.ports["7172"]
             text += f" --listen 0.0.0.0:{agents} --join-listen 0.0.0.0:{joiners}"
         text = re.sub(r"(fed|eu|n1)\.example\.net", "localhost", text)
@@ -138,7 +139,7 @@ class Hosts:
 
 
 def free_ports() -> dict[str, str]:
-    """Ports that no outgoing connection takes, as `intertie dev` chooses them."""
+    """Choose free ports outside the ephemeral range, as `intertie dev` does."""
     with ExitStack() as stack:
         found: list[str] = []
         while len(found) < len(PORTS):
@@ -159,7 +160,7 @@ def hosts() -> Iterator[Hosts]:
     hosts.end()
 
 
-def test_every_command_of_the_page_works_in_its_order(hosts: Hosts) -> None:
+def test_documented_commands_work_in_order(hosts: Hosts) -> None:
     done = list(steps())
     assert len(done) > 20
     for step in done:

@@ -1,8 +1,7 @@
-"""What a region forgets: ended runs after their time, and the blobs that no run needs."""
+"""Purging of finished runs and unreferenced blobs in a region."""
 
 import os
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -13,16 +12,17 @@ from intertie.model.spec import FileRef, TaskSpec
 from intertie.ports import Now
 from intertie.store.codec import decoder
 from regional.adapters.retention import BlobReferences, RunRetention
+from regional.app import Application
 from regional.domain.core import DONE, RUN, SHARD
 from regional.domain.runs.run import RegionRun
-from tests.support.regional_harness import Place
+from tests.support.regional_harness import RegionHarness, commit_loop_of
 from tests.support.waiting import eventually
 
 DAY_MS = 24 * 3_600_000
 decode = decoder(RegionRun)
 
 
-class Later:
+class ShiftedClock:
     """A clock that is ahead."""
 
     def __init__(self, days: int) -> None:
@@ -33,17 +33,17 @@ class Later:
         return Now(now.boot_ns, now.boot_id, now.utc_ms + self._ahead_ms)
 
 
-async def rows(region: Any, kind: str) -> list[RegionRun]:
-    return [decode(row.body) async for row in region._pump.store.scan(SHARD, kind)]
+async def rows(region: Application, kind: str) -> list[RegionRun]:
+    return [decode(row.body) async for row in commit_loop_of(region).store.scan(SHARD, kind)]
 
 
 @pytest.fixture
-async def closed(place: Place, spec: TaskSpec) -> Any:
-    """A region with one closed run and one that runs."""
-    region = await place.start()
-    agent = await place.agent()
-    await place.attached()
-    first = place.federation.assign("eu", spec).task
+async def closed(harness: RegionHarness, spec: TaskSpec) -> Application:
+    """A region with one finished run and one live run."""
+    region = await harness.start()
+    agent = await harness.agent()
+    await harness.wait_connected()
+    first = harness.federation.assign("eu", spec).task
     await eventually(lambda: agent.runs, what="the start")
     agent.end(first)
 
@@ -51,14 +51,16 @@ async def closed(place: Place, spec: TaskSpec) -> Any:
         return bool(await rows(region, DONE))
 
     await eventually(is_closed, what="the run is closed")
-    second = place.federation.assign("eu", spec).task
+    second = harness.federation.assign("eu", spec).task
     await eventually(lambda: agent.runs and agent.run_of(second), what="the second start")
     return region
 
 
-async def test_a_run_is_forgotten_after_its_time_and_a_live_one_never(closed: Any) -> None:
+async def test_finished_run_is_purged_after_retention_and_a_live_one_is_kept(
+    closed: Application,
+) -> None:
     def after(days: int) -> RunRetention:
-        return RunRetention(closed._pump, Later(days), 97 * DAY_MS)
+        return RunRetention(commit_loop_of(closed), ShiftedClock(days), 97 * DAY_MS)
 
     assert await after(96).sweep() == 0
     assert await after(98).sweep() == 1
@@ -67,8 +69,8 @@ async def test_a_run_is_forgotten_after_its_time_and_a_live_one_never(closed: An
     assert await after(98).sweep() == 0
 
 
-async def test_blobs_go_when_no_run_needs_them_any_longer(
-    place: Place, spec: TaskSpec, tmp_path: Path
+async def test_only_unreferenced_blobs_can_be_deleted(
+    harness: RegionHarness, spec: TaskSpec, tmp_path: Path
 ) -> None:
     blobs = BlobStore(str(tmp_path / "region-blobs"))
     hour_ago_ms = SystemClock().now().utc_ms - 3_600_000
@@ -81,12 +83,12 @@ async def test_blobs_go_when_no_run_needs_them_any_longer(
     weights = await put(b"weights")
     ref = FileRef(path="weights", sha256=weights, size=7, mode=0o644)
     manifest = await put(encode_manifest(Manifest(files=(ref,))))
-    stray = await put(b"stray")
+    orphan = await put(b"stray")
 
-    region = await place.start()
-    agent = await place.agent()
-    await place.attached()
-    task = place.federation.assign("eu", spec).task
+    region = await harness.start()
+    agent = await harness.agent()
+    await harness.wait_connected()
+    task = harness.federation.assign("eu", spec).task
     await eventually(lambda: agent.runs, what="the start")
     agent.checkpoint(task, 3, manifest)
 
@@ -97,9 +99,11 @@ async def test_blobs_go_when_no_run_needs_them_any_longer(
 
     async def free(sha256: str, before_ms: int = hour_ago_ms) -> bool:
         async with blobs.hold(sha256):
-            return await BlobReferences(region._commit_loop.store, blobs).let_go(sha256, before_ms)
+            return await BlobReferences(commit_loop_of(region).store, blobs).let_go(
+                sha256, before_ms
+            )
 
-    assert await free(stray)
+    assert await free(orphan)
     assert not await free(manifest)
     assert not await free(weights), "a checkpoint's files are needed with it"
     assert not await free(await blobs.put(b"just came"))

@@ -1,14 +1,14 @@
-"""A region and two owners of the federation's shards, one after the other, over a real link."""
+"""A region's session across a change of the federation's leader."""
 
 from intertie.telemetry.metrics import ALARMS
-from tests.support.regional_harness import Place
+from tests.support.regional_harness import RegionHarness
 from tests.support.waiting import consistently, eventually
 
 
-async def test_a_replica_that_was_followed_by_another_is_not_listened_to(place: Place) -> None:
-    federation = place.federation
+async def test_leader_with_a_stale_epoch_is_rejected(harness: RegionHarness) -> None:
+    federation = harness.federation
     federation.shard_epoch = 7
-    application = await place.start()
+    application = await harness.start()
     await eventually(lambda: federation.summary, what="the link to the owner")
     federation.shard_epoch = 6
     federation.received.clear()

@@ -1,4 +1,4 @@
-"""Who may try to own the shards, on an etcd in memory with a clock that the test moves."""
+"""Leader election, with an in-memory etcd and a fake clock."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -16,7 +16,7 @@ TTL_S = 5
 
 
 async def has_won(candidate: LeaderElector) -> None:
-    """Return when it is to serve."""
+    """Run the election until the candidate wins."""
     event: Event = Ready()
     while isinstance(step := candidate.election.handle(event), ReadKey | Campaign):
         event = await candidate.execute(step)
@@ -44,7 +44,7 @@ async def made(etcd: MemoryEtcd, clock: FakeClock) -> AsyncIterator[dict[str, Le
         await candidate.release()
 
 
-async def test_of_several_candidates_one_wins_and_the_others_know_where_it_is(
+async def test_one_candidate_wins_and_the_others_learn_its_address(
     made: dict[str, LeaderElector],
 ) -> None:
     wins = {name: asyncio.ensure_future(has_won(made[name])) for name in made}
@@ -58,7 +58,7 @@ async def test_of_several_candidates_one_wins_and_the_others_know_where_it_is(
         win.cancel()
 
 
-async def test_an_owner_that_lets_go_is_followed_at_once(made: dict[str, LeaderElector]) -> None:
+async def test_released_key_is_acquired_immediately(made: dict[str, LeaderElector]) -> None:
     await has_won(made["r1"])
     second = asyncio.ensure_future(has_won(made["r2"]))
     await eventually(lambda: made["r2"].election.leader == "r1:7443")
@@ -67,7 +67,7 @@ async def test_an_owner_that_lets_go_is_followed_at_once(made: dict[str, LeaderE
     await eventually(lambda: made["r2"].election.leader == "")
 
 
-async def test_a_key_that_was_lost_is_taken_by_another_and_the_first_hears_of_it(
+async def test_leader_notices_when_another_replica_acquires_its_expired_key(
     made: dict[str, LeaderElector], etcd: MemoryEtcd, clock: FakeClock
 ) -> None:
     await has_won(made["r1"])
@@ -89,7 +89,7 @@ async def test_a_key_that_was_lost_is_taken_by_another_and_the_first_hears_of_it
     lost.cancel()
 
 
-async def test_while_etcd_is_away_the_owner_that_was_last_seen_is_still_known(
+async def test_last_known_leader_is_kept_during_an_etcd_outage(
     made: dict[str, LeaderElector], etcd: MemoryEtcd
 ) -> None:
     await has_won(made["r1"])

@@ -1,4 +1,4 @@
-"""A replica starts with a date far ahead, finds nobody who agrees, and does nothing that lasts."""
+"""A replica that starts with its clock far ahead makes no permanent changes."""
 
 from federation.app import Application
 from federation.domain.core import LIVE
@@ -6,27 +6,26 @@ from intertie.api.federation.v1 import states_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.clock import SystemClock
 from intertie.model.spec import Tolerance
-from tests.support.federation_harness import Place, make_create
+from tests.support.federation_harness import FederationHarness, make_create
 from tests.support.waiting import consistently
 
 DAY_MS = 86_400_000
 
 
-async def test_a_start_with_a_wrong_date_fails_no_task_and_forgets_no_request(
-    place: Place,
-    replica: Application,
+async def test_start_with_a_wrong_date_expires_no_task_or_request_id(
+    harness: FederationHarness, replica: Application
 ) -> None:
     request = make_create(1, tolerance=Tolerance(deadline=DAY_MS))
-    made = await place.tasks(replica.address).CreateTask(request)
+    created = await harness.tasks(replica.address).CreateTask(request)
     await replica.stop()
 
-    ahead = await place.start(clock=SystemClock(offset_ms=9 * DAY_MS))
+    ahead = await harness.start(clock=SystemClock(offset_ms=9 * DAY_MS))
     assert ahead._commit_loop is not None
     view = ahead._commit_loop.runtime.view
     await consistently(lambda: view.count(LIVE) == 1, 2.0, what="the task waiting")
     await ahead.stop()
 
-    tasks = place.tasks((await place.start()).address)
-    found = await tasks.GetTask(pb.GetTaskRequest(name=made.name))
+    tasks = harness.tasks((await harness.start()).address)
+    found = await tasks.GetTask(pb.GetTaskRequest(name=created.name))
     assert found.state == states_pb2.TASK_STATE_PENDING
-    assert (await tasks.CreateTask(request)).name == made.name, "the request was forgotten"
+    assert (await tasks.CreateTask(request)).name == created.name, "the request was forgotten"

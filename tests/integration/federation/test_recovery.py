@@ -1,9 +1,8 @@
-"""Held tasks, vouched deaths, the guard and a restored store, over a real link and server."""
+"""Held tasks, force-fencing, the circuit breaker and restores, on a real replica."""
 
 import asyncio
 import getpass
 from pathlib import Path
-from typing import Any
 
 from federation.adapters.restore.__main__ import main as restore
 from federation.adapters.restore.__main__ import start_generation
@@ -24,95 +23,89 @@ from intertie.store.memory import MemoryStore
 from intertie.store.open import open_store
 from intertie.values import changed
 from tests.support.fakes.region_client import FakeRegion
-from tests.support.federation_harness import Place, make_create, make_request_id, refusal_of
+from tests.support.federation_harness import (
+    FederationHarness,
+    make_create,
+    make_request_id,
+    refusal_of,
+    wait_for_state,
+)
 from tests.support.waiting import eventually
 
 ADMIN = "admin/root"
 
 
-async def _reaches(tasks: TaskServiceStub, name: str, state: str) -> Any:
-    number = states_pb2.TaskState.Value(f"TASK_STATE_{state}")
-
-    async def there() -> Any:
-        task = await tasks.GetTask(pb.GetTaskRequest(name=name))
-        return task if task.state == number else None
-
-    return await eventually(there, what=f"{name} in {state}")
-
-
-async def test_a_held_task_tells_why_and_runs_again_when_a_person_says_so(
-    tasks: TaskServiceStub,
-    eu: FakeRegion,
+async def test_held_task_shows_its_reason_and_can_be_retried(
+    tasks: TaskServiceStub, eu: FakeRegion
 ) -> None:
-    made = await tasks.CreateTask(make_create(tolerance=Tolerance(max_attempts=1)))
-    await eu.run_of(made.name)
-    retry = pb.RetryTaskRequest(name=made.name, reason="more disk", request_id=make_request_id(7))
+    created = await tasks.CreateTask(make_create(tolerance=Tolerance(max_attempts=1)))
+    await eu.run_of(created.name)
+    retry = pb.RetryTaskRequest(
+        name=created.name, reason="more disk", request_id=make_request_id(7)
+    )
     assert (await refusal_of(tasks.RetryTask(retry))).reason is Reason.WRONG_STATE
-    await eu.end(made.name, Outcome.FAILED, failure=FailureClass.IO)
-    held = await _reaches(tasks, made.name, "HELD")
+    await eu.end(created.name, Outcome.FAILED, failure=FailureClass.IO)
+    held = await wait_for_state(tasks, created.name, "HELD")
     assert held.held.reason == "its only attempt is used up"
     assert "resources.disk" in held.held.remedy
     assert [failure.region for failure in held.held.failures] == ["eu"]
     again = await tasks.RetryTask(retry)
     assert again.attempts == 0
-    assert (await tasks.RetryTask(retry)).name == made.name, "the same request once"
-    run = await eu.run_of(made.name, 2)
+    assert (await tasks.RetryTask(retry)).name == created.name, "the same request once"
+    run = await eu.run_of(created.name, 2)
     assert run.token.epoch.n == 2
-    await eu.end(made.name)
-    await _reaches(tasks, made.name, "SUCCEEDED")
+    await eu.end(created.name)
+    await wait_for_state(tasks, created.name, "SUCCEEDED")
     assert (await refusal_of(tasks.RetryTask(replace_id(retry, make_request_id(8))))).reason is (
         Reason.WRONG_STATE
     )
 
 
 def replace_id(request: pb.RetryTaskRequest, id_: str) -> pb.RetryTaskRequest:
-    """The same request as a new one."""
+    """Return a copy of the request with a new request ID."""
     return pb.RetryTaskRequest(name=request.name, reason=request.reason, request_id=id_)
 
 
-async def test_only_an_administrator_vouches_for_a_run_and_only_of_a_silent_region(
-    place: Place,
-    replica: Application,
-    tasks: TaskServiceStub,
-    eu: FakeRegion,
+async def test_force_fence_requires_an_admin_and_an_unreachable_region(
+    harness: FederationHarness, replica: Application, tasks: TaskServiceStub, eu: FakeRegion
 ) -> None:
-    made = await tasks.CreateTask(make_create())
-    await eu.run_of(made.name)
-    await _reaches(tasks, made.name, "RUNNING")
-    word = pb.FenceRunRequest(
-        name=made.name, attestation="the site burned down", request_id=make_request_id(9)
+    created = await tasks.CreateTask(make_create())
+    await eu.run_of(created.name)
+    await wait_for_state(tasks, created.name, "RUNNING")
+    attestation = pb.FenceRunRequest(
+        name=created.name, attestation="the site burned down", request_id=make_request_id(9)
     )
-    assert (await refusal_of(tasks.FenceRun(word))).reason is Reason.PERMISSION_DENIED
-    admin = place.tasks(replica.address, ADMIN)
-    assert (await refusal_of(admin.FenceRun(word))).reason is Reason.WRONG_STATE
+    assert (await refusal_of(tasks.FenceRun(attestation))).reason is Reason.PERMISSION_DENIED
+    admin = harness.tasks(replica.address, ADMIN)
+    assert (await refusal_of(admin.FenceRun(attestation))).reason is Reason.WRONG_STATE
     await eu.detach()
-    await _reaches(tasks, made.name, "UNKNOWN")
-    short = pb.FenceRunRequest(name=made.name, attestation="dead", request_id=make_request_id(10))
+    await wait_for_state(tasks, created.name, "UNKNOWN")
+    short = pb.FenceRunRequest(
+        name=created.name, attestation="dead", request_id=make_request_id(10)
+    )
     assert (await refusal_of(admin.FenceRun(short))).reason is Reason.INVALID_FIELD
-    fenced = await admin.FenceRun(word)
+    fenced = await admin.FenceRun(attestation)
     assert fenced.state == states_pb2.TASK_STATE_PENDING
     assert fenced.runs[0].attestation.reason == "the site burned down"
     assert "root" in fenced.runs[0].attestation.by
 
 
-async def test_the_guard_is_shown_and_has_nothing_to_let_go(
-    place: Place,
-    replica: Application,
+async def test_closed_circuit_breaker_cannot_be_acknowledged(
+    harness: FederationHarness, replica: Application
 ) -> None:
-    regions = RegionServiceStub(place.channel(replica.address, ADMIN))
+    regions = RegionServiceStub(harness.channel(replica.address, ADMIN))
     status = await regions.GetCircuitBreaker(region_pb.GetCircuitBreakerRequest())
     assert not status.frozen
-    word = region_pb.AcknowledgeCircuitBreakerRequest(
+    attestation = region_pb.AcknowledgeCircuitBreakerRequest(
         reason="I looked", request_id=make_request_id(1)
     )
-    assert (await refusal_of(regions.AcknowledgeCircuitBreaker(word))).reason is Reason.WRONG_STATE
+    assert (
+        await refusal_of(regions.AcknowledgeCircuitBreaker(attestation))
+    ).reason is Reason.WRONG_STATE
 
 
-async def test_a_region_is_told_marks_and_a_false_one_halts_nothing(
-    place: Place,
-    replica: Application,
-    eu: FakeRegion,
-    tasks: TaskServiceStub,
+async def test_forged_high_water_mark_does_not_stop_the_federation(
+    harness: FederationHarness, replica: Application, eu: FakeRegion, tasks: TaskServiceStub
 ) -> None:
     granted = await eventually(lambda: eu.received_of(LeaseGrant))
     (mark,) = {grant.high_water for grant in granted[:1] if isinstance(grant, LeaseGrant)}
@@ -121,18 +114,18 @@ async def test_a_region_is_told_marks_and_a_false_one_halts_nothing(
     eu.high_water = changed(mark, mark_ms=mark.mark_ms + 10**6)
     await eu.detach()
     await eu.attach()
-    made = await tasks.CreateTask(make_create(2))
-    await eu.run_of(made.name)
+    created = await tasks.CreateTask(make_create(2))
+    await eu.run_of(created.name)
 
 
-async def test_each_restore_begins_a_generation() -> None:
+async def test_each_restore_starts_a_new_generation() -> None:
     store, clock = MemoryStore(), SystemClock()
     first = await start_generation(store, clock, "olga", "the disk died")
     second = await start_generation(store, clock, "olga", "again")
     assert (first.number, second.number, second.by) == (2, 3, "olga")
 
 
-def test_a_restore_is_in_the_audit_log_with_who_and_why(tmp_path: Path) -> None:
+def test_restore_is_audited_with_actor_and_reason(tmp_path: Path) -> None:
     config = tmp_path / "federation.toml"
     config.write_text(f'state_dir = "{tmp_path}"\nlisten = "127.0.0.1:0"\n')
     assert restore(["--config", str(config), "--reason", "the disk died"]) == 0
@@ -148,9 +141,7 @@ def test_a_restore_is_in_the_audit_log_with_who_and_why(tmp_path: Path) -> None:
     assert (act.subject, act.reason, act.outcome) == ("generations/2", "the disk died", "OK")
 
 
-async def test_a_planned_stop_first_makes_the_leases_longer(
-    replica: Application, eu: FakeRegion
-) -> None:
+async def test_planned_stop_extends_leases(replica: Application, eu: FakeRegion) -> None:
     await eventually(lambda: eu.received_of(LeaseGrant))
     await replica.stop()
 

@@ -1,0 +1,132 @@
+"""Rejoining with the log key, cordons, drains and intermediate CAs."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from intertie.pki.load import load
+from regional.app import Application
+from tests.support.joining_harness import JoinHarness
+from tests.support.waiting import eventually_sync
+
+
+def attached(harness: JoinHarness, directory: Path) -> Application:
+    """Join and start a region, which registers its log key with the federation."""
+    name = directory.name
+    harness.join_region(harness.token("region", "--region", name, "--pre-approved"), directory)
+    region = harness.serve_region(directory)
+    eventually_sync(lambda: harness.reachability(name) == "REACHABILITY_REACHABLE", what=name)
+    return region
+
+
+def rejoin(harness: JoinHarness, directory: Path, expect: int = 0, host: str = "localhost") -> str:
+    argv = ("rejoin", "--endpoint", harness.endpoint, "--dir", str(directory), "--host", host)
+    return str(harness.cli(*argv, config="eu.toml", expect=expect).output)
+
+
+def test_region_that_lost_its_ca_rejoins_with_its_log_key(
+    harness: JoinHarness, tmp_path: Path
+) -> None:
+    region = attached(harness, tmp_path / "eu")
+    harness.stop_region(region)
+    (tmp_path / "eu" / "ca" / "ca-key.pem").unlink()
+    shutil.rmtree(tmp_path / "eu" / "identity")
+    wider = rejoin(harness, tmp_path / "eu", expect=6, host="gw.bank.example")
+    assert "was not approved for gw.bank.example" in wider, (
+        "its CA may vouch for no more than before"
+    )
+    assert "certified again" in rejoin(harness, tmp_path / "eu")
+    harness.serve_region(tmp_path / "eu")
+    eventually_sync(lambda: harness.reachability("eu") == "REACHABILITY_REACHABLE", what="eu")
+
+
+def test_rejoin_with_a_wrong_log_key_is_rejected(harness: JoinHarness, tmp_path: Path) -> None:
+    harness.stop_region(attached(harness, tmp_path / "eu"))
+    log_key = tmp_path / "eu" / "state" / "keys" / "log.key"
+    log_key.write_text("11" * 32)
+    before = load(tmp_path / "eu" / "identity", "intertie.example").identity.serial
+    assert "not signed by the newest log key of eu" in rejoin(harness, tmp_path / "eu", expect=6)
+    assert load(tmp_path / "eu" / "identity", "intertie.example").identity.serial == before
+
+
+def test_region_that_left_cannot_rejoin_with_its_log_key(
+    harness: JoinHarness, tmp_path: Path
+) -> None:
+    attached(harness, tmp_path / "eu")
+    argv = ("region", "drain", "eu", "--reason", "end of lease", "--leave")
+    assert harness.json(*argv)["state"] == "DRAIN_STATE_DONE"
+    eventually_sync(lambda: harness.reachability("eu") != "REACHABILITY_REACHABLE", what="gone")
+    assert "eu left the federation" in rejoin(harness, tmp_path / "eu", expect=6)
+    token = harness.token("region", "--region", "eu", "--pre-approved")
+    harness.join_region(token, tmp_path / "eu")
+    eventually_sync(lambda: harness.reachability("eu") == "REACHABILITY_REACHABLE", what="back")
+
+
+def test_operator_can_cordon_only_its_own_region(harness: JoinHarness, tmp_path: Path) -> None:
+    attached(harness, tmp_path / "eu")
+    attached(harness, tmp_path / "us")
+    own = harness.json("region", "cordon", "eu", "--reason", "cooling", config="eu.toml")
+    assert (own["state"], own["state_reason"]) == ("REGION_STATE_CORDONED", "cooling")
+    assert own["state_actor"] == "spiffe://eu.intertie.example/operator/owner"
+    result = harness.cli("region", "cordon", "us", "--reason", "x", config="eu.toml", expect=6)
+    assert "only regions/eu is its own" in result.output
+    harness.cli("region", "remove", "eu", "--reason", "x", "--yes", config="eu.toml", expect=6)
+    harness.cli("region", "uncordon", "eu", "--reason", "cool again", config="eu.toml")
+
+
+def test_drain_waits_for_guests_and_can_be_cancelled(harness: JoinHarness, tmp_path: Path) -> None:
+    region = attached(harness, tmp_path / "eu")
+    harness.use_region_address("eu", region)
+    harness.join_node(harness.token("node", config="eu.toml"), tmp_path / "n1", region, "n1")
+    harness.serve_agent(tmp_path / "n1")
+    eventually_sync(lambda: harness.nodes("eu.toml") == ["n1"], what="the node")
+    harness.join(harness.token("client", "--project", "demo", "--name", "ann"), config="ann.toml")
+    task = tmp_path / "task.yaml"
+    task.write_text(
+        'name: long\nrun: {command: ["sleep", "600"]}\n'
+        "resources: {cpu: 0.1, memory: 64MiB, disk: 64MiB}\n"
+    )
+    harness.cli("submit", str(task), config="ann.toml")
+    eventually_sync(lambda: harness.task_state("long") == "TASK_STATE_RUNNING", what="the task")
+    started = harness.json("region", "drain", "eu", "--reason", "repairs", "--detach")
+    assert (started["state"], started["guests"]) == ("DRAIN_STATE_RUNNING", 1)
+    assert started["guests_waited_for"] == 1
+    result = harness.cli("region", "drain", "eu", "--reason", "again", "--detach", expect=7)
+    assert "is being drained" in result.output
+    cancelled = harness.cli("region", "cancel-drain", started["name"], "--reason", "not today")
+    assert "CANCELLED" in cancelled.stdout
+    assert "still there" not in cancelled.stdout, "nobody counts any more, and the task runs on"
+    assert "next: intertie region uncordon eu --reason" in cancelled.stderr
+    assert started["name"] in cancelled.stdout
+    [listed] = harness.json("region", "drains", "regions/eu")["drains"]
+    assert listed["state"] == "DRAIN_STATE_CANCELLED"
+    assert harness.task_state("long") == "TASK_STATE_RUNNING"
+    harness.json("region", "uncordon", "eu", "--reason", "goes on")
+    harness.json("region", "drain", "eu", "--reason", "now", "--detach", "--deadline", "100ms")
+    eventually_sync(lambda: harness.task_state("long") == "TASK_STATE_PENDING", what="evicted")
+    drained = harness.json("region", "drains", "eu", "--wait")["drains"][0]
+    assert drained["state"] == "DRAIN_STATE_DONE"
+    result = harness.cli("region", "drains", "eo", expect=3)
+    assert "the nearest is eu" in result.output
+    result = harness.cli("region", "remove", "eu", "--reason", "x", expect=2)
+    assert "Add --yes" in result.output
+    cordoned = harness.json("region", "cordon", "eu", "--reason", "upgrade", "--until", "2h")
+    assert cordoned["until_time"]
+    harness.cli("task", "cancel", "long", config="ann.toml")
+
+
+@pytest.mark.parametrize("harness", ["intermediate"], indirect=True)
+def test_intermediate_ca_issues_certificates_without_the_root(
+    harness: JoinHarness, tmp_path: Path
+) -> None:
+    attached(harness, tmp_path / "eu")
+    harness.join(harness.token("client", "--project", "demo", "--name", "ann"), config="ann.toml")
+    assert harness.json("whoami", config="ann.toml")["project"] == "demo"
+
+
+def test_intermediate_ca_can_be_created_manually(harness: JoinHarness, tmp_path: Path) -> None:
+    argv = ("ca", "init", str(tmp_path / "signer"), "--intermediate", "--root")
+    harness.cli(*argv, str(tmp_path / "ca"))
+    assert (tmp_path / "signer" / "chain.pem").read_text().count("BEGIN") == 1
+    harness.cli("ca", "init", str(tmp_path / "x"), "--intermediate", expect=2)
