@@ -35,7 +35,7 @@ from intertie.model.spec import (
     TaskSpec,
 )
 from intertie.ports import Now
-from intertie.runtime.process.collector import spare
+from intertie.runtime.process.collector import tune_for_service
 from intertie.values import changed
 
 TRACE = "traces/alibaba_gpu2023_openb_pods_default.csv.gz"
@@ -264,7 +264,7 @@ def memory(out: Report) -> None:
 def main() -> None:
     """Report all figures."""
     out = report("routing", __doc__ or "")
-    spare()  # Tune the garbage collector as the services do.
+    tune_for_service()  # Tune the garbage collector as the services do.
     routed(out)
     cold(out, REGIONS, "cold_p99_ms", "target 2 at 1,000 regions")
     cold(out, 10_000, "cold_10k_p99_ms", "target 20 at 10,000 regions", count=300)

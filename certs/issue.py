@@ -1,11 +1,11 @@
-"""Makes CAs and issues identities by hand, over `intertie.pki`. For a first setup and for tests.
+"""Create CAs and issue certificates manually, for an initial setup or for tests.
 
     python certs/issue.py root ca/ --trust-domain intertie.example
     python certs/issue.py region ca/ eu-ca/ eu
     python certs/issue.py leaf ca/ admin-ann/ spiffe://intertie.example/admin/ann
     python certs/issue.py leaf eu-ca/ scheduler/ spiffe://eu.intertie.example/scheduler --region eu
 
-Running processes renew by themselves; nothing here is needed then. Must not print a key.
+Running services renew their certificates automatically.
 """
 
 import argparse
@@ -27,15 +27,15 @@ PROFILES = Path(__file__).with_name("profiles.toml")
 
 
 def parser() -> argparse.ArgumentParser:
-    """The command line."""
+    """Build the argument parser."""
     top = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     top.add_argument("--trust-domain", default="intertie.example")
     commands = top.add_subparsers(dest="command", required=True)
-    root = commands.add_parser("root", help="make the root of a federation")
+    root = commands.add_parser("root", help="create the root CA of a federation")
     root.add_argument("ca", type=Path)
-    region = commands.add_parser("region", help="make a regional CA under the root")
+    region = commands.add_parser("region", help="create a region's CA")
     region.add_argument("ca", type=Path)
     region.add_argument("out", type=Path)
     region.add_argument("region")
@@ -44,20 +44,20 @@ def parser() -> argparse.ArgumentParser:
     leaf.add_argument("ca", type=Path)
     leaf.add_argument("out", type=Path)
     leaf.add_argument("spiffe_id")
-    leaf.add_argument("--region", help="the region whose CA `ca` is; the root if absent")
+    leaf.add_argument("--region", help="the region that `ca` belongs to; omit for the root")
     leaf.add_argument("--host", action="append", default=[], dest="hosts")
     return top
 
 
 def make_root(arguments: argparse.Namespace) -> str:
-    """Write a root and return what to tell."""
+    """Create a root CA and return the message to print."""
     root = create_root(arguments.trust_domain, SystemClock().now())
     write_authority(arguments.ca, root)
     return f"root of {arguments.trust_domain} in {arguments.ca}; pin sha256:{root_pin(root.cert)}"
 
 
 def make_region(arguments: argparse.Namespace) -> str:
-    """Write a regional CA and return what to tell."""
+    """Create a region's CA and return the message to print."""
     root = load_authority(arguments.ca, arguments.trust_domain)
     regional = create_regional(
         root, arguments.region, SystemClock().now(), hosts=tuple(arguments.hosts)
@@ -67,7 +67,7 @@ def make_region(arguments: argparse.Namespace) -> str:
 
 
 def make_leaf(arguments: argparse.Namespace) -> str:
-    """Issue an identity directory and return what to tell."""
+    """Create an identity directory and return the message to print."""
     authority = load_authority(arguments.ca, arguments.trust_domain, arguments.region)
     spiffe_id = parse(arguments.spiffe_id, arguments.trust_domain)
     key = new_key()
@@ -78,7 +78,7 @@ def make_leaf(arguments: argparse.Namespace) -> str:
         key.public_key(),
         SystemClock().now(),
         hosts=tuple(arguments.hosts),
-        life_ms=hours * HOUR_MS,
+        ttl_ms=hours * HOUR_MS,
     )
     write_identity(arguments.out, key, issued)
     return f"{spiffe_id} in {arguments.out}; valid for {hours} h"
@@ -88,14 +88,14 @@ COMMANDS = {"root": make_root, "region": make_region, "leaf": make_leaf}
 
 
 def main(argv: Sequence[str]) -> int:
-    """Run one command; the exit code is that of the error catalogue."""
+    """Run one command and return the exit code."""
     arguments = parser().parse_args(argv)
     try:
-        told = COMMANDS[arguments.command](arguments)
+        message = COMMANDS[arguments.command](arguments)
     except IntertieError as problem:
         sys.stderr.write(f"{problem}\n")
         return problem.entry.exit
-    sys.stdout.write(f"{told}\n")
+    sys.stdout.write(f"{message}\n")
     return 0
 
 

@@ -12,7 +12,7 @@ from pydantic import AfterValidator, Field, model_validator
 from pydantic_settings import SettingsConfigDict
 
 from edge_agent.domain.settings import Settings as AgentSettings
-from intertie.config import NESTED, Bytes, Millis, Section, Settings, of_text
+from intertie.config import NESTED, Bytes, Millis, Section, Settings, millis
 from intertie.errors import IntertieError
 from intertie.model.jurisdiction import path_fault
 from intertie.model.names import NODE, REGION
@@ -69,7 +69,7 @@ class TimingSection(Section):
     """Timeouts and intervals, written as durations such as `90s` or `5m`."""
 
     kill: Millis = Field(
-        default=of_text("10s"),
+        default=millis("10s"),
         gt=0,
         description=(
             "Maximum time to kill a run and verify its death. Must not exceed the region's "
@@ -77,29 +77,29 @@ class TimingSection(Section):
         ),
     )
     delta: Millis = Field(
-        default=of_text("1s"),
+        default=millis("1s"),
         ge=0,
         description=(
             "Safety margin subtracted from each lease. The region's value applies if it is larger."
         ),
     )
     resend: Millis = Field(
-        default=of_text("5s"),
+        default=millis("5s"),
         gt=0,
         description="Interval at which unacknowledged updates are resent to the region.",
     )
     grace: Millis = Field(
-        default=of_text("10s"),
+        default=millis("10s"),
         ge=0,
         description="Time between SIGTERM and SIGKILL when a task reaches its timeout.",
     )
     reconnect: Millis = Field(
-        default=of_text("200ms"),
+        default=millis("200ms"),
         gt=0,
         description="Initial delay before reconnecting to the region.",
     )
     reconnect_max: Millis = Field(
-        default=of_text("5s"),
+        default=millis("5s"),
         gt=0,
         description="Maximum reconnect delay. The delay doubles after each failed attempt.",
     )

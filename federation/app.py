@@ -64,7 +64,7 @@ from intertie.enrollment.listener import JoinListener
 from intertie.enrollment.registry import Registry
 from intertie.enrollment.renewal import Renewal, self_renewal
 from intertie.enrollment.requests import JoinRequest
-from intertie.enrollment.session import Session, remember_incarnation
+from intertie.enrollment.session import ReplicaSession, remember_incarnation
 from intertie.errors import Reason, error
 from intertie.etcd.client import EtcdClient
 from intertie.model.names import SHARDS
@@ -119,7 +119,7 @@ class Application(BaseApplication):
         self._server: Server | None = None
         self._join_listener: JoinListener | None = None
         self._telemetry: TelemetryServer | None = None
-        self._etcd_session: Session | None = None
+        self._etcd_session: ReplicaSession | None = None
         self._region_membership: RegionMembership | None = None
         self._grant_reader: GrantReader | None = None
         self._enrollment_backend: EnrollmentBackend | None = None
@@ -283,7 +283,7 @@ class Application(BaseApplication):
             sweeper.start(self._is_clock_trusted)
 
     def _is_clock_trusted(self) -> bool:
-        return self._server is not None and self._server.clock_holds()
+        return self._server is not None and self._server.is_clock_trusted()
 
     def _register_metrics(self, commit_loop: CommitLoop) -> None:
         self.metrics.gauge(BUILD, software(), "federation").set(1)
@@ -469,7 +469,7 @@ class Application(BaseApplication):
             self.bans,
             self._sessions,
             self.config.trust_domain,
-            is_loaded=lambda: not in_etcd or self.bans.knows(ETCD),
+            is_loaded=lambda: not in_etcd or self.bans.has_source(ETCD),
         )
         assert policies is not None, "policy store is not open"
         return ServiceDeps(

@@ -17,7 +17,7 @@ from intertie.config import (
     Millis,
     Section,
     ServiceSettings,
-    of_text,
+    millis,
 )
 from intertie.model.jurisdiction import path_fault
 from intertie.model.names import REGION
@@ -35,43 +35,43 @@ class TimingSection(Section):
     """Leases, timeouts and intervals, as durations such as `90s` or `5m`."""
 
     heartbeat: Millis = Field(
-        default=of_text("2s"), gt=0, description="Maximum interval between messages from a region."
+        default=millis("2s"), gt=0, description="Maximum interval between messages from a region."
     )
     lease: Millis = Field(
-        default=of_text("10m"),
+        default=millis("10m"),
         gt=0,
         description="How long a region may keep running `move` tasks after its last lease renewal.",
     )
     delta: Millis = Field(
-        default=of_text("1s"),
+        default=millis("1s"),
         description="Safety margin added to leases, beyond the bound on clock drift.",
     )
     unknown_after: Millis = Field(
-        default=of_text("12s"),
+        default=millis("12s"),
         description="Time without messages after which a region's tasks are shown as UNKNOWN.",
     )
     offer_timeout: Millis = Field(
-        default=of_text("1s"), gt=0, description="How long a routing round waits for offers."
+        default=millis("1s"), gt=0, description="How long a routing round waits for offers."
     )
     offer_hold: Millis = Field(
-        default=of_text("3s"),
+        default=millis("3s"),
         description="How long a region reserves the resources that it offers.",
     )
     summary_max_age: Millis = Field(
-        default=of_text("30s"), description="Age after which a region's summary is ignored."
+        default=millis("30s"), description="Age after which a region's summary is ignored."
     )
     rtt_max_age: Millis = Field(
-        default=of_text("2m"),
+        default=millis("2m"),
         gt=0,
         description="Age after which a round-trip measurement between regions is discarded.",
     )
     inventory_interval: Millis = Field(
-        default=of_text("60s"),
+        default=millis("60s"),
         gt=0,
         description="Interval at which the federation and a region compare their run inventories.",
     )
     grant_ahead: Millis = Field(
-        default=of_text("24h"),
+        default=millis("24h"),
         gt=0,
         le=MAX_GRANT_MS,
         description="Run time that a grant covers in advance, at most 24h.",
@@ -143,17 +143,17 @@ class BlobSection(Section):
         description="Maximum total size of the unfinished uploads of one identity.",
     )
     upload_timeout: Millis = Field(
-        default=of_text("1d"),
+        default=millis("1d"),
         gt=0,
         description="Idle time after which an unfinished upload is deleted.",
     )
     retention: Millis = Field(
-        default=of_text("14d"),
+        default=millis("14d"),
         gt=0,
         description="How long a blob that no live task needs is kept after it was last uploaded or requested.",
     )
     gc_interval: Millis = Field(
-        default=of_text("1h"),
+        default=millis("1h"),
         gt=0,
         description="Interval at which expired blobs and uploads are deleted.",
     )
@@ -184,7 +184,7 @@ class RetentionSection(Section):
     """Retention of finished tasks."""
 
     tasks: Millis = Field(
-        default=of_text("90d"),
+        default=millis("90d"),
         gt=0,
         description="How long a finished task is kept. Grants and metering logs are never deleted.",
     )
@@ -230,7 +230,7 @@ class ReplicasSection(Section):
         ),
     )
     store_timeout: Millis = Field(
-        default=of_text("30s"),
+        default=millis("30s"),
         gt=0,
         description="Time without a response from the store after which the leader steps down.",
     )

@@ -37,10 +37,10 @@ from federation.server.services import open_server
 from federation.server.standby.forwarding import Forwarder
 from federation.server.standby.replicas import replica_conditions, session_body
 from intertie.audit.log import AuditLog
-from intertie.audit.trail import Trail
+from intertie.audit.trail import AuditTrail
 from intertie.clock import SystemClock, SystemIds
 from intertie.enrollment.renewal import Renewal, self_renewal
-from intertie.enrollment.session import Session, remember_incarnation
+from intertie.enrollment.session import ReplicaSession, remember_incarnation
 from intertie.errors import InfrastructureError, Reason
 from intertie.etcd.client import EtcdClient
 from intertie.pki.authority import Authority
@@ -82,7 +82,7 @@ class Replica:
         self._ports: dict[str, object] = {}
         self._lock: StateDirLock | None = None
         self._store: Store | None = None
-        self._session: Session | None = None
+        self._session: ReplicaSession | None = None
         self._client: EtcdClient | None = None
         self._elector: LeaderElector | None = None
         self._standby: _Standby | None = None
@@ -273,7 +273,7 @@ class _Standby:
         self.metrics.gauge(BUILD, software(), "federation").set(1)
         identity = IdentityDirectory(config.identity_path, config.trust_domain)
         self._channels = Channels(identity, clock, self.metrics)
-        self._trail = Trail(AuditLog(store), clock, passes_on=True)
+        self._trail = AuditTrail(AuditLog(store), clock, forwards=True)
         self._server = open_server(config, bans, clock, ids, self.metrics, self._trail)
         name = federation_dns_name(config.trust_domain)
         self._forwarding = Forwarder(
@@ -284,7 +284,9 @@ class _Standby:
         self._renewal: Renewal | None = None
         if authority is not None:
             rng = random.Random(ids.token_hex(16))
-            self._renewal = self_renewal(identity, authority, clock, rng, self._server.clock_holds)
+            self._renewal = self_renewal(
+                identity, authority, clock, rng, self._server.is_clock_trusted
+            )
 
     async def start(self) -> dict[str, object]:
         """Start listening and return the addresses and ports in use."""

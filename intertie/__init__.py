@@ -1,7 +1,6 @@
-"""Intertie: a federation of computing power.
+"""Intertie: a federation of compute pools.
 
-This is the public import surface. It loads nothing heavy: `import intertie` must not import grpc,
-so names of the SDK are resolved on first use (PEP 562).
+The SDK names are imported on first use (PEP 562), so `import intertie` does not load gRPC.
 """
 
 from importlib import import_module

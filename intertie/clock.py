@@ -1,6 +1,6 @@
-"""The only place that reads clocks and makes random identifiers.
+"""The system clock and random IDs.
 
-Ruff bans the functions used here everywhere else, so that simulated time and seeds reach all code.
+Ruff bans these functions in all other modules, so that the simulator controls time and randomness.
 """
 
 import os
@@ -13,11 +13,11 @@ from pathlib import Path
 from intertie.ports import Now
 
 _VARIANTS = {digit: "89ab"[int(digit, 16) & 3] for digit in "0123456789abcdef"}
-_DRAWN_AT_ONCE = 256
-"""Tails of ids drawn in one call of the system: each call costs more than all else of an id."""
+_POOL_SIZE = 256
+"""Random ID suffixes generated per system call. The call costs more than the rest of an ID."""
 _DIGITS = 20
-_drawn: deque[str] = deque()
-os.register_at_fork(after_in_child=_drawn.clear)  # or parent and child would make the same ids
+_pool: deque[str] = deque()
+os.register_at_fork(after_in_child=_pool.clear)  # or a child would repeat its parent's IDs
 
 
 class SystemClock:
@@ -40,28 +40,28 @@ class SystemClock:
 
 
 class SystemIds:
-    """Identifiers from the operating system's generator."""
+    """Generates IDs with the operating system's random number generator."""
 
     def uuid7(self) -> str:
-        """A UUIDv7 (RFC 9562 section 5.7) with 62 random bits.
+        """Return a UUIDv7 (RFC 9562 section 5.7) with 62 random bits.
 
-        It has 12 bits for fractions of a millisecond (section 6.2, method 3), so that the tasks of
-        a batch are listed in the order of their creation.
+        It has 12 bits of sub-millisecond time (section 6.2, method 3), so that the tasks of a batch
+        are listed in creation order.
         """
         try:
-            drawn = _drawn.pop()  # one step, so two threads never get the same
+            suffix = _pool.pop()  # atomic, so two threads never get the same suffix
         except IndexError:
-            drawn = _draw()
-        when, variant = f"{(time.time_ns() << 12) // 1_000_000:015x}", _VARIANTS[drawn[0]]
-        return f"{when[:8]}-{when[8:12]}-7{when[12:]}-{variant}{drawn[4:7]}-{drawn[7:19]}"
+            suffix = _refill_pool()
+        when, variant = f"{(time.time_ns() << 12) // 1_000_000:015x}", _VARIANTS[suffix[0]]
+        return f"{when[:8]}-{when[8:12]}-7{when[12:]}-{variant}{suffix[4:7]}-{suffix[7:19]}"
 
     def token_hex(self, n_bytes: int) -> str:
-        """Unpredictable bytes as hex."""
+        """Return cryptographically random bytes as hex."""
         return secrets.token_hex(n_bytes)
 
 
-def _draw() -> str:
-    digits = secrets.token_hex(_DRAWN_AT_ONCE * _DIGITS // 2)
+def _refill_pool() -> str:
+    digits = secrets.token_hex(_POOL_SIZE * _DIGITS // 2)
     tails = [digits[i : i + _DIGITS] for i in range(0, len(digits), _DIGITS)]
-    _drawn.extend(tails[1:])
+    _pool.extend(tails[1:])
     return tails[0]

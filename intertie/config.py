@@ -1,8 +1,7 @@
-"""Configuration of a process: TOML file < environment < flags, checked once at start.
+"""Load a service's configuration. Flags override the environment, which overrides the TOML file.
 
-A service declares one `Settings` class: every field with its unit, default and meaning. Unknown
-keys are errors that name the nearest key; all faults are told at once, as CONFIG_INVALID. Must not
-know any service, nor decide what a value means.
+Each service declares a `Settings` class. All validation errors are reported together as
+CONFIG_INVALID, and an unknown key gets a suggestion.
 """
 
 import difflib
@@ -30,7 +29,7 @@ from intertie.errors import FieldViolation, IntertieError, Reason, error
 from intertie.model.units import parse_bytes, parse_millis
 
 NESTED = "__"
-"""Between the parts of a key in the environment: INTERTIE_FEDERATION_TIMING__LEASE."""
+"""Separates the parts of a key in an environment variable: INTERTIE_FEDERATION_TIMING__LEASE."""
 
 
 def _reader(parse: Any) -> BeforeValidator:  # noqa: ANN401 - any of the parsers of units
@@ -39,77 +38,79 @@ def _reader(parse: Any) -> BeforeValidator:  # noqa: ANN401 - any of the parsers
             return value
         try:
             return parse(value)
-        except IntertieError as fault:
-            raise ValueError(fault.fields[0].description) from None
+        except IntertieError as exc:
+            raise ValueError(exc.fields[0].description) from None
 
     return BeforeValidator(read)
 
 
 Millis = Annotated[int, _reader(parse_millis)]
-"""A duration as people write it (`90s`), in milliseconds."""
+"""A duration such as `90s`, stored in milliseconds."""
 
 Bytes = Annotated[int, _reader(parse_bytes)]
-"""A size as people write it (`4MiB`), in bytes."""
+"""A size such as `4MiB`, stored in bytes."""
 
 
-def of_text(duration: str) -> int:
-    """The milliseconds of a default, written as people write it."""
+def millis(duration: str) -> int:
+    """Convert a duration such as `90s` to milliseconds, for a field's default."""
     return parse_millis(duration)
 
 
 class Section(BaseModel):
-    """A table of the file."""
+    """A table in the configuration file."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
 
 class AuditSection(Section):
-    """The audit log of a service, and the logs of changes that it cites."""
+    """Settings for the audit log and the change logs."""
 
     every: Millis = Field(
-        default=of_text("1h"),
-        ge=of_text("1s"),
-        description="How often the ends of all logs are cited, and told to the other side.",
+        default=millis("1h"),
+        ge=millis("1s"),
+        description="How often log heads are recorded and exchanged with the other service.",
     )
     changes: Millis = Field(
-        default=of_text("100d"),
-        ge=of_text("8d"),
-        description="For how long entries of the logs of changes are kept.",
+        default=millis("100d"),
+        ge=millis("8d"),
+        description="Retention period of the change logs.",
     )
     keep: Millis = Field(
-        default=of_text("400d"),
-        ge=of_text("8d"),
-        description="For how long the audit log is kept; not shorter than `changes`.",
+        default=millis("400d"),
+        ge=millis("8d"),
+        description="Retention period of the audit log; at least as long as `changes`.",
     )
 
     @model_validator(mode="after")
-    def _outlives(self) -> Self:
+    def _check_retention(self) -> Self:
         if self.keep < self.changes:
-            raise ValueError("keep must not be shorter than changes, which it cites")
+            raise ValueError("keep must not be shorter than changes")
         return self
 
 
 class EtcdSection(Section):
-    """Membership. Without endpoints there is no session in etcd; its loss stops no task."""
+    """The connection to etcd. It is optional, and an etcd outage does not stop any task."""
 
     endpoints: tuple[str, ...] = Field(default=(), description="host:port of each etcd member.")
-    ca: Path | None = Field(default=None, description="etcd's own CA, never the federation's.")
-    cert: Path | None = Field(default=None, description="Our client certificate.")
-    key: Path | None = Field(default=None, description="Its key.")
+    ca: Path | None = Field(
+        default=None, description="CA certificate for etcd; never the federation's CA."
+    )
+    cert: Path | None = Field(default=None, description="Client certificate for etcd.")
+    key: Path | None = Field(default=None, description="Private key of the client certificate.")
     ttl_seconds: int = Field(
-        default=10, gt=1, le=86_400, description="How long our session outlives this process."
+        default=10, gt=1, le=86_400, description="TTL of this process's session in etcd."
     )
 
     @model_validator(mode="after")
     def _all_or_none(self) -> Self:
         given = [path is not None for path in (self.ca, self.cert, self.key)]
         if any(given) and not all(given):
-            raise ValueError("ca, cert and key go together")
+            raise ValueError("ca, cert and key must be set together")
         return self
 
 
 class Settings(BaseSettings):
-    """All of a process's configuration, made by `load`. Subclasses set their `env_prefix`."""
+    """Base class for a service's configuration. Subclasses set `env_prefix`."""
 
     model_config = SettingsConfigDict(extra="forbid", frozen=True, env_nested_delimiter=NESTED)
 
@@ -200,16 +201,16 @@ def load(
     flags: Sequence[str] = (),
     environment: Mapping[str, str] | None = None,
 ) -> S:
-    """Read and check a configuration.
+    """Load and validate a configuration.
 
     Args:
-        settings: the class.
-        file: a TOML file; paths in it are taken as they are.
-        flags: `key=value` or `section.key=value`, the strongest source.
-        environment: the process's own if absent.
+        settings: The configuration class.
+        file: A TOML file. Relative paths in it are not resolved against its location.
+        flags: Overrides in the form `key=value` or `section.key=value`.
+        environment: Defaults to `os.environ`.
 
     Raises:
-        IntertieError: CONFIG_INVALID with every fault.
+        IntertieError: CONFIG_INVALID, listing every error.
     """
     environment = os.environ if environment is None else environment
     prefix = str(settings.model_config.get("env_prefix", ""))
@@ -220,8 +221,8 @@ def load(
         _merge(merged, _from_flag(flag))
     try:
         return settings.model_validate(merged, by_name=True)
-    except ValidationError as faults:
-        raise _told(settings, faults, file) from None
+    except ValidationError as exc:
+        raise _validation_error(settings, exc, file) from None
 
 
 def _from_environment(settings: type[Settings], environment: Mapping[str, str]) -> dict[str, Any]:
@@ -236,13 +237,13 @@ def _read_toml(file: Path) -> dict[str, Any]:
     except OSError as problem:
         raise _invalid(f"{file} cannot be read: {problem.strerror}.", "Check the path.") from None
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as problem:
-        raise _invalid(f"{file} is no TOML: {problem}.", "Mend the line that it names.") from None
+        raise _invalid(f"{file} is not valid TOML: {problem}.", "Fix that line.") from None
 
 
 def _from_flag(flag: str) -> dict[str, Any]:
     key, equals, text = flag.partition("=")
     if not equals or not key:
-        raise _invalid(f"{flag[:80]!r} is not KEY=VALUE.", "Write timing.lease=20s for instance.")
+        raise _invalid(f"{flag[:80]!r} is not KEY=VALUE.", "For example: timing.lease=20s.")
     try:
         value: Any = tomllib.loads(f"v = {text}")["v"]
     except tomllib.TOMLDecodeError:
@@ -253,11 +254,11 @@ def _from_flag(flag: str) -> dict[str, Any]:
     return value
 
 
-def _merge(into: dict[str, Any], stronger: Mapping[str, Any]) -> None:
-    for key, value in stronger.items():
-        weaker = into.get(key)
-        if isinstance(weaker, dict) and isinstance(value, Mapping):
-            _merge(weaker, value)
+def _merge(into: dict[str, Any], overrides: Mapping[str, Any]) -> None:
+    for key, value in overrides.items():
+        existing = into.get(key)
+        if isinstance(existing, dict) and isinstance(value, Mapping):
+            _merge(existing, value)
         else:
             into[key] = value
 
@@ -268,26 +269,30 @@ def _refuse_unknown_variables(
     known = {f"{prefix}{key}".upper() for key in _keys(settings, NESTED)}
     for name in sorted(environment):
         if name.startswith(prefix.upper()) and name not in known:
-            raise _invalid(f"{name} is no setting{_nearest(name, known)}.", "Correct or unset it.")
+            raise _invalid(
+                f"{name} is not a known setting{_nearest(name, known)}.", "Correct or unset it."
+            )
 
 
-def _keys(model: type[BaseModel], joint: str, before: str = "") -> Iterable[str]:
+def _keys(model: type[BaseModel], separator: str, prefix: str = "") -> Iterable[str]:
     for name, field in model.model_fields.items():
-        yield before + name
+        yield prefix + name
         inner = field.annotation
         if isinstance(inner, type) and issubclass(inner, BaseModel):
-            yield from _keys(inner, joint, before + name + joint)
+            yield from _keys(inner, separator, prefix + name + separator)
 
 
-def _told(settings: type[Settings], faults: ValidationError, file: Path | None) -> IntertieError:
+def _validation_error(
+    settings: type[Settings], exc: ValidationError, file: Path | None
+) -> IntertieError:
     known = list(_keys(settings, "."))
     fields: list[FieldViolation] = []
-    for fault in faults.errors(include_url=False, include_context=False):
-        key = ".".join(str(part) for part in fault["loc"])
-        if fault["type"] == "extra_forbidden":
-            fields.append(FieldViolation(key, f"is no setting{_nearest(key, known)}"))
+    for detail in exc.errors(include_url=False, include_context=False):
+        key = ".".join(str(part) for part in detail["loc"])
+        if detail["type"] == "extra_forbidden":
+            fields.append(FieldViolation(key, f"is not a known setting{_nearest(key, known)}"))
         else:
-            text = fault["msg"].removeprefix("Value error, ")
+            text = detail["msg"].removeprefix("Value error, ")
             fields.append(FieldViolation(key, text[:1].lower() + text[1:]))
     message = "; ".join(f"{f.field}: {f.description}" if f.field else f.description for f in fields)
     where = f"{file}: " if file is not None else ""

@@ -1,9 +1,9 @@
-"""The error catalogue: what can go wrong, whose fault it is, and how it is told.
+"""The error catalogue: each reason with its gRPC code, CLI exit code and source.
 
-One table from reason to gRPC code, CLI exit code and blame. A test pins catalogue = enum = docs.
-Blame is a type: `CallerError` (fix the request), `PeerError` (another process broke the protocol),
-`InfrastructureError` (try again, or repair the machine). Our own bugs are assertions, never in this
-file. Pure: codes are named by text, `intertie.transport` turns them into gRPC.
+The source determines the exception class: `CallerError` (fix the request), `PeerError` (another
+process violated the protocol) or `InfrastructureError` (retry, or repair the machine). Bugs are
+reported with assertions instead. gRPC codes are plain strings here; `intertie.transport` converts
+them.
 """
 
 from collections.abc import Mapping, Sequence
@@ -11,11 +11,11 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 DOMAIN = "intertie"
-"""`domain` of google.rpc.ErrorInfo in every error of Intertie."""
+"""The `domain` of google.rpc.ErrorInfo in all Intertie errors."""
 
 
 class Reason(StrEnum):
-    """Machine-readable reasons (`ErrorInfo.reason`). Never renamed, never reused."""
+    """Machine-readable error reasons (`ErrorInfo.reason`). Clients depend on these names."""
 
     INVALID_FIELD = "INVALID_FIELD"
     UNKNOWN_FIELD = "UNKNOWN_FIELD"
@@ -66,7 +66,7 @@ class Reason(StrEnum):
 
 
 class Exit:
-    """Exit codes of the command line (contract.md)."""
+    """Exit codes of the CLI and the services."""
 
     OK = 0
     ERROR = 1
@@ -83,16 +83,16 @@ class Exit:
 
 
 class ErrorSource(StrEnum):
-    """Who must act for the error to go away."""
+    """The party that must act to resolve an error."""
 
     CALLER = "caller"
     PEER = "peer"
-    INFRASTRUCTURE = "world"
+    INFRASTRUCTURE = "infrastructure"
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One line of the catalogue."""
+    """The catalogue entry of one reason."""
 
     code: str
     exit: int
@@ -105,32 +105,35 @@ _ARG, _PRE = "INVALID_ARGUMENT", "FAILED_PRECONDITION"
 
 CATALOGUE: Mapping[Reason, Entry] = {
     Reason.INVALID_FIELD: Entry(_ARG, Exit.USAGE, _C, "A field has a value that is not allowed."),
-    Reason.UNKNOWN_FIELD: Entry(_ARG, Exit.USAGE, _C, "A field does not exist; nearest is named."),
-    Reason.SPEC_CONTRADICTION: Entry(_ARG, Exit.USAGE, _C, "Fields of a spec exclude each other."),
-    Reason.TOO_LARGE: Entry(_ARG, Exit.USAGE, _C, "A value or message is over its limit."),
+    Reason.UNKNOWN_FIELD: Entry(_ARG, Exit.USAGE, _C, "A field name is unknown."),
+    Reason.SPEC_CONTRADICTION: Entry(_ARG, Exit.USAGE, _C, "Fields of a spec conflict."),
+    Reason.TOO_LARGE: Entry(_ARG, Exit.USAGE, _C, "A value or message exceeds its limit."),
     Reason.REQUEST_ID_REUSED: Entry(
-        "ALREADY_EXISTS", Exit.CONFLICT, _C, "The request_id was used with another payload."
+        "ALREADY_EXISTS",
+        Exit.CONFLICT,
+        _C,
+        "The request_id was already used with a different payload.",
     ),
     Reason.TOKEN_INVALID: Entry(
-        _ARG, Exit.USAGE, _C, "A page or watch token was altered or made for other arguments."
+        _ARG, Exit.USAGE, _C, "A page or watch token was altered or issued for other arguments."
     ),
-    Reason.NOT_FOUND: Entry("NOT_FOUND", Exit.NOT_FOUND, _C, "There is no such resource."),
-    Reason.ALREADY_EXISTS: Entry("ALREADY_EXISTS", Exit.CONFLICT, _C, "The name is taken."),
+    Reason.NOT_FOUND: Entry("NOT_FOUND", Exit.NOT_FOUND, _C, "The resource does not exist."),
+    Reason.ALREADY_EXISTS: Entry("ALREADY_EXISTS", Exit.CONFLICT, _C, "The name is in use."),
     Reason.NO_MATCHING_REGION: Entry(
-        _PRE, Exit.REFUSED, _C, "No region could ever run this (asked for by fail_if_unmatched)."
+        _PRE, Exit.REFUSED, _C, "No region can ever run the task, and fail_if_unmatched is set."
     ),
-    Reason.WRONG_STATE: Entry(_PRE, Exit.CONFLICT, _C, "The resource's state does not allow it."),
-    Reason.ETAG_MISMATCH: Entry("ABORTED", Exit.CONFLICT, _C, "The resource changed meanwhile."),
-    Reason.RESIDENCY_VIOLATION: Entry(_PRE, Exit.REFUSED, _C, "Data may not go there."),
+    Reason.WRONG_STATE: Entry(_PRE, Exit.CONFLICT, _C, "Not allowed in the current state."),
+    Reason.ETAG_MISMATCH: Entry("ABORTED", Exit.CONFLICT, _C, "The resource has changed."),
+    Reason.RESIDENCY_VIOLATION: Entry(_PRE, Exit.REFUSED, _C, "A residency policy forbids this."),
     Reason.STALE_TOKEN: Entry(_PRE, Exit.CONFLICT, _P, "A newer run replaced this one."),
-    Reason.GRANT_INVALID: Entry(_PRE, Exit.REFUSED, _P, "The federation's grant does not hold."),
-    Reason.NOT_LENT: Entry(_PRE, Exit.REFUSED, _P, "The region does not lend this."),
+    Reason.GRANT_INVALID: Entry(_PRE, Exit.REFUSED, _P, "The federation's grant is invalid."),
+    Reason.NOT_LENT: Entry(_PRE, Exit.REFUSED, _P, "The region does not lend these resources."),
     Reason.UNAUTHENTICATED: Entry("UNAUTHENTICATED", Exit.DENIED, _C, "No client certificate."),
     Reason.IDENTITY_INVALID: Entry(
-        "UNAUTHENTICATED", Exit.DENIED, _C, "The certificate is no valid SPIFFE identity."
+        "UNAUTHENTICATED", Exit.DENIED, _C, "The certificate is not a valid SPIFFE identity."
     ),
     Reason.CERTIFICATE_EXPIRED: Entry(
-        "UNAUTHENTICATED", Exit.DENIED, _C, "The certificate is not valid now."
+        "UNAUTHENTICATED", Exit.DENIED, _C, "The certificate has expired."
     ),
     Reason.CLOCK_SKEW: Entry(
         "UNAUTHENTICATED", Exit.DENIED, _C, "The two clocks are over 10 minutes apart."
@@ -142,19 +145,21 @@ CATALOGUE: Mapping[Reason, Entry] = {
         "The join token is unknown, used or expired.",
     ),
     Reason.JOIN_REJECTED: Entry(
-        "FAILED_PRECONDITION", Exit.REFUSED, _C, "An administrator refused the request to join."
+        "FAILED_PRECONDITION", Exit.REFUSED, _C, "An administrator rejected the join request."
     ),
     Reason.BANNED: Entry("PERMISSION_DENIED", Exit.DENIED, _C, "The identity is banned."),
-    Reason.PERMISSION_DENIED: Entry("PERMISSION_DENIED", Exit.DENIED, _C, "The role may not."),
+    Reason.PERMISSION_DENIED: Entry(
+        "PERMISSION_DENIED", Exit.DENIED, _C, "The caller lacks permission."
+    ),
     Reason.SESSION_TAKEN: Entry(
         _PRE, Exit.CONFLICT, _P, "Another live process has this region's or node's identity."
     ),
-    Reason.VERSION_UNSUPPORTED: Entry(_PRE, Exit.ERROR, _P, "The versions do not interoperate."),
+    Reason.VERSION_UNSUPPORTED: Entry(_PRE, Exit.ERROR, _P, "The versions are incompatible."),
     Reason.RATE_LIMITED: Entry("RESOURCE_EXHAUSTED", Exit.UNAVAILABLE, _C, "Too many calls."),
-    Reason.QUOTA_EXCEEDED: Entry("RESOURCE_EXHAUSTED", Exit.REFUSED, _C, "A quota is used up."),
-    Reason.DIGEST_MISMATCH: Entry(_ARG, Exit.ERROR, _C, "Bytes do not have the digest named."),
+    Reason.QUOTA_EXCEEDED: Entry("RESOURCE_EXHAUSTED", Exit.REFUSED, _C, "A quota is exhausted."),
+    Reason.DIGEST_MISMATCH: Entry(_ARG, Exit.ERROR, _C, "The content does not match its digest."),
     Reason.OFFSET_MISMATCH: Entry(
-        "OUT_OF_RANGE", Exit.ERROR, _C, "An upload or read is at another offset."
+        "OUT_OF_RANGE", Exit.ERROR, _C, "An upload or read has the wrong offset."
     ),
     Reason.REGION_UNREACHABLE: Entry(
         "UNAVAILABLE", Exit.UNAVAILABLE, _W, "The region cannot be reached now."
@@ -163,59 +168,63 @@ CATALOGUE: Mapping[Reason, Entry] = {
         "UNAVAILABLE", Exit.UNAVAILABLE, _W, "The node cannot be reached now."
     ),
     Reason.STORE_UNAVAILABLE: Entry(
-        "UNAVAILABLE", Exit.UNAVAILABLE, _W, "The store did not confirm; retry with the same id."
+        "UNAVAILABLE",
+        Exit.UNAVAILABLE,
+        _W,
+        "The store did not confirm the change; retry with the same request_id.",
     ),
     Reason.STORE_BEHIND: Entry(
-        _PRE, Exit.REFUSED, _W, "The store is older than what was given out; it only reads."
+        _PRE, Exit.REFUSED, _W, "The store has lost acknowledged changes and is read-only."
     ),
-    Reason.NOT_LEADER: Entry(
-        "UNAVAILABLE", Exit.UNAVAILABLE, _W, "Another replica owns the shard."
-    ),
+    Reason.NOT_LEADER: Entry("UNAVAILABLE", Exit.UNAVAILABLE, _W, "Another replica is the leader."),
     Reason.STREAM_EXPIRED: Entry(
-        "UNAVAILABLE", Exit.UNAVAILABLE, _W, "A stream outlived the certificate that opened it."
+        "UNAVAILABLE", Exit.UNAVAILABLE, _W, "The certificate that opened the stream has expired."
     ),
     Reason.SHUTTING_DOWN: Entry("UNAVAILABLE", Exit.UNAVAILABLE, _W, "The process is stopping."),
     Reason.UNREACHABLE: Entry("UNAVAILABLE", Exit.UNAVAILABLE, _W, "The server is unreachable."),
     Reason.DEADLINE_EXCEEDED: Entry(
-        "DEADLINE_EXCEEDED", Exit.UNAVAILABLE, _W, "The call did not end in time."
+        "DEADLINE_EXCEEDED", Exit.UNAVAILABLE, _W, "The call timed out."
     ),
     Reason.NOT_COSIGNED: Entry(
-        _PRE, Exit.REFUSED, _W, "The record is not under a cosigned log checkpoint yet."
+        _PRE, Exit.REFUSED, _W, "No cosigned log checkpoint covers the record yet."
     ),
-    Reason.LOG_FORK: Entry("DATA_LOSS", Exit.ERROR, _P, "A log shows two different histories."),
+    Reason.LOG_FORK: Entry("DATA_LOSS", Exit.ERROR, _P, "A log has two conflicting histories."),
     Reason.LOG_CHANGED: Entry(
-        "DATA_LOSS", Exit.ERROR, _W, "The federation's copy of a log is not what was cosigned."
+        "DATA_LOSS",
+        Exit.ERROR,
+        _W,
+        "The federation's copy of a log differs from what was cosigned.",
     ),
-    Reason.CONFIG_INVALID: Entry(_ARG, Exit.USAGE, _C, "The configuration is not usable."),
+    Reason.CONFIG_INVALID: Entry(_ARG, Exit.USAGE, _C, "The configuration is invalid."),
     Reason.STATE_DIR_NEWER: Entry(
         _PRE, Exit.ERROR, _C, "The state was written by a newer version."
     ),
     Reason.STATE_DIR_IN_USE: Entry(
         _PRE, Exit.CONFLICT, _C, "Another process uses the state directory."
     ),
-    Reason.PORT_IN_USE: Entry(_PRE, Exit.CONFLICT, _C, "The port is taken."),
-    Reason.INTERNAL: Entry("INTERNAL", Exit.ERROR, _W, "A fault of Intertie itself."),
+    Reason.PORT_IN_USE: Entry(_PRE, Exit.CONFLICT, _C, "The port is in use."),
+    Reason.INTERNAL: Entry("INTERNAL", Exit.ERROR, _W, "An internal error in Intertie."),
 }
 
 
 @dataclass(frozen=True, slots=True)
 class FieldViolation:
-    """One field at fault: its path (`resources.cpu`, `data[2].uri`) and what is wrong with it."""
+    """An invalid field: its path (`resources.cpu`, `data[2].uri`) and a description."""
 
     field: str
     description: str
 
 
 class IntertieError(Exception):
-    """An error that is told to somebody.
+    """An error that is reported to a user or a peer. Create it with `error`.
 
     Args:
-        reason: the line of the catalogue.
-        message: one sentence that names the thing at fault.
-        remedy: what to do about it, as an imperative sentence.
-        fields: fields at fault, for google.rpc.BadRequest.
-        metadata: machine-readable facts, for google.rpc.ErrorInfo.
-        retry_after_ms: when a retry makes sense, for google.rpc.RetryInfo.
+        reason: The machine-readable reason.
+        message: One sentence that names what is wrong.
+        remedy: What to do about it, as an imperative sentence.
+        fields: The invalid fields, for google.rpc.BadRequest.
+        metadata: Machine-readable details, for google.rpc.ErrorInfo.
+        retry_after_ms: The delay before a retry, for google.rpc.RetryInfo.
     """
 
     def __init__(
@@ -238,20 +247,20 @@ class IntertieError(Exception):
 
     @property
     def entry(self) -> Entry:
-        """The line of the catalogue."""
+        """The catalogue entry of this error's reason."""
         return CATALOGUE[self.reason]
 
 
 class CallerError(IntertieError):
-    """The request is at fault; the same request will fail again."""
+    """The request is invalid or not allowed. Repeating it unchanged will not help."""
 
 
 class PeerError(IntertieError):
-    """Another process broke the protocol or acts on an old right."""
+    """Another process violated the protocol or used stale credentials."""
 
 
 class InfrastructureError(IntertieError):
-    """Something is broken or away for now; the same request may work later."""
+    """A dependency is broken or unavailable. The same request may succeed later."""
 
 
 _TYPES: Mapping[ErrorSource, type[IntertieError]] = {
@@ -270,7 +279,7 @@ def error(
     metadata: Mapping[str, str] | None = None,
     retry_after_ms: int | None = None,
 ) -> IntertieError:
-    """Make an error of the type that the catalogue's blame asks for."""
+    """Create an `IntertieError` of the subclass that matches the reason's source."""
     return _TYPES[CATALOGUE[reason].source](
         reason,
         message,
@@ -282,7 +291,7 @@ def error(
 
 
 def invalid(field: str, description: str, *, remedy: str = "") -> IntertieError:
-    """INVALID_FIELD for one field path."""
+    """Return an INVALID_FIELD error for one field."""
     return error(
         Reason.INVALID_FIELD,
         f"{field}: {description}",

@@ -1,8 +1,7 @@
-"""The ports between pure code and the world: small protocols, no implementation.
+"""Interfaces between pure code and the outside world: clock, IDs and storage.
 
-Imports nothing of Intertie and nothing that does I/O, so that pure code may name what it is given.
-Implementations: `intertie.clock`, `intertie.store`, and the fakes in `tests.support`. Each port
-has at least two and one contract suite in `tests/contract` that runs over all of them.
+The implementations are in `intertie.clock` and `intertie.store`. The tests in `tests/contract` run
+against all implementations of an interface.
 """
 
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -15,10 +14,10 @@ NS_PER_S = 1_000_000_000
 
 
 class Now(Value, frozen=True):
-    """One reading of both clocks.
+    """The current time on both clocks.
 
-    `boot_ns` counts on CLOCK_BOOTTIME (nanoseconds, suspend included) and only compares within one
-    `boot_id`; every lease and deadline is decided on it. `utc_ms` is for people and records only.
+    `boot_ns` is CLOCK_BOOTTIME, which includes suspend and is comparable only within one `boot_id`.
+    All leases and deadlines use it. `utc_ms` is for display and records.
     """
 
     boot_ns: int
@@ -27,7 +26,7 @@ class Now(Value, frozen=True):
 
 
 class Clock(Protocol):
-    """Reads the time. The only way in which Intertie learns what time it is."""
+    """The source of time. All code reads the time through this interface."""
 
     def now(self) -> Now:
         """Return both clocks, read together."""
@@ -35,7 +34,7 @@ class Clock(Protocol):
 
 
 class IdSource(Protocol):
-    """Makes identifiers and secrets."""
+    """The source of identifiers and secrets."""
 
     def uuid7(self) -> str:
         """Return a UUIDv7 (RFC 9562) in its canonical text form."""
@@ -47,11 +46,11 @@ class IdSource(Protocol):
 
 
 class Put(Value, frozen=True):
-    """Write one row: the whole new state of one entity.
+    """Insert or replace one row.
 
-    `scope` and `ord` are what lists are read by (a project and a time-sorted id, for instance); a
-    row with an empty `ord` is in no list and costs no index entry. Pages go by `ord`, so it must be
-    unique in a kind and scope. `body` is opaque to the store.
+    Rows are listed by `scope` and sorted by `ord`, such as a project and a time-ordered ID. `ord`
+    must be unique within a kind and scope, because pagination uses it. A row with an empty `ord` is
+    not listed or indexed. `body` is opaque to the store.
     """
 
     kind: str
@@ -69,7 +68,7 @@ class Delete(Value, frozen=True):
 
 
 class Event(Value, frozen=True):
-    """One entry of a shard's change log; its dense number is given at commit."""
+    """An entry for a shard's change log. The commit assigns its sequence number."""
 
     key: str
     scope: str
@@ -77,9 +76,9 @@ class Event(Value, frozen=True):
 
 
 class Claim(Value, frozen=True):
-    """Reserve a unique name (a request_id, a rid) in the same transaction as its effect.
+    """Reserve a unique name, such as a request_id, in the same transaction as its changes.
 
-    `digest` is what the name stands for (a payload hash); `result` is what a replay answers with.
+    `digest` is the hash of the request's payload. `result` is returned if the request is repeated.
     """
 
     space: str
@@ -93,11 +92,11 @@ Change = Put | Delete | Claim
 
 
 class ShardCommit(Value, frozen=True):
-    """All that one shard changes in one transaction.
+    """The changes to one shard in one transaction.
 
-    `first_seq` is the number of `events[0]`; it must be the shard's last number + 1, else the store
-    raises `FencedError`: somebody else wrote. Without events it is not looked at. `epoch` must be
-    the shard's epoch in the store; a shard that nobody ever acquired accepts none.
+    `epoch` must equal the shard's current epoch, so the shard must have been acquired. If there are
+    events, `first_seq` is the sequence number of the first and must follow the shard's last one.
+    Otherwise the store raises `FencedError`.
     """
 
     shard: int
@@ -119,9 +118,9 @@ class Row(Value, frozen=True):
 
 
 class StoredEvent(Value, frozen=True):
-    """A change of a shard as read back, with its dense number (from 1).
+    """A stored change log entry. Sequence numbers start at 1 and have no gaps.
 
-    `link` chains it to those before it (`intertie.audit.chain`), where the store does that.
+    `link` is its hash chain link (`intertie.audit.chain`), if the store is chained.
     """
 
     shard: int
@@ -133,7 +132,7 @@ class StoredEvent(Value, frozen=True):
 
 
 class ShardHead(Value, frozen=True):
-    """What a new owner must know of a shard: its epoch (after the bump) and its last number."""
+    """A shard's current epoch and last sequence number."""
 
     shard: int
     epoch: int
@@ -141,51 +140,55 @@ class ShardHead(Value, frozen=True):
 
 
 class FencedError(Exception):
-    """The shard is owned by somebody else now: drop the in-memory core, it may be stale."""
+    """Another process now owns the shard. The in-memory core may be stale and must be discarded."""
 
 
 class StoreUnavailableError(Exception):
-    """The store did not answer or refused (full disk, lost connection).
+    """The store failed or did not respond, for example with a full disk or a lost connection.
 
-    The commit may or may not have been applied: the outcome is unknown until the store is read.
+    The commit may or may not have been applied. Read the store to find out.
     """
 
 
 class Store(Protocol):
-    """Durable rows, change logs and unique names, by shard.
+    """Durable storage for rows, change logs and unique names, divided into shards.
 
-    A commit is atomic over all the shards in it and durable when it returns.
+    A commit is atomic across all its shards, and durable when it returns.
     """
 
-    async def acquire(self, shard: int, held: int = 0) -> ShardHead:
-        """Bump the shard's epoch and return its head; whoever held it before is fenced.
+    async def acquire(self, shard: int, expected_epoch: int = 0) -> ShardHead:
+        """Increment the shard's epoch, which fences the previous owner, and return the new head.
 
-        With `held`, only if the shard still is at that epoch, else FencedError: so an owner that
-        takes its shard again does not take it from its successor.
+        Args:
+            shard: The shard to acquire.
+            expected_epoch: If not 0, raise FencedError unless the shard has this epoch. This keeps
+                a former owner from taking the shard back from its successor.
         """
         ...
 
     async def commit(self, commits: Sequence[ShardCommit]) -> None:
-        """Apply all, or none. Raises FencedError, ConflictError, StoreUnavailableError.
+        """Apply all commits atomically. If a row changes several times, the last change wins.
 
-        Every fence is checked first, then the claims in order (the first that is taken is told,
-        one made earlier in the same commit counts), then the changes; a row's last change wins.
+        Raises:
+            FencedError: An epoch or sequence number is stale. This is checked first.
+            ConflictError: A claim exists or is repeated. The first conflict is reported.
+            StoreUnavailableError: The outcome is unknown.
         """
         ...
 
     async def get(self, shard: int, kind: str, key: str) -> bytes | None:
-        """Return the committed body of a row."""
+        """Return the committed body of a row, or None."""
         ...
 
     def scan(self, shard: int, kind: str) -> AsyncIterator[Row]:
-        """All rows of one kind in a shard, in key order.
+        """Yield all rows of one kind in a shard, in key order.
 
-        No snapshot: a row that is written meanwhile may appear as before or after.
+        This is not a snapshot: a row that changes during the scan may have either value.
         """
         ...
 
     async def count_rows(self, kinds: tuple[str, str], scope: str) -> int:
-        """How many rows `list_rows` has of two kinds together, read at one instant."""
+        """Count the listed rows of two kinds in a scope, in one consistent read."""
         ...
 
     async def list_rows(
@@ -198,41 +201,41 @@ class Store(Protocol):
         limit: int,
         descending: bool = False,
     ) -> Sequence[Row]:
-        """Rows of a scope over all shards in the order of `ord`, strictly between the bounds."""
+        """List a scope's rows across all shards, sorted by `ord`. Both bounds are exclusive."""
         ...
 
     async def events(
         self, shard: int, after: int, *, limit: int, key: str | None = None
     ) -> Sequence[StoredEvent]:
-        """Changes of a shard with a number above `after`, in order; of one key if given."""
+        """Return a shard's log entries after a sequence number, optionally for one key."""
         ...
 
     async def last_seq(self, shard: int) -> int:
-        """The number of the last committed change of a shard, 0 if none."""
+        """Return the sequence number of a shard's last log entry, or 0 if it has none."""
         ...
 
     async def claims(self, names: Sequence[tuple[str, str]]) -> Mapping[tuple[str, str], Claim]:
-        """The claims that stand under these (space, name) pairs; absent ones are left out."""
+        """Return the existing claims among these (space, name) pairs."""
         ...
 
-    async def forget_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
-        """Drop claims made before an instant (retention); returns how many."""
+    async def purge_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
+        """Delete claims older than the given time, oldest first. Return their number."""
         ...
 
-    async def forget_events(self, shard: int, through: int, *, limit: int) -> int:
-        """Drop changes up to a number (retention), the oldest first; returns how many.
+    async def purge_events(self, shard: int, through: int, *, limit: int) -> int:
+        """Delete log entries up to sequence number `through`, oldest first. Return their number.
 
-        The newest change of a shard always stays: the next one is chained to it.
+        A shard's newest entry is always kept, because the next entry is chained to it.
         """
         ...
 
     async def close(self) -> None:
-        """Release everything; idempotent."""
+        """Release all resources. Idempotent."""
         ...
 
 
 class ConflictError(Exception):
-    """A unique name is taken already. `claim` is the one that stands."""
+    """A unique name is already reserved. `claim` is the existing claim."""
 
     def __init__(self, claim: Claim) -> None:
         super().__init__(f"{claim.space}/{claim.name} is taken")

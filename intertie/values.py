@@ -1,10 +1,7 @@
-"""Values: what is decided on, sent and stored. Frozen, compared by their fields, made in C.
+"""The base class for immutable data: events, effects, messages and stored rows.
 
-Every event, effect and message is one, thousands a second. `msgspec` makes and changes them in a
-tenth of the time that frozen dataclasses take, and writes them as JSON by itself. What holds
-sockets, files or other parts of a process is no value: it stays a class of its own.
-
-Imports nothing of Intertie.
+A service creates thousands of these per second. msgspec structs are about ten times faster to
+create and copy than frozen dataclasses, and msgspec can encode them as JSON.
 """
 
 from typing import Any
@@ -16,22 +13,22 @@ from msgspec.structs import replace as changed
 
 
 class Value(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """The base of all values. A subclass says `frozen=True` again: type checkers want it.
+    """An immutable struct. Subclasses must repeat `frozen=True` for type checkers.
 
-    Plain data that never changes is part of no cycle, so the collector of cycles passes over it.
-    One that holds an exception or a function says `gc=True`: frames may lead back to it.
+    Plain immutable data cannot form reference cycles, so the garbage collector does not track it. A
+    subclass that holds an exception or a function must set `gc=True`.
     """
 
 
 def is_value(hint: object) -> bool:
-    """Whether a type hint is a class of values."""
+    """Return whether a type hint is a subclass of `Value`."""
     return isinstance(hint, type) and issubclass(hint, Value)
 
 
 def fallback(field: FieldInfo) -> Any:  # noqa: ANN401 - the default of any field
-    """What a field has that nobody sets; NODEFAULT if it must be given."""
-    made = field.default_factory
-    return field.default if made is msgspec.NODEFAULT else made()
+    """Return a field's default value, or NODEFAULT if the field is required."""
+    factory = field.default_factory
+    return field.default if factory is msgspec.NODEFAULT else factory()
 
 
 __all__ = ["Value", "changed", "fallback", "field", "fields", "is_value"]

@@ -8,7 +8,7 @@ import asyncio
 import random
 from collections.abc import Iterable, Sequence
 
-from intertie.audit.trail import Trail
+from intertie.audit.trail import AuditTrail
 from intertie.audit.wiring import Auditing
 from intertie.blobs.service import BlobServicer, SharedBlobs
 from intertie.blobs.store import BlobStore
@@ -193,7 +193,7 @@ class Application(BaseApplication):
             self.publisher.start()
         self._sweepers = (*make_sweepers(config, commit_loop, blobs, self._clock), auditing)
         for sweeper in self._sweepers:
-            sweeper.start(self._server.clock_holds)
+            sweeper.start(self._server.is_clock_trusted)
         self._telemetry = TelemetryServer(self.metrics.registry, self._is_healthy)
         self.metrics_port = await self._telemetry.start(config.metrics_port, config.metrics_host)
         self.metrics.gauge(BUILD, software(), "regional").set(1)
@@ -315,7 +315,7 @@ class Application(BaseApplication):
                 open_authority, settings.ca_dir, identity, config.region
             )
             self._renewal = self_renewal(
-                identity, authority, self._clock, self._rng, self._server.clock_holds
+                identity, authority, self._clock, self._rng, self._server.is_clock_trusted
             )
             self._renewal.start()
         if settings.listen:
@@ -340,7 +340,7 @@ class Application(BaseApplication):
         blobs: BlobStore,
         keys: Keys,
         channels: Channels,
-        trail: Trail,
+        trail: AuditTrail,
     ) -> None:
         config = self.config
 

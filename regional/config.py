@@ -15,7 +15,7 @@ from intertie.config import (
     Millis,
     Section,
     ServiceSettings,
-    of_text,
+    millis,
 )
 from intertie.errors import IntertieError
 from intertie.metering.dsse import StatementKey
@@ -140,39 +140,39 @@ class TimingSection(Section):
     """Leases, timeouts and intervals. See docs/safety.md."""
 
     agent_lease: Millis = Field(
-        default=of_text("30s"),
+        default=millis("30s"),
         gt=0,
         description="How long a node may keep running `move` tasks after its last lease renewal.",
     )
     heartbeat: Millis = Field(
-        default=of_text("2s"), gt=0, description="Interval between an agent's heartbeats."
+        default=millis("2s"), gt=0, description="Interval between an agent's heartbeats."
     )
     kill: Millis = Field(
-        default=of_text("10s"),
+        default=millis("10s"),
         gt=0,
         description="Maximum time for a node to kill a task and verify that it is dead.",
     )
-    delta: Millis = Field(default=of_text("1s"), ge=0, description="Safety margin added to leases.")
+    delta: Millis = Field(default=millis("1s"), ge=0, description="Safety margin added to leases.")
     drift: float = Field(
         default=1e-3, ge=0, lt=0.1, description="Maximum relative difference between clock rates."
     )
     unknown_after: Millis = Field(
-        default=of_text("6s"),
+        default=millis("6s"),
         gt=0,
         description="Time without messages after which a node is shown as UNKNOWN.",
     )
     summary_interval: Millis = Field(
-        default=of_text("2s"),
+        default=millis("2s"),
         gt=0,
         description="Interval between pool summaries sent to the federation.",
     )
     notice: Millis = Field(
-        default=of_text("10s"),
+        default=millis("10s"),
         ge=0,
         description="Grace period between the stop notice and the kill.",
     )
     gang_hold: Millis = Field(
-        default=of_text("10m"),
+        default=millis("10m"),
         gt=0,
         description=(
             "How long nodes are reserved for a waiting gang. After that, other tasks may use them "
@@ -180,7 +180,7 @@ class TimingSection(Section):
         ),
     )
     hello_timeout: Millis = Field(
-        default=of_text("10s"), gt=0, description="Timeout for the first message of a session."
+        default=millis("10s"), gt=0, description="Timeout for the first message of a session."
     )
 
 
@@ -188,7 +188,7 @@ class LogSection(Section):
     """The metering log."""
 
     batch_delay: Millis = Field(
-        default=of_text("200ms"),
+        default=millis("200ms"),
         ge=0,
         description="How long records are batched for one log checkpoint.",
     )
@@ -196,7 +196,7 @@ class LogSection(Section):
         default=1_000, ge=1, le=1_000, description="Maximum records per transaction."
     )
     heartbeat: Millis = Field(
-        default=of_text("60s"),
+        default=millis("60s"),
         ge=1_000,
         description="Interval between heartbeat records in an idle log.",
     )
@@ -206,20 +206,20 @@ class BlobSection(Section):
     """Retention of blobs that nodes and operators upload."""
 
     upload_timeout: Millis = Field(
-        default=of_text("1d"),
+        default=millis("1d"),
         gt=0,
         description="Idle time after which an unfinished upload is deleted.",
     )
     retention: Millis = Field(
-        default=of_text("14d"),
-        ge=of_text("1d"),
+        default=millis("14d"),
+        ge=millis("1d"),
         description=(
             "How long a blob that no run needs is kept after it was last requested. Logs, outputs "
             "and checkpoints are kept as long as their run."
         ),
     )
     gc_interval: Millis = Field(
-        default=of_text("1h"),
+        default=millis("1h"),
         gt=0,
         description="Interval at which expired blobs and uploads are deleted.",
     )
@@ -229,8 +229,8 @@ class RetentionSection(Section):
     """Retention of finished runs."""
 
     runs: Millis = Field(
-        default=of_text("97d"),
-        ge=of_text("8d"),
+        default=millis("97d"),
+        ge=millis("8d"),
         description=(
             "How long a finished run is kept, with its logs and outputs. The default is a week "
             "longer than the federation keeps tasks, so that every listed task can be read."
@@ -259,10 +259,10 @@ class BeaconSection(Section):
         description="Maximum echoes per second. One host may use a quarter of them.",
     )
     interval: Millis = Field(
-        default=of_text("5s"), ge=100, description="Average interval between probes of each beacon."
+        default=millis("5s"), ge=100, description="Average interval between probes of each beacon."
     )
     timeout: Millis = Field(
-        default=of_text("2s"),
+        default=millis("2s"),
         gt=0,
         le=60_000,
         description="Time after which a probe counts as lost.",
@@ -271,7 +271,7 @@ class BeaconSection(Section):
         default=60, ge=1, le=10_000, description="Number of recent probes used for percentiles."
     )
     max_age: Millis = Field(
-        default=of_text("10m"), gt=0, description="Age after which a probe is discarded."
+        default=millis("10m"), gt=0, description="Age after which a probe is discarded."
     )
     via: dict[str, str] = Field(
         default_factory=dict,

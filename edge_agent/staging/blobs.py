@@ -20,7 +20,7 @@ from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.errors import InfrastructureError, IntertieError, Reason, error
 from intertie.telemetry.logs import logger
-from intertie.transport.rpc_errors import error_from_rpc, told_why
+from intertie.transport.rpc_errors import error_from_rpc, preserve_status
 
 CHUNK_BYTES = 256 << 10
 SMALL_BYTES = 256 << 10
@@ -180,7 +180,7 @@ class RegionBlobs:
     async def _send(self, source: Source, offset: int) -> None:
         """Write the chunks explicitly, because gRPC hides the exceptions of a request iterator."""
         async with self._slots:
-            call: Call = told_why(self._stub().UploadBlob())
+            call: Call = preserve_status(self._stub().UploadBlob())
             try:
                 with suppress(asyncio.InvalidStateError):  # the server replied early
                     async for request in _requests(source, offset):

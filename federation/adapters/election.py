@@ -17,7 +17,7 @@ from intertie.errors import InfrastructureError
 from intertie.etcd.claims import body_of
 from intertie.etcd.errors import SessionTakenError
 from intertie.etcd.port import Membership
-from intertie.etcd.registration import Registration, Standing
+from intertie.etcd.registration import Registration, RegistrationStatus
 from intertie.ports import Clock
 from intertie.telemetry.logs import logger
 
@@ -104,6 +104,6 @@ class LeaderElector:
             raise
         return Won()
 
-    def _on_change(self, state: Standing) -> None:
-        if state is Standing.TAKEN:
+    def _on_change(self, state: RegistrationStatus) -> None:
+        if state is RegistrationStatus.TAKEN:
             self._taken.set()

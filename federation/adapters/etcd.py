@@ -8,7 +8,7 @@ from cryptography import x509
 
 from federation.config import Config
 from intertie.config import EtcdSection
-from intertie.enrollment.session import Session
+from intertie.enrollment.session import ReplicaSession
 from intertie.errors import IntertieError, Reason, error
 from intertie.etcd.channels import Tls, read_tls
 from intertie.etcd.client import EtcdClient
@@ -99,10 +99,10 @@ def start_etcd_session(
     earlier: tuple[str, ...],
     on_taken: Callable[[], None],
     body: bytes = b"",
-) -> Session:
-    """Register this replica in etcd and watch the ban list. See `Session` for the arguments."""
+) -> ReplicaSession:
+    """Register this replica in etcd and watch the ban list. See `ReplicaSession` for the arguments."""
     etcd = config.etcd
-    session = Session(
+    session = ReplicaSession(
         connect_etcd(config),
         clock,
         f"replicas/{config.replica}/session",
@@ -110,9 +110,9 @@ def start_etcd_session(
         bans=bans,
         earlier=earlier,
         ttl_s=etcd.ttl_seconds,
-        taken=on_taken,
+        on_taken=on_taken,
         body=body,
     )
     # A replica that remembers no earlier incarnation may have been restored from a backup.
-    session.start(patiently=not earlier and not config.is_shared)
+    session.start(wait_for_expiry=not earlier and not config.is_shared)
     return session

@@ -9,7 +9,7 @@ from federation.config import Config
 from federation.domain.core import DONE, REQUESTS, SPEC
 from federation.domain.routing.decisions import DECISION, KEEP_MS
 from federation.domain.tasks.purge import PurgeDecisions, PurgeTasks, created_ms_of
-from intertie.blobs.collector import BlobCollector, LetGo
+from intertie.blobs.collector import BlobCollector, ReleaseBlob
 from intertie.blobs.store import BlobStore
 from intertie.model.decision import Decision
 from intertie.model.task import Task
@@ -116,15 +116,15 @@ def _batches(keys: Iterable[str]) -> list[tuple[str, ...]]:
 
 
 def make_sweepers(
-    config: Config, commit_loop: CommitLoop, blobs: BlobStore, let_go: LetGo, clock: Clock
+    config: Config, commit_loop: CommitLoop, blobs: BlobStore, let_go: ReleaseBlob, clock: Clock
 ) -> tuple[Sweeper, ...]:
-    """Create the sweepers, without starting them. `let_go` decides if a blob can be deleted."""
+    """Create the sweepers, without starting them. `release_blob` decides if a blob can be deleted."""
     collector = BlobCollector(
         blobs,
         clock,
         upload_ms=config.blob.upload_timeout,
         keep_ms=config.blob.retention,
-        let_go=let_go,
+        release_blob=let_go,
     )
     return (
         Sweeper("request ids", Retention(commit_loop.store, clock, REQUESTS).sweep),

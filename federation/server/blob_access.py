@@ -72,14 +72,14 @@ class BlobAccess:
 
     # --- access ----------------------------------------------------------------------------------
 
-    async def known(self, who: Identity, digests: Sequence[str]) -> frozenset[str]:
+    async def visible(self, identity: Identity, digests: Sequence[str]) -> frozenset[str]:
         """Return the digests that the caller can access."""
-        if who.role is Role.PROJECT:
-            assert who.project is not None, "a project identity names its project"
-            return frozenset(digests) - await self.missing(who.project, digests)
-        if who.role is Role.SCHEDULER:
-            assert who.region is not None, "a scheduler's identity names its region"
-            return frozenset(d for d in digests if self._may_fetch(who.region, d))
+        if identity.role is Role.PROJECT:
+            assert identity.project is not None, "a project identity names its project"
+            return frozenset(digests) - await self.missing(identity.project, digests)
+        if identity.role is Role.SCHEDULER:
+            assert identity.region is not None, "a scheduler's identity names its region"
+            return frozenset(d for d in digests if self._may_fetch(identity.region, d))
         return frozenset()
 
     def _may_fetch(self, region: str, sha256: str) -> bool:
@@ -93,10 +93,10 @@ class BlobAccess:
             return True  # Another task needs the blob and gives it no data class.
         return any(self._may_send(core.tasks[id_], sha256, region) for id_ in here)
 
-    async def uploaded(self, who: Identity, sha256: str, size: int) -> None:
+    async def record_upload(self, identity: Identity, sha256: str, size: int) -> None:
         """Record that a project uploaded a blob. The caller must hold the blob's lock."""
-        assert who.project is not None, "only projects may upload"
-        await self._renew(who.project, sha256, size)
+        assert identity.project is not None, "only projects may upload"
+        await self._renew(identity.project, sha256, size)
 
     async def missing(self, project: str, digests: Iterable[str]) -> frozenset[str]:
         """Return the digests that a project has not uploaded or that expired. Renew the others."""
@@ -107,7 +107,7 @@ class BlobAccess:
         return frozenset([d for d in old if not await self._has(project, d)])
 
     async def _has(self, project: str, sha256: str) -> bool:
-        async with self._blobs.hold(sha256):
+        async with self._blobs.lock(sha256):
             key = blob_key(sha256, project)
             body = await self._commit_loop.store.get(blob_shard(sha256), BLOB, key)
             if body is None:

@@ -47,7 +47,7 @@ from intertie.api.federation.v1.task_service_pb2_grpc import add_TaskServiceServ
 from intertie.api.metering.v1.metering_service_pb2_grpc import (
     add_MeteringServiceServicer_to_server,
 )
-from intertie.audit.trail import Trail
+from intertie.audit.trail import AuditTrail
 from intertie.billing.prices import SignedPrices
 from intertie.blobs.service import BlobServicer
 from intertie.blobs.store import BlobStore
@@ -175,7 +175,7 @@ def _task_servicer(deps: ServiceDeps, tasks: TaskReader) -> TaskServicer:
 
 
 def open_server(
-    config: Config, bans: Bans, clock: Clock, ids: IdSource, metrics: Metrics, trail: Trail
+    config: Config, bans: Bans, clock: Clock, ids: IdSource, metrics: Metrics, trail: AuditTrail
 ) -> Server:
     """Create the gRPC server of a leader or a standby, without services and not started."""
     limits = config.limits

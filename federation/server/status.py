@@ -12,7 +12,7 @@ from intertie.ports import Now
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.telemetry.registry import Metrics
 from intertie.transport.conditions import common
-from intertie.transport.conditions.etcd import Where, members
+from intertie.transport.conditions.etcd import EtcdConfig, members
 from intertie.transport.conditions.service import Source, StatusServicer
 from intertie.transport.server import Server
 
@@ -22,7 +22,7 @@ def add_status(
     deps: ServiceDeps,
     *,
     state: Path,
-    etcd: Where,
+    etcd: EtcdConfig,
     metrics: Metrics,
     extra_sources: Sequence[Source],
 ) -> None:
@@ -43,9 +43,9 @@ def add_status(
         *extra_sources,
         members(id_, etcd),
         common.certificate(id_, server.identity),
-        common.clock(id_, server.agreement),
+        common.clock(id_, server.clock_trust),
         common.backup(id_, state, deps.commit_loop.store),
-        common.guard(id_, lambda: deps.tasks.core.recovery.guard.status()),
+        common.circuit_breaker(id_, lambda: deps.tasks.core.recovery.guard.status()),
         common.alarms(id_, metrics),
         RegionConditions(deps.commit_loop, deps.tasks, deps.sessions, deps.logs, deps.trust_domain),
     )

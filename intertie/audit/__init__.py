@@ -1,1 +1,5 @@
-"""The audit chain: hashes that bind each entry of a log to all before it, and who did what."""
+"""The audit log, and the hash chain that makes all logs of a service tamper-evident.
+
+`chain`, `entry`, `export`, `refusals` and `verify` do no I/O. `log` and `heads` write to the store,
+`trail` records gRPC calls, `service` serves the logs, and `wiring` connects these parts.
+"""

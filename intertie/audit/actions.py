@@ -1,9 +1,9 @@
-"""Which calls are acts for the audit log, and which of their fields it keeps. Data only.
+"""The methods that are audited, and the request fields that are recorded for each.
 
-An act changes who may do what, or what others have: regions, nodes, policies, identities, other
-people's tasks. What people do to tasks of their own project is in the log of changes. Fields are
-kept by name, so that a secret can only get there by a row of this table. A test walks all methods:
-each that changes something is here or named as no act.
+An audited action changes permissions or other people's resources: regions, nodes, policies,
+identities, or another project's tasks. Changes to a project's own tasks are in the change log.
+Fields are listed explicitly, so a secret is never recorded by accident. A test checks that every
+mutating method is either listed here or explicitly exempt.
 """
 
 from collections.abc import Mapping
@@ -16,65 +16,69 @@ _REGIONAL = "/intertie.api.regional.v1."
 
 
 @dataclass(frozen=True, slots=True)
-class Act:
-    """What is kept of one method.
+class AuditRule:
+    """What to record for one method.
 
-    Args:
-        subject: the field of the request that names what is acted on; of the answer if empty there.
-        reason: the field that says why.
-        details: further fields of the request.
-        but_of: a role whose calls are no acts.
-        after: anybody may ask for it, so it is written only once it was granted: else strangers
-            could fill the log.
+    Attributes:
+        subject: The request field that names the target. If it is empty, the response's field is
+            used.
+        reason: The request field with the caller's reason.
+        details: Additional request fields.
+        exempt_role: Calls with this role are not audited.
+        on_success_only: Record only successful calls. Used where anyone could flood the log.
     """
 
     subject: str = "name"
     reason: str = "reason"
     details: tuple[str, ...] = ()
-    but_of: Role | None = None
-    after: bool = False
+    exempt_role: Role | None = None
+    on_success_only: bool = False
 
 
-_NAMED = Act()
+_DEFAULT = AuditRule()
 
-ACTS: Mapping[str, Act] = {
-    _FEDERATION + "TaskService/CancelTask": Act(but_of=Role.PROJECT),
-    _FEDERATION + "TaskService/RetryTask": Act(but_of=Role.PROJECT),
-    _FEDERATION + "TaskService/FenceRun": Act(reason="attestation"),
-    _FEDERATION + "RegionService/ApproveJoinRequest": _NAMED,
-    _FEDERATION + "RegionService/RejectJoinRequest": _NAMED,
-    _FEDERATION + "RegionService/CordonRegion": Act(details=("until",)),
-    _FEDERATION + "RegionService/UncordonRegion": _NAMED,
-    _FEDERATION + "RegionService/CreateDrain": Act("parent", details=("deadline", "leave")),
-    _FEDERATION + "RegionService/CancelDrain": _NAMED,
-    _FEDERATION + "RegionService/RemoveRegion": _NAMED,
-    _FEDERATION + "RegionService/AcknowledgeCircuitBreaker": _NAMED,
-    _FEDERATION + "EnrollmentService/CreateJoinToken": Act(
+AUDIT_RULES: Mapping[str, AuditRule] = {
+    _FEDERATION + "TaskService/CancelTask": AuditRule(exempt_role=Role.PROJECT),
+    _FEDERATION + "TaskService/RetryTask": AuditRule(exempt_role=Role.PROJECT),
+    _FEDERATION + "TaskService/FenceRun": AuditRule(reason="attestation"),
+    _FEDERATION + "RegionService/ApproveJoinRequest": _DEFAULT,
+    _FEDERATION + "RegionService/RejectJoinRequest": _DEFAULT,
+    _FEDERATION + "RegionService/CordonRegion": AuditRule(details=("until",)),
+    _FEDERATION + "RegionService/UncordonRegion": _DEFAULT,
+    _FEDERATION + "RegionService/CreateDrain": AuditRule("parent", details=("deadline", "leave")),
+    _FEDERATION + "RegionService/CancelDrain": _DEFAULT,
+    _FEDERATION + "RegionService/RemoveRegion": _DEFAULT,
+    _FEDERATION + "RegionService/AcknowledgeCircuitBreaker": _DEFAULT,
+    _FEDERATION + "EnrollmentService/CreateJoinToken": AuditRule(
         details=("purpose", "region", "project", "member", "ttl", "pre_approved")
     ),
-    _FEDERATION + "EnrollmentService/RequestJoin": Act(
-        details=("jurisdiction", "hosts"), after=True
+    _FEDERATION + "EnrollmentService/RequestJoin": AuditRule(
+        details=("jurisdiction", "hosts"), on_success_only=True
     ),
-    _FEDERATION + "EnrollmentService/RenewCertificate": Act("serial", after=True),
-    _FEDERATION + "EnrollmentService/RevokeIdentity": Act("subject", details=("serial",)),
-    _FEDERATION + "PolicyService/SetPolicy": _NAMED,
-    _REGIONAL + "PoolService/RemoveNode": Act(details=("dead",)),
-    _REGIONAL + "PoolService/QuarantineNode": _NAMED,
-    _REGIONAL + "PoolService/ReleaseNode": _NAMED,
-    _REGIONAL + "PoolService/FenceRun": Act("task", reason="attestation"),
-    _REGIONAL + "PoolService/AcknowledgeCircuitBreaker": _NAMED,
-    _REGIONAL + "PoolService/CreateNativeTask": Act("task"),
-    _REGIONAL + "PoolService/EvictRun": Act("task"),
-    _REGIONAL + "PoolService/CreateAdjustment": Act("rid", details=("seq", "quantity")),
-    _REGIONAL + "PoolService/SetLendingPolicy": Act(details=("policy",)),
-    _REGIONAL + "PoolService/CreateReclaim": Act(details=("quantity", "deadline", "duration")),
-    _REGIONAL + "PoolService/CancelReclaim": _NAMED,
-    _REGIONAL + "EnrollmentService/CreateNodeToken": Act(
+    _FEDERATION + "EnrollmentService/RenewCertificate": AuditRule("serial", on_success_only=True),
+    _FEDERATION + "EnrollmentService/RevokeIdentity": AuditRule("subject", details=("serial",)),
+    _FEDERATION + "PolicyService/SetPolicy": _DEFAULT,
+    _REGIONAL + "PoolService/RemoveNode": AuditRule(details=("dead",)),
+    _REGIONAL + "PoolService/QuarantineNode": _DEFAULT,
+    _REGIONAL + "PoolService/ReleaseNode": _DEFAULT,
+    _REGIONAL + "PoolService/FenceRun": AuditRule("task", reason="attestation"),
+    _REGIONAL + "PoolService/AcknowledgeCircuitBreaker": _DEFAULT,
+    _REGIONAL + "PoolService/CreateNativeTask": AuditRule("task"),
+    _REGIONAL + "PoolService/EvictRun": AuditRule("task"),
+    _REGIONAL + "PoolService/CreateAdjustment": AuditRule("rid", details=("seq", "quantity")),
+    _REGIONAL + "PoolService/SetLendingPolicy": AuditRule(details=("policy",)),
+    _REGIONAL + "PoolService/CreateReclaim": AuditRule(
+        details=("quantity", "deadline", "duration")
+    ),
+    _REGIONAL + "PoolService/CancelReclaim": _DEFAULT,
+    _REGIONAL + "EnrollmentService/CreateNodeToken": AuditRule(
         details=("max_uses", "networks", "ttl", "node")
     ),
-    _REGIONAL + "EnrollmentService/RevokeNodeToken": _NAMED,
-    _REGIONAL + "EnrollmentService/RevokeIdentity": Act("subject", details=("serial",)),
-    _REGIONAL + "EnrollmentService/Enroll": Act("node", after=True),
-    _REGIONAL + "EnrollmentService/Renew": Act("serial", but_of=Role.NODE, after=True),
+    _REGIONAL + "EnrollmentService/RevokeNodeToken": _DEFAULT,
+    _REGIONAL + "EnrollmentService/RevokeIdentity": AuditRule("subject", details=("serial",)),
+    _REGIONAL + "EnrollmentService/Enroll": AuditRule("node", on_success_only=True),
+    _REGIONAL + "EnrollmentService/Renew": AuditRule(
+        "serial", exempt_role=Role.NODE, on_success_only=True
+    ),
 }
-"""Full method name -> what is kept."""
+"""Audited methods, by full gRPC method name."""

@@ -1,11 +1,10 @@
-"""How entries of a shard's log are chained: each link is a hash over the one before and the entry.
+"""The hash chain of a shard's log. Each link covers the previous link and the entry.
 
     link(n) = SHA-256(link(n-1) || "shard n len(key) key len(scope) scope " || body)
 
-An entry is stored as MARK, its link, and its body, so that whoever alters, removes or reorders one
-breaks its own link or the next. Whoever rewrites all that follows as well is found out by the links
-that others were told (`intertie.audit.entry.Heads`). Entries that are older than the chain have no
-MARK: they are JSON, which begins otherwise.
+An entry is stored as MARK, its link and its body. Changing, removing or reordering an entry breaks
+its link or the next one. Rewriting all later entries too is detected with the links that other
+services have recorded (`intertie.audit.entry.Head`). An entry without MARK is not chained.
 """
 
 from hashlib import sha256
@@ -13,24 +12,24 @@ from hashlib import sha256
 MARK = b"\x01"
 LINK_BYTES = 32
 GENESIS = bytes(LINK_BYTES)
-"""Stands for the link before the first one."""
+"""The link that precedes the first entry."""
 
 _BODY = len(MARK) + LINK_BYTES
 
 
-def link(before: bytes, shard: int, seq: int, key: str, scope: str, body: bytes) -> bytes:
-    """The link of an entry; `before` is that of the entry with the number below."""
-    place = f"{shard} {seq} {len(key)} {key} {len(scope)} {scope} "
-    return sha256(before + place.encode() + body).digest()
+def link(previous: bytes, shard: int, seq: int, key: str, scope: str, body: bytes) -> bytes:
+    """Compute an entry's link. `previous` is the link of the preceding entry."""
+    position = f"{shard} {seq} {len(key)} {key} {len(scope)} {scope} "
+    return sha256(previous + position.encode() + body).digest()
 
 
-def sealed(link_: bytes, body: bytes) -> bytes:
-    """An entry's body as it is stored."""
+def join_link(link_: bytes, body: bytes) -> bytes:
+    """Return the stored form of an entry."""
     return MARK + link_ + body
 
 
-def opened(stored: bytes) -> tuple[bytes, bytes]:
-    """The link and the body of a stored entry; no link if it is older than the chain."""
+def split_link(stored: bytes) -> tuple[bytes, bytes]:
+    """Split a stored entry into link and body. The link is empty for an unchained entry."""
     if not stored.startswith(MARK):
         return b"", stored
     return stored[len(MARK) : _BODY], stored[_BODY:]

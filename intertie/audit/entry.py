@@ -1,7 +1,7 @@
-"""One entry of the audit log: who did what and what came of it, who was refused, where logs stood.
+"""Entries of the audit log.
 
-The audit log is a chained log of its own (shard `AUDIT`) beside those of the services' changes.
-Values only; they are stored as JSON without their defaults, so a default is as fixed as a name.
+The audit log is a hash-chained log in its own shard, next to the change logs. Entries are stored as
+JSON without default values, so changing a default changes the meaning of stored entries.
 """
 
 from collections.abc import Iterable
@@ -14,24 +14,24 @@ AUDIT = 90
 
 
 class Kind(StrEnum):
-    """What an entry says."""
+    """The kind of an audit entry."""
 
-    ACT = "act"
-    """Somebody begins to change something; written before it is done."""
+    ACTION = "action"
+    """A caller started a change. Written before the change is made."""
     OUTCOME = "outcome"
-    """What came of the act `of`."""
+    """The result of the action with sequence number `of`."""
     REFUSED = "refused"
-    """A call was refused, `count` times."""
+    """`count` calls were refused."""
     HEADS = "heads"
-    """Where the logs of this service stood."""
-    TOLD = "told"
-    """Where the audit log of another service stood, as that one said."""
-    FORGOTTEN = "forgotten"
-    """Entries up to these are forgotten, for their time is over."""
+    """The current heads of this service's change logs."""
+    PEER_HEAD = "peer_head"
+    """The head of another service's audit log, as reported by that service."""
+    PURGED = "purged"
+    """Entries up to these heads were purged at the end of their retention period."""
 
 
 class Head(Value, frozen=True):
-    """An entry of a log by its number, with its link in hex; none if it is older than the chain."""
+    """A position in a log. `link` is in hex, and empty for an unchained entry."""
 
     shard: int
     seq: int
@@ -42,30 +42,30 @@ class Head(Value, frozen=True):
 
 
 class AuditEntry(Value, frozen=True, kw_only=True):
-    """See the module's text.
+    """One entry of the audit log.
 
-    Args:
-        seq: its number in the log, once it is written.
-        kind: what it says.
-        at_ms: UTC.
-        actor: SPIFFE ID of who acted or was refused; a login name for work on the machine itself.
-        via: the replica that passed the call on, if one did.
-        act: method of the service, as `RegionService/CordonRegion`.
-        subject: what it was done to, by its resource name.
-        reason: why, in the words of who did it.
-        details: the rest of what was asked for, as JSON; never a secret.
-        outcome: `OK`, or the reason of the error; of an act that has none nobody knows.
-        of: number of the act that an outcome belongs to.
-        count: calls that were refused alike.
-        until_ms: when the last of them was.
-        heads: of logs.
+    Attributes:
+        seq: The sequence number, set once the entry is written.
+        kind: The kind of entry.
+        at_ms: The UTC time.
+        actor: The caller's SPIFFE ID, or a login name for a local operation.
+        via: The replica that forwarded the call, if any.
+        action: The method, such as `RegionService/CordonRegion`.
+        subject: The resource name of the target.
+        reason: The reason that the caller gave.
+        details: Other request fields, as JSON. Never contains secrets.
+        outcome: `OK` or the error reason. Empty if the result is unknown.
+        of: For an outcome, the sequence number of its action.
+        count: The number of identical refused calls.
+        until_ms: The UTC time of the last of those calls.
+        heads: Log positions, for the kinds that record them.
     """
 
     kind: Kind
     at_ms: int
     actor: str = ""
     via: str = ""
-    act: str = ""
+    action: str = ""
     subject: str = ""
     reason: str = ""
     details: str = ""
@@ -77,11 +77,11 @@ class AuditEntry(Value, frozen=True, kw_only=True):
     seq: int = 0
 
 
-class Wanted(Value, frozen=True, kw_only=True):
-    """Which entries to show; what is empty asks for nothing.
+class AuditFilter(Value, frozen=True, kw_only=True):
+    """A filter for audit entries. Empty fields match everything.
 
-    `since_ms` and `before_ms` bound the time from below (included) and above; `actor`, `subject`
-    and `act` are parts of the text.
+    The time range includes `since_ms` and excludes `before_ms`. `actor`, `subject` and `action`
+    match substrings.
     """
 
     since_ms: int = 0
@@ -89,28 +89,28 @@ class Wanted(Value, frozen=True, kw_only=True):
     kinds: frozenset[Kind] = field(default_factory=frozenset)
     actor: str = ""
     subject: str = ""
-    act: str = ""
+    action: str = ""
 
     def matches(self, entry: AuditEntry) -> bool:
-        """Whether an entry is among them."""
+        """Return whether the entry passes the filter."""
         return (
             entry.at_ms >= self.since_ms
             and (not self.before_ms or entry.at_ms < self.before_ms)
             and (not self.kinds or entry.kind in self.kinds)
             and self.actor in entry.actor
             and self.subject in entry.subject
-            and self.act in entry.act
+            and self.action in entry.action
         )
 
 
-def settled(entries: Iterable[AuditEntry]) -> list[AuditEntry]:
-    """The entries with each outcome put into its act, where both are there."""
-    found: dict[int, AuditEntry] = {}
+def merge_outcomes(entries: Iterable[AuditEntry]) -> list[AuditEntry]:
+    """Return the entries, with each outcome merged into its action if both are present."""
+    by_seq: dict[int, AuditEntry] = {}
     for entry in entries:
-        act = found.get(entry.of) if entry.kind is Kind.OUTCOME else None
-        if act is None:
-            found[entry.seq] = entry
+        action = by_seq.get(entry.of) if entry.kind is Kind.OUTCOME else None
+        if action is None:
+            by_seq[entry.seq] = entry
         else:
-            subject = act.subject or entry.subject
-            found[act.seq] = changed(act, outcome=entry.outcome, subject=subject)
-    return list(found.values())
+            subject = action.subject or entry.subject
+            by_seq[action.seq] = changed(action, outcome=entry.outcome, subject=subject)
+    return list(by_seq.values())

@@ -1,7 +1,7 @@
-"""Chained logs as a text file: a line that says where they end, then a line for each entry.
+"""The export format for chained logs: JSON lines, with a header and then one line per entry.
 
-All in JSON, with bodies as the exact text that was hashed, so that `verify` needs nothing but the
-file. Must not decide what is right: whatever can be read is handed on.
+Bodies are the exact text that was hashed, so `verify` needs only the file. This module parses the
+format and does not verify the chain.
 """
 
 import json
@@ -17,7 +17,7 @@ TYPE = "intertie.audit/v1"
 
 
 class ExportHeader(Value, frozen=True, kw_only=True):
-    """Whose logs they are, as of when (UTC), and the last entry of each."""
+    """The exporting service, the UTC time of the export, and the head of each log."""
 
     service: str
     id: str
@@ -26,19 +26,19 @@ class ExportHeader(Value, frozen=True, kw_only=True):
 
     @property
     def subject(self) -> str:
-        """By what name other services were told of it."""
+        """The name under which other services record this service's head."""
         return f"regions/{self.id}" if self.service == "regional" else self.service
 
 
 def header_line(header: ExportHeader) -> str:
-    """The first line."""
+    """Format the header line."""
     heads = [[head.shard, head.seq, head.link] for head in header.heads]
-    said = {"type": TYPE, "service": header.service, "id": header.id, "at_ms": header.at_ms}
-    return _line(said | {"heads": heads})
+    fields = {"type": TYPE, "service": header.service, "id": header.id, "at_ms": header.at_ms}
+    return _line(fields | {"heads": heads})
 
 
 def event_line(event: StoredEvent) -> str:
-    """The line of an entry."""
+    """Format the line of an entry."""
     return _line(
         {
             "shard": event.shard,
@@ -52,60 +52,63 @@ def event_line(event: StoredEvent) -> str:
 
 
 def read_header(line: str) -> ExportHeader:
-    """The first line as a value. Raises INVALID_FIELD."""
-    said = _object(line, 1)
-    if said.get("type") != TYPE:
-        raise _unreadable(1, f"this is no export of type {TYPE}")
+    """Parse the header line. Raises INVALID_FIELD."""
+    fields = _parse_object(line, 1)
+    if fields.get("type") != TYPE:
+        raise _parse_error(1, f"not an export of type {TYPE}")
     try:
-        heads = tuple(Head(int(shard), int(seq), str(link)) for shard, seq, link in said["heads"])
+        heads = tuple(Head(int(shard), int(seq), str(link)) for shard, seq, link in fields["heads"])
         return ExportHeader(
-            service=str(said["service"]), id=str(said["id"]), at_ms=int(said["at_ms"]), heads=heads
+            service=str(fields["service"]),
+            id=str(fields["id"]),
+            at_ms=int(fields["at_ms"]),
+            heads=heads,
         )
-    except (KeyError, TypeError, ValueError) as fault:
-        raise _unreadable(1, f"it is not as it was written ({fault!r})") from fault
+    except (KeyError, TypeError, ValueError) as exc:
+        raise _parse_error(1, f"malformed header ({exc!r})") from exc
 
 
 def read_event(line: str, number: int) -> StoredEvent:
-    """A later line as a value. Raises INVALID_FIELD naming the line."""
-    said = _object(line, number)
+    """Parse the entry on line `number`. Raises INVALID_FIELD."""
+    fields = _parse_object(line, number)
     try:
         return StoredEvent(
-            int(said["shard"]),
-            int(said["seq"]),
-            str(said["key"]),
-            str(said["scope"]),
-            str(said["body"]).encode(),
-            bytes.fromhex(said["link"]),
+            int(fields["shard"]),
+            int(fields["seq"]),
+            str(fields["key"]),
+            str(fields["scope"]),
+            str(fields["body"]).encode(),
+            bytes.fromhex(fields["link"]),
         )
-    except (KeyError, TypeError, ValueError) as fault:
-        raise _unreadable(number, f"it is not as it was written ({fault!r})") from fault
+    except (KeyError, TypeError, ValueError) as exc:
+        raise _parse_error(number, f"malformed entry ({exc!r})") from exc
 
 
-def told_of(events: Iterable[StoredEvent], subject: str) -> list[Head]:
-    """What these logs were told of the audit log of `subject`: `federation`, `regions/ID`."""
+def peer_heads_of(events: Iterable[StoredEvent], subject: str) -> list[Head]:
+    """Return the heads that these logs recorded for `subject` (`federation` or `regions/ID`)."""
     return [
         Head(head["shard"], head["seq"], head.get("link", ""))
         for event in events
-        if event.shard == AUDIT and event.scope == Kind.TOLD and event.key == subject
+        if event.shard == AUDIT and event.scope == Kind.PEER_HEAD and event.key == subject
         for head in json.loads(event.body)["heads"]
     ]
 
 
-def _line(said: Mapping[str, Any]) -> str:
-    return json.dumps(said, ensure_ascii=False, separators=(",", ":"))
+def _line(fields: Mapping[str, Any]) -> str:
+    return json.dumps(fields, ensure_ascii=False, separators=(",", ":"))
 
 
-def _object(line: str, number: int) -> Mapping[str, Any]:
+def _parse_object(line: str, number: int) -> Mapping[str, Any]:
     try:
-        said = json.loads(line)
-    except ValueError as fault:
-        raise _unreadable(number, "it is no JSON") from fault
-    if not isinstance(said, dict):
-        raise _unreadable(number, "it is no JSON object")
-    return said
+        fields = json.loads(line)
+    except ValueError as exc:
+        raise _parse_error(number, "not valid JSON") from exc
+    if not isinstance(fields, dict):
+        raise _parse_error(number, "not a JSON object")
+    return fields
 
 
-def _unreadable(number: int, what: str) -> IntertieError:
+def _parse_error(number: int, what: str) -> IntertieError:
     return error(
         Reason.INVALID_FIELD,
         f"line {number}: {what}.",

@@ -1,8 +1,7 @@
-"""Writes the audit log: entries that come at once are one commit.
+"""Append to and read the audit log. Concurrent appends share one commit.
 
-Several processes may write to one log (the replicas of a federation): whoever writes takes the
-shard, and whoever finds it taken takes it back, which is quick, for entries are rare. Must not be
-used for what happens with every task: that is in the logs of changes.
+Several replicas may write to the same log. A writer that is fenced acquires the shard again, which
+is cheap because entries are rare. Per-task events belong in the change logs, not here.
 """
 
 import asyncio
@@ -13,15 +12,15 @@ from intertie.ports import Event, FencedError, ShardCommit, ShardHead, Store, St
 from intertie.store.codec import decoder, encode
 from intertie.values import changed
 
-TRIES = 10
-"""How often the shard is taken back before the log counts as unavailable."""
+MAX_ATTEMPTS = 10
+"""Attempts to acquire the shard before an append fails."""
 PAGE = 500
 
 _read = decoder(AuditEntry)
 
 
 class AuditLog:
-    """See the module's text. `store` chains what is written to it."""
+    """The audit log of one service. `store` must be a `ChainedStore`."""
 
     def __init__(self, store: Store) -> None:
         self.store = store
@@ -30,9 +29,10 @@ class AuditLog:
         self._waiting: list[tuple[AuditEntry, asyncio.Future[int]]] = []
 
     async def append(self, entry: AuditEntry) -> int:
-        """Make an entry durable; its number.
+        """Durably append an entry and return its sequence number.
 
-        Raises StoreUnavailableError; the entry may be there all the same.
+        Raises:
+            StoreUnavailableError: The entry may or may not have been written.
         """
         written: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self._waiting.append((entry, written))
@@ -41,12 +41,12 @@ class AuditLog:
         return await written
 
     async def close(self) -> None:
-        """Return when nothing is being written; idempotent."""
+        """Wait for pending appends. Idempotent."""
         if self._writer is not None:
             await asyncio.wait([self._writer])
 
     async def read(self, after: int = 0) -> AsyncIterator[AuditEntry]:
-        """Entries above a number, in order."""
+        """Yield the entries after a sequence number, in order."""
         while True:
             found = await self.store.events(AUDIT, after, limit=PAGE)
             for event in found:
@@ -60,11 +60,11 @@ class AuditLog:
             waiting, self._waiting = self._waiting, []
             try:
                 first = await self._write([entry for entry, _ in waiting])
-            except Exception as fault:  # noqa: BLE001 - whoever waits is told
+            except Exception as exc:  # noqa: BLE001 - whoever waits is told
                 self._head = None
                 for _, written in waiting:
                     if not written.done():
-                        written.set_exception(fault)
+                        written.set_exception(exc)
             else:
                 for number, (_, written) in enumerate(waiting, first):
                     if not written.done():
@@ -72,7 +72,7 @@ class AuditLog:
 
     async def _write(self, entries: Sequence[AuditEntry]) -> int:
         events = [Event(_key(entry), entry.kind, encode(entry)) for entry in entries]
-        for _ in range(TRIES):
+        for _ in range(MAX_ATTEMPTS):
             head = self._head or await self.store.acquire(AUDIT)
             try:
                 await self.store.commit(
@@ -83,9 +83,9 @@ class AuditLog:
                 continue
             self._head = ShardHead(AUDIT, head.epoch, head.last_seq + len(events))
             return head.last_seq + 1
-        raise StoreUnavailableError("the audit log is being written by others without end")
+        raise StoreUnavailableError("too much contention on the audit log")
 
 
 def _key(entry: AuditEntry) -> str:
-    """What entries are found by."""
+    """Return the key under which the entry is indexed."""
     return entry.subject or entry.kind

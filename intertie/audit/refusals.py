@@ -1,8 +1,8 @@
-"""Counts refused calls, so that a flood of them comes to a few entries.
+"""Aggregate refused calls, so that a flood of them produces few audit entries.
 
-Calls that are refused alike (same caller, method and reason) are one entry with their number. Of
-entries there are at most so many an hour; what is beyond them is told as one sum, so that nobody
-fills the disk or hides behind the noise that others make. No clock here: instants are arguments.
+Calls with the same caller, method and reason become one entry with a count. Entries are also
+rate-limited; calls beyond the limit are summed into one overflow entry. An attacker can neither
+fill the disk nor go uncounted.
 """
 
 from collections.abc import Iterator
@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from intertie.audit.entry import AuditEntry, Kind
 from intertie.values import Value
 
-AN_HOUR = 500
-"""Entries that refusals may come to in an hour, sums apart."""
-MOST_KINDS = 200
-"""Sorts of refusals that are counted apart at once."""
+MAX_ENTRIES_PER_HOUR = 500
+"""Maximum refusal entries per hour, not counting overflow entries."""
+MAX_DISTINCT = 200
+"""Maximum distinct refusals counted between two flushes."""
 _HOUR_MS = 3_600_000
 
 
@@ -30,57 +30,59 @@ class _Count:
 
 
 class Refusal(Value, frozen=True):
-    """Who was refused what, and why."""
+    """The caller, method and error reason of a refused call."""
 
     actor: str
     via: str
-    act: str
+    action: str
     outcome: str
 
 
-class Refusals:
-    """See the module's text."""
+class RefusalCounter:
+    """Counts refusals between flushes, with a token bucket for the resulting entries."""
 
     def __init__(self, now_ms: int) -> None:
-        self._left = float(AN_HOUR)
-        self._filled_ms = now_ms
+        self._budget = float(MAX_ENTRIES_PER_HOUR)
+        self._refilled_ms = now_ms
         self._counts: dict[Refusal, _Count] = {}
-        self._rest: _Count | None = None
+        self._overflow: _Count | None = None
 
     def add(self, refusal: Refusal, at_ms: int) -> None:
-        """Count one."""
+        """Count one refused call."""
         count = self._counts.get(refusal)
         if count is None:
-            if len(self._counts) >= MOST_KINDS:
-                self._add_rest(at_ms, 1)
+            if len(self._counts) >= MAX_DISTINCT:
+                self._add_overflow(at_ms, 1)
                 return
             count = self._counts[refusal] = _Count(at_ms, at_ms)
         count.add(at_ms)
 
-    def take(self, now_ms: int) -> list[AuditEntry]:
-        """What has been counted since the last time, as entries."""
-        passed_ms = max(0, now_ms - self._filled_ms)
-        self._left = min(AN_HOUR, self._left + AN_HOUR * passed_ms / _HOUR_MS)
-        self._filled_ms = now_ms
+    def flush(self, now_ms: int) -> list[AuditEntry]:
+        """Return the entries for the calls counted since the last flush."""
+        elapsed_ms = max(0, now_ms - self._refilled_ms)
+        self._budget = min(
+            MAX_ENTRIES_PER_HOUR, self._budget + MAX_ENTRIES_PER_HOUR * elapsed_ms / _HOUR_MS
+        )
+        self._refilled_ms = now_ms
         counts, self._counts = self._counts, {}
         entries = list(self._entries(counts))
-        rest, self._rest = self._rest, None
-        if rest is not None:
-            entries.append(_entry(Refusal("others", "", "", "various"), rest))
+        overflow, self._overflow = self._overflow, None
+        if overflow is not None:
+            entries.append(_entry(Refusal("others", "", "", "various"), overflow))
         return entries
 
     def _entries(self, counts: dict[Refusal, _Count]) -> Iterator[AuditEntry]:
         for refusal, count in counts.items():
-            if self._left >= 1:
-                self._left -= 1
+            if self._budget >= 1:
+                self._budget -= 1
                 yield _entry(refusal, count)
             else:
-                self._add_rest(count.last_ms, count.count)
+                self._add_overflow(count.last_ms, count.count)
 
-    def _add_rest(self, at_ms: int, count: int) -> None:
-        if self._rest is None:
-            self._rest = _Count(at_ms, at_ms)
-        self._rest.add(at_ms, count)
+    def _add_overflow(self, at_ms: int, count: int) -> None:
+        if self._overflow is None:
+            self._overflow = _Count(at_ms, at_ms)
+        self._overflow.add(at_ms, count)
 
 
 def _entry(refusal: Refusal, count: _Count) -> AuditEntry:
@@ -91,6 +93,6 @@ def _entry(refusal: Refusal, count: _Count) -> AuditEntry:
         count=count.count,
         actor=refusal.actor,
         via=refusal.via,
-        act=refusal.act,
+        action=refusal.action,
         outcome=refusal.outcome,
     )

@@ -1,6 +1,6 @@
-"""AuditService: what the audit log says, and all logs as they are for whoever verifies them.
+"""The gRPC AuditService: list audit entries, and export all logs for verification.
 
-A replica and a regional scheduler serve it alike, each for its own logs.
+The federation and each region serve it for their own logs.
 """
 
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -9,7 +9,7 @@ from google.protobuf.json_format import MessageToJson
 
 from intertie.api.federation.v1 import audit_service_pb2 as pb
 from intertie.api.federation.v1 import audit_service_pb2_grpc as pb_grpc
-from intertie.audit.entry import AUDIT, AuditEntry, Head, Kind, Wanted
+from intertie.audit.entry import AUDIT, AuditEntry, AuditFilter, Head, Kind
 from intertie.audit.export import ExportHeader
 from intertie.audit.heads import heads_of
 from intertie.audit.log import AuditLog
@@ -21,25 +21,25 @@ from intertie.wire.scalars import ms_of_timestamp
 from intertie.wire.tokens import Tokens
 
 MAX_PAGE, PAGE = 1_000, 100
-LOOK = 20_000
-"""Entries that one call of a list looks at; a page may be empty and have a next one."""
-SENT = 200
-"""Entries in one message of an export."""
-SOONEST_MS = 2_000
-"""Between two heads that one region tells."""
+MAX_SCANNED = 20_000
+"""Maximum entries scanned per list call. An empty page may therefore have a next page."""
+EXPORT_BATCH = 200
+"""Entries per export message."""
+MIN_EXCHANGE_INTERVAL_MS = 2_000
+"""Minimum time between two heads from the same region."""
 _PREFIX = "AUDIT_KIND_"
 
 
 class AuditServicer(pb_grpc.AuditServiceServicer):
-    """See the module's text.
+    """Implements AuditService.
 
     Args:
-        log: the audit log.
-        clock: what time it is.
-        tokens: seals page tokens.
-        service: federation or regional.
-        id_: the region's id, or the federation's trust domain.
-        shards: the logs of changes.
+        log: The audit log.
+        clock: The time source.
+        tokens: Signs page tokens.
+        service: `federation` or `regional`.
+        id_: The region ID, or the federation's trust domain.
+        shards: Returns the shards of the change logs.
     """
 
     def __init__(
@@ -58,35 +58,35 @@ class AuditServicer(pb_grpc.AuditServiceServicer):
         self._service = service
         self._id = id_
         self._shards = shards
-        self._told_ms: dict[str, int] = {}
+        self._last_exchange_ms: dict[str, int] = {}
 
     async def ListAuditEntries(
         self, request: pb.ListAuditEntriesRequest, context: Context
     ) -> pb.ListAuditEntriesResponse:
-        """Entries that match, oldest first."""
+        """List matching entries, oldest first."""
         del context
         if not 0 <= request.page_size <= MAX_PAGE:
             raise invalid("page_size", f"{request.page_size} is not between 0 and {MAX_PAGE}")
-        wanted, bound = _wanted(request), _bound(request)
-        token, more = request.page_token, ""
-        after = int(self._tokens.open("audit", bound, token, "page_token")) if token else 0
-        found: list[AuditEntry] = []
-        looked_at = 0
+        entry_filter, query = _filter_from_pb(request), _token_query(request)
+        token, next_token = request.page_token, ""
+        after = int(self._tokens.open("audit", query, token, "page_token")) if token else 0
+        entries: list[AuditEntry] = []
+        scanned = 0
         async for entry in self._log.read(after):
-            if looked_at == LOOK or len(found) == (request.page_size or PAGE):
-                more = self._tokens.seal("audit", bound, str(entry.seq - 1).encode())
+            if scanned == MAX_SCANNED or len(entries) == (request.page_size or PAGE):
+                next_token = self._tokens.seal("audit", query, str(entry.seq - 1).encode())
                 break
-            looked_at += 1
-            if wanted.matches(entry):
-                found.append(entry)
+            scanned += 1
+            if entry_filter.matches(entry):
+                entries.append(entry)
         return pb.ListAuditEntriesResponse(
-            entries=[ENTRY.to_pb(entry) for entry in found], next_page_token=more
+            entries=[ENTRY.to_pb(entry) for entry in entries], next_page_token=next_token
         )
 
     async def ExportLogs(
         self, request: pb.ExportLogsRequest, context: Context
     ) -> AsyncIterator[pb.ExportLogsResponse]:
-        """All logs up to where they are now; the audit log's end first, for it cites the others."""
+        """Stream all logs. The audit head is read first, because it refers to the other heads."""
         del context
         shards = (AUDIT,) if request.audit_only else (AUDIT, *sorted(self._shards()))
         heads = await heads_of(self._log.store, shards)
@@ -98,62 +98,64 @@ class AuditServicer(pb_grpc.AuditServiceServicer):
         )
         yield pb.ExportLogsResponse(header=HEADER.to_pb(header))
         for head in heads:
-            async for events in self._until(head):
+            async for events in self._read_until(head):
                 yield pb.ExportLogsResponse(entries=[EVENT.to_pb(event) for event in events])
 
-    async def _until(self, head: Head) -> AsyncIterator[Sequence[StoredEvent]]:
+    async def _read_until(self, head: Head) -> AsyncIterator[Sequence[StoredEvent]]:
         after = 0
         while after < head.seq:
-            events = await self._log.store.events(head.shard, after, limit=SENT)
-            assert events, "the newest entry of a log is never forgotten"
+            events = await self._log.store.events(head.shard, after, limit=EXPORT_BATCH)
+            assert events, "the newest entry of a log is never purged"
             after = events[-1].seq
             yield [event for event in events if event.seq <= head.seq]
 
     async def ExchangeHeads(
         self, request: pb.ExchangeHeadsRequest, context: Context
     ) -> pb.ExchangeHeadsResponse:
-        """Write down where a region's audit log stands, and say where ours does."""
+        """Record a region's audit head, and return this service's head."""
         del context
-        who, now_ms = caller(), self._clock.now().utc_ms
+        identity, now_ms = caller(), self._clock.now().utc_ms
         head = HEAD.from_pb(request.head, "head")
         if head.shard != AUDIT or head.seq < 1 or len(head.link) != 64:
             raise invalid("head", "must be the last entry of an audit log")
-        subject = f"regions/{who.region}"
-        if now_ms - self._told_ms.get(subject, 0) < SOONEST_MS:
+        subject = f"regions/{identity.region}"
+        if now_ms - self._last_exchange_ms.get(subject, 0) < MIN_EXCHANGE_INTERVAL_MS:
             raise error(
                 Reason.RATE_LIMITED,
-                f"{subject} has told its head within the last {SOONEST_MS // 1000} s.",
-                remedy="Tell it later.",
-                retry_after_ms=SOONEST_MS,
+                f"{subject} already reported its head within the last {MIN_EXCHANGE_INTERVAL_MS // 1000} s.",
+                remedy="Retry later.",
+                retry_after_ms=MIN_EXCHANGE_INTERVAL_MS,
             )
-        self._told_ms[subject] = now_ms
-        await self._log.append(told(str(who), subject, head, now_ms))
+        self._last_exchange_ms[subject] = now_ms
+        await self._log.append(peer_head_entry(str(identity), subject, head, now_ms))
         (own,) = await heads_of(self._log.store, (AUDIT,))
         return pb.ExchangeHeadsResponse(head=HEAD.to_pb(own))
 
 
-def told(who: str, subject: str, head: Head, at_ms: int) -> AuditEntry:
-    """The entry about another service's head."""
-    return AuditEntry(kind=Kind.TOLD, at_ms=at_ms, actor=who, subject=subject, heads=(head,))
+def peer_head_entry(identity: str, subject: str, head: Head, at_ms: int) -> AuditEntry:
+    """Return the entry that records another service's audit head."""
+    return AuditEntry(
+        kind=Kind.PEER_HEAD, at_ms=at_ms, actor=identity, subject=subject, heads=(head,)
+    )
 
 
-def _bound(request: pb.ListAuditEntriesRequest) -> tuple[str]:
-    """What a page token is good for: the same question."""
-    question = pb.ListAuditEntriesRequest()
-    question.CopyFrom(request)
-    question.page_token, question.page_size = "", 0
-    return (MessageToJson(question),)
+def _token_query(request: pb.ListAuditEntriesRequest) -> tuple[str]:
+    """Return the query that a page token is bound to."""
+    query = pb.ListAuditEntriesRequest()
+    query.CopyFrom(request)
+    query.page_token, query.page_size = "", 0
+    return (MessageToJson(query),)
 
 
-def _wanted(request: pb.ListAuditEntriesRequest) -> Wanted:
+def _filter_from_pb(request: pb.ListAuditEntriesRequest) -> AuditFilter:
     kinds = frozenset(_kind(value) for value in request.kinds)
-    return Wanted(
+    return AuditFilter(
         since_ms=ms_of_timestamp(request.start_time),
         before_ms=ms_of_timestamp(request.end_time),
         kinds=kinds,
         actor=request.actor,
         subject=request.subject,
-        act=request.act,
+        action=request.action,
     )
 
 
@@ -161,4 +163,4 @@ def _kind(value: int) -> Kind:
     try:
         return Kind(pb.AuditKind.Name(value).removeprefix(_PREFIX).lower())
     except ValueError:
-        raise invalid("kinds", f"{value} is no kind of entry") from None
+        raise invalid("kinds", f"{value} is not a valid entry kind") from None

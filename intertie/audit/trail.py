@@ -1,10 +1,11 @@
-"""Tells the audit log what callers do and what they are refused.
+"""Record audited gRPC calls and refused calls in the audit log.
 
-An act is durable in the log before it is done, so none can be missing there; what came of it
-follows. Of what anybody may ask for (`Act.after`) only what succeeded is an act: it is in the log
-before they are answered, and the same answer given again is no other act. Refused calls are counted
-(`intertie.audit.refusals`) and written every few seconds. A log that cannot be written stops acts,
-and never refusals or reads.
+An action is written durably before it runs, so none can be missing. Its outcome is written
+afterwards. With `AuditRule.on_success_only`, one entry is written after success and before the
+response, and a replay is not recorded again. Refused calls are aggregated
+(`intertie.audit.refusals`) and written every few seconds.
+
+If the log cannot be written, audited actions fail. Reads and refusals are not affected.
 """
 
 import asyncio
@@ -15,10 +16,10 @@ from typing import Any, TypeVar
 from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 
-from intertie.audit.actions import ACTS, Act
+from intertie.audit.actions import AUDIT_RULES, AuditRule
 from intertie.audit.entry import AuditEntry, Kind
 from intertie.audit.log import AuditLog
-from intertie.audit.refusals import Refusal, Refusals
+from intertie.audit.refusals import Refusal, RefusalCounter
 from intertie.errors import IntertieError, Reason
 from intertie.pki.spiffe import Role
 from intertie.ports import Clock, StoreUnavailableError
@@ -28,43 +29,43 @@ from intertie.values import changed
 
 EVERY_S = 5.0
 OK = "OK"
-MOST_TEXT = 1_000
-"""Characters that are kept of a reason or of details."""
-MOST_LATER = 10_000
-"""Entries that are kept for a log that cannot be written now."""
-MOST_GRANTED = 1_000
-"""Callers whose last answer is known again."""
+MAX_TEXT = 1_000
+"""Maximum characters recorded for a reason or for details."""
+MAX_BUFFERED = 10_000
+"""Maximum entries buffered while the log is unavailable."""
+MAX_REMEMBERED = 1_000
+"""Number of callers whose last result is remembered, to detect replays."""
 _DENIED = frozenset({"PERMISSION_DENIED", "UNAUTHENTICATED"})
 
 T = TypeVar("T")
 _log = logger(__name__)
 
 
-class Trail:
-    """See the module's text.
+class AuditTrail:
+    """Writes audit entries for one server.
 
     Args:
-        log: where entries go.
-        clock: for their time.
-        passes_on: this process passes calls on to another one, which has the acts in its log.
+        log: The audit log.
+        clock: The time source.
+        forwards: Whether this process forwards calls to the leader, which then records the actions.
     """
 
-    def __init__(self, log: AuditLog, clock: Clock, *, passes_on: bool = False) -> None:
+    def __init__(self, log: AuditLog, clock: Clock, *, forwards: bool = False) -> None:
         self._log = log
         self._clock = clock
-        self._passes_on = passes_on
-        self._refusals = Refusals(clock.now().utc_ms)
-        self._later: list[AuditEntry] = []
-        self._granted: dict[tuple[str, str], str] = {}
+        self._forwards = forwards
+        self._refusals = RefusalCounter(clock.now().utc_ms)
+        self._buffer: list[AuditEntry] = []
+        self._last_results: dict[tuple[str, str], str] = {}
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begin to write what is refused."""
-        assert self._task is None, "started once"
+        """Start flushing buffered entries periodically."""
+        assert self._task is None, "already started"
         self._task = asyncio.create_task(self._run(), name="audit trail")
 
     async def stop(self) -> None:
-        """Write what is left; idempotent."""
+        """Flush the remaining entries and stop. Idempotent."""
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
@@ -72,36 +73,36 @@ class Trail:
             await self._flush()
         await self._log.close()
 
-    def act_of(self, call: Call) -> Act | None:
-        """What is kept of a call, None if it is no act."""
-        act = None if self._passes_on else ACTS.get(call.method)
-        if act is None or call.identity.role is act.but_of:
+    def rule_for(self, call: Call) -> AuditRule | None:
+        """Return the audit rule for a call, or None if the call is not audited."""
+        rule = None if self._forwards else AUDIT_RULES.get(call.method)
+        if rule is None or call.identity.role is rule.exempt_role:
             return None
-        return None if getattr(call.request, "validate_only", False) else act
+        return None if getattr(call.request, "validate_only", False) else rule
 
-    async def record(self, call: Call, act: Act, do: Callable[[], Awaitable[T]]) -> T:
-        """Do an act between its two entries."""
-        entry = _entry(call, act, self._clock.now().utc_ms)
-        if act.after:
-            answer = await do()
-            made = "" if entry.subject else _text(answer, act.subject)
-            if not made or self._granted.get((entry.actor, entry.act)) != made:
-                subject = entry.subject or made
+    async def record(self, call: Call, rule: AuditRule, handler: Callable[[], Awaitable[T]]) -> T:
+        """Run `handler` and record the action and its outcome."""
+        entry = _entry(call, rule, self._clock.now().utc_ms)
+        if rule.on_success_only:
+            response = await handler()
+            created = "" if entry.subject else _text(response, rule.subject)
+            if not created or self._last_results.get((entry.actor, entry.action)) != created:
+                subject = entry.subject or created
                 await self._log.append(changed(entry, subject=subject, outcome=OK))
-                self._remember(entry, made)
-            return answer
+                self._remember(entry, created)
+            return response
         number = await self._log.append(entry)
         outcome, subject = "", ""
         try:
-            answer = await do()
-            outcome, subject = OK, "" if entry.subject else _text(answer, act.subject)
+            response = await handler()
+            outcome, subject = OK, "" if entry.subject else _text(response, rule.subject)
         except Exception as problem:
             outcome = _reason(problem)
             raise
         else:
-            return answer
-        finally:  # also where the caller went away, and nobody knows what came of it
-            self._later.append(
+            return response
+        finally:  # also after cancellation, with an unknown outcome
+            self._buffer.append(
                 AuditEntry(
                     kind=Kind.OUTCOME,
                     at_ms=self._clock.now().utc_ms,
@@ -111,25 +112,25 @@ class Trail:
                 )
             )
 
-    def _remember(self, entry: AuditEntry, made: str) -> None:
-        """Know the answer again, if the caller asks once more because it was lost."""
-        self._granted.pop((entry.actor, entry.act), None)
-        if len(self._granted) >= MOST_GRANTED:
-            del self._granted[next(iter(self._granted))]
-        self._granted[entry.actor, entry.act] = made
+    def _remember(self, entry: AuditEntry, created: str) -> None:
+        """Remember the result, so that a retry after a lost response is not recorded twice."""
+        self._last_results.pop((entry.actor, entry.action), None)
+        if len(self._last_results) >= MAX_REMEMBERED:
+            del self._last_results[next(iter(self._last_results))]
+        self._last_results[entry.actor, entry.action] = created
 
-    def note(self, entry: AuditEntry) -> None:
-        """Write an entry within seconds; whoever tells it does not wait."""
-        self._later.append(entry)
+    def append_later(self, entry: AuditEntry) -> None:
+        """Buffer an entry for the next flush, without waiting."""
+        self._buffer.append(entry)
 
-    def refused(self, call: Call, problem: IntertieError, *, in_handler: bool) -> None:
-        """Count a call that was refused, unless it is an act whose outcome says so."""
+    def record_refusal(self, call: Call, problem: IntertieError, *, in_handler: bool) -> None:
+        """Count a refused call, unless it is an action whose outcome records the error."""
         if in_handler:
-            act = self.act_of(call)
-            if act is not None and not act.after:
+            rule = self.rule_for(call)
+            if rule is not None and not rule.on_success_only:
                 return
-            is_anybody = act is not None or call.identity.role is Role.ANONYMOUS
-            if not is_anybody and problem.entry.code not in _DENIED:
+            is_public = rule is not None or call.identity.role is Role.ANONYMOUS
+            if not is_public and problem.entry.code not in _DENIED:
                 return
         refusal = Refusal(str(call.identity), _via(call), _short(call.method), problem.reason.value)
         self._refusals.add(refusal, self._clock.now().utc_ms)
@@ -140,32 +141,34 @@ class Trail:
             await self._flush()
 
     async def _flush(self) -> None:
-        later, self._later = self._later, []
-        entries = [*later, *self._refusals.take(self._clock.now().utc_ms)]
+        buffered, self._buffer = self._buffer, []
+        entries = [*buffered, *self._refusals.flush(self._clock.now().utc_ms)]
         if not entries:
             return
         written = await asyncio.gather(
             *(self._log.append(entry) for entry in entries), return_exceptions=True
         )
-        faults = [fault for fault in written if isinstance(fault, BaseException)]
-        if faults:
-            _log.warning("audit entries not written yet", count=len(faults), fault=str(faults[0]))
+        errors = [result for result in written if isinstance(result, BaseException)]
+        if errors:
+            _log.warning(
+                "failed to write audit entries; will retry", count=len(errors), fault=str(errors[0])
+            )
             pairs = zip(entries, written, strict=True)
             unwritten = [entry for entry, was in pairs if isinstance(was, BaseException)]
-            self._later[:0] = unwritten[:MOST_LATER]
+            self._buffer[:0] = unwritten[:MAX_BUFFERED]
 
 
-def _entry(call: Call, act: Act, at_ms: int) -> AuditEntry:
+def _entry(call: Call, rule: AuditRule, at_ms: int) -> AuditEntry:
     request = call.request
     return AuditEntry(
-        kind=Kind.ACT,
+        kind=Kind.ACTION,
         at_ms=at_ms,
         actor=str(call.identity),
         via=_via(call),
-        act=_short(call.method),
-        subject=_text(request, act.subject),
-        reason=_text(request, act.reason),
-        details=_details(request, act.details),
+        action=_short(call.method),
+        subject=_text(request, rule.subject),
+        reason=_text(request, rule.reason),
+        details=_details(request, rule.details),
     )
 
 
@@ -179,15 +182,15 @@ def _reason(problem: Exception) -> str:
 def _details(request: object, names: tuple[str, ...]) -> str:
     if not names or not isinstance(request, Message):
         return ""
-    said: dict[str, Any] = MessageToDict(request, preserving_proto_field_name=True)
-    kept = {name: said[name] for name in names if name in said}
-    return json.dumps(kept, ensure_ascii=False)[:MOST_TEXT] if kept else ""
+    fields: dict[str, Any] = MessageToDict(request, preserving_proto_field_name=True)
+    selected = {name: fields[name] for name in names if name in fields}
+    return json.dumps(selected, ensure_ascii=False)[:MAX_TEXT] if selected else ""
 
 
 def _text(message: object, name: str) -> str:
     value = getattr(message, name, "")
-    # Written before the call is judged: no store takes a NUL in a text.
-    return value[:MOST_TEXT].replace("\0", "\ufffd") if isinstance(value, str) else ""
+    # The request is not validated yet, and the stores reject NUL in strings.
+    return value[:MAX_TEXT].replace("\0", "\ufffd") if isinstance(value, str) else ""
 
 
 def _via(call: Call) -> str:
@@ -195,5 +198,5 @@ def _via(call: Call) -> str:
 
 
 def _short(method: str) -> str:
-    """`RegionService/CordonRegion`, without the package."""
+    """Strip the package from a method name, leaving `RegionService/CordonRegion`."""
     return method.rpartition(".")[2]

@@ -1,10 +1,12 @@
-"""Verifies chained logs, entry by entry: names the first of each log that is not as it was written.
+"""Verify exported logs, and report the first invalid entry of each.
 
-Three things are compared: each link with its entry and the link before; each log with the heads
-that the audit log has cited meanwhile; the audit log with what other services were told of it. So
-whoever may write the database can alter nothing unseen, except what is newer than the last head
-that somebody else has. Reads no file and asks nobody: entries come by `add`, logs one after the
-other, the audit log first.
+There are three checks:
+- each link matches its entry and the previous link;
+- each change log matches the heads recorded in the audit log;
+- the audit log matches the heads that other services recorded for it.
+
+An attacker with write access to the database can therefore only alter entries that are newer than
+the last head recorded by another service.
 """
 
 import json
@@ -18,29 +20,29 @@ from intertie.values import Value
 
 
 class Finding(Value, frozen=True):
-    """The first entry of a log that is wrong, and what is wrong with it."""
+    """The first invalid entry of a log, and a description of the problem."""
 
     shard: int
     seq: int
-    what: str
+    problem: str
 
 
 @dataclass(slots=True)
 class Report:
-    """What was verified. `older`: entries from before the chain, which nothing protects."""
+    """The verification result. `unchained` counts entries without a link, which are unprotected."""
 
     logs: int = 0
     entries: int = 0
-    older: int = 0
-    forgotten: int = 0
+    unchained: int = 0
+    purged: int = 0
     findings: list[Finding] = field(default_factory=list)
 
 
 @dataclass(slots=True)
 class _Log:
-    """One log as far as it was read: the next entry has to follow on this one.
+    """The verification state of one log, after its last entry so far.
 
-    `stripped`: the link that the last entry would have, if it had none because it was taken away.
+    If that entry had no link, `stripped` is the link it would have had as the first chained entry.
     """
 
     seq: int = 0
@@ -50,137 +52,139 @@ class _Log:
 
 
 class Verifier:
-    """See the module's text.
+    """Verifies a stream of entries. Add the audit log first, then one log after another.
 
     Args:
-        ends: the last entry of each log.
-        told: heads of the audit log that other services were told.
+        ends: The head of each log.
+        peer_heads: The heads of the audit log that other services recorded.
     """
 
-    def __init__(self, ends: Iterable[Head], told: Iterable[Head] = ()) -> None:
+    def __init__(self, ends: Iterable[Head], peer_heads: Iterable[Head] = ()) -> None:
         self._ends = {head.shard: head for head in ends}
-        self._cited: dict[int, dict[int, set[str]]] = {}
-        self._cuts: dict[int, Head] = {}
+        self._recorded: dict[int, dict[int, set[str]]] = {}
+        self._purge_points: dict[int, Head] = {}
         self._logs: dict[int, _Log] = {}
         self._first: StoredEvent | None = None
         self._links: dict[int, bytes] = {}
         self._last = -1
         self._findings: dict[int, Finding] = {}
         self._report = Report()
-        for head in (*self._ends.values(), *told):
-            self._cite(head)
+        for head in (*self._ends.values(), *peer_heads):
+            self._record_head(head)
 
     def add(self, event: StoredEvent) -> None:
-        """Compare the next entry."""
+        """Verify the next entry."""
         log = self._logs.get(event.shard)
         if log is None:
-            log = self._logs[event.shard] = self._begun(event)
+            log = self._logs[event.shard] = self._start_log(event)
         elif event.shard != self._last:
-            self._found(event.shard, event.seq, "stands among the entries of another log")
+            self._report_finding(event.shard, event.seq, "appears among the entries of another log")
         self._last = event.shard
-        if event.shard != AUDIT and event.seq <= self._cut(event.shard).seq:
-            return  # on its way to be forgotten
+        if event.shard != AUDIT and event.seq <= self._purge_point(event.shard).seq:
+            return  # already marked as purged
         self._report.entries += 1
-        what = self._fault(log, event)
-        if what:
-            self._found(event.shard, event.seq, what)
+        problem = self._check_entry(log, event)
+        if problem:
+            self._report_finding(event.shard, event.seq, problem)
         log.seq = event.seq
         if event.link:
             log.link, log.is_chained = event.link, True
         else:
             log.stripped = _link(GENESIS, event)
-            self._report.older += 1
-        if event.shard == AUDIT and not what:
+            self._report.unchained += 1
+        if event.shard == AUDIT and not problem:
             self._links[event.seq] = event.link
-            self._learn(event)
+            self._collect_heads(event)
 
     def finish(self) -> Report:
-        """What was found, once all entries were added."""
-        for shard, cited in self._cited.items():
-            seq = self._logs[shard].seq if shard in self._logs else self._cut(shard).seq
-            if max(cited) > seq:
-                self._found(shard, seq + 1, f"is missing, as is all up to {max(cited)}")
+        """Return the report. Call this after adding all entries."""
+        for shard, recorded in self._recorded.items():
+            seq = self._logs[shard].seq if shard in self._logs else self._purge_point(shard).seq
+            if max(recorded) > seq:
+                self._report_finding(
+                    shard, seq + 1, f"is missing, and so are all entries up to {max(recorded)}"
+                )
         if self._first is not None and AUDIT not in self._findings:
-            what = "is missing, and nothing says that it was forgotten"
-            self._found(AUDIT, self._first.seq - 1, what)
+            problem = "is missing, and no purge was recorded"
+            self._report_finding(AUDIT, self._first.seq - 1, problem)
         self._report.logs = len(self._logs)
-        self._report.forgotten = sum(cut.seq for cut in self._cuts.values())
+        self._report.purged = sum(point.seq for point in self._purge_points.values())
         self._report.findings = sorted(
-            self._findings.values(), key=lambda found: (found.shard != AUDIT, found.shard)
+            self._findings.values(), key=lambda finding: (finding.shard != AUDIT, finding.shard)
         )
         return self._report
 
-    def _begun(self, event: StoredEvent) -> _Log:
-        """A log before its first entry."""
+    def _start_log(self, event: StoredEvent) -> _Log:
+        """Return the initial state for the log that starts with this entry."""
         if event.shard == AUDIT:
             if self._logs:
-                self._found(AUDIT, event.seq, "the audit log does not come first")
-            if event.seq > 1:  # what was forgotten is said by a later entry
+                self._report_finding(AUDIT, event.seq, "the audit log does not come first")
+            if event.seq > 1:  # a later entry must record the purge
                 self._first = event
                 return _Log(event.seq - 1, b"", is_chained=True)
             return _Log(is_chained=True)
-        cut = self._cut(event.shard)
-        return _Log(cut.seq, bytes.fromhex(cut.link) or GENESIS, is_chained=bool(cut.link))
+        point = self._purge_point(event.shard)
+        return _Log(point.seq, bytes.fromhex(point.link) or GENESIS, is_chained=bool(point.link))
 
-    def _fault(self, log: _Log, event: StoredEvent) -> str:
-        """What is wrong with an entry, empty if nothing is."""
+    def _check_entry(self, log: _Log, event: StoredEvent) -> str:
+        """Return the problem with an entry, or an empty string if it is valid."""
         if event.seq > log.seq + 1:
-            self._found(event.shard, log.seq + 1, "is missing")
-            return "does not follow the one before it"
+            self._report_finding(event.shard, log.seq + 1, "is missing")
+            return "does not follow the previous entry"
         if event.seq <= log.seq:
-            return f"stands again after {log.seq}"
+            return f"appears again after {log.seq}"
         if not event.link and log.is_chained:
-            return "has no link to those before it"
+            return "has no chain link"
         if event.link and log.link and _link(log.link, event) != event.link:
             if log.stripped and _link(log.stripped, event) == event.link:
-                self._found(event.shard, log.seq, "has lost its link to those before it")
-            return "is not as it was written"
-        # Right by itself, but is it the entry that others know?
-        known = self._cited.get(event.shard, {}).get(event.seq, set())
+                self._report_finding(event.shard, log.seq, "had its chain link removed")
+            return "was modified"
+        # The link is valid. Check that it also matches the recorded heads.
+        known = self._recorded.get(event.shard, {}).get(event.seq, set())
         return (
             ""
             if known <= {event.link.hex()}
-            else "is not the one that was cited: the log was rewritten"
+            else "does not match the recorded head: the log was rewritten"
         )
 
-    def _learn(self, event: StoredEvent) -> None:
-        """Take in what an entry of the audit log says of logs."""
-        if event.scope not in (Kind.HEADS, Kind.FORGOTTEN):
+    def _collect_heads(self, event: StoredEvent) -> None:
+        """Collect the heads and purge points in an audit entry."""
+        if event.scope not in (Kind.HEADS, Kind.PURGED):
             return
-        said: Mapping[str, object] = json.loads(event.body)
-        heads = said.get("heads", ())
-        assert isinstance(heads, list), "heads are a list"
-        for each in heads:
-            head = Head(each["shard"], each["seq"], each.get("link", ""))
+        fields: Mapping[str, object] = json.loads(event.body)
+        heads = fields.get("heads", ())
+        assert isinstance(heads, list), "heads must be a list"
+        for item in heads:
+            head = Head(item["shard"], item["seq"], item.get("link", ""))
             if event.scope == Kind.HEADS:
-                self._cite(head)
+                self._record_head(head)
                 continue
-            self._cuts[head.shard] = head
+            self._purge_points[head.shard] = head
             if head.shard == AUDIT:
-                self._look_back(head)
+                self._check_audit_purge(head)
 
-    def _look_back(self, head: Head) -> None:
-        """The audit log says up to where it was forgotten; its first entry has to follow that."""
+    def _check_audit_purge(self, head: Head) -> None:
+        """Check the audit log's first entry against the log's own purge point."""
         first, known = self._first, self._links.get(head.seq)
         if known is not None and known.hex() != head.link:
-            self._found(AUDIT, head.seq, "is not the one that a later entry names")
+            self._report_finding(AUDIT, head.seq, "does not match the purge point in a later entry")
         elif first is not None and head.seq >= first.seq - 1:
             self._first = None
             before = bytes.fromhex(head.link) or GENESIS
             if head.seq == first.seq - 1 and first.link and _link(before, first) != first.link:
-                self._found(AUDIT, first.seq, "is not as it was written")
+                self._report_finding(AUDIT, first.seq, "was modified")
 
-    def _cite(self, head: Head) -> None:
-        self._cited.setdefault(head.shard, {}).setdefault(head.seq, set()).add(head.link)
+    def _record_head(self, head: Head) -> None:
+        self._recorded.setdefault(head.shard, {}).setdefault(head.seq, set()).add(head.link)
 
-    def _cut(self, shard: int) -> Head:
-        return self._cuts.get(shard, Head(shard, 0))
+    def _purge_point(self, shard: int) -> Head:
+        return self._purge_points.get(shard, Head(shard, 0))
 
-    def _found(self, shard: int, seq: int, what: str) -> None:
-        """Only the first of a log is told: what follows it may well follow from it."""
+    def _report_finding(self, shard: int, seq: int, problem: str) -> None:
+        """Keep only a log's first finding, because later ones are usually consequences of it."""
         known = self._findings.get(shard)
         if known is None or seq < known.seq:
-            self._findings[shard] = Finding(shard, seq, what)
+            self._findings[shard] = Finding(shard, seq, problem)
 
 
 def _link(before: bytes, event: StoredEvent) -> bytes:

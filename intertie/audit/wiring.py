@@ -1,30 +1,30 @@
-"""All that a process needs for its audit log, wired: log, trail, service and sweeps."""
+"""Assemble a service's audit log, audit trail, gRPC service and background sweeps."""
 
 from collections.abc import Awaitable, Callable, Sequence
 
 from intertie.api.federation.v1.audit_service_pb2_grpc import add_AuditServiceServicer_to_server
-from intertie.audit.heads import Citing, LogRetention
+from intertie.audit.heads import HeadRecorder, LogRetention
 from intertie.audit.log import AuditLog
 from intertie.audit.service import AuditServicer
-from intertie.audit.trail import Trail
+from intertie.audit.trail import AuditTrail
 from intertie.config import AuditSection
 from intertie.ports import Clock, Store
 from intertie.store.sweeper import Sweeper
 from intertie.transport.server import Server
 from intertie.wire.tokens import Tokens
 
-FORGET_EVERY_S = 86_400.0
+PURGE_EVERY_S = 86_400.0
 
 
 class Auditing:
-    """See the module's text.
+    """All audit components of one service.
 
     Args:
-        store: where the logs are; the caller closes it after `stop`.
-        clock: what time it is.
-        shards: the logs of changes.
-        config: how often heads are cited and told, and for how long entries are kept.
-        exchange: tells another service our head; None if there is none to tell.
+        store: Holds the logs. The caller closes it after `stop`.
+        clock: The time source.
+        shards: Returns the shards of the change logs.
+        config: Intervals and retention periods.
+        exchange: Exchanges audit heads with another service, if there is one.
     """
 
     def __init__(
@@ -36,38 +36,36 @@ class Auditing:
         exchange: Callable[[AuditLog], Awaitable[None]] | None = None,
     ) -> None:
         self.log = AuditLog(store)
-        self.trail = Trail(self.log, clock)
+        self.trail = AuditTrail(self.log, clock)
         self._clock = clock
         self._shards = shards
-        self._citing = Citing(self.log, clock, shards)
+        self._head_recorder = HeadRecorder(self.log, clock, shards)
         self._exchange = exchange
-        forgetting = LogRetention(
-            self.log, clock, keep_ms=config.changes, keep_audit_ms=config.keep
-        )
-        self._heads = Sweeper("heads of logs", self._cite, config.every / 1000)
-        self._entries = Sweeper("log entries", forgetting.sweep, FORGET_EVERY_S)
+        retention = LogRetention(self.log, clock, keep_ms=config.changes, keep_audit_ms=config.keep)
+        self._heads = Sweeper("log heads", self._record_heads, config.every / 1000)
+        self._entries = Sweeper("log entries", retention.sweep, PURGE_EVERY_S)
 
     def add_to(self, server: Server, tokens: Tokens, service: str, id_: str) -> None:
-        """Add the service to a server that has not started yet."""
+        """Add AuditService to a server that has not started yet."""
         servicer = AuditServicer(
             self.log, self._clock, tokens, service=service, id_=id_, shards=self._shards
         )
         add_AuditServiceServicer_to_server(servicer, server)
 
-    def start(self, may_forget: Callable[[], bool]) -> None:
-        """Begin to write and cite, and to forget as soon as that is allowed."""
+    def start(self, can_purge: Callable[[], bool]) -> None:
+        """Start the background tasks. Entries are purged only while `can_purge` returns true."""
         self.trail.start()
         self._heads.start()
-        self._entries.start(may_forget)
+        self._entries.start(can_purge)
 
     async def stop(self) -> None:
-        """Write what is left and end; idempotent."""
+        """Flush pending entries and stop. Idempotent."""
         await self._heads.stop()
         await self._entries.stop()
         await self.trail.stop()
 
-    async def _cite(self) -> int:
-        gone = await self._citing.sweep()
+    async def _record_heads(self) -> int:
+        deleted = await self._head_recorder.sweep()
         if self._exchange is not None:
             await self._exchange(self.log)
-        return gone
+        return deleted

@@ -1,1 +1,1 @@
-"""FIXME: describe this package."""
+"""Content-addressed blob storage: the store, its gRPC service and garbage collection."""

@@ -1,8 +1,4 @@
-"""Gives back the room of a blob root: unfinished uploads that stand still, blobs nobody needs.
-
-Which blobs are needed is the service's to say, blob by blob. Must not delete a blob while somebody
-holds it (`BlobStore.hold`).
-"""
+"""Garbage collection of stalled uploads and unreferenced blobs."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -12,23 +8,24 @@ from intertie.ports import Clock
 
 PAUSE_EVERY = 100
 PAUSE_S = 0.05
-"""After so many blobs: the store is there for others first."""
+"""Pause after every `PAUSE_EVERY` blobs, so that other users of the store go first."""
 
-LetGo = Callable[[str, int], Awaitable[bool]]
-"""Called with a digest and an instant (UTC ms) while the blob is held: whether nobody needs it, nor
-has asked for it since. What says yes has made that durable.
+ReleaseBlob = Callable[[str, int], Awaitable[bool]]
+"""Decides whether a blob may be deleted. It is called under `BlobStore.lock` with the digest and a
+UTC cutoff in milliseconds. It returns true if the blob is unreferenced and was not requested since
+the cutoff, and must make that decision durable first.
 """
 
 
 class BlobCollector:
-    """Sweeps one blob root.
+    """Deletes expired uploads and blobs from one store.
 
     Args:
-        blobs: the root.
-        clock: what time it is.
-        upload_ms: unfinished uploads that got no byte for so long are given up.
-        keep_ms: for how long a blob stays at least after it came.
-        let_go: judges blobs.
+        blobs: The blob store.
+        clock: The time source.
+        upload_ms: An upload that receives no data for this long is deleted.
+        keep_ms: Minimum age of a blob before it may be deleted.
+        release_blob: Decides whether a blob may be deleted.
     """
 
     def __init__(
@@ -38,26 +35,26 @@ class BlobCollector:
         *,
         upload_ms: int,
         keep_ms: int,
-        let_go: LetGo,
+        release_blob: ReleaseBlob,
     ) -> None:
         self._blobs = blobs
         self._clock = clock
         self._upload_ms = upload_ms
         self._keep_ms = keep_ms
-        self._let_go = let_go
+        self._release_blob = release_blob
 
     async def sweep(self) -> int:
-        """Give up everything that is due; how many uploads and blobs there were."""
+        """Delete all expired uploads and blobs, and return their number."""
         now_ms = self._clock.now().utc_ms
         uploads = await self._blobs.collect_uploads(now_ms - self._upload_ms)
-        seen = gone = 0
-        async for sha256 in self._blobs.aged(now_ms - self._keep_ms):
-            gone += await self._collect(sha256, now_ms - self._keep_ms)
+        seen = deleted = 0
+        async for sha256 in self._blobs.list_older_than(now_ms - self._keep_ms):
+            deleted += await self._collect(sha256, now_ms - self._keep_ms)
             seen += 1
             if seen % PAUSE_EVERY == 0:
                 await asyncio.sleep(PAUSE_S)
-        return uploads + gone
+        return uploads + deleted
 
     async def _collect(self, sha256: str, before_ms: int) -> bool:
-        async with self._blobs.hold(sha256):
-            return await self._let_go(sha256, before_ms) and await self._blobs.delete(sha256)
+        async with self._blobs.lock(sha256):
+            return await self._release_blob(sha256, before_ms) and await self._blobs.delete(sha256)

@@ -1,7 +1,7 @@
-"""Finished blobs in a directory or any other fsspec file system. Blocks: called on threads only.
+"""Storage of complete blobs in a local directory or another fsspec file system.
 
-A blob is there whole or not at all: it comes by a rename, and is never changed. Must be given
-checked digests; nothing else becomes part of a path.
+All methods block, so call them on a worker thread. A blob appears atomically and never changes.
+Digests become paths, so callers must validate them first.
 """
 
 import os
@@ -24,7 +24,7 @@ class BlobFile(Protocol):
     """An open blob."""
 
     def seek(self, offset: int, whence: int = ..., /) -> int:
-        """Go to an offset; returns it counted from the start."""
+        """Seek, and return the new absolute offset."""
         ...
 
     def read(self, size: int, /) -> bytes:
@@ -32,31 +32,33 @@ class BlobFile(Protocol):
         ...
 
     def close(self) -> None:
-        """Close it."""
+        """Close the file."""
         ...
 
 
 class BlobRoot:
-    """`<root>/<first two digits>/<digest>`. `url` is a path or an fsspec URL (`s3://bucket/dir`).
+    """Stores each blob at `<root>/<first two digits>/<digest>`.
 
-    A root that is another's (`make=False`) is only read: its directory is never made.
+    Args:
+        url: A path or an fsspec URL such as `s3://bucket/dir`.
+        create: Whether to create a missing local directory. Use False for read-only access.
     """
 
-    def __init__(self, url: str, *, make: bool = True) -> None:
+    def __init__(self, url: str, *, create: bool = True) -> None:
         self._fs, self._root = fsspec.core.url_to_fs(url)
         self.directory = Path(self._root) if isinstance(self._fs, LocalFileSystem) else None
-        if make and self.directory is not None:
+        if create and self.directory is not None:
             self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
 
     def size(self, sha256: str) -> int | None:
-        """Bytes of a blob, None if it is not there."""
+        """Return a blob's size in bytes, or None if it does not exist."""
         try:
             return int(self._fs.size(self._path(sha256)))
         except FileNotFoundError:
             return None
 
     def sizes(self, digests: Sequence[str]) -> list[int | None]:
-        """`size` of many."""
+        """Return the `size` of each blob."""
         return [self.size(sha256) for sha256 in digests]
 
     def open(self, sha256: str) -> BlobFile:
@@ -64,10 +66,10 @@ class BlobRoot:
         try:
             return cast(BlobFile, self._fs.open(self._path(sha256), "rb"))
         except FileNotFoundError:
-            raise no_blob(sha256) from None
+            raise blob_not_found(sha256) from None
 
     def adopt(self, staged: Path, sha256: str) -> None:
-        """Take over a local file, whose bytes have this digest and are on disk."""
+        """Move a local file into the root. The file must be synced and match the digest."""
         path = self._path(sha256)
         if self.directory is not None:
             target = Path(path)
@@ -76,7 +78,7 @@ class BlobRoot:
             sync_directory(target.parent)
             sync_directory(target.parent.parent)
             return
-        # Readers of a file system without atomic uploads must not see a part.
+        # Upload under a temporary name, so that readers never see a partial blob.
         self._fs.makedirs(self._fs._parent(path), exist_ok=True)  # noqa: SLF001 - fsspec's dirname
         part = f"{path}{staged.suffix}.part"
         self._fs.put_file(str(staged), part)
@@ -84,54 +86,56 @@ class BlobRoot:
         staged.unlink()
 
     def delete(self, sha256: str) -> bool:
-        """Remove a blob; False if it was not there."""
+        """Delete a blob. Return False if it did not exist."""
         with suppress(FileNotFoundError):
             self._fs.rm_file(self._path(sha256))
             return True
         return False
 
-    def renew(self, sha256: str) -> None:
-        """Have a blob count as if it came now; nothing happens if it is not there."""
+    def touch(self, sha256: str) -> None:
+        """Reset a blob's modification time, if the blob exists."""
         path = self._path(sha256)
         with suppress(FileNotFoundError):
             if self.directory is not None:
                 os.utime(path)
                 return
-            # Stores of objects know no other way; readers must not see a part.
+            # Object stores cannot set the time, so copy the blob and rename the copy.
             self._fs.cp_file(path, f"{path}.part")
             self._fs.mv(f"{path}.part", path)
 
-    def is_aged(self, sha256: str, before_utc_ms: int) -> bool:
-        """Whether a blob is there and came before an instant."""
+    def is_older_than(self, sha256: str, before_utc_ms: int) -> bool:
+        """Return whether a blob exists and was last modified before the given time."""
         try:
-            came = self._fs.modified(self._path(sha256))
+            modified = self._fs.modified(self._path(sha256))
         except FileNotFoundError:
             return False
-        return bool(came.timestamp() * 1_000 < before_utc_ms)
+        return bool(modified.timestamp() * 1_000 < before_utc_ms)
 
-    def aged(self, prefix: str, before_utc_ms: int) -> list[str]:
-        """The digests with these first two digits whose blobs came before an instant."""
+    def list_older_than(self, prefix: str, before_utc_ms: int) -> list[str]:
+        """List the blobs with this two-digit prefix that were last modified before the given time."""
         try:
             found = self._fs.ls(f"{self._root}/{prefix}", detail=False, refresh=True)
         except FileNotFoundError:
             return []
         names = [path.rpartition("/")[2] for path in found]
-        return [name for name in names if is_digest(name) and self.is_aged(name, before_utc_ms)]
+        return [
+            name for name in names if is_digest(name) and self.is_older_than(name, before_utc_ms)
+        ]
 
     def _path(self, sha256: str) -> str:
         return f"{self._root}/{sha256[:2]}/{sha256}"
 
 
 def is_digest(text: str) -> bool:
-    """Whether it is a SHA-256 as it is written here: lower-case hex."""
+    """Return whether the text is a SHA-256 digest in lower-case hex."""
     return _SHA256.fullmatch(text) is not None
 
 
-def no_blob(sha256: str) -> IntertieError:
-    """NOT_FOUND, for a blob that is not there and for one that the caller may not know of."""
+def blob_not_found(sha256: str) -> IntertieError:
+    """Return the NOT_FOUND error for a blob that is missing or hidden from the caller."""
     return error(
         Reason.NOT_FOUND,
-        f"There is no blob {sha256}.",
-        remedy="Upload it, or use the digest of one that is there.",
+        f"Blob {sha256} does not exist.",
+        remedy="Upload it, or check the digest.",
         metadata={"sha256": sha256},
     )

@@ -1,9 +1,7 @@
-"""BlobService over one blob root: the same servicer in the federation and in each region.
+"""The gRPC BlobService, served by the federation and by each region.
 
-Uploads of different identities are apart until they are finished. Whether a caller may know of a
-blob is the service's to say (`BlobRights`): to whom it may not, the blob is not there. A region may
-fetch what it lacks from the federation through `missing`. Who may call at all is the authorization
-table's business.
+Each identity has its own unfinished uploads. A blob that the caller may not access is reported as
+missing. Access to the methods themselves is defined in `intertie.transport.methods`.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Sequence
@@ -11,7 +9,7 @@ from typing import Protocol
 
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1 import blob_service_pb2_grpc as pb_grpc
-from intertie.blobs.root import no_blob
+from intertie.blobs.root import blob_not_found
 from intertie.blobs.store import BlobStore, Upload, check_digests
 from intertie.errors import Reason, error, invalid
 from intertie.pki.identity import Identity
@@ -19,107 +17,108 @@ from intertie.ports import Clock
 from intertie.transport.call import Context, caller
 
 MAX_STATS = 1_000
-RENEW_MS = 3_600_000
-"""A blob that came later than that ago is not renewed when it is asked for."""
+TOUCH_AFTER_MS = 3_600_000
+"""A request resets a blob's age only if the blob is older than this."""
 
-Missing = Callable[[str], Awaitable[None]]
-"""Brings a blob of this digest into the store, or raises why it cannot."""
+FetchMissing = Callable[[str], Awaitable[None]]
+"""Fetches a missing blob into the store, or raises an error."""
 
 
-class BlobRights(Protocol):
-    """Who may know of which blobs."""
+class BlobAccess(Protocol):
+    """Access control for individual blobs."""
 
-    async def known(self, who: Identity, digests: Sequence[str]) -> Container[str]:
-        """Those of the digests that a caller may know of; they are kept for a while for it."""
+    async def visible(self, identity: Identity, digests: Sequence[str]) -> Container[str]:
+        """Return the digests that the caller may access, and extend their retention."""
         ...
 
-    async def uploaded(self, who: Identity, sha256: str, size: int) -> None:
-        """A caller has shown that it has the bytes; durable when this returns."""
+    async def record_upload(self, identity: Identity, sha256: str, size: int) -> None:
+        """Durably record that the caller uploaded the blob's full content."""
         ...
 
 
 class SharedBlobs:
-    """All callers know of all blobs: they work for one owner (the nodes of a region).
+    """Gives all callers access to all blobs. Used in a region, whose nodes have one owner.
 
-    Who asks for a blob counts on it, so it counts as new from then on.
+    A request resets the blob's age, because the caller may now depend on it.
     """
 
     def __init__(self, store: BlobStore, clock: Clock) -> None:
         self._store = store
         self._clock = clock
 
-    async def known(self, who: Identity, digests: Sequence[str]) -> Container[str]:
-        """All."""
-        del who
-        before_ms = self._clock.now().utc_ms - RENEW_MS
+    async def visible(self, identity: Identity, digests: Sequence[str]) -> Container[str]:
+        """Return all digests, and reset the age of their blobs."""
+        del identity
+        before_ms = self._clock.now().utc_ms - TOUCH_AFTER_MS
         for sha256 in digests:
-            await self._store.renew(sha256, before_ms)
+            await self._store.touch(sha256, before_ms)
         return digests
 
-    async def uploaded(self, who: Identity, sha256: str, size: int) -> None:
-        """Nothing is kept of it."""
+    async def record_upload(self, identity: Identity, sha256: str, size: int) -> None:
+        """Do nothing, because access does not depend on uploads."""
 
 
 class BlobServicer(pb_grpc.BlobServiceServicer):
-    """See the module's text.
+    """Implements BlobService.
 
     Args:
-        store: the blob root.
-        rights: who may know of which blobs.
-        missing: asked once for a blob that ReadBlob does not find; None = it stays missing.
+        store: The blob store.
+        access: Decides which blobs a caller may access.
+        fetch_missing: Called when ReadBlob does not find a blob. A region uses it to fetch the blob
+            from the federation.
     """
 
     def __init__(
-        self, store: BlobStore, rights: BlobRights, missing: Missing | None = None
+        self, store: BlobStore, access: BlobAccess, fetch_missing: FetchMissing | None = None
     ) -> None:
         self._store = store
-        self._rights = rights
-        self._missing = missing
+        self._access = access
+        self._fetch_missing = fetch_missing
 
     async def UploadBlob(
         self, request_iterator: AsyncIterator[pb.UploadBlobRequest], context: Context
     ) -> pb.UploadBlobResponse:
-        """Take the chunks of one blob; what has come stays if the stream breaks."""
+        """Receive one blob. If the stream breaks, the data is kept so the upload can resume."""
         del context
         upload: Upload | None = None
         async for chunk in request_iterator:
             if upload is None:
                 upload = await self._begin(chunk)
                 if upload.offset == upload.size and chunk.offset < upload.size:
-                    break  # it is there already, or all of its bytes are
+                    break  # all data is already stored
             if chunk.data:
                 await upload.append(chunk.offset, chunk.data)
         if upload is None:
-            raise invalid("sha256", "the first chunk must name the blob; none came")
+            raise invalid("sha256", "the stream is empty; its first chunk must identify the blob")
         sha256, size = upload.sha256, upload.size
-        await upload.finish(lambda: self._rights.uploaded(caller(), sha256, size))
+        await upload.finish(lambda: self._access.record_upload(caller(), sha256, size))
         return pb.UploadBlobResponse(sha256=sha256, size_bytes=size)
 
     async def _begin(self, first: pb.UploadBlobRequest) -> Upload:
-        is_known = await self._knows(first.sha256)
+        is_visible = await self._is_visible(first.sha256)
         return await self._store.begin(
-            first.sha256, first.size_bytes, owner=str(caller()), prove=not is_known
+            first.sha256, first.size_bytes, owner=str(caller()), prove=not is_visible
         )
 
-    async def _knows(self, sha256: str) -> bool:
+    async def _is_visible(self, sha256: str) -> bool:
         check_digests([sha256])
-        return sha256 in await self._rights.known(caller(), [sha256])
+        return sha256 in await self._access.visible(caller(), [sha256])
 
     async def StatBlobs(
         self, request: pb.StatBlobsRequest, context: Context
     ) -> pb.StatBlobsResponse:
-        """Say what is there, and how far unfinished uploads of the caller are."""
+        """Report which blobs exist, and the progress of the caller's unfinished uploads."""
         del context
         if len(request.sha256) > MAX_STATS:
             raise error(
                 Reason.TOO_LARGE,
                 f"sha256: {len(request.sha256)} digests; the limit is {MAX_STATS}.",
-                remedy="Ask for fewer at once.",
+                remedy="Request fewer digests per call.",
             )
-        digests, who = list(request.sha256), caller()
+        digests, identity = list(request.sha256), caller()
         check_digests(digests)
-        known = await self._rights.known(who, digests)
-        stats = await self._store.stat(digests, owner=str(who), known=known)
+        visible = await self._access.visible(identity, digests)
+        stats = await self._store.stat(digests, owner=str(identity), visible=visible)
         return pb.StatBlobsResponse(
             blobs=[pb.BlobStat(sha256=s.sha256, exists=s.exists, size_bytes=s.size) for s in stats]
         )
@@ -127,14 +126,14 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
     async def ReadBlob(
         self, request: pb.ReadBlobRequest, context: Context
     ) -> AsyncIterator[pb.ReadBlobResponse]:
-        """Stream a blob from an offset on."""
+        """Stream a blob, starting at an offset."""
         del context
-        if not await self._knows(request.sha256):
-            raise no_blob(request.sha256)
-        if self._missing is not None:
+        if not await self._is_visible(request.sha256):
+            raise blob_not_found(request.sha256)
+        if self._fetch_missing is not None:
             (stat,) = await self._store.stat([request.sha256])
             if not stat.exists:
-                await self._missing(request.sha256)
+                await self._fetch_missing(request.sha256)
         offset = request.offset
         chunks = self._store.read(request.sha256, offset, request.limit)
         async for data in chunks:

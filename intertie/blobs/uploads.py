@@ -1,9 +1,8 @@
-"""Unfinished uploads as files of one local directory. Blocks: called on threads only.
+"""Unfinished uploads, stored as files in a local directory.
 
-All state is in the directory (a file's length is the upload's offset), so uploads survive a
-restart. The name holds the digest and a hash of the owner: nobody can spoil what another one
-uploads. How much each owner has here is counted in memory, from the directory at the start: one
-process writes it.
+All methods block, so call them on a worker thread. A file's length is the upload's offset, so
+uploads survive a restart. The file name includes a hash of the owner, so one owner cannot corrupt
+another's upload. Usage per owner is counted in memory, so only one process may use the directory.
 """
 
 import hashlib
@@ -15,55 +14,55 @@ from intertie.errors import IntertieError, Reason, error
 
 
 class UploadDirectory:
-    """The staging files. The caller lets one call at a time touch one file."""
+    """The staging directory. The caller must serialize operations on the same upload."""
 
     def __init__(self, directory: Path) -> None:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._directory = directory
         self._sizes: dict[str, dict[str, int]] = {}
         for path in directory.iterdir():
-            self._note(path.name, path.stat().st_size)
+            self._track(path.name, path.stat().st_size)
 
     def name(self, sha256: str, owner: str) -> str:
-        """The file of one owner's upload of one blob."""
+        """Return the file name for an owner's upload of a blob."""
         return f"{sha256}.{hashlib.sha256(owner.encode()).hexdigest()[:16]}"
 
-    def others(self, name: str) -> tuple[int, int]:
-        """How many other unfinished uploads the owner of this one has, and their bytes."""
+    def other_usage(self, name: str) -> tuple[int, int]:
+        """Return the number and total bytes of the same owner's other uploads."""
         sizes = dict(self._sizes.get(_owner_in(name), {}))
         sizes.pop(name, None)
         return len(sizes), sum(sizes.values())
 
     def path(self, name: str) -> Path:
-        """Where the bytes are."""
+        """Return the path of an upload's file."""
         return self._directory / name
 
     def offset(self, name: str) -> int | None:
-        """Bytes received, None if there is no such upload."""
+        """Return the number of bytes received, or None if the upload does not exist."""
         try:
             return self.path(name).stat().st_size
         except FileNotFoundError:
             return None
 
     def count(self) -> int:
-        """Unfinished uploads."""
+        """Return the number of unfinished uploads."""
         return sum(len(sizes) for sizes in list(self._sizes.values()))
 
     def create(self, name: str) -> None:
-        """Begin with nothing."""
+        """Create an empty upload, replacing any existing one."""
         os.close(_open(self.path(name), os.O_CREAT | os.O_TRUNC))
-        self._note(name, 0)
+        self._track(name, 0)
 
     def append(self, name: str, offset: int, data: bytes) -> int:
-        """Add bytes at the end, which must be at `offset`; returns the new end."""
+        """Append data and return the new length. `offset` must equal the current length."""
         try:
             fd = _open(self.path(name), os.O_APPEND)
         except FileNotFoundError:
-            raise offset_mismatch(offset, 0, "The upload was given up; begin it again.") from None
+            raise offset_mismatch(offset, 0, "The upload was discarded; start it again.") from None
         try:
             end = os.fstat(fd).st_size
             if end != offset:
-                raise offset_mismatch(offset, end, f"Go on at offset {end}.")
+                raise offset_mismatch(offset, end, f"Continue at offset {end}.")
             try:
                 _write_all(fd, data)
             except OSError:
@@ -71,22 +70,22 @@ class UploadDirectory:
                 raise
         finally:
             os.close(fd)
-        self._note(name, offset + len(data))
+        self._track(name, offset + len(data))
         return offset + len(data)
 
     def seal(self, name: str) -> str:
-        """Bring the bytes to disk; returns their digest as read back."""
+        """Sync the file to disk and return the digest of its content."""
         with self.path(name).open("rb") as file:
             os.fsync(file.fileno())
             return hashlib.file_digest(file, "sha256").hexdigest()
 
     def discard(self, name: str) -> None:
-        """Give an upload up."""
+        """Delete an upload."""
         self.path(name).unlink(missing_ok=True)
-        self.left(name)
+        self.untrack(name)
 
-    def left(self, name: str) -> None:
-        """An upload's file is here no more."""
+    def untrack(self, name: str) -> None:
+        """Stop counting an upload whose file was moved or deleted."""
         owner = _owner_in(name)
         sizes = self._sizes.get(owner)
         if sizes is not None:
@@ -95,16 +94,16 @@ class UploadDirectory:
                 self._sizes.pop(owner, None)
 
     def collect(self, before_utc_ms: int) -> int:
-        """Give up all that got no byte since; returns how many."""
+        """Delete uploads that received no data since the given time. Return their number."""
         collected = 0
         for path in self._directory.iterdir():
-            with suppress(FileNotFoundError):  # finished or given up meanwhile
+            with suppress(FileNotFoundError):  # finished or discarded in the meantime
                 if path.stat().st_mtime_ns < before_utc_ms * 1_000_000:
                     self.discard(path.name)
                     collected += 1
         return collected
 
-    def _note(self, name: str, size: int) -> None:
+    def _track(self, name: str, size: int) -> None:
         self._sizes.setdefault(_owner_in(name), {})[name] = size
 
 
@@ -113,10 +112,10 @@ def _owner_in(name: str) -> str:
 
 
 def offset_mismatch(offset: int, expected: int, remedy: str) -> IntertieError:
-    """OFFSET_MISMATCH with the offset that would have been right."""
+    """Return the OFFSET_MISMATCH error, including the expected offset."""
     return error(
         Reason.OFFSET_MISMATCH,
-        f"offset: {offset} is not {expected}.",
+        f"offset: expected {expected}, got {offset}.",
         remedy=remedy,
         metadata={"offset": str(offset), "expected_offset": str(expected)},
     )

@@ -9,10 +9,10 @@ def main() -> None:
     """Run the command line and exit."""
     import rich  # noqa: F401 - first: `intertie.runtime.process` blocks it unless it is loaded
 
-    from intertie.runtime.process.collector import seldom
+    from intertie.runtime.process.collector import reduced_frequency
     from intertie.runtime.process.exit import exit_process
 
-    with seldom():  # imports create many objects and no garbage
+    with reduced_frequency():  # imports create many objects and no garbage
         from intertie.cli.app import run
 
         exit_process(run())

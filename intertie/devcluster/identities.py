@@ -20,7 +20,7 @@ from intertie.pki.authority import (
 from intertie.pki.ca_files import load_authority, write_authority
 from intertie.pki.issue import issue
 from intertie.pki.load import load, write_identity
-from intertie.pki.profile import BACKDATE_MS, LEAF_LIFE_MS, renew_at_ms
+from intertie.pki.profile import BACKDATE_MS, LEAF_TTL_MS, renew_at_ms
 from intertie.pki.spiffe import SERVING_ROLES, parse, region_trust_domain
 from intertie.ports import Clock
 
@@ -106,7 +106,7 @@ def renew(layout: Layout, description: Description, clock: Clock, rng: random.Ra
         domain = ETCD_DOMAIN if person.authority == "etcd" else TRUST_DOMAIN
         credentials = load(layout.identity(person.name), domain)
         identity = credentials.identity
-        not_before_ms = identity.not_after_ms - LEAF_LIFE_MS[identity.role] - BACKDATE_MS
+        not_before_ms = identity.not_after_ms - LEAF_TTL_MS[identity.role] - BACKDATE_MS
         due_ms = renew_at_ms(not_before_ms, identity.not_after_ms, rng)
         if clock.now().utc_ms >= due_ms:
             _issue(layout, authorities, person, clock)

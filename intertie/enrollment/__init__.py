@@ -1,5 +1,5 @@
-"""Joining, as rules: join strings, tokens and how they are redeemed, what was issued.
+"""Enrollment: join tokens, join requests, issued certificates, renewal and bans.
 
-No input or output but the file of a pending key: `intertie.enrollment` keeps the records, the
-services' servers use them.
+The federation and the regions build their enrollment services from these modules. Records are
+changed by compare-and-swap, in etcd or in the service's own store (see `ledger`).
 """

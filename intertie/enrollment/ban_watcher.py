@@ -1,7 +1,7 @@
-"""Follows the ban list in etcd: what is banned there is banned here within a second.
+"""Watch the ban list in etcd, so that a ban takes effect in this process within a second.
 
-Loss of etcd changes nothing: what was banned stays banned. Nor does an old copy that is restored
-over it: whoever followed the list writes back what the copy lacks.
+Bans stay in effect during an etcd outage. If etcd is restored from an older backup, the watcher
+writes the missing bans back.
 """
 
 import asyncio
@@ -25,47 +25,43 @@ _log = logger(__name__)
 
 
 class BanWatcher:
-    """See the module's text.
-
-    Args:
-        etcd: the cluster; not closed here.
-        bans: kept as etcd says.
-    """
+    """Keeps `bans` in sync with etcd. It does not close the client."""
 
     def __init__(self, etcd: Membership, bans: Bans) -> None:
         self._etcd = etcd
         self._bans = bans
         self._banned: dict[str, bytes] = {}
-        self._watching: asyncio.Task[None] | None = None
+        self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begin, in the background."""
-        self._watching = asyncio.create_task(self._watch(), name="ban list")
+        """Start watching in the background."""
+        self._task = asyncio.create_task(self._watch(), name="ban list")
 
     async def stop(self) -> None:
-        """Follow no longer; idempotent."""
-        if self._watching is not None:
-            self._watching.cancel()
-            await asyncio.gather(self._watching, return_exceptions=True)
-            self._watching = None
+        """Stop watching. Idempotent."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+            self._task = None
 
     async def _watch(self) -> None:
         async with aclosing(self._etcd.watch(PREFIX)) as changes:
             async for change in changes:
                 if isinstance(change, Resync) and change.is_older:
-                    await self._put_back(change)
+                    await self._restore_missing(change)
                 self._apply(change)
 
-    async def _put_back(self, change: Resync) -> None:
-        """Write what a restored copy lacks; the watch tells of it like of any other ban."""
+    async def _restore_missing(self, change: Resync) -> None:
+        """Write back the bans that a restored cluster lacks."""
         lost = self._banned.keys() - {entry.key for entry in change.entries}
         for key in sorted(lost):
-            _log.warning("ban put back into a restored etcd", key=key)
+            _log.warning("writing a missing ban back to restored etcd", key=key)
             write = Write(key, self._banned[key])
             try:
                 await self._etcd.txn((Absent(key),), (write,), repeatable=True)
-            except IntertieError as fault:  # it holds here; another follower may have more luck
-                _log.warning("ban not put back", key=key, fault=str(fault))
+            # the ban still applies here; another replica may succeed
+            except IntertieError as exc:
+                _log.warning("failed to write the ban back", key=key, fault=str(exc))
 
     def _apply(self, change: WatchEvent) -> None:
         match change:
@@ -79,5 +75,5 @@ class BanWatcher:
         self._bans.replace(
             serials=[k.removeprefix(SERIAL) for k in self._banned if k.startswith(SERIAL)],
             ids=[k.removeprefix(ID) for k in self._banned if k.startswith(ID)],
-            side=ETCD,
+            source=ETCD,
         )

@@ -1,7 +1,7 @@
-"""The ban list at rest: `bans/id/<SPIFFE ID>` and `bans/serial/<hex>` in the ledger.
+"""The stored ban list: `bans/id/<SPIFFE ID>` and `bans/serial/<hex>` in the ledger.
 
-Where that is etcd, every replica and region that follows it takes a ban over within a second, and
-open streams are cut. Here it is written, listed, and taken over at once by this process.
+A new ban takes effect in this process immediately. With etcd, other replicas get it through
+`ban_watcher`.
 """
 
 from collections.abc import Sequence
@@ -19,12 +19,12 @@ ID, SERIAL = "bans/id/", "bans/serial/"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ban:
-    """Why something is banned; one of `subject` and `serial` is set."""
+    """A ban. Exactly one of `subject` and `serial` is set."""
 
     subject: str = ""
     serial: str = ""
     reason: str = ""
-    banner: str = ""
+    banned_by: str = ""
     at_ms: int = 0
 
 
@@ -32,31 +32,26 @@ _ban = decoder(Ban)
 
 
 class BanList:
-    """See the module's text.
-
-    Args:
-        ledger: where it is kept.
-        bans: what this process goes by.
-    """
+    """Stores bans in `ledger` and applies them to this process's in-memory `bans`."""
 
     def __init__(self, ledger: Ledger, bans: Bans) -> None:
         self._ledger = ledger
         self._bans = bans
 
     async def add(self, ban: Ban) -> Ban:
-        """Ban, durably and then here at once. The first reason given stays."""
-        assert bool(ban.subject) != bool(ban.serial), "an ID or a serial"
+        """Store a ban and apply it. If it already exists, return the existing ban."""
+        assert bool(ban.subject) != bool(ban.serial), "a ban needs either an ID or a serial"
         key = ID + ban.subject if ban.subject else SERIAL + ban.serial
-        standing = await self._ledger.get(key)
-        if standing is None:
+        existing = await self._ledger.get(key)
+        if existing is None:
             await self._ledger.txn((), (Write(key, encode(ban)),), repeatable=True)
         self._bans.ban(
             ids=[ban.subject] if ban.subject else [], serials=[ban.serial] if ban.serial else []
         )
-        return _standing(standing.value, ban) if standing is not None else ban
+        return _decode_or(existing.value, ban) if existing is not None else ban
 
     async def load(self) -> None:
-        """Take over what stands, for a ledger that nobody watches."""
+        """Apply all stored bans. Use this when there is no `BanWatcher`."""
         keys = [entry.key for entry in (await self._ledger.list(PREFIX)).entries]
         self._bans.ban(
             ids=[key.removeprefix(ID) for key in keys if key.startswith(ID)],
@@ -64,24 +59,24 @@ class BanList:
         )
 
     async def all(self) -> Sequence[Ban]:
-        """All, the newest first."""
+        """Return all bans, newest first."""
         listing = await self._ledger.list(PREFIX)
-        found = [_standing(entry.value, _named(entry.key)) for entry in listing.entries]
-        return sorted(found, key=lambda ban: ban.at_ms, reverse=True)
+        bans = [_decode_or(entry.value, _ban_from_key(entry.key)) for entry in listing.entries]
+        return sorted(bans, key=lambda ban: ban.at_ms, reverse=True)
 
     def covers(self, subject: str, serial: str) -> bool:
-        """Whether an ID or a serial is banned, as far as this process knows."""
+        """Return whether the ID or the serial is in the in-memory ban list."""
         return subject in self._bans.ids or serial in self._bans.serials
 
 
-def _named(key: str) -> Ban:
+def _ban_from_key(key: str) -> Ban:
     if key.startswith(SERIAL):
         return Ban(serial=key.removeprefix(SERIAL))
     return Ban(subject=key.removeprefix(ID))
 
 
-def _standing(value: bytes, ban: Ban) -> Ban:
-    """The ban that stands; the new one where somebody wrote the key by hand."""
+def _decode_or(value: bytes, ban: Ban) -> Ban:
+    """Decode a stored ban. Fall back to `ban` if the key was written by hand."""
     try:
         return _ban(value)
     except IntertieError:

@@ -1,7 +1,7 @@
-"""Host names that a region may ask for: what its name constraint permits beside its own domain.
+"""Validate the extra host names in a region's name constraint.
 
-A DNS constraint permits everything below the name, so a careless one would let a region's CA vouch
-for the federation's servers. Must not resolve anything.
+A DNS constraint also permits all subdomains. A name that is too broad would let the region's CA
+issue certificates for the federation's servers.
 """
 
 import re
@@ -16,7 +16,7 @@ _HOST = re.compile(rf"(?=.{{1,253}}$){_LABEL}(?:\.{_LABEL})*")
 
 
 def check_hosts(hosts: Sequence[str], trust_domain: str) -> None:
-    """Refuse hosts that are none, or that would reach into the federation's own names.
+    """Reject malformed hosts, and hosts that overlap the federation's trust domain.
 
     Raises:
         IntertieError: INVALID_FIELD for `hosts`.
@@ -27,10 +27,10 @@ def check_hosts(hosts: Sequence[str], trust_domain: str) -> None:
         if is_address(host):
             continue
         if _HOST.fullmatch(host) is None:
-            raise invalid("hosts", f"{host[:80]!r} is no host name in lower case and no address.")
+            raise invalid("hosts", f"{host[:80]!r} is not a lower-case host name or an IP address.")
         if f".{trust_domain}".endswith(f".{host}") or host.endswith(f".{trust_domain}"):
             raise invalid(
                 "hosts",
-                f"{host} would let the region vouch for names of the federation.",
-                remedy="Leave it out: the region's own names are permitted anyway.",
+                f"{host} would let the region issue certificates for the federation's names.",
+                remedy="Remove it; the region's own names are always permitted.",
             )

@@ -1,8 +1,8 @@
-"""What was issued to whom: one key per name, and only the newest certificate renews.
+"""Records of issued certificates, and the rules for reusing and renewing a name.
 
-A name that was given to one key is not given to another. A renewal whose answer was lost may be
-asked again with the same key, for as long as the certificate before it lives: whoever can prove
-both is who was meant. A certificate that was made by hand is taken in when it is first renewed.
+A name is bound to one key, and only its newest certificate can renew. If a renewal's response is
+lost, the client can repeat it with the previous certificate and the same new key. A manually issued
+certificate gets a record when it is first renewed.
 """
 
 from dataclasses import dataclass, replace
@@ -10,15 +10,15 @@ from dataclasses import dataclass, replace
 from intertie.errors import IntertieError, Reason, error
 from intertie.pki.identity import Identity
 
-LEAST_MS = 60_000
-"""Between two renewals of a name: each is an entry of the audit log, which nobody may fill."""
+MIN_RENEWAL_INTERVAL_MS = 60_000
+"""Minimum time between renewals of one name, so that a client cannot flood the audit log."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Issuance:
-    """The newest certificate of one SPIFFE ID (of a region: of its CA, under the scheduler's).
+    """The newest certificate of a SPIFFE ID. A region's CA is recorded under its scheduler's ID.
 
-    `serial` is empty while a region waits for approval. PEM texts are public.
+    `serial` is empty while a region waits for approval. The PEM fields contain no secrets.
     """
 
     subject: str
@@ -35,11 +35,11 @@ class Issuance:
 def check_free(
     before: Issuance | None, subject: str, key_sha256: str, now_ms: int, *, is_banned: bool = False
 ) -> None:
-    """Refuse a name that another key holds.
+    """Reject a name that is bound to another key.
 
-    A name is free again when its last certificate ended or was banned (its serial, not the name):
-    people lose laptops, and an ID that nobody can use must not be lost with them. A region's CA
-    lives for years, so a region's name is as good as never free.
+    A name becomes free when its last certificate expires or that certificate's serial is banned, so
+    a lost key does not block the name forever. A region's CA is valid for years, so in practice a
+    region's name never becomes free.
 
     Raises:
         IntertieError: ALREADY_EXISTS.
@@ -53,45 +53,52 @@ def check_free(
     raise error(
         Reason.ALREADY_EXISTS,
         f"{subject} is taken by another key.",
-        remedy=f"Choose another name, or revoke the certificate before (intertie {revoke}).",
+        remedy=f"Choose another name, or revoke the existing certificate first (intertie {revoke}).",
         metadata={"resource": subject},
     )
 
 
-def renewal(
+def check_renewal(
     before: Issuance | None, caller: Identity, key_sha256: str, now_ms: int
 ) -> Issuance | None:
-    """Whether the caller may renew: None = issue again, else the answer that was lost.
+    """Check whether the caller may renew its certificate.
+
+    Returns:
+        The existing record if this repeats a completed renewal, or None to issue a new certificate.
 
     Raises:
-        IntertieError: PERMISSION_DENIED; RATE_LIMITED if it was renewed a moment ago.
+        IntertieError: PERMISSION_DENIED, or RATE_LIMITED if it was renewed too recently.
     """
     if before is None:
         return None
     if before.serial == caller.serial:
-        _check_pace(before, now_ms)
+        _check_rate(before, now_ms)
         return None
     if caller.not_after_ms > before.expires_ms:
-        return None  # the record is the older one: the ledger was restored from a copy
+        return None  # the ledger was restored from an older backup
     if before.previous_serial == caller.serial and before.key_sha256 == key_sha256:
         return before
     raise _denied(f"The certificate {caller.serial} of {caller} is not its newest one.")
 
 
-def _check_pace(before: Issuance, now_ms: int) -> None:
-    left_ms = before.issued_ms + LEAST_MS - now_ms
-    if before.previous_serial and 0 < left_ms <= LEAST_MS:  # more: the clock was set back
+def _check_rate(before: Issuance, now_ms: int) -> None:
+    remaining_ms = before.issued_ms + MIN_RENEWAL_INTERVAL_MS - now_ms
+    if (
+        before.previous_serial and 0 < remaining_ms <= MIN_RENEWAL_INTERVAL_MS
+    ):  # above it, the clock was set back
         raise error(
             Reason.RATE_LIMITED,
             f"The certificate of {before.subject} was renewed a moment ago.",
-            remedy="Use it, and renew it when half of its life is over.",
-            retry_after_ms=left_ms,
+            remedy="Use the new certificate, and renew it after half of its lifetime.",
+            retry_after_ms=remaining_ms,
         )
 
 
-def issued(before: Issuance | None, after: Issuance) -> Issuance:
-    """The record after another certificate; remembers which one came before."""
-    assert before is None or before.subject == after.subject, "a record of another name"
+def next_issuance(before: Issuance | None, after: Issuance) -> Issuance:
+    """Return the new record, linked to the serial of the previous certificate."""
+    assert before is None or before.subject == after.subject, (
+        "the records must have the same subject"
+    )
     return replace(after, previous_serial=before.serial if before is not None else "")
 
 
@@ -99,5 +106,8 @@ def _denied(message: str) -> IntertieError:
     return error(
         Reason.PERMISSION_DENIED,
         message,
-        remedy="Join again with a new token; if you did renew, somebody else may have your key.",
+        remedy=(
+            "Join again with a new token. If you did not renew it yourself, your key may be "
+            "compromised."
+        ),
     )

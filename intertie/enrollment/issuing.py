@@ -72,7 +72,7 @@ class BaseEnrollment:
             if exc.reason is Reason.JOIN_TOKEN_INVALID:
                 _log.warning("join refused", token=token_id, address=address, error=str(exc))
                 if exc.metadata.get("why") == "unknown":
-                    self.throttle.wrong(address, self.clock.now())
+                    self.throttle.record_failure(address, self.clock.now())
             raise
 
     async def renew(self, caller: Identity, csr_pem: bytes, issuer: LeafIssuer) -> Issuance:
@@ -91,11 +91,11 @@ class BaseEnrollment:
                 subject=subject,
                 serial=serial_of(serial) if serial else "",
                 reason=reason,
-                banner=str(caller),
+                banned_by=str(caller),
                 at_ms=self.clock.now().utc_ms,
             )
         )
         _log.warning(
-            "banned", subject=ban.subject, serial=ban.serial, by=ban.banner, reason=ban.reason
+            "banned", subject=ban.subject, serial=ban.serial, by=ban.banned_by, reason=ban.reason
         )
         return ban

@@ -1,9 +1,9 @@
-"""Join strings: `intertie1.<token id>.<secret>.<pin>`, what one person hands to another.
+"""Join strings: `intertie1.<token id>.<secret>.<pin>`, which an administrator gives to a new
+member.
 
-The secret is 256 bits in base64url and lets the bearer in; the pin is the SHA-256 of the root's key
-in hex and lets the bearer know the server before there is any trust. The id says what the token is
-for (`region-...`, `node-<region>-...`), so that a wrong command can be told at once; the server
-goes by its own record. Must not decide whether a token is good (`tokens`).
+The secret (256 bits, base64url) authenticates the member. The pin (SHA-256 of the root's public
+key, hex) authenticates the server. The ID shows the purpose (`region-...`, `node-<region>-...`), so
+the CLI can detect a wrong command early. The server relies only on its own record (`tokens`).
 """
 
 import base64
@@ -24,11 +24,11 @@ _RANDOM_BYTES = 8
 _ID = re.compile(r"(?:node-(?P<region>[a-z][a-z0-9-]{1,30})|(?P<purpose>[a-z]+))-[0-9a-f]{16}")
 _PIN = re.compile(r"[0-9a-f]{64}")
 _VERSION = re.compile(r"intertie([0-9]+)")
-_ASK = "Copy the whole string again, or ask for a new one (intertie token create)."
+_REMEDY = "Copy the whole string again, or ask for a new one (intertie token create)."
 
 
 class Purpose(StrEnum):
-    """What a token lets somebody become."""
+    """The kind of member that a token enrolls."""
 
     REGION = "region"
     NODE = "node"
@@ -39,7 +39,7 @@ class Purpose(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class JoinString:
-    """A join string taken apart. `region` is set for node tokens only."""
+    """A parsed join string. `region` is set only for node tokens."""
 
     token_id: str
     purpose: Purpose
@@ -48,7 +48,7 @@ class JoinString:
     secret: bytes = field(repr=False)
 
     def reveal(self) -> str:
-        """The string itself, with its secret: for the eyes of one person."""
+        """Return the full string, including the secret. Never log it."""
         secret = base64.urlsafe_b64encode(self.secret).decode().rstrip("=")
         return f"{PREFIX}.{self.token_id}.{secret}.{self.pin}"
 
@@ -56,76 +56,81 @@ class JoinString:
 def new_join_string(
     purpose: Purpose, pin: str, ids: IdSource, *, region: str = "", request: str = ""
 ) -> JoinString:
-    """A fresh one.
+    """Create a join string with a random secret.
 
     Args:
-        purpose: what it is for.
-        pin: of the root.
-        ids: makes the secret.
-        region: whose nodes may join by it.
-        request: who asked, with the request_id; gives the id, so a repetition meets the first.
+        purpose: The kind of member to enroll.
+        pin: The root certificate's pin.
+        ids: The source of randomness.
+        region: The region to join. Node tokens only.
+        request: The caller and request_id. If set, the token ID is derived from it, so that a
+            repeated request finds the first token.
     """
-    assert (purpose is Purpose.NODE) == bool(region), "node tokens name their region"
+    assert (purpose is Purpose.NODE) == bool(region), "only node tokens have a region"
     middle = f"{purpose}-{region}" if region else purpose.value
     end = hashlib.sha256(request.encode()).hexdigest() if request else ids.token_hex(_RANDOM_BYTES)
     token_id = f"{middle}-{end[: 2 * _RANDOM_BYTES]}"
     return JoinString(token_id, purpose, region, pin, bytes.fromhex(ids.token_hex(SECRET_BYTES)))
 
 
-def parse_join_string(text: str, where: str = "token") -> JoinString:
-    """Take a join string apart.
+def parse_join_string(text: str, field_name: str = "token") -> JoinString:
+    """Parse a join string. `field_name` is the name to use in errors.
 
     Raises:
-        IntertieError: INVALID_FIELD saying which part is at fault, never what it held.
+        IntertieError: INVALID_FIELD. The message never includes the secret.
     """
     text = text.strip()
     if len(text) > MAX_LENGTH:
-        raise _wrong(where, f"has {len(text)} characters; a join string has fewer.")
+        raise _invalid(
+            field_name, f"has {len(text)} characters, which is too long for a join string."
+        )
     parts = text.split(".")
     version = _VERSION.fullmatch(parts[0])
     if version is None:
-        raise _wrong(where, f"is no join string: it must start with {PREFIX}.")
+        raise _invalid(field_name, f"is not a join string: it must start with {PREFIX}.")
     if parts[0] != PREFIX:
-        raise _wrong(where, f"was made by another version ({parts[0]}); this one reads {PREFIX}.")
+        raise _invalid(
+            field_name, f"was created by another version ({parts[0]}); this one reads {PREFIX}."
+        )
     if len(parts) != 4:
-        raise _wrong(where, f"has {len(parts)} parts between dots, not 4; some of it is missing.")
+        raise _invalid(field_name, f"has {len(parts)} dot-separated parts instead of 4.")
     _, token_id, secret, pin = parts
-    purpose, region = _purpose(token_id, where)
+    purpose, region = _purpose(token_id, field_name)
     if _PIN.fullmatch(pin) is None:
-        raise _wrong(where, "ends in something that is no SHA-256 of 64 hex digits.")
-    return JoinString(token_id, purpose, region, pin, _secret(secret, where))
+        raise _invalid(field_name, "does not end in a SHA-256 pin of 64 hex digits.")
+    return JoinString(token_id, purpose, region, pin, _secret(secret, field_name))
 
 
 def hash_secret(secret: bytes) -> str:
-    """What is kept of a secret. Plain SHA-256 will do: 256 random bits cannot be searched."""
+    """Hash a secret for storage. Plain SHA-256 is enough for 256 random bits."""
     return hashlib.sha256(b"intertie join secret v1\n" + secret).hexdigest()
 
 
-def is_secret(secret: bytes, secret_sha256: str) -> bool:
-    """Compare in constant time."""
+def secret_matches(secret: bytes, secret_sha256: str) -> bool:
+    """Return whether the secret matches the hash, comparing in constant time."""
     return hmac.compare_digest(hash_secret(secret), secret_sha256)
 
 
-def _purpose(token_id: str, where: str) -> tuple[Purpose, str]:
-    found = _ID.fullmatch(token_id)
-    if found is None:
-        raise _wrong(where, "has a token id that is none.")
-    if found["region"]:
-        return Purpose.NODE, found["region"]
-    if found["purpose"] not in set(Purpose) - {Purpose.NODE}:
-        raise _wrong(where, f"is for a {found['purpose'][:20]}, which this version does not know.")
-    return Purpose(found["purpose"]), ""
+def _purpose(token_id: str, field_name: str) -> tuple[Purpose, str]:
+    match = _ID.fullmatch(token_id)
+    if match is None:
+        raise _invalid(field_name, "has an invalid token ID.")
+    if match["region"]:
+        return Purpose.NODE, match["region"]
+    if match["purpose"] not in set(Purpose) - {Purpose.NODE}:
+        raise _invalid(field_name, f"has the unknown purpose {match['purpose'][:20]}.")
+    return Purpose(match["purpose"]), ""
 
 
-def _secret(text: str, where: str) -> bytes:
+def _secret(text: str, field_name: str) -> bytes:
     try:
         secret = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
     except (binascii.Error, ValueError):
         secret = b""
     if len(secret) != SECRET_BYTES:
-        raise _wrong(where, "has a secret that is not whole.")
+        raise _invalid(field_name, "has an incomplete or invalid secret.")
     return secret
 
 
-def _wrong(where: str, problem: str) -> IntertieError:
-    return invalid(where, problem, remedy=_ASK)
+def _invalid(field_name: str, problem: str) -> IntertieError:
+    return invalid(field_name, problem, remedy=_REMEDY)

@@ -1,8 +1,6 @@
-"""The port that enrolment needs of etcd (guarded transactions), and the same over a plain store.
+"""The key-value interface for enrollment records, and an implementation on a `Store`.
 
-etcd's client is a `Ledger` as it is. `StoreLedger` serves regions and federations without etcd: one
-process owns the store, so an in-memory copy under one lock decides, and a shard of its own in the
-store makes it durable. Must not know what the keys mean.
+The etcd client is already a `Ledger`. Regions, and federations without etcd, use `StoreLedger`.
 """
 
 import asyncio
@@ -12,8 +10,8 @@ from intertie.errors import Reason, error
 from intertie.etcd.port import (
     Absent,
     Entry,
-    Guard,
     Listing,
+    Precondition,
     Remove,
     TxnResult,
     Unchanged,
@@ -27,7 +25,7 @@ KIND = "enrollment"
 
 
 class Ledger(Protocol):
-    """Keys with guarded transactions; see `store.etcd.port.Membership` for the rules."""
+    """Keys with conditional transactions: a subset of `intertie.etcd.port.Membership`."""
 
     async def get(self, key: str) -> Entry | None:
         """Read a key."""
@@ -39,21 +37,19 @@ class Ledger(Protocol):
 
     async def txn(
         self,
-        guards: tuple[Guard, ...],
+        preconditions: tuple[Precondition, ...],
         operations: tuple[Write | Remove, ...],
         *,
         repeatable: bool = False,
     ) -> TxnResult:
-        """Do all operations if all guards hold, else nothing."""
+        """Apply all operations if all preconditions are met."""
         ...
 
 
 class StoreLedger:
-    """See the module's text.
+    """A `Ledger` that is cached in memory and persisted in one shard of a store.
 
-    Args:
-        store: opened and owned by this process.
-        shard: used by nobody else.
+    Only this process may use the store, and only this object may use the shard.
     """
 
     def __init__(self, store: Store, shard: int) -> None:
@@ -67,42 +63,42 @@ class StoreLedger:
     async def get(self, key: str) -> Entry | None:
         """Read a key."""
         async with self._lock:
-            return (await self._loaded()).get(key)
+            return (await self._load()).get(key)
 
     async def list(self, prefix: str) -> Listing:
         """Read all keys under a prefix."""
         async with self._lock:
-            entries = await self._loaded()
-            found = sorted(key for key in entries if key.startswith(prefix))
-            return Listing(self._revision, tuple(entries[key] for key in found))
+            entries = await self._load()
+            keys = sorted(key for key in entries if key.startswith(prefix))
+            return Listing(self._revision, tuple(entries[key] for key in keys))
 
     async def txn(
         self,
-        guards: tuple[Guard, ...],
+        preconditions: tuple[Precondition, ...],
         operations: tuple[Write | Remove, ...],
         *,
         repeatable: bool = False,
     ) -> TxnResult:
-        """Do all operations if all guards hold, else nothing."""
-        del repeatable  # nothing is lost between us and our own store
+        """Apply all operations if all preconditions are met."""
+        del repeatable  # this implementation never retries
         async with self._lock:
-            entries = await self._loaded()
-            if not all(_holds(guard, entries) for guard in guards):
-                standing = {g.key: entries[g.key] for g in guards if g.key in entries}
-                return TxnResult(False, self._revision, standing)
+            entries = await self._load()
+            if not all(_is_met(precondition, entries) for precondition in preconditions):
+                current = {g.key: entries[g.key] for g in preconditions if g.key in entries}
+                return TxnResult(False, self._revision, current)
             await self._commit(operations)
             self._revision += 1
             for operation in operations:
                 self._apply(operation, entries)
             return TxnResult(True, self._revision)
 
-    async def _loaded(self) -> dict[str, Entry]:
+    async def _load(self) -> dict[str, Entry]:
         if self._entries is None:
             try:
                 self._epoch = (await self._store.acquire(self._shard)).epoch
                 rows = [row async for row in self._store.scan(self._shard, KIND)]
-            except StoreUnavailableError as problem:
-                raise _unavailable(problem) from problem
+            except StoreUnavailableError as exc:
+                raise _unavailable(exc) from exc
             self._revision += 1
             self._entries = {
                 row.key: Entry(row.key, row.body, self._revision, self._revision) for row in rows
@@ -111,16 +107,16 @@ class StoreLedger:
 
     async def _commit(self, operations: tuple[Write | Remove, ...]) -> None:
         changes = [
-            PutRow(KIND, each.key, each.value)
-            if isinstance(each, Write)
-            else DeleteRow(KIND, each.key)
-            for each in operations
+            PutRow(KIND, operation.key, operation.value)
+            if isinstance(operation, Write)
+            else DeleteRow(KIND, operation.key)
+            for operation in operations
         ]
         try:
             await self._store.commit([ShardCommit(self._shard, self._epoch, 0, changes)])
-        except (FencedError, StoreUnavailableError) as problem:
-            self._entries = None  # it may have been applied: read it again
-            raise _unavailable(problem) from problem
+        except (FencedError, StoreUnavailableError) as exc:
+            self._entries = None  # the commit may have been applied, so reload
+            raise _unavailable(exc) from exc
 
     def _apply(self, operation: Write | Remove, entries: dict[str, Entry]) -> None:
         if isinstance(operation, Remove):
@@ -131,20 +127,20 @@ class StoreLedger:
         entries[operation.key] = Entry(operation.key, operation.value, created, self._revision)
 
 
-def _holds(guard: Guard, entries: dict[str, Entry]) -> bool:
-    standing = entries.get(guard.key)
-    match guard:
+def _is_met(precondition: Precondition, entries: dict[str, Entry]) -> bool:
+    current = entries.get(precondition.key)
+    match precondition:
         case Absent():
-            return standing is None
+            return current is None
         case Unchanged(mod_revision=revision):
-            return standing is not None and standing.mod_revision == revision
+            return current is not None and current.mod_revision == revision
         case _:
             raise AssertionError("a store has no leases")
 
 
-def _unavailable(problem: Exception) -> Exception:
+def _unavailable(exc: Exception) -> Exception:
     return error(
         Reason.STORE_UNAVAILABLE,
-        f"The store did not confirm: {problem}.",
-        remedy="Try the same again.",
+        f"The store did not confirm the operation: {exc}.",
+        remedy="Retry the request.",
     )

@@ -1,8 +1,7 @@
-"""The port for those who join, on a server of its own: whoever has taken it stops nothing else.
+"""The listener for the join port, which runs on its own gRPC server.
 
-A replica may come to serve at any time, and by then another process may sit on this port. Clients
-and regions are served all the same; the port is tried again until it is free. Must not know any
-service.
+A replica can become the leader at any time, and another process may be using the port by then. That
+must not affect clients or regions, so the listener keeps retrying until the port is free.
 """
 
 import asyncio
@@ -14,43 +13,43 @@ from intertie.ports import Now
 from intertie.telemetry.logs import logger
 from intertie.transport.server import Server
 
-AGAIN_S = 5.0
+RETRY_S = 5.0
 
 _log = logger(__name__)
 
 
 class JoinListener:
-    """See the module's text.
+    """Binds the join port and serves it.
 
     Args:
-        server: not started; gets the services of those who join.
-        address: host:port; port 0 lets the kernel choose. Empty: nobody can join here.
-        subject: of the condition: the replica or region.
-        again_s: how long to wait before the port is tried again.
+        server: An unstarted server with the enrollment services.
+        address: `host:port`. Port 0 picks a free port. An empty address disables joining.
+        subject: The replica or region, for the status condition.
+        retry_s: Seconds between attempts to bind the port.
     """
 
     def __init__(
-        self, server: Server, address: str, subject: str, *, again_s: float = AGAIN_S
+        self, server: Server, address: str, subject: str, *, retry_s: float = RETRY_S
     ) -> None:
         self.server = server
         self.address = address
         self._subject = subject
-        self._again_s = again_s
-        self._refused = ""
+        self._retry_s = retry_s
+        self._bind_error = ""
         self._task: asyncio.Task[None] | None = None
         if address:
             self._bind()
 
     async def start(self) -> None:
-        """Serve, now or as soon as the port is free."""
-        if self._refused:
-            _log.warning("nobody can join; trying again", problem=self._refused)
-            self._task = asyncio.create_task(self._wait(), name="door")
+        """Start serving, now or as soon as the port is free."""
+        if self._bind_error:
+            _log.warning("cannot bind the join port; retrying", problem=self._bind_error)
+            self._task = asyncio.create_task(self._retry_bind(), name="door")
         elif self.address:
             await self.server.start()
 
     async def stop(self) -> None:
-        """Close it; whoever joins asks again. Idempotent."""
+        """Stop immediately; joining clients retry. Idempotent."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -58,7 +57,7 @@ class JoinListener:
         await self.server.stop(0)
 
     async def conditions(self, _: Now) -> Iterable[Condition]:
-        """Whether anybody can join here; nothing to tell where nobody should."""
+        """Return the status of the join port, or nothing if joining is disabled."""
         if not self.address:
             return []
         return [
@@ -66,24 +65,24 @@ class JoinListener:
                 subject=self._subject,
                 name="joining",
                 need=f"served at {self.address}",
-                have=self._refused or "served",
-                passed=not self._refused,
-                runbook="Nobody can join",
+                have=self._bind_error or "served",
+                passed=not self._bind_error,
+                runbook="Join port is unavailable",
             )
         ]
 
-    async def _wait(self) -> None:
-        while self._refused:
-            await asyncio.sleep(self._again_s)
+    async def _retry_bind(self) -> None:
+        while self._bind_error:
+            await asyncio.sleep(self._retry_s)
             self._bind()
         await self.server.start()
-        _log.info("who joins is served", address=self.address)
+        _log.info("serving the join port", address=self.address)
 
     def _bind(self) -> None:
         try:
             port = self.server.listen(self.address, anonymous=True)
-        except IntertieError as problem:
-            self._refused = problem.message
+        except IntertieError as exc:
+            self._bind_error = exc.message
         else:
-            self._refused = ""
+            self._bind_error = ""
             self.address = f"{self.address.rpartition(':')[0]}:{port}"

@@ -1,4 +1,4 @@
-"""The address that a call comes from."""
+"""Extract the client's address from a gRPC call."""
 
 from urllib.parse import unquote
 
@@ -6,7 +6,7 @@ from intertie.transport.call import Context
 
 
 def peer_address(context: Context) -> str:
-    """The peer's IP address, or whatever gRPC says if it has none."""
+    """Return the peer's IP address, or the transport name (such as `unix`) if it has none."""
     kind, _, rest = unquote(str(context.peer())).partition(":")
     if kind not in ("ipv4", "ipv6"):
         return kind

@@ -1,7 +1,7 @@
-"""A key that waits for its certificate: on disk before it is asked for.
+"""Store a new key on disk before requesting its certificate.
 
-If the answer is lost, even by the end of our process, the same key is presented again, and whoever
-issues knows it: a fresh key would be a stranger.
+If the response is lost or the process crashes, the retry presents the same key. The issuer accepts
+that as a replay, but would reject a different key.
 """
 
 from pathlib import Path
@@ -12,12 +12,12 @@ from intertie.pki.authority import new_key
 from intertie.pki.files import make_private_directory, read_private, write_private
 from intertie.pki.load import key_to_pem, load_tls_key
 
-PENDING = "next-key.pem"
-"""Of an identity directory: the key of the renewal that is under way."""
+PENDING_KEY = "next-key.pem"
+"""File in an identity directory that holds the key of an unfinished renewal."""
 
 
-def key_at(path: Path) -> tuple[ec.EllipticCurvePrivateKey, bool]:
-    """The key in a file, made if it is not there; and whether it was there."""
+def load_or_create_key(path: Path) -> tuple[ec.EllipticCurvePrivateKey, bool]:
+    """Load the key at `path`, or create it. Also return whether it already existed."""
     if path.exists():
         return load_tls_key(path, read_private(path)), True
     make_private_directory(path.parent)

@@ -1,8 +1,8 @@
-"""Knowing a server by the hash of its root's key, before there is any other trust.
+"""Bootstrap trust in a server from the hash (pin) of its root's public key.
 
-The server of a joining port sends its whole chain. It is taken without verification, the root in it
-is compared with the pin, and only then is a channel opened that verifies everything against that
-root. Nothing is sent to a server before its root is known.
+The client fetches the join port's certificate chain without verification and finds the pinned root
+in it. It then opens a new channel that is verified against that root. No request is sent before
+that.
 """
 
 import asyncio
@@ -28,26 +28,26 @@ _DER = 2
 
 
 @dataclass(frozen=True, slots=True)
-class Pinned:
-    """A root that is the one that was pinned, and the trust domain that it names."""
+class PinnedRoot:
+    """A root certificate that matches the pin, and its trust domain."""
 
     root_pem: bytes
     trust_domain: str
 
 
-async def fetch_pinned(target: str, pin: str, timeout_s: float = TIMEOUT_S) -> Pinned:
-    """Fetch the chain of `host:port` and find the pinned root in it.
+async def fetch_pinned(target: str, pin: str, timeout_s: float = TIMEOUT_S) -> PinnedRoot:
+    """Fetch the certificate chain of `host:port` and return the pinned root.
 
     Raises:
-        IntertieError: UNREACHABLE; IDENTITY_INVALID if the server has another root.
+        IntertieError: UNREACHABLE, or IDENTITY_INVALID if the server has a different root.
     """
     host, port = split_target(target)
     chain = await asyncio.to_thread(_chain, host, port, timeout_s)
-    return pinned_in(chain, pin, target)
+    return find_pinned_root(chain, pin, target)
 
 
-def pinned_in(chain: list[x509.Certificate], pin: str, target: str) -> Pinned:
-    """The certificate with the pinned key; it must be a root that names its trust domain."""
+def find_pinned_root(chain: list[x509.Certificate], pin: str, target: str) -> PinnedRoot:
+    """Return the self-signed root in `chain` that matches the pin. Raises IDENTITY_INVALID."""
     for cert in chain:
         # The pin covers only the key. Without the self-signature, anyone could put that key into
         # a certificate with a trust domain of their choice.
@@ -55,13 +55,15 @@ def pinned_in(chain: list[x509.Certificate], pin: str, target: str) -> Pinned:
             continue
         trust_domain = trust_domain_of(cert)
         if trust_domain is None:
-            raise _mistrusted(target, "its root names no trust domain (an older version made it)")
-        return Pinned(cert.public_bytes(serialization.Encoding.PEM), trust_domain)
-    raise _mistrusted(target, "its root is not the one that the token names")
+            raise _untrusted_error(
+                target, "its root has no trust domain (it was created by an older version)"
+            )
+        return PinnedRoot(cert.public_bytes(serialization.Encoding.PEM), trust_domain)
+    raise _untrusted_error(target, "its root does not match the token")
 
 
 def split_target(target: str) -> tuple[str, int]:
-    """Host and port of `host:port` or `[address]:port`."""
+    """Split `host:port` or `[address]:port` into host and port."""
     host, colon, port = target.rpartition(":")
     host = host.removeprefix("[").removesuffix("]")
     if not colon or not host or not port.isdigit() or not 0 < int(port) < 65_536:
@@ -72,7 +74,7 @@ def split_target(target: str) -> tuple[str, int]:
 def _chain(host: str, port: int, timeout_s: float) -> list[x509.Certificate]:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE  # the pin decides, see above
+    context.verify_mode = ssl.CERT_NONE  # the caller verifies the pin
     context.set_alpn_protocols(["h2"])
     proxy = proxy_for(f"{host}:{port}")
     try:
@@ -80,15 +82,15 @@ def _chain(host: str, port: int, timeout_s: float) -> list[x509.Certificate]:
             _connect(host, port, proxy, timeout_s) as plain,
             context.wrap_socket(plain) as secure,
         ):
-            return [x509.load_der_x509_certificate(der) for der in _unverified(secure)]
-    except (OSError, ValueError, HTTPException) as problem:
+            return [x509.load_der_x509_certificate(der) for der in _unverified_chain(secure)]
+    except (OSError, ValueError, HTTPException) as exc:
         if proxy is not None:
-            raise proxy.unreachable(f"{host}:{port}", str(problem)) from problem
+            raise proxy.unreachable(f"{host}:{port}", str(exc)) from exc
         raise error(
             Reason.UNREACHABLE,
-            f"{host}:{port} cannot be reached with TLS: {problem}.",
-            remedy="Check the address, that the server runs, and that no firewall is between.",
-        ) from problem
+            f"{host}:{port} cannot be reached with TLS: {exc}.",
+            remedy="Check the address, that the server is running, and that no firewall blocks it.",
+        ) from exc
 
 
 def _connect(host: str, port: int, proxy: Proxy | None, timeout_s: float) -> socket.socket:
@@ -102,9 +104,9 @@ def _connect(host: str, port: int, proxy: Proxy | None, timeout_s: float) -> soc
         return tunnel.sock.dup()
 
 
-def _unverified(secure: ssl.SSLSocket) -> list[bytes]:
-    # Public from Python 3.13 on; before, the same method is on the inner object (pip and truststore
-    # read it there too).
+def _unverified_chain(secure: ssl.SSLSocket) -> list[bytes]:
+    # This method is public since Python 3.13. Before that it is on the inner object, where pip and
+    # truststore also use it.
     public: Any = getattr(secure, "get_unverified_chain", None)
     if public is not None:
         return cast(list[bytes], public())
@@ -112,10 +114,12 @@ def _unverified(secure: ssl.SSLSocket) -> list[bytes]:
     return [cert.public_bytes(_DER) for cert in inner.get_unverified_chain()]
 
 
-def _mistrusted(target: str, why: str) -> IntertieError:
+def _untrusted_error(target: str, why: str) -> IntertieError:
     return error(
         Reason.IDENTITY_INVALID,
         f"{target} is not trusted: {why}.",
-        remedy="Use the --endpoint printed with the token: nodes join at their region, all "
-        "others at the federation. If it is right, somebody may be between you and the server.",
+        remedy=(
+            "Use the --endpoint printed with the token: nodes join at their region, all others at "
+            "the federation. If the endpoint is correct, the connection may be intercepted."
+        ),
     )

@@ -1,8 +1,8 @@
-"""Proof that a region is itself: a signature by its metering log's key over the key it asks for.
+"""Proof of a region's identity, for rejoining without a token.
 
-A region whose certificates are lost or long over has no token and no identity left, but its log is
-known to the federation for good, and only the region can sign for it. The signature names the key
-that is to be certified, so it is worth nothing to anybody else.
+If a region's CA has expired or is lost, the region can rejoin by signing with its metering key,
+which the federation already has. The signature covers the key to be certified, so it is useless to
+anyone else.
 """
 
 from cryptography.exceptions import InvalidSignature
@@ -12,12 +12,12 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import (
 )
 
 from intertie.errors import Reason, error
-from intertie.pki.check import skewed
+from intertie.pki.check import clock_skew_error
 from intertie.pki.profile import MAX_SKEW_MS
 
 
 def prove(seed: bytes, region: str, key_sha256: str, signed_ms: int) -> bytes:
-    """Sign with the log's key, given as its 32-byte seed."""
+    """Sign a rejoin proof with the metering key, given as its 32-byte seed."""
     private = Ed25519PrivateKey.from_private_bytes(seed)
     return private.sign(_statement(region, key_sha256, signed_ms))
 
@@ -31,23 +31,23 @@ def check_proof(
     signed_ms: int,
     now_ms: int,
 ) -> None:
-    """Refuse a proof that is no signature of the log's key, or not of now.
+    """Verify that a proof is recent and was signed with the region's metering key.
 
     Raises:
         IntertieError: PERMISSION_DENIED or CLOCK_SKEW.
     """
     if abs(signed_ms - now_ms) > MAX_SKEW_MS:
-        raise skewed(signed_ms - now_ms, f"The proof of {region} was signed by a clock")
+        raise clock_skew_error(signed_ms - now_ms, f"The proof of {region} was signed by a clock")
     try:
         key = Ed25519PublicKey.from_public_bytes(public)
         key.verify(signature, _statement(region, key_sha256, signed_ms))
-    except (InvalidSignature, ValueError) as problem:
+    except (InvalidSignature, ValueError) as exc:
         raise error(
             Reason.PERMISSION_DENIED,
             f"The proof is not signed by the newest log key of {region}.",
             remedy="Restore the region's log key (keys/log.key of its state directory).",
             metadata={"region": region},
-        ) from problem
+        ) from exc
 
 
 def _statement(region: str, key_sha256: str, signed_ms: int) -> bytes:

@@ -1,4 +1,4 @@
-"""Public TLS keys as what records hold: PEM, and the SHA-256 of the SubjectPublicKeyInfo in hex."""
+"""Encodings of public TLS keys in enrollment records."""
 
 import hashlib
 
@@ -7,21 +7,21 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 
 def key_digest(key: ec.EllipticCurvePublicKey) -> str:
-    """SHA-256 of the key: by this a token and a name are bound to it."""
+    """Return the SHA-256 of the key's SubjectPublicKeyInfo, in hex."""
     return hashlib.sha256(_der(key)).hexdigest()
 
 
 def key_to_text(key: ec.EllipticCurvePublicKey) -> str:
-    """PEM."""
+    """Encode a key as PEM."""
     return key.public_bytes(
         serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
     ).decode()
 
 
 def key_from_text(pem: str) -> ec.EllipticCurvePublicKey:
-    """The key of a PEM that `key_to_text` made."""
+    """Decode a key written by `key_to_text`."""
     key = serialization.load_pem_public_key(pem.encode())
-    assert isinstance(key, ec.EllipticCurvePublicKey), "records hold P-256 keys"
+    assert isinstance(key, ec.EllipticCurvePublicKey), "records contain only P-256 keys"
     return key
 
 

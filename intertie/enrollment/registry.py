@@ -1,25 +1,25 @@
-"""Tokens, join requests and issued identities over a ledger: every change is one compare-and-swap.
+"""Tokens, join requests and issued identities, stored in a ledger.
 
     enrollment/tokens/<id>              Token
-    enrollment/joins/<id>               JoinRequest, of regions
+    enrollment/joins/<id>               JoinRequest, for regions
     enrollment/identities/<SPIFFE ID>   Issuance, without spiffe://
 
-A lost answer reads as success when it is asked again, for the same key meets its own record. Must
-not sign anything: what is to be issued comes from the caller, made again for each attempt.
+Every change is one compare-and-swap. A retry with the same key finds its own record and succeeds.
+The registry does not sign certificates; it calls the caller's `issue` function on each attempt.
 """
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from intertie.enrollment.issuance import Issuance, check_free, issued, renewal
+from intertie.enrollment.issuance import Issuance, check_free, check_renewal, next_issuance
 from intertie.enrollment.join_string import JoinString
 from intertie.enrollment.ledger import Ledger
-from intertie.enrollment.requests import JoinRequest, JoinState, decided
-from intertie.enrollment.tokens import Redemption, Token, check_new, proved, redeem
+from intertie.enrollment.requests import JoinRequest, JoinState, apply_decision
+from intertie.enrollment.tokens import Redemption, Token, authenticate, check_new, redeem
 from intertie.errors import IntertieError, Reason, error
 from intertie.etcd.errors import OutcomeUnknownError
-from intertie.etcd.port import Absent, Entry, Guard, Remove, Unchanged, Write
+from intertie.etcd.port import Absent, Entry, Precondition, Remove, Unchanged, Write
 from intertie.pki.bans import Bans
 from intertie.pki.identity import Identity
 from intertie.ports import Clock
@@ -27,8 +27,8 @@ from intertie.store.codec import decoder, encode
 
 TOKENS, JOINS = "enrollment/tokens/", "enrollment/joins/"
 IDENTITIES = "enrollment/identities/"
-ROUNDS = 8
-"""Races that a change may lose before it says so."""
+MAX_ATTEMPTS = 8
+"""Maximum compare-and-swap attempts for one change."""
 
 _token, _issuance, _request = decoder(Token), decoder(Issuance), decoder(JoinRequest)
 
@@ -37,7 +37,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bearer:
-    """Who presents a token: for which name and key, and from where."""
+    """The client that presents a token: the requested name, its key and its IP address."""
 
     subject: str
     key_sha256: str
@@ -46,25 +46,19 @@ class Bearer:
 
 @dataclass(frozen=True, slots=True)
 class Redeemed:
-    """What a redemption left: the same after a replay."""
+    """The records created by redeeming a token. A replay returns the same ones."""
 
     token: Token
     issuance: Issuance
     request: JoinRequest | None
 
 
-Make = Callable[[Token], tuple[Issuance, JoinRequest | None]]
-"""Makes what a fresh redemption records."""
+IssueRecords = Callable[[Token], tuple[Issuance, JoinRequest | None]]
+"""Builds the records for a new redemption."""
 
 
 class Registry:
-    """See the module's text.
-
-    Args:
-        ledger: where it is kept.
-        clock: for expiry and replay.
-        bans: what is banned; a banned name is given to nobody.
-    """
+    """Reads and changes enrollment records. Names in `bans` are never issued."""
 
     def __init__(self, ledger: Ledger, clock: Clock, bans: Bans | None = None) -> None:
         self._ledger = ledger
@@ -75,120 +69,118 @@ class Registry:
     def _now_ms(self) -> int:
         return self._clock.now().utc_ms
 
-    # --- tokens ----------------------------------------------------------------------------------
-
     async def create_token(self, token: Token) -> Token:
-        """Keep a new token. Raises INVALID_FIELD, or ALREADY_EXISTS for its id."""
+        """Store a new token. Raises INVALID_FIELD, or ALREADY_EXISTS if its ID is in use."""
         check_new(token)
-        await self._forget_tokens()
+        await self._purge_tokens()
         key = TOKENS + token.id
-        written = await self._written((Absent(key),), (Write(key, encode(token)),))
-        standing = None if written else await self._ledger.get(key)
-        if not written and (standing is None or _token(standing.value) != token):
+        written = await self._try_write((Absent(key),), (Write(key, encode(token)),))
+        existing = None if written else await self._ledger.get(key)
+        if not written and (existing is None or _token(existing.value) != token):
             raise error(
                 Reason.ALREADY_EXISTS,
-                f"Token {token.id} was made already; its secret is not kept.",
-                remedy="Make another one, under another request_id.",
+                f"Token {token.id} was already created, and its secret cannot be shown again.",
+                remedy="Create another token with a new request_id.",
             )
         return token
 
     async def tokens(self) -> Sequence[Token]:
-        """All that are remembered, the newest first."""
+        """Return all stored tokens, newest first."""
         listing = await self._ledger.list(TOKENS)
-        found = [_token(entry.value) for entry in listing.entries]
-        return sorted(found, key=lambda token: token.created_ms, reverse=True)
+        tokens = [_token(entry.value) for entry in listing.entries]
+        return sorted(tokens, key=lambda token: token.created_ms, reverse=True)
 
     async def token(self, presented: JoinString) -> Token:
-        """The token of a join string. Raises JOIN_TOKEN_INVALID unless its secret is right."""
+        """Return a join string's token. Raises JOIN_TOKEN_INVALID if the secret is wrong."""
         entry = await self._ledger.get(TOKENS + presented.token_id)
-        return proved(_token(entry.value) if entry is not None else None, presented.secret)
+        return authenticate(_token(entry.value) if entry is not None else None, presented.secret)
 
     async def change_token(self, id_: str, change: Callable[[Token], Token]) -> Token:
-        """Change a token. Raises NOT_FOUND."""
-        for _ in range(ROUNDS):
+        """Update a token with `change` and return the result. Raises NOT_FOUND."""
+        for _ in range(MAX_ATTEMPTS):
             entry = await self._ledger.get(TOKENS + id_)
             if entry is None:
-                raise _missing(f"joinTokens/{id_}")
+                raise _not_found(f"joinTokens/{id_}")
             after = change(_token(entry.value))
-            if await self._written((_unchanged(entry),), (Write(entry.key, encode(after)),)):
+            if await self._try_write((_unchanged(entry),), (Write(entry.key, encode(after)),)):
                 return after
-        raise _busy(id_)
+        raise _contention_error(id_)
 
     async def check(self, presented: JoinString, bearer: Bearer) -> Token:
-        """Whether a token would be redeemed now; changes nothing."""
+        """Raise the error that `redeem` would raise, without changing anything."""
         entry = await self._ledger.get(TOKENS + presented.token_id)
         redemption = self._redemption(entry, presented, bearer)
         if not redemption.is_replay:
             self._check_free(await self._issuance(bearer.subject), bearer)
         return redemption.token
 
-    async def redeem(self, presented: JoinString, bearer: Bearer, make: Make) -> Redeemed:
-        """Use a token: binds it, and the name, to the bearer's key in one transaction.
+    async def redeem(self, presented: JoinString, bearer: Bearer, issue: IssueRecords) -> Redeemed:
+        """Use a token, and bind the name to the bearer's key in the same transaction.
 
         Raises:
-            IntertieError: JOIN_TOKEN_INVALID, ALREADY_EXISTS.
+            IntertieError: JOIN_TOKEN_INVALID, ALREADY_EXISTS or BANNED.
         """
         key, name = TOKENS + presented.token_id, _identity_key(bearer.subject)
-        for _ in range(ROUNDS):
-            entry, taken = await self._ledger.get(key), await self._ledger.get(name)
+        for _ in range(MAX_ATTEMPTS):
+            entry, name_entry = await self._ledger.get(key), await self._ledger.get(name)
             redemption = self._redemption(entry, presented, bearer)
-            assert entry is not None, "a token that was redeemed is there"
-            standing = _issuance(taken.value) if taken is not None else None
-            if redemption.is_replay and standing is not None:
-                self._check_free(standing, bearer)
+            assert entry is not None, "a redeemed token must exist"
+            existing = _issuance(name_entry.value) if name_entry is not None else None
+            if redemption.is_replay and existing is not None:
+                self._check_free(existing, bearer)
                 request = await self.request(presented.token_id)
-                return Redeemed(redemption.token, standing, request)
-            self._check_free(standing, bearer)
-            issuance, request = make(redemption.token)
-            if standing is not None and standing.serial and not issuance.serial:
-                issuance = standing  # a member that asks again keeps what it has until decided
-            guards: list[Guard] = [_unchanged(entry), _as_seen(name, taken)]
+                return Redeemed(redemption.token, existing, request)
+            self._check_free(existing, bearer)
+            issuance, request = issue(redemption.token)
+            if existing is not None and existing.serial and not issuance.serial:
+                issuance = existing  # a rejoining region keeps its certificate until approval
+            preconditions: list[Precondition] = [_unchanged(entry), _as_seen(name, name_entry)]
             writes = [
                 Write(key, encode(redemption.token)),
-                Write(name, encode(issued(standing, issuance))),
+                Write(name, encode(next_issuance(existing, issuance))),
             ]
             if request is not None:
-                guards.append(Absent(JOINS + request.id))
+                preconditions.append(Absent(JOINS + request.id))
                 writes.append(Write(JOINS + request.id, encode(request)))
-            if await self._written(tuple(guards), tuple(writes)):
+            if await self._try_write(tuple(preconditions), tuple(writes)):
                 return Redeemed(redemption.token, issuance, request)
-        raise _busy(presented.token_id)
+        raise _contention_error(presented.token_id)
 
-    def _redemption(self, entry: Entry | None, shown: JoinString, bearer: Bearer) -> Redemption:
+    def _redemption(self, entry: Entry | None, presented: JoinString, bearer: Bearer) -> Redemption:
         return redeem(
             _token(entry.value) if entry is not None else None,
-            shown.secret,
+            presented.secret,
             key_sha256=bearer.key_sha256,
             subject=bearer.subject,
             address=bearer.address,
             now_ms=self._now_ms,
         )
 
-    def _check_free(self, standing: Issuance | None, bearer: Bearer) -> None:
+    def _check_free(self, existing: Issuance | None, bearer: Bearer) -> None:
         if bearer.subject in self._bans.ids:
             raise error(
-                Reason.BANNED, f"{bearer.subject} is banned, for good.", remedy="Take another name."
+                Reason.BANNED,
+                f"{bearer.subject} is permanently banned.",
+                remedy="Choose another name.",
             )
-        banned = standing is not None and standing.serial in self._bans.serials
-        check_free(standing, bearer.subject, bearer.key_sha256, self._now_ms, is_banned=banned)
+        banned = existing is not None and existing.serial in self._bans.serials
+        check_free(existing, bearer.subject, bearer.key_sha256, self._now_ms, is_banned=banned)
 
-    async def _forget_tokens(self) -> None:
+    async def _purge_tokens(self) -> None:
         for token in await self.tokens():
-            if token.is_forgotten(self._now_ms):
-                await self._written((), (Remove(TOKENS + token.id),))
-
-    # --- join requests ---------------------------------------------------------------------------
+            if token.is_purgeable(self._now_ms):
+                await self._try_write((), (Remove(TOKENS + token.id),))
 
     async def request(self, id_: str) -> JoinRequest | None:
-        """A region's request."""
+        """Return a region's join request, or None."""
         entry = await self._ledger.get(JOINS + id_)
         return _request(entry.value) if entry is not None else None
 
     async def requests(self) -> Sequence[JoinRequest]:
-        """All, the newest first."""
+        """Return all join requests, newest first."""
         listing = await self._ledger.list(JOINS)
-        found = [_request(entry.value) for entry in listing.entries]
-        return sorted(found, key=lambda request: (request.created_ms, request.id), reverse=True)
+        requests = [_request(entry.value) for entry in listing.entries]
+        return sorted(requests, key=lambda request: (request.created_ms, request.id), reverse=True)
 
     async def decide(
         self,
@@ -197,84 +189,84 @@ class Registry:
         *,
         decider: str,
         reason: str,
-        make: Callable[[JoinRequest], Issuance] | None = None,
+        issue: Callable[[JoinRequest], Issuance] | None = None,
     ) -> JoinRequest:
-        """Approve (`make` certifies the key) or reject, which frees the name again.
+        """Approve or reject a join request. Approval requires `issue`; rejection frees the name.
 
         Raises:
-            IntertieError: NOT_FOUND; WRONG_STATE if it was decided otherwise.
+            IntertieError: NOT_FOUND, or WRONG_STATE if the opposite decision was already made.
         """
-        assert (state is JoinState.APPROVED) == (make is not None), "who is approved is certified"
-        for _ in range(ROUNDS):
+        assert (state is JoinState.APPROVED) == (issue is not None), (
+            "issue is required for approval, and only then"
+        )
+        for _ in range(MAX_ATTEMPTS):
             entry = await self._ledger.get(JOINS + id_)
             if entry is None:
-                raise _missing(f"joins/{id_}")
+                raise _not_found(f"joins/{id_}")
             before = _request(entry.value)
             now_ms = self._now_ms
-            after = decided(before, state, decider=decider, reason=reason, now_ms=now_ms)
+            after = apply_decision(before, state, decider=decider, reason=reason, now_ms=now_ms)
             if after is None:
                 return before
             name = _identity_key(before.subject)
-            taken = await self._ledger.get(name)
+            name_entry = await self._ledger.get(name)
             writes: list[Write | Remove] = [Write(entry.key, encode(after))]
-            if make is not None:
-                standing = _issuance(taken.value) if taken is not None else None
-                writes.append(Write(name, encode(issued(standing, make(before)))))
-            elif taken is not None and not _issuance(taken.value).serial:
+            if issue is not None:
+                existing = _issuance(name_entry.value) if name_entry is not None else None
+                writes.append(Write(name, encode(next_issuance(existing, issue(before)))))
+            elif name_entry is not None and not _issuance(name_entry.value).serial:
                 writes.append(Remove(name))
-            guards = (_unchanged(entry), _as_seen(name, taken))
-            if await self._written(guards, tuple(writes)):
+            preconditions = (_unchanged(entry), _as_seen(name, name_entry))
+            if await self._try_write(preconditions, tuple(writes)):
                 return after
-        raise _busy(id_)
-
-    # --- identities ------------------------------------------------------------------------------
+        raise _contention_error(id_)
 
     async def issuance(self, subject: str) -> Issuance | None:
-        """What was issued under a SPIFFE ID."""
+        """Return the record of a SPIFFE ID, or None."""
         return await self._issuance(subject)
 
     async def identities(self) -> Sequence[Issuance]:
-        """All, in the order of their SPIFFE IDs."""
+        """Return all identity records, sorted by SPIFFE ID."""
         listing = await self._ledger.list(IDENTITIES)
         return [_issuance(entry.value) for entry in listing.entries]
 
     async def renew(
-        self, caller: Identity, key_sha256: str, make: Callable[[], Issuance]
+        self, caller: Identity, key_sha256: str, issue: Callable[[], Issuance]
     ) -> Issuance:
         """Issue the next certificate of the caller. Raises PERMISSION_DENIED or RATE_LIMITED."""
         name = _identity_key(str(caller))
-        for _ in range(ROUNDS):
+        for _ in range(MAX_ATTEMPTS):
             entry = await self._ledger.get(name)
             before = _issuance(entry.value) if entry is not None else None
-            answered = renewal(before, caller, key_sha256, self._now_ms)
-            if answered is not None:
-                return answered
-            after = replace(issued(before, make()), previous_serial=caller.serial)
-            if await self._written((_as_seen(name, entry),), (Write(name, encode(after)),)):
+            replay = check_renewal(before, caller, key_sha256, self._now_ms)
+            if replay is not None:
+                return replay
+            after = replace(next_issuance(before, issue()), previous_serial=caller.serial)
+            if await self._try_write((_as_seen(name, entry),), (Write(name, encode(after)),)):
                 return after
-        raise _busy(str(caller))
+        raise _contention_error(str(caller))
 
     async def rebind(self, issuance: Issuance) -> Issuance:
-        """Give a name to another key, for whoever has proved that it is its own."""
+        """Bind a name to a new key. The caller must have verified the member's identity."""
         name = _identity_key(issuance.subject)
-        for _ in range(ROUNDS):
+        for _ in range(MAX_ATTEMPTS):
             entry = await self._ledger.get(name)
             before = _issuance(entry.value) if entry is not None else None
-            after = issued(before, issuance)
-            if await self._written((_as_seen(name, entry),), (Write(name, encode(after)),)):
+            after = next_issuance(before, issuance)
+            if await self._try_write((_as_seen(name, entry),), (Write(name, encode(after)),)):
                 return after
-        raise _busy(issuance.subject)
+        raise _contention_error(issuance.subject)
 
     async def _issuance(self, subject: str) -> Issuance | None:
         entry = await self._ledger.get(_identity_key(subject))
         return _issuance(entry.value) if entry is not None else None
 
-    async def _written(
-        self, guards: tuple[Guard, ...], operations: tuple[Write | Remove, ...]
+    async def _try_write(
+        self, preconditions: tuple[Precondition, ...], operations: tuple[Write | Remove, ...]
     ) -> bool:
-        """True if it was done; False if the guards failed or nobody knows: read and try again."""
+        """Run a transaction. Return False on a conflict or unknown outcome, so the caller retries."""
         try:
-            return (await self._ledger.txn(guards, operations)).succeeded
+            return (await self._ledger.txn(preconditions, operations)).succeeded
         except OutcomeUnknownError:
             return False
 
@@ -283,26 +275,26 @@ def _identity_key(subject: str) -> str:
     return IDENTITIES + subject.removeprefix("spiffe://")
 
 
-def _unchanged(entry: Entry) -> Guard:
+def _unchanged(entry: Entry) -> Precondition:
     return Unchanged(entry.key, entry.mod_revision)
 
 
-def _as_seen(key: str, entry: Entry | None) -> Guard:
+def _as_seen(key: str, entry: Entry | None) -> Precondition:
     return Absent(key) if entry is None else _unchanged(entry)
 
 
-def _missing(name: str) -> IntertieError:
+def _not_found(name: str) -> IntertieError:
     return error(
         Reason.NOT_FOUND,
-        f"There is no {name}.",
-        remedy="List what there is.",
+        f"{name} does not exist.",
+        remedy="List the existing ones to check the name.",
         metadata={"resource": name},
     )
 
 
-def _busy(what: str) -> IntertieError:
+def _contention_error(what: str) -> IntertieError:
     return error(
         Reason.STORE_UNAVAILABLE,
-        f"{what[:120]} was changed by others at the same time, {ROUNDS} times in a row.",
-        remedy="Try the same again.",
+        f"{what[:120]} was modified concurrently {MAX_ATTEMPTS} times in a row.",
+        remedy="Retry the request.",
     )

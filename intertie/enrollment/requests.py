@@ -1,7 +1,7 @@
-"""A region's wish to join: asked, then approved or rejected, once.
+"""A region's request to join: REQUESTED, then either APPROVED or REJECTED.
 
-Table of states: REQUESTED -> APPROVED | REJECTED; both ends are final. Whoever keeps the record
-writes it back by compare-and-swap, so two administrators cannot decide differently.
+Both outcomes are final. The registry uses compare-and-swap, so two administrators cannot make
+conflicting decisions.
 """
 
 from dataclasses import dataclass, replace
@@ -11,7 +11,7 @@ from intertie.errors import Reason, error
 
 
 class JoinState(StrEnum):
-    """How far a join is."""
+    """The state of a join request."""
 
     REQUESTED = "REQUESTED"
     APPROVED = "APPROVED"
@@ -20,7 +20,7 @@ class JoinState(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JoinRequest:
-    """One request. Its id is the token's, and whoever has the token may ask after it."""
+    """A join request. It has the token's ID, and the token's holder may poll it."""
 
     id: str
     region: str
@@ -40,22 +40,22 @@ class JoinRequest:
     reason: str = ""
 
 
-def decided(
+def apply_decision(
     request: JoinRequest, state: JoinState, *, decider: str, reason: str, now_ms: int
 ) -> JoinRequest | None:
-    """The request after a decision; None if it was decided like that already.
+    """Return the request with the decision applied, or None if it already has that state.
 
     Raises:
-        IntertieError: WRONG_STATE if it was decided otherwise.
+        IntertieError: WRONG_STATE if the opposite decision was already made.
     """
-    assert state is not JoinState.REQUESTED, "that is no decision"
+    assert state is not JoinState.REQUESTED, "a decision is APPROVED or REJECTED"
     if request.state is state:
         return None
     if request.state is not JoinState.REQUESTED:
         raise error(
             Reason.WRONG_STATE,
             f"The request of {request.region} was {request.state.lower()} by {request.decider}.",
-            remedy="Let it ask again with a new token.",
+            remedy="Have the region join again with a new token.",
             metadata={"state": request.state},
         )
     return replace(request, state=state, decider=decider, reason=reason, decided_ms=now_ms)

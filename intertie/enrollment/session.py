@@ -1,10 +1,9 @@
-"""A replica in etcd: a session key holds its incarnation, and the ban list is followed.
+"""A replica's session in etcd: the key `replicas/<id>/session`, and the ban list watch.
 
-The key is `replicas/<id>/session`. Another live incarnation there is
-refused with an alarm. A process that was killed takes its own session over at once, because the
-state directory, which only one process can lock, remembers its incarnations. One that was
-restored remembers none, and waits for the session to end. Loss of etcd stops nothing: links, runs,
-submissions and the log go on, and what was banned stays banned.
+If another live process holds the key, an alarm is raised. A restarted process takes over its own
+key immediately, because its locked state directory lists its earlier incarnations. A restored
+directory has no such list, so that process waits for the old lease to expire. An etcd outage does
+not stop sessions, runs, submissions or metering, and bans stay in effect.
 """
 
 import asyncio
@@ -16,34 +15,34 @@ from intertie.enrollment.ban_watcher import BanWatcher
 from intertie.errors import InfrastructureError
 from intertie.etcd.claims import incarnation_of
 from intertie.etcd.port import Membership
-from intertie.etcd.registration import Registration, Standing
+from intertie.etcd.registration import Registration, RegistrationStatus
 from intertie.pki.bans import Bans
 from intertie.pki.files import read_private, write_private
 from intertie.ports import Clock
 from intertie.telemetry.logs import logger
 
-KEPT = 8
-"""Earlier incarnations that are remembered; a lease of the one before these is long over."""
-LOOK_EVERY_S = 0.25
+MAX_INCARNATIONS = 8
+"""Number of earlier incarnations to remember. Leases of older ones have long expired."""
+POLL_S = 0.25
 SLACK_S = 2.0
-"""For etcd to answer, and to notice that a lease is over."""
+"""Extra time for etcd to respond and to expire a lease."""
 
 _log = logger(__name__)
 
 
-class Session:
-    """See the module's text.
+class ReplicaSession:
+    """Holds the session key and watches the ban list.
 
     Args:
-        client: the cluster.
-        clock: for the local fence.
-        key: of the session.
-        incarnation: of this process.
-        bans: kept as etcd says.
-        earlier: our own incarnations that are surely dead.
-        ttl_s: how long the session outlives us.
-        taken: called if another live process has it.
-        body: what the key tells beside the incarnation.
+        client: The etcd client. `stop` closes it.
+        clock: The local clock, used for the fence.
+        key: The session key.
+        incarnation: Identifies this run of the process.
+        bans: The in-memory ban list to keep in sync.
+        earlier: This replica's earlier incarnations, which are known to be dead.
+        ttl_s: How long the key outlives the process.
+        on_taken: Called if another live process holds the key.
+        body: Additional data to store in the key.
     """
 
     def __init__(
@@ -56,13 +55,13 @@ class Session:
         bans: Bans,
         earlier: tuple[str, ...],
         ttl_s: int,
-        taken: Callable[[], None],
+        on_taken: Callable[[], None],
         body: bytes = b"",
     ) -> None:
         self._client = client
         self._clock = clock
         self._key = key
-        self._taken = taken
+        self._on_taken = on_taken
         self._earlier = earlier
         self._ttl_s = ttl_s
         self._waiting: asyncio.Task[None] | None = None
@@ -75,30 +74,30 @@ class Session:
             body=body,
             ttl_s=ttl_s,
             supersedes=earlier,
-            on_change=self._changed,
+            on_change=self._on_status,
         )
 
     @property
     def is_held(self) -> bool:
-        """Whether the session is surely ours now."""
+        """Whether this process certainly holds the key now."""
         return self._registration.is_held(self._clock.now())
 
-    async def has_rival(self) -> bool:
-        """Whether another's session stands for longer than that of a dead process can.
+    async def has_live_holder(self) -> bool:
+        """Return whether another process holds the key for longer than a dead process could.
 
-        Returns as soon as there is none, or etcd does not answer.
+        Returns False as soon as the key is free or etcd does not respond.
         """
         until_ns = self._clock.now().boot_ns + (self._ttl_s + SLACK_S) * 1e9
-        if not await self._is_anothers():
+        if not await self._is_held_by_other():
             return False
-        _log.warning("waiting for the session of another process to end", key=self._key)
-        while await self._is_anothers():
+        _log.warning("waiting for another process's session to expire", key=self._key)
+        while await self._is_held_by_other():
             if self._clock.now().boot_ns >= until_ns:
                 return True
-            await asyncio.sleep(LOOK_EVERY_S)
+            await asyncio.sleep(POLL_S)
         return False
 
-    async def _is_anothers(self) -> bool:
+    async def _is_held_by_other(self) -> bool:
         try:
             async with asyncio.timeout(SLACK_S):
                 entry = await self._client.get(self._key)
@@ -106,20 +105,20 @@ class Session:
             return False
         return entry is not None and incarnation_of(entry.value) not in self._earlier
 
-    def start(self, *, patiently: bool = False) -> None:
-        """Begin both, in the background; `patiently`: when a dead process's session has ended."""
-        if patiently:
+    def start(self, *, wait_for_expiry: bool = False) -> None:
+        """Start in the background. With `wait_for_expiry`, first let a stale session expire."""
+        if wait_for_expiry:
             self._waiting = asyncio.create_task(self._start_later(), name=f"wait for {self._key}")
         else:
             self._registration.start()
         self._bans.start()
 
     async def _start_later(self) -> None:
-        await self.has_rival()  # who is found and told of by the registration
+        await self.has_live_holder()  # the registration reports a live holder
         self._registration.start()
 
     async def stop(self) -> None:
-        """Give the session up, so that a successor need not wait for it."""
+        """Release the key, so that a successor need not wait for it to expire."""
         if self._waiting is not None:
             self._waiting.cancel()
             await asyncio.wait([self._waiting])
@@ -127,22 +126,24 @@ class Session:
         await self._registration.close()
         await self._client.close()
 
-    def _changed(self, standing: Standing) -> None:
-        if standing is Standing.TAKEN:
-            _log.error("ALARM: another live process has our session in etcd", key=self._key)
-            self._taken()
+    def _on_status(self, status: RegistrationStatus) -> None:
+        if status is RegistrationStatus.TAKEN:
+            _log.error(
+                "ALARM: another live process holds this replica's session in etcd", key=self._key
+            )
+            self._on_taken()
         else:
-            _log.info("etcd session", standing=standing.value)
+            _log.info("etcd session", standing=status.value)
 
 
 def remember_incarnation(directory: Path, incarnation: str) -> tuple[str, ...]:
-    """Write our incarnation down; returns those of earlier processes, newest last.
+    """Record this incarnation and return the earlier ones, oldest first.
 
-    Only while the state directory is locked by this process: that is what makes them surely dead.
+    The caller must hold the state directory's lock, which proves that they are dead.
     """
     path = directory / "incarnations.json"
     earlier = tuple(json.loads(read_private(path))) if path.exists() else ()
-    kept = [*earlier[-KEPT:], incarnation]
-    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)  # a store elsewhere makes none
-    write_private(path, json.dumps(kept).encode())
+    incarnations = [*earlier[-MAX_INCARNATIONS:], incarnation]
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)  # missing with a remote store
+    write_private(path, json.dumps(incarnations).encode())
     return earlier

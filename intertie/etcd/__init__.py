@@ -1,6 +1,5 @@
-"""Membership in etcd: who lives, who may try to own what, and small shared facts.
+"""A client for etcd, used for liveness, leader election and small shared records (ADR 1).
 
-`client.EtcdClient` is the real thing, `memory.MemoryEtcd` the same rules without a server; both are
-a `port.Membership`, and one contract suite runs over both. `registration` and `claims` work on
-either. Never holds tasks, usage, policy bodies or epochs (docs: architecture).
+`client.EtcdClient` implements `port.Membership`; `registration` and `claims` build on that
+interface. Tasks, usage, policy bodies and epochs are never stored in etcd.
 """

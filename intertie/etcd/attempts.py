@@ -1,7 +1,6 @@
-"""One operation on the cluster: its deadline, its attempts, and what its failure means.
+"""Retries and deadlines for one etcd operation.
 
-Answers the one question that matters after a failure: may it have been applied? Must not know what
-the operation does.
+After a failure, the error type shows whether the operation may have been applied.
 """
 
 import asyncio
@@ -23,9 +22,9 @@ from intertie.etcd.errors import EtcdRefusedError, EtcdUnavailableError, Outcome
 
 T = TypeVar("T")
 Call = Callable[[Member, float], Awaitable[T]]
-"""Calls a member within so many seconds."""
+"""Calls a member, with a timeout in seconds."""
 
-_NO_ANSWER = frozenset(
+_AMBIGUOUS_CODES = frozenset(
     {
         grpc.StatusCode.UNAVAILABLE,
         grpc.StatusCode.DEADLINE_EXCEEDED,
@@ -34,47 +33,47 @@ _NO_ANSWER = frozenset(
         grpc.StatusCode.UNKNOWN,
     }
 )
-"""Status codes that do not say whether the request took effect."""
+"""Status codes after which the request may or may not have been applied."""
 
 _NO_LEADER = "etcdserver: no leader"
-"""Refused by the member before anything was proposed (`REQUIRE_LEADER`)."""
+"""The member rejected the request before proposing it (see `REQUIRE_LEADER`)."""
 
-_LEAST_S = 0.05
+_MIN_TIMEOUT_S = 0.05
 
 
 class Attempts:
-    """One operation over all its attempts.
+    """Runs one operation, with retries.
 
     Args:
-        cluster: where to try.
-        limits: `attempt_s` bounds one attempt.
-        doing: what is tried, to complete "etcd did not ...".
-        within_s: bounds all attempts together.
-        changes: the operation writes.
-        repeatable: doing it twice does no harm.
+        cluster: The members to try.
+        limits: Timeouts and backoff.
+        operation: A verb phrase for error messages; it completes "etcd did not ...".
+        within_s: Timeout for all attempts together.
+        is_write: Whether the operation changes data.
+        repeatable: Whether it is safe to apply the operation twice.
     """
 
     def __init__(
         self,
         cluster: Cluster,
         limits: Limits,
-        doing: str,
+        operation: str,
         *,
         within_s: float,
-        changes: bool,
+        is_write: bool,
         repeatable: bool,
     ) -> None:
         self._cluster = cluster
         self._limits = limits
-        self._doing = doing
+        self._operation = operation
         self._within_s = within_s
         self._deadline = asyncio.get_running_loop().time() + within_s
-        self._changes = changes
+        self._is_write = is_write
         self._repeatable = repeatable
-        self._perhaps_applied = False
+        self._maybe_applied = False
 
     async def run(self, call: Call[T]) -> T:
-        """Try until an answer comes, the time is up, or another attempt could do harm."""
+        """Retry until the call succeeds, the deadline passes, or a retry would be unsafe."""
         backoff_s = self._limits.backoff_s
         retrying = AsyncRetrying(
             retry=retry_if_exception(self._may_repeat),
@@ -86,39 +85,44 @@ class Attempts:
         return await retrying(self._attempt, call)
 
     async def _attempt(self, call: Call[T]) -> T:
-        member = await self._cluster.connected(self._time_s())
+        member = await self._cluster.connected(self._attempt_timeout_s())
         if member is None:
-            raise self._fault(await self._complaints())
+            raise self._error(await self._connection_errors())
         try:
-            return await call(member, self._time_s())
+            return await call(member, self._attempt_timeout_s())
         except CallEndedError as ended:
-            cause, answered = str(ended), False
+            cause, rejected = str(ended), False
         except grpc.aio.AioRpcError as failed:
-            cause, answered = f"{failed.code().name}: {failed.details()}", _is_answer(failed)
-            if failed.code() not in _NO_ANSWER:
-                raise EtcdRefusedError(self._doing, cause) from failed
-        self._perhaps_applied |= self._changes and not answered
-        self._cluster.suspect(member)
-        raise self._fault(f"{member.target}: {cause}")
+            cause, rejected = (
+                f"{failed.code().name}: {failed.details()}",
+                _is_definite_rejection(failed),
+            )
+            if failed.code() not in _AMBIGUOUS_CODES:
+                raise EtcdRefusedError(self._operation, cause) from failed
+        self._maybe_applied |= self._is_write and not rejected
+        self._cluster.demote(member)
+        raise self._error(f"{member.target}: {cause}")
 
-    async def _complaints(self) -> str:
-        """Why none of the members is connected, each in its own words."""
+    async def _connection_errors(self) -> str:
+        """Return the connection error of each member."""
         members = self._cluster.members
-        reasons = await asyncio.gather(*(member.complaint(_LEAST_S) for member in members))
+        reasons = await asyncio.gather(
+            *(member.connection_error(_MIN_TIMEOUT_S) for member in members)
+        )
         return "; ".join(f"{m.target}: {r}" for m, r in zip(members, reasons, strict=True))
 
-    def _time_s(self) -> float:
-        left_s = self._deadline - asyncio.get_running_loop().time()
-        return max(_LEAST_S, min(self._limits.attempt_s, left_s))
+    def _attempt_timeout_s(self) -> float:
+        remaining_s = self._deadline - asyncio.get_running_loop().time()
+        return max(_MIN_TIMEOUT_S, min(self._limits.attempt_s, remaining_s))
 
-    def _may_repeat(self, fault: BaseException) -> bool:
-        harmless = self._repeatable or not self._perhaps_applied
-        return isinstance(fault, EtcdUnavailableError) and harmless and not self._cluster.closed
+    def _may_repeat(self, exc: BaseException) -> bool:
+        harmless = self._repeatable or not self._maybe_applied
+        return isinstance(exc, EtcdUnavailableError) and harmless and not self._cluster.closed
 
-    def _fault(self, cause: str) -> EtcdUnavailableError:
-        kind = OutcomeUnknownError if self._perhaps_applied else EtcdUnavailableError
-        return kind(self._doing, cause)
+    def _error(self, cause: str) -> EtcdUnavailableError:
+        kind = OutcomeUnknownError if self._maybe_applied else EtcdUnavailableError
+        return kind(self._operation, cause)
 
 
-def _is_answer(failed: grpc.aio.AioRpcError) -> bool:
+def _is_definite_rejection(failed: grpc.aio.AioRpcError) -> bool:
     return failed.details() == _NO_LEADER

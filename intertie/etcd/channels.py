@@ -1,9 +1,8 @@
-"""Connections to the members of an etcd cluster, and which of them to use next.
+"""Connections to the members of an etcd cluster, with failover.
 
-One channel per member, all dialled at once, and an order of preference: a member that failed or
-fell silent goes to the end of the line. A frozen member keeps its TCP connection, so gRPC's own
-balancing would go on using it until a keepalive times out; here the first call that times out moves
-on. Must not know keys or revisions.
+Each member has its own channel. Members are tried in order, and one that fails or times out moves
+to the end. gRPC's load balancing is not used: a frozen member keeps its TCP connection, so gRPC
+would keep using it until a keepalive timed out.
 """
 
 import asyncio
@@ -23,45 +22,45 @@ Req = TypeVar("Req", bound=Message)
 Resp = TypeVar("Resp", bound=Message)
 
 REQUIRE_LEADER = (("hasleader", "true"),)
-"""Metadata by which a member that is cut off from the leader refuses at once instead of waiting."""
+"""Metadata that makes a member without a leader fail the request instead of waiting."""
 
 _POLL_S = 0.02
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Bounds of one client. Seconds unless the name says otherwise.
+    """Timeouts and size limits of a client.
 
-    A frozen member is noticed after `attempt_s` by a call and after `silence_s` by a watch, so
-    these two decide how long a failover takes.
+    A call detects a frozen member after `attempt_s`, and a watch after `idle_timeout_s`. These two
+    values determine how long a failover takes.
     """
 
     call_s: float = 6.0
-    """One operation over all its attempts."""
+    """Timeout of an operation, including retries."""
     attempt_s: float = 2.0
-    """One attempt at one member."""
+    """Timeout of one attempt."""
     heartbeat_s: float = 1.0
-    """How often a watch asks its member for a sign of life."""
-    silence_s: float = 4.0
-    """A watch leaves a member that said nothing for this long."""
+    """How often a watch requests a progress notification."""
+    idle_timeout_s: float = 4.0
+    """A watch switches members after receiving nothing for this long."""
     backoff_s: float = 0.05
-    """First pause before another attempt; doubles, with jitter, up to `backoff_max_s`."""
+    """Initial retry delay. It doubles, with jitter, up to `backoff_max_s`."""
     backoff_max_s: float = 1.0
     keepalive_s: float = 10.0
-    """HTTP/2 ping interval. etcd ends connections that ping more often than every 5 s."""
+    """HTTP/2 ping interval. etcd closes connections that ping more often than every 5 s."""
     message_bytes: int = 64 * 1024 * 1024
     page_keys: int = 1000
-    """Keys read at once when a prefix is listed."""
+    """Page size for listing a prefix."""
 
     def __post_init__(self) -> None:
         assert 0 < self.attempt_s <= self.call_s, self
-        assert 0 < self.heartbeat_s < self.silence_s, self
+        assert 0 < self.heartbeat_s < self.idle_timeout_s, self
         assert self.keepalive_s >= 6, self
 
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """PEM bytes for mutual TLS. `server_name` overrides the name that a server must prove."""
+    """PEM data for mutual TLS. `server_name` overrides the expected server name."""
 
     root: bytes
     certificate: bytes
@@ -71,7 +70,7 @@ class Tls:
 
 @dataclass(frozen=True, slots=True)
 class Method(Generic[Req, Resp]):
-    """An etcd method: its raw path and the messages on it."""
+    """An etcd RPC method: its path and message types."""
 
     path: str
     request: type[Req]
@@ -79,14 +78,14 @@ class Method(Generic[Req, Resp]):
 
 
 class CallEndedError(Exception):
-    """A call ended without a status: the stream is over, or our own channel was closed."""
+    """A call ended without a status, because the stream ended or the channel was closed."""
 
 
 @contextlib.contextmanager
-def _ended_calls_told() -> Iterator[None]:
-    """Raise CallEndedError for the several ways in which grpc.aio says that a call is over.
+def _translate_ended_calls() -> Iterator[None]:
+    """Convert the different ways in which grpc.aio ends a call into CallEndedError.
 
-    A closed channel and a cancelled task both raise CancelledError: the task knows which it was.
+    A closed channel raises CancelledError too, so check whether the task itself was cancelled.
     """
     try:
         yield
@@ -95,8 +94,8 @@ def _ended_calls_told() -> Iterator[None]:
         if task is not None and task.cancelling() > 0:
             raise
         raise CallEndedError("the channel was closed") from cancelled
-    except asyncio.InvalidStateError as ended:  # a write to a call that is over
-        raise CallEndedError("the stream is over") from ended
+    except asyncio.InvalidStateError as ended:  # a write to a finished call
+        raise CallEndedError("the stream has ended") from ended
     except grpc.aio.UsageError as closed:
         raise CallEndedError("the channel is closed") from closed
 
@@ -114,25 +113,25 @@ class Stream(Generic[Req, Resp]):
 
     async def send(self, message: Req) -> None:
         """Write one message."""
-        with _ended_calls_told():
+        with _translate_ended_calls():
             await self._call.write(message)
 
     async def receive(self) -> Resp:
         """Read one message."""
-        with _ended_calls_told():
+        with _translate_ended_calls():
             message = await self._call.read()
-        if not isinstance(message, Message):  # grpc.aio.EOF, which the type stubs do not name
+        if not isinstance(message, Message):  # grpc.aio.EOF, which is missing from the type stubs
             raise CallEndedError("the server ended the stream")
         return cast(Resp, message)
 
     def close(self) -> None:
-        """Cancel the call; idempotent."""
+        """Cancel the call. Idempotent."""
         self._call.cancel()
         self._on_close(self)
 
 
 class Member:
-    """One member of the cluster, by the address it is dialled at."""
+    """The channel to one cluster member."""
 
     def __init__(self, target: str, tls: Tls | None, limits: Limits) -> None:
         self.target = target
@@ -147,11 +146,11 @@ class Member:
         )
 
     def is_connected(self) -> bool:
-        """Whether a connection stands; starts to connect if not."""
+        """Return whether the channel is connected, and start connecting if it is not."""
         return self._channel.get_state(try_to_connect=True) is grpc.ChannelConnectivity.READY
 
     async def call(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
-        """One unary call, once, failing at once without a connection.
+        """Make a unary call without retries. It fails immediately if there is no connection.
 
         Raises AioRpcError or CallEndedError.
         """
@@ -160,40 +159,40 @@ class Member:
             request_serializer=method.request.SerializeToString,
             response_deserializer=method.response.FromString,
         )
-        with _ended_calls_told():
+        with _translate_ended_calls():
             return await invoke(request, timeout=timeout_s, metadata=REQUIRE_LEADER)
 
     def stream(
         self, method: Method[Req, Resp], *, timeout_s: float | None = None
     ) -> Stream[Req, Resp]:
-        """Open a stream; None lets it live as long as it says something (see `watch`)."""
+        """Open a stream. Without `timeout_s`, the caller must detect an idle stream."""
         invoke: grpc.aio.StreamStreamMultiCallable[Req, Resp] = self._channel.stream_stream(
             method.path,
             request_serializer=method.request.SerializeToString,
             response_deserializer=method.response.FromString,
         )
-        with _ended_calls_told():
+        with _translate_ended_calls():
             call = invoke(timeout=timeout_s, metadata=REQUIRE_LEADER)
         stream: Stream[Req, Resp] = Stream(call, self._streams.discard)
         self._streams.add(stream)
         return stream
 
-    async def complaint(self, timeout_s: float) -> str:
-        """Why there is no connection, in gRPC's words: refused, unreachable, certificate ..."""
+    async def connection_error(self, timeout_s: float) -> str:
+        """Return gRPC's description of why the member is not connected."""
         invoke: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = self._channel.unary_unary(
             "/etcdserverpb.Maintenance/Status"
         )
         try:
-            with _ended_calls_told():
+            with _translate_ended_calls():
                 await invoke(b"", timeout=timeout_s)
-        except grpc.aio.AioRpcError as fault:
-            return fault.details() or fault.code().name
+        except grpc.aio.AioRpcError as exc:
+            return exc.details() or exc.code().name
         except CallEndedError as ended:
             return str(ended)
         return "connected just now"
 
     async def close(self, grace_s: float | None = None) -> None:
-        """Close the channel, after the calls under way or `grace_s`; streams end at once."""
+        """Close streams immediately, then the channel. Running calls get `grace_s` to finish."""
         # Closing a channel leaves its open streams alive (seen with grpcio 1.82).
         for stream in tuple(self._streams):
             stream.close()
@@ -201,27 +200,27 @@ class Member:
 
 
 class Cluster:
-    """The members in the order in which they are to be tried."""
+    """The cluster's members, in order of preference."""
 
     def __init__(self, targets: Sequence[str], tls: Tls | None, limits: Limits) -> None:
         assert targets, "an etcd client needs at least one endpoint"
         self._targets = tuple(targets)
         self._limits = limits
-        self._line = [Member(target, tls, limits) for target in targets]
+        self._members = [Member(target, tls, limits) for target in targets]
         self.closed = False
 
     @property
     def members(self) -> Sequence[Member]:
         """All members, the preferred one first."""
-        return tuple(self._line)
+        return tuple(self._members)
 
     async def connected(self, timeout_s: float) -> Member | None:
-        """The most preferred member that has a connection; None if none gets one in time."""
+        """Return the first connected member, or None if none connects within the timeout."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
         while not self.closed:
-            # Ask all of them, so that all of them start to connect.
-            connected = [member for member in self._line if member.is_connected()]
+            # Check every member, because the check starts the connection.
+            connected = [member for member in self._members if member.is_connected()]
             if connected:
                 return connected[0]
             if loop.time() >= deadline:
@@ -229,26 +228,26 @@ class Cluster:
             await asyncio.sleep(_POLL_S)
         return None
 
-    def suspect(self, member: Member) -> None:
-        """Send a member to the end of the line."""
-        if member in self._line:
-            self._line.remove(member)
-            self._line.append(member)
+    def demote(self, member: Member) -> None:
+        """Move a member to the end of the preference order."""
+        if member in self._members:
+            self._members.remove(member)
+            self._members.append(member)
 
     async def replace_tls(self, tls: Tls) -> None:
-        """Dial all members again with other certificates; gRPC cannot reload a client's."""
-        old, self._line = self._line, [Member(t, tls, self._limits) for t in self._targets]
+        """Reconnect with new certificates. gRPC cannot reload client certificates."""
+        old, self._members = self._members, [Member(t, tls, self._limits) for t in self._targets]
         await asyncio.gather(*(member.close(self._limits.attempt_s) for member in old))
 
     async def close(self) -> None:
-        """Close all channels; idempotent."""
+        """Close all channels. Idempotent."""
         self.closed = True
-        await asyncio.gather(*(member.close() for member in self._line))
+        await asyncio.gather(*(member.close() for member in self._members))
 
 
 def _options(limits: Limits, tls: Tls | None) -> list[tuple[str, str | int]]:
     options: list[tuple[str, str | int]] = [
-        # etcd also refuses pings while no call is open, so those stay off.
+        # etcd rejects pings on connections without calls, so those are disabled.
         ("grpc.keepalive_time_ms", round(limits.keepalive_s * 1000)),
         ("grpc.keepalive_timeout_ms", 2_000),
         ("grpc.keepalive_permit_without_calls", 0),
@@ -267,7 +266,7 @@ def _options(limits: Limits, tls: Tls | None) -> list[tuple[str, str | int]]:
 
 
 def read_tls(ca: Path | None, cert: Path | None, key: Path | None) -> Tls | None:
-    """The client's certificate from files; None if none are given."""
+    """Read the client's TLS files. Return None unless all three paths are given."""
     if ca is None or cert is None or key is None:
         return None
     return Tls(root=read_public(ca), certificate=read_public(cert), key=read_private(key))

@@ -1,7 +1,6 @@
-"""Writes that are safe to repeat: claim a key, let go of it, replace a value.
+"""Idempotent writes: claim a key, release it, and compare-and-swap a value.
 
-Each is a guarded transaction built so that its own lost answer reads as success when it is tried
-again. Must not decide who ought to own something; it only says who does.
+If a response is lost, the retry recognizes the result of the first attempt and reports success.
 """
 
 from collections.abc import Collection
@@ -16,81 +15,84 @@ from intertie.etcd.port import (
     Write,
 )
 
-_ROUNDS = 5
-"""A claim that loses this many races against changes of one key reports who won the last."""
+_MAX_TAKEOVERS = 5
+"""Maximum takeover attempts. After that, the current holder is returned."""
 
 
 def session_value(incarnation: str, body: bytes = b"") -> bytes:
-    """The value of a session key: the incarnation; after a line feed, whatever else is told."""
+    """Encode a session key's value: the incarnation, then optionally a newline and a body."""
     assert incarnation.isprintable(), incarnation
     assert incarnation != ""
     return incarnation.encode() + (b"\n" + body if body else b"")
 
 
 def incarnation_of(value: bytes) -> str:
-    """The incarnation in the value of a session key."""
+    """Return the incarnation from a session key's value."""
     return value.split(b"\n", 1)[0].decode(errors="replace")
 
 
 def body_of(value: bytes) -> bytes:
-    """What a session key tells beside its incarnation."""
+    """Return the body from a session key's value."""
     return value.partition(b"\n")[2]
 
 
 async def claim(membership: Membership, key: str, value: bytes, lease: int) -> Entry | None:
-    """Take a free key under a lease. Returns None if it is ours now, else what stands there.
+    """Create a key under a lease. Return None on success, otherwise the existing entry.
 
-    A key under the same lease is ours whatever its value, so a lease must not be shared by rivals.
+    An existing key under the same lease counts as success, so competitors must not share a lease.
     """
     write = Write(key, value, lease)
     result = await membership.txn((Absent(key),), (write,), repeatable=True)
-    if result.succeeded or result.standing[key].lease == lease:
+    if result.succeeded or result.current[key].lease == lease:
         return None
-    return result.standing[key]
+    return result.current[key]
 
 
 async def claim_session(
     membership: Membership, key: str, value: bytes, lease: int, supersedes: Collection[str]
 ) -> Entry | None:
-    """Like `claim`, and take the key over from incarnations in `supersedes`, which are us."""
+    """Like `claim`, but take over the key from this process's earlier incarnations, `supersedes`."""
     holder = await claim(membership, key, value, lease)
-    for _ in range(_ROUNDS):
+    for _ in range(_MAX_TAKEOVERS):
         if holder is None or incarnation_of(holder.value) not in supersedes:
             break
         result = await membership.txn(
             (Unchanged(key, holder.mod_revision),), (Write(key, value, lease),), repeatable=True
         )
-        standing = None if result.succeeded else result.standing.get(key)
-        if standing is None and not result.succeeded:
+        current = None if result.succeeded else result.current.get(key)
+        if current is None and not result.succeeded:
             holder = await claim(membership, key, value, lease)
         else:
-            holder = None if standing is None or standing.lease == lease else standing
+            holder = None if current is None or current.lease == lease else current
     return holder
 
 
 async def release(membership: Membership, key: str, lease: int) -> bool:
-    """Delete a key if it is under this lease. Returns whether it is gone or somebody else's."""
+    """Delete a key if it is under this lease. Return whether the key is now absent."""
     result = await membership.txn((UnderLease(key, lease),), (Remove(key),), repeatable=True)
-    return result.succeeded or key not in result.standing
+    return result.succeeded or key not in result.current
 
 
 async def swap(
     membership: Membership, key: str, value: bytes | None, *, seen: Entry | None
 ) -> Entry | None:
-    """Replace what was seen under a key (None: nothing) by a value (None: nothing).
+    """Replace the entry `seen` with `value`. None stands for an absent key in both.
 
-    Returns None if `value` stands there now, else what stands there instead. Whoever else asked for
-    the same value counts as us, so put something of the caller's own into it where that matters.
+    An identical value from another writer counts as success. Where that matters, include something
+    unique in the value.
+
+    Returns:
+        None on success, otherwise the conflicting entry.
 
     Raises:
-        LookupError: the key was expected and is gone; nothing was changed.
+        LookupError: The key was deleted in the meantime. Nothing was changed.
     """
-    guard = Absent(key) if seen is None else Unchanged(key, seen.mod_revision)
+    condition = Absent(key) if seen is None else Unchanged(key, seen.mod_revision)
     operation = Remove(key) if value is None else Write(key, value)
-    result = await membership.txn((guard,), (operation,), repeatable=True)
+    result = await membership.txn((condition,), (operation,), repeatable=True)
     if result.succeeded:
         return None
-    standing = result.standing.get(key)
-    if standing is None and value is not None:
+    current = result.current.get(key)
+    if current is None and value is not None:
         raise LookupError(key)
-    return standing if standing is not None and standing.value != value else None
+    return current if current is not None and current.value != value else None

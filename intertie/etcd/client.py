@@ -1,8 +1,7 @@
-"""`Membership` on a real etcd cluster, over grpc.aio.
+"""The etcd client: implements `Membership` with grpc.aio.
 
-Each operation has a deadline and moves to another member when one fails or does not answer. Reads
-are repeated freely; a write is repeated only where the caller vouches for it or where it was surely
-not sent (`attempts`). Must not interpret keys or values.
+Each operation has a deadline and fails over to another member. Reads are always retried. A write is
+retried only if the caller marks it as repeatable or it certainly was not applied.
 """
 
 import asyncio
@@ -19,9 +18,9 @@ from intertie.etcd.channels import CallEndedError, Cluster, Limits, Member, Tls
 from intertie.etcd.errors import LeaseGoneError
 from intertie.etcd.port import (
     Entry,
-    Guard,
     Lease,
     Listing,
+    Precondition,
     Remove,
     TxnResult,
     WatchEvent,
@@ -33,22 +32,22 @@ from intertie.etcd.watch import follow
 
 @dataclass(frozen=True, slots=True)
 class MemberStatus:
-    """One member as it answered, or the reason why it did not (`fault`)."""
+    """The status of one member. `error` is set if it did not respond."""
 
     endpoint: str
     version: str = ""
     is_leader: bool = False
     database_bytes: int = 0
-    fault: str = ""
+    error: str = ""
 
 
 class EtcdClient:
-    """See `port.Membership` for the operations. Make it inside the event loop that uses it.
+    """Implements `port.Membership`. Create it inside the event loop that will use it.
 
     Args:
         endpoints: `host:port` of each member.
-        tls: client certificate and trust root; None speaks plain text (a loopback etcd only).
-        limits: deadlines and sizes.
+        tls: Client certificate and trust root. None disables TLS; use that only on loopback.
+        limits: Timeouts and size limits.
     """
 
     def __init__(
@@ -73,41 +72,43 @@ class EtcdClient:
 
     async def txn(
         self,
-        guards: tuple[Guard, ...],
+        preconditions: tuple[Precondition, ...],
         operations: tuple[Write | Remove, ...],
         *,
         repeatable: bool = False,
     ) -> TxnResult:
-        """Do all operations at one revision if all guards hold, else nothing."""
-        assert len({o.key for o in operations}) == len(operations), "each key at most once"
-        request = rpc.txn_to_pb(guards, operations)
+        """See `Membership.txn`."""
+        assert len({o.key for o in operations}) == len(operations), (
+            "a key may be written only once per transaction"
+        )
+        request = rpc.txn_to_pb(preconditions, operations)
         leases = [o.lease for o in operations if isinstance(o, Write) and o.lease]
 
-        async def once(member: Member, timeout_s: float) -> pb.TxnResponse:
+        async def attempt(member: Member, timeout_s: float) -> pb.TxnResponse:
             try:
                 return await member.call(rpc.TXN, request, timeout_s=timeout_s)
-            except grpc.aio.AioRpcError as fault:
-                if leases and fault.code() is grpc.StatusCode.NOT_FOUND:
-                    raise LeaseGoneError(leases[0]) from fault
+            except grpc.aio.AioRpcError as exc:
+                if leases and exc.code() is grpc.StatusCode.NOT_FOUND:
+                    raise LeaseGoneError(leases[0]) from exc
                 raise
 
-        doing = "write " + ", ".join(operation.key for operation in operations)
-        attempts = self._attempts(doing, changes=True, repeatable=repeatable)
-        return rpc.txn_result_from_pb(await attempts.run(once))
+        action = "write " + ", ".join(operation.key for operation in operations)
+        attempts = self._attempts(action, is_write=True, repeatable=repeatable)
+        return rpc.txn_result_from_pb(await attempts.run(attempt))
 
     async def grant(self, ttl_s: int) -> Lease:
-        """Make a lease. If an answer is lost another one is made; the first ends by itself."""
+        """Create a lease. A retry may create a second one; the unused lease expires."""
         request = pb.LeaseGrantRequest(ttl=ttl_s)
-        attempts = self._attempts("grant a lease", changes=True, repeatable=True)
+        attempts = self._attempts("grant a lease", is_write=True, repeatable=True)
         response = await attempts.run(
             lambda member, timeout_s: member.call(rpc.GRANT, request, timeout_s=timeout_s)
         )
         return Lease(response.id, response.ttl)
 
     async def renew(self, lease: int, *, timeout_s: float) -> Lease:
-        """Renew a lease once. Raises LeaseGoneError if it has ended."""
+        """Renew a lease once. Raises LeaseGoneError if it has expired."""
 
-        async def once(member: Member, attempt_s: float) -> pb.LeaseKeepAliveResponse:
+        async def attempt(member: Member, attempt_s: float) -> pb.LeaseKeepAliveResponse:
             stream = member.stream(rpc.KEEP_ALIVE, timeout_s=attempt_s)
             try:
                 await stream.send(pb.LeaseKeepAliveRequest(id=lease))
@@ -116,85 +117,85 @@ class EtcdClient:
                 stream.close()
 
         attempts = self._attempts(f"renew lease {lease:x}", within_s=timeout_s, repeatable=True)
-        response = await attempts.run(once)
+        response = await attempts.run(attempt)
         if response.ttl <= 0:
             raise LeaseGoneError(lease)
         return Lease(lease, response.ttl)
 
     async def revoke(self, lease: int) -> None:
-        """End a lease and delete its keys; ending one that does not exist is no fault."""
+        """Revoke a lease and delete its keys. Idempotent."""
         request = pb.LeaseRevokeRequest(id=lease)
 
-        async def once(member: Member, timeout_s: float) -> None:
+        async def attempt(member: Member, timeout_s: float) -> None:
             try:
                 await member.call(rpc.REVOKE, request, timeout_s=timeout_s)
-            except grpc.aio.AioRpcError as fault:
-                if fault.code() is not grpc.StatusCode.NOT_FOUND:
+            except grpc.aio.AioRpcError as exc:
+                if exc.code() is not grpc.StatusCode.NOT_FOUND:
                     raise
 
-        await self._attempts(f"revoke lease {lease:x}", changes=True, repeatable=True).run(once)
+        await self._attempts(f"revoke lease {lease:x}", is_write=True, repeatable=True).run(attempt)
 
     def watch(self, prefix: str) -> AsyncGenerator[WatchEvent, None]:
-        """Follow a prefix for ever: first a Resync, then each change once, in order."""
+        """See `Membership.watch`."""
         return follow(self._cluster, prefix, self._limits)
 
     async def compact(self, revision: int) -> None:
-        """Forget the history before a revision; doing it again is no fault."""
+        """Discard the history before a revision. Idempotent."""
         request = pb.CompactionRequest(revision=revision)
 
-        async def once(member: Member, timeout_s: float) -> None:
+        async def attempt(member: Member, timeout_s: float) -> None:
             try:
                 await member.call(rpc.COMPACT, request, timeout_s=timeout_s)
-            except grpc.aio.AioRpcError as fault:
-                if "has been compacted" not in (fault.details() or ""):
+            except grpc.aio.AioRpcError as exc:
+                if "has been compacted" not in (exc.details() or ""):
                     raise
 
-        await self._attempts("compact its history", changes=True, repeatable=True).run(once)
+        await self._attempts("compact its history", is_write=True, repeatable=True).run(attempt)
 
     async def status(self) -> Sequence[MemberStatus]:
-        """Ask every member how it is; never fails."""
+        """Return the status of every member. Never raises."""
         return await asyncio.gather(*(self._status(member) for member in self._cluster.members))
 
     async def replace_tls(self, tls: Tls) -> None:
-        """Go on with other certificates. Calls under way are repeated, watches resume."""
+        """Switch to new certificates. Running calls are retried and watches resume."""
         await self._cluster.replace_tls(tls)
 
     async def close(self) -> None:
-        """Close all connections; idempotent. Watches end."""
+        """Close all connections and end all watches. Idempotent."""
         await self._cluster.close()
 
-    async def _range(self, request: pb.RangeRequest, doing: str) -> pb.RangeResponse:
-        return await self._attempts(doing, repeatable=True).run(
+    async def _range(self, request: pb.RangeRequest, action: str) -> pb.RangeResponse:
+        return await self._attempts(action, repeatable=True).run(
             lambda member, timeout_s: member.call(rpc.RANGE, request, timeout_s=timeout_s)
         )
 
     def _attempts(
         self,
-        doing: str,
+        action: str,
         *,
         within_s: float | None = None,
-        changes: bool = False,
+        is_write: bool = False,
         repeatable: bool,
     ) -> Attempts:
         return Attempts(
             self._cluster,
             self._limits,
-            doing,
+            action,
             within_s=self._limits.call_s if within_s is None else within_s,
-            changes=changes,
+            is_write=is_write,
             repeatable=repeatable,
         )
 
     async def _status(self, member: Member) -> MemberStatus:
         try:
-            answer = await member.call(
+            response = await member.call(
                 rpc.STATUS, pb.StatusRequest(), timeout_s=self._limits.attempt_s
             )
-        except (grpc.aio.AioRpcError, CallEndedError) as fault:
-            return MemberStatus(member.target, fault=str(fault))
+        except (grpc.aio.AioRpcError, CallEndedError) as exc:
+            return MemberStatus(member.target, error=str(exc))
         return MemberStatus(
             member.target,
-            version=answer.version,
-            is_leader=answer.leader == answer.header.member_id,
-            database_bytes=answer.db_size,
+            version=response.version,
+            is_leader=response.leader == response.header.member_id,
+            database_bytes=response.db_size,
         )

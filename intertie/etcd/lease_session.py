@@ -1,22 +1,21 @@
-"""The decisions of holding a key under a lease: what to do next, and whether it is held now.
+"""State machine for holding an etcd key under a lease. It does no I/O; `registration` runs it.
 
                     Granted             Claimed
     -> GRANTING ------------> CLAIMING ---------> HOLDING
           ^                    |    ^ KeyGone      |
           |     LeaseGone      |    +--------------+
           +--------------------+-------------------+
-                    Refused by a live rival -> REFUSED        Close -> CLOSED
+                    Refused (key is taken) -> REFUSED        Close -> CLOSED
 
-The fence: the key counts as held only until
+The key counts as held only until the fence, measured on the boot clock:
 
-    time at which the last acked grant or renewal was SENT + TTL, less clock drift
+    fence = send time of the last acknowledged grant or renewal + TTL - clock drift
 
-on the boot clock. The server counts from when it received it, which is later, so it cannot drop
-the key while the holder believes in it: no message has to arrive for a cut off or frozen holder to
-stop. After the fence the lease may still be alive (a new leader extends leases); it is renewed
-until the server says that it is gone, and then everything starts over under a new lease.
+The server counts from the later time at which it received the request. It therefore cannot expire
+the key before the fence, and a partitioned or frozen holder stops without receiving any message.
 
-Pure: no I/O, no clock, no etcd. Only `handle` changes it; `registration` carries out the effects.
+The lease may outlive the fence, because a new etcd leader extends all leases. Renewals continue
+until the server reports that the lease is gone. The session then starts over with a new lease.
 """
 
 from dataclasses import dataclass
@@ -25,28 +24,29 @@ from enum import Enum
 from intertie.ports import Now
 
 DRIFT = 0.002
-"""Part of the TTL given up for clocks that run unequally: twice what assumption C1 allows."""
+"""Fraction of the TTL reserved for clock drift: twice the assumed maximum of 0.1%."""
 
 NANO = 1_000_000_000
 
-_RENEWALS, _TRIES, _PAUSES = 3, 5, 12
-"""Parts of the TTL: renew after a third, give one try a fifth, pause a twelfth after a failure. So
-two members may be dead or frozen before the third renews the lease in time."""
+_RENEW_DIVISOR, _TIMEOUT_DIVISOR, _RETRY_DIVISOR = 3, 5, 12
+"""Divisors of the TTL: renew after 1/3, time out after 1/5, and retry after 1/12. This leaves time
+to reach a third member when two are down or frozen.
+"""
 
 
 class State(Enum):
-    """What is being done."""
+    """The state of a lease session."""
 
-    GRANTING = "asking for a lease"
-    CLAIMING = "taking the key"
+    GRANTING = "requesting a lease"
+    CLAIMING = "claiming the key"
     HOLDING = "renewing"
-    REFUSED = "a live rival has the key"
-    CLOSED = "given up on purpose"
+    REFUSED = "another live process holds the key"
+    CLOSED = "closed by the caller"
 
 
 @dataclass(frozen=True, slots=True)
 class Granted:
-    """A lease was made; its request was sent at `sent_ns`."""
+    """Event: a lease was granted. The request was sent at `sent_ns`."""
 
     lease: int
     ttl_s: int
@@ -55,21 +55,21 @@ class Granted:
 
 @dataclass(frozen=True, slots=True)
 class Claimed:
-    """The key stands under the lease."""
+    """Event: the key was written under the lease."""
 
     lease: int
 
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """A live rival has the key."""
+    """Event: another live process holds the key."""
 
     lease: int
 
 
 @dataclass(frozen=True, slots=True)
 class Renewed:
-    """The lease was renewed; the request was sent at `sent_ns`."""
+    """Event: the lease was renewed. The request was sent at `sent_ns`."""
 
     lease: int
     ttl_s: int
@@ -78,33 +78,33 @@ class Renewed:
 
 @dataclass(frozen=True, slots=True)
 class KeyGone:
-    """The lease lives, but the key is not under it: somebody deleted or overwrote it."""
+    """Event: the lease is alive, but the key was deleted or overwritten."""
 
     lease: int
 
 
 @dataclass(frozen=True, slots=True)
 class LeaseGone:
-    """The server does not know the lease."""
+    """Event: the lease no longer exists on the server."""
 
     lease: int
 
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """The step under way got no answer; `lease` is 0 for a grant."""
+    """Event: the current request failed. `lease` is 0 for a grant."""
 
     lease: int
 
 
 @dataclass(frozen=True, slots=True)
 class Woken:
-    """The time of the last `WakeAt` has come."""
+    """Event: the time of the last `WakeAt` was reached."""
 
 
 @dataclass(frozen=True, slots=True)
 class Close:
-    """The owner wants to let go."""
+    """Event: the caller wants to release the key."""
 
 
 Event = Granted | Claimed | Refused | Renewed | KeyGone | LeaseGone | Failed | Woken | Close
@@ -112,21 +112,21 @@ Event = Granted | Claimed | Refused | Renewed | KeyGone | LeaseGone | Failed | W
 
 @dataclass(frozen=True, slots=True)
 class Grant:
-    """Ask for a lease."""
+    """Effect: request a lease."""
 
     ttl_s: int
 
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """Take the key under the lease."""
+    """Effect: write the key under the lease."""
 
     lease: int
 
 
 @dataclass(frozen=True, slots=True)
 class Renew:
-    """Renew the lease; give up after `within_ns`, so that another member can be tried in time."""
+    """Effect: renew the lease. Time out after `within_ns`, to leave time for another member."""
 
     lease: int
     within_ns: int
@@ -134,37 +134,37 @@ class Renew:
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """Look whether the key is still under the lease, and say so only if it is not."""
+    """Effect: read the key, and send `KeyGone` if it is no longer under the lease."""
 
     lease: int
 
 
 @dataclass(frozen=True, slots=True)
 class Revoke:
-    """End the lease, as far as the server can be reached."""
+    """Effect: revoke the lease, on a best-effort basis."""
 
     lease: int
 
 
 @dataclass(frozen=True, slots=True)
 class WakeAt:
-    """Send `Woken` at this time; replaces an earlier wish."""
+    """Effect: send `Woken` at this time. Replaces any earlier timer."""
 
     boot_ns: int
 
 
 @dataclass(frozen=True, slots=True)
-class Tell:
-    """The key is held now, or it is not any more."""
+class HeldChanged:
+    """Effect: report that the key was acquired or lost."""
 
     held: bool
 
 
-Effect = Grant | Claim | Renew | Check | Revoke | WakeAt | Tell
+Effect = Grant | Claim | Renew | Check | Revoke | WakeAt | HeldChanged
 
 
 class LeaseSession:
-    """One key under one lease at a time. Start it with `begin`."""
+    """Holds one key under one lease at a time. Call `start` first."""
 
     def __init__(self, ttl_s: int) -> None:
         assert ttl_s > 0, ttl_s
@@ -175,28 +175,28 @@ class LeaseSession:
         self._fence_ns = 0
         self._boot_id = ""
         self._next_ns = 0
-        self._busy = False
-        self._told = False
+        self._in_flight = False
+        self._reported_held = False
 
-    def begin(self, now: Now) -> list[Effect]:
-        """The first effects."""
+    def start(self, now: Now) -> list[Effect]:
+        """Return the initial effects."""
         return self._grant(now)
 
     def is_held(self, now: Now) -> bool:
-        """Whether the key is surely ours at this instant, by our own clock alone."""
+        """Return whether the key is certainly held at `now`, using only the local clock."""
         live = self.state is State.HOLDING and now.boot_id == self._boot_id
         return live and now.boot_ns < self._fence_ns
 
     def handle(self, event: Event, now: Now) -> list[Effect]:
-        """Take one event; returns what to do about it."""
+        """Apply an event and return its effects."""
         if self.state in (State.REFUSED, State.CLOSED):
-            # A grant that was under way when we let go must not linger.
+            # Revoke a lease whose grant was in flight when the session ended.
             return [Revoke(event.lease)] if isinstance(event, Granted) else []
         effects = self._next(event, now)
         held = self.is_held(now)
-        if held != self._told:
-            self._told = held
-            effects.append(Tell(held))
+        if held != self._reported_held:
+            self._reported_held = held
+            effects.append(HeldChanged(held))
         return effects
 
     def _next(self, event: Event, now: Now) -> list[Effect]:
@@ -208,23 +208,23 @@ class LeaseSession:
                 return [Revoke(self.lease)] if self.lease else []
             case Granted():
                 assert self.state is State.GRANTING, self.state
-                self._begin_lease(event, now)
+                self._adopt_lease(event, now)
                 return self._claim(now)
-        return self._about_lease(event, now) if event.lease == self.lease else []
+        return self._on_lease_event(event, now) if event.lease == self.lease else []
 
-    def _about_lease(
+    def _on_lease_event(
         self, event: Claimed | Refused | Renewed | KeyGone | LeaseGone | Failed, now: Now
     ) -> list[Effect]:
         match event:
             case Failed():
-                self._busy = False
-                self._next_ns = now.boot_ns + self._ttl_ns // _PAUSES
+                self._in_flight = False
+                self._next_ns = now.boot_ns + self._ttl_ns // _RETRY_DIVISOR
                 return self._wake(now)
             case Claimed():
-                self.state, self._busy = State.HOLDING, False
+                self.state, self._in_flight = State.HOLDING, False
                 return self._step(now)
             case Renewed():
-                self._busy = self._busy and self.state is not State.HOLDING
+                self._in_flight = self._in_flight and self.state is not State.HOLDING
                 self._extend(event.sent_ns)
                 return [Check(self.lease), *self._wake(now)]
             case KeyGone():
@@ -235,7 +235,7 @@ class LeaseSession:
                 self.state = State.REFUSED
                 return [Revoke(self.lease)]
 
-    def _begin_lease(self, granted: Granted, now: Now) -> None:
+    def _adopt_lease(self, granted: Granted, now: Now) -> None:
         self.lease = granted.lease
         self._ttl_ns = granted.ttl_s * NANO
         self._boot_id = now.boot_id
@@ -243,32 +243,32 @@ class LeaseSession:
         self._extend(granted.sent_ns)
 
     def _extend(self, sent_ns: int) -> None:
-        """Move the fence for a request that was acked, and plan the next renewal."""
+        """Extend the fence after an acknowledged request, and schedule the next renewal."""
         self._fence_ns = max(self._fence_ns, sent_ns + int(self._ttl_ns * (1 - DRIFT)))
-        self._next_ns = sent_ns + self._ttl_ns // _RENEWALS
+        self._next_ns = sent_ns + self._ttl_ns // _RENEW_DIVISOR
 
     def _step(self, now: Now) -> list[Effect]:
-        """Do what the state asks for, if it is time and nothing is under way."""
-        if self._busy or now.boot_ns < self._next_ns:
+        """Send the next request if it is due and none is in flight."""
+        if self._in_flight or now.boot_ns < self._next_ns:
             return self._wake(now)
         if self.state is State.GRANTING:
             return self._grant(now)
         if self.state is State.CLAIMING:
             return self._claim(now)
-        self._busy = True
-        return [Renew(self.lease, within_ns=self._ttl_ns // _TRIES), *self._wake(now)]
+        self._in_flight = True
+        return [Renew(self.lease, within_ns=self._ttl_ns // _TIMEOUT_DIVISOR), *self._wake(now)]
 
     def _grant(self, now: Now) -> list[Effect]:
-        self.state, self.lease, self._busy = State.GRANTING, 0, True
+        self.state, self.lease, self._in_flight = State.GRANTING, 0, True
         return [Grant(self._ttl_s), *self._wake(now)]
 
     def _claim(self, now: Now) -> list[Effect]:
-        self.state, self._busy = State.CLAIMING, True
+        self.state, self._in_flight = State.CLAIMING, True
         return [Claim(self.lease), *self._wake(now)]
 
     def _wake(self, now: Now) -> list[Effect]:
-        """Wake for the next step, and at the fence to tell that it was passed."""
-        times = [] if self._busy else [self._next_ns]
+        """Set the timer for the next request or the fence, whichever comes first."""
+        times = [] if self._in_flight else [self._next_ns]
         if now.boot_ns < self._fence_ns:
             times.append(self._fence_ns)
         return [WakeAt(min(times))] if times else []

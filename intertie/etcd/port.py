@@ -1,11 +1,9 @@
-"""The port: what Intertie needs of etcd, in plain values.
+"""The interface to etcd, in plain values that need neither gRPC nor protobuf.
 
-Keys are text, values are bytes, leases are etcd's numbers. Must not import grpc or protobuf, so
-that services and tests can name these values without them.
+Keys are strings, values are bytes, and leases are etcd's lease IDs.
 
-The one hard rule of writes: a transaction whose answer was lost **may have been applied**. It is
-reported as `OutcomeUnknownError` and never repeated behind the caller's back, unless the caller
-says that repeating is harmless (`repeatable=True`). `claims` builds on guards that make it so.
+A transaction whose response was lost may have been applied. It raises `OutcomeUnknownError`, and is
+retried only if the caller passes `repeatable=True`. `claims` has writes that are safe to retry.
 """
 
 from collections.abc import AsyncGenerator, Mapping
@@ -13,12 +11,12 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 NO_LEASE = 0
-"""The lease number of a key that outlives its writer."""
+"""The lease ID of a key that never expires."""
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A key as it stands at one revision."""
+    """A key and its value at one revision."""
 
     key: str
     value: bytes
@@ -37,14 +35,14 @@ class Listing:
 
 @dataclass(frozen=True, slots=True)
 class Absent:
-    """Guard: the key does not exist."""
+    """Precondition: the key does not exist."""
 
     key: str
 
 
 @dataclass(frozen=True, slots=True)
 class Unchanged:
-    """Guard: the key was last written at this revision, which also means that it exists."""
+    """Precondition: the key exists and was last written at this revision."""
 
     key: str
     mod_revision: int
@@ -52,18 +50,18 @@ class Unchanged:
 
 @dataclass(frozen=True, slots=True)
 class UnderLease:
-    """Guard: the key exists and lives under this lease."""
+    """Precondition: the key exists and is attached to this lease."""
 
     key: str
     lease: int
 
 
-Guard = Absent | Unchanged | UnderLease
+Precondition = Absent | Unchanged | UnderLease
 
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """Put a value under a key, bound to a lease or to none."""
+    """Write a key, optionally attached to a lease."""
 
     key: str
     value: bytes
@@ -72,27 +70,27 @@ class Write:
 
 @dataclass(frozen=True, slots=True)
 class Remove:
-    """Delete a key; deleting one that does not exist is no fault."""
+    """Delete a key if it exists."""
 
     key: str
 
 
 @dataclass(frozen=True, slots=True)
 class TxnResult:
-    """What a transaction did.
+    """The result of a transaction.
 
-    `revision` is the revision after it. If the guards held, `standing` is empty; if not, it is what
-    stands under each guarded key that exists, read at the instant of the refusal.
+    `revision` is the revision after the transaction. If a precondition failed, `current` has the
+    entries of all existing keys that the preconditions name, read atomically with the check.
     """
 
     succeeded: bool
     revision: int
-    standing: Mapping[str, Entry] = field(default_factory=dict)
+    current: Mapping[str, Entry] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
 class Lease:
-    """A lease as the server granted it; `ttl_s` may be longer than was asked for."""
+    """A granted lease. `ttl_s` may be longer than requested."""
 
     lease: int
     ttl_s: int
@@ -100,10 +98,10 @@ class Lease:
 
 @dataclass(frozen=True, slots=True)
 class Resync:
-    """Everything under the prefix at one revision: forget what was known before.
+    """A full listing of the prefix, which replaces all earlier state.
 
-    Comes first in every watch, and again when changes may have been missed. `is_older`: the store
-    has gone back to an earlier state, or is another one: somebody restored a copy of it.
+    It is the first event of every watch, and is sent again if changes may have been missed.
+    `is_older` means that the cluster was replaced or restored from an older backup.
     """
 
     revision: int
@@ -120,7 +118,7 @@ class Put:
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """A key was deleted or its lease ended."""
+    """A key was deleted, or its lease expired."""
 
     key: str
     revision: int
@@ -130,9 +128,9 @@ WatchEvent = Resync | Put | Delete
 
 
 class Membership(Protocol):
-    """The operations of etcd that Intertie uses.
+    """The etcd operations that Intertie uses.
 
-    All of them raise `faults.EtcdUnavailableError` when no member answers in time.
+    All of them raise `errors.EtcdUnavailableError` if no member responds in time.
     """
 
     async def get(self, key: str) -> Entry | None:
@@ -145,47 +143,47 @@ class Membership(Protocol):
 
     async def txn(
         self,
-        guards: tuple[Guard, ...],
+        preconditions: tuple[Precondition, ...],
         operations: tuple[Write | Remove, ...],
         *,
         repeatable: bool = False,
     ) -> TxnResult:
-        """Do all operations at one revision if all guards hold, else nothing.
+        """Apply all operations at one revision if all preconditions are met.
 
         Args:
-            guards: conditions on keys; none means always.
-            operations: each key at most once.
-            repeatable: the caller vouches that doing it twice does no harm.
+            preconditions: Conditions on keys. May be empty.
+            operations: At most one per key.
+            repeatable: Whether it is safe to apply the transaction twice.
 
         Raises:
-            OutcomeUnknownError: the answer was lost; it may have been applied.
-            LeaseGoneError: an operation names a lease that has ended.
+            OutcomeUnknownError: The response was lost. The transaction may have been applied.
+            LeaseGoneError: An operation refers to an expired lease.
         """
         ...
 
     async def grant(self, ttl_s: int) -> Lease:
-        """Make a lease. If the answer is lost, the lease ends unused after its time."""
+        """Create a lease. If the response is lost, the unused lease expires."""
         ...
 
     async def renew(self, lease: int, *, timeout_s: float) -> Lease:
-        """Renew a lease once. Raises LeaseGoneError if it has ended."""
+        """Renew a lease once. Raises LeaseGoneError if it has expired."""
         ...
 
     async def revoke(self, lease: int) -> None:
-        """End a lease and delete its keys; ending one that does not exist is no fault."""
+        """Revoke a lease and delete its keys. Idempotent."""
         ...
 
     def watch(self, prefix: str) -> AsyncGenerator[WatchEvent, None]:
-        """Follow a prefix for ever: first a Resync, then each change once, in order.
+        """Watch a prefix: yield a Resync, then each change exactly once, in order.
 
-        Outages of any length are ridden out inside. Close the generator (`contextlib.aclosing`).
+        The watch reconnects after any outage. Close the generator with `contextlib.aclosing`.
         """
         ...
 
     async def compact(self, revision: int) -> None:
-        """Forget the history before a revision."""
+        """Discard the history before a revision."""
         ...
 
     async def close(self) -> None:
-        """Let go of connections; idempotent. Watches end."""
+        """Close all connections and end all watches. Idempotent."""
         ...

@@ -12,26 +12,26 @@ ReadRange = Callable[[pb.RangeRequest], Awaitable[pb.RangeResponse]]
 
 @dataclass(frozen=True, slots=True)
 class Head:
-    """How far which cluster has come. A linearizable read: no committed revision is above it."""
+    """A cluster's ID and latest revision, from a linearizable read."""
 
     cluster_id: int
     revision: int
 
 
 async def read_head(read: ReadRange) -> Head:
-    """Ask for the newest revision."""
+    """Read the cluster's ID and latest revision."""
     response = await read(pb.RangeRequest(key=b"\0", count_only=True))
     return Head(response.header.cluster_id, response.header.revision)
 
 
 async def read_at(read: ReadRange, key: str, revision: int) -> Entry | None:
-    """A key as it stood at a revision; OUT_OF_RANGE if that is compacted."""
+    """Read a key at a revision. Fails with OUT_OF_RANGE if that revision was compacted."""
     response = await read(pb.RangeRequest(key=key_to_pb(key), revision=revision))
     return entry_from_pb(response.kvs[0]) if response.kvs else None
 
 
 async def read_prefix(read: ReadRange, prefix: str, *, page_keys: int) -> tuple[Head, Listing]:
-    """Read all keys under a prefix as of one revision, which the first page fixes."""
+    """Read all keys under a prefix. Every page is read at the revision of the first page."""
     first, end = prefix_range(prefix)
     request = pb.RangeRequest(key=first, range_end=end, limit=page_keys)
     response = await read(request)

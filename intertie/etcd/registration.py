@@ -1,8 +1,8 @@
-"""Hold a key in etcd for as long as this process lives: the shell around `tenure.Tenure`.
+"""Hold an etcd key for the lifetime of this process, by running a `LeaseSession` on asyncio.
 
-`is_held` asks the local clock alone, so it is right while etcd is away, and for a process that was
-frozen and has just woken. Losing the lease is no end: it registers again, and says so. A live rival
-with another incarnation is the end. Must not decide anything; that is in `tenure`.
+`is_held` uses only the local clock, so it is correct during an etcd outage and right after the
+process was frozen. If the lease expires, the key is registered again. If another live incarnation
+holds the key, the registration ends.
 """
 
 import asyncio
@@ -14,42 +14,42 @@ import structlog
 from intertie.errors import InfrastructureError
 from intertie.etcd import lease_session
 from intertie.etcd.port import Membership
-from intertie.etcd.steps import Step, Steps
+from intertie.etcd.steps import Step, StepExecutor
 from intertie.ports import Clock, Now
 
 _log = structlog.get_logger(__name__)
 
 
-class Standing(Enum):
-    """How a registration stands."""
+class RegistrationStatus(Enum):
+    """The status of a registration."""
 
-    SEEKING = "not held; trying"
+    ACQUIRING = "not held; retrying"
     HELD = "held"
-    TAKEN = "a live rival holds it; given up"
+    TAKEN = "held by another live process"
     CLOSED = "closed"
-    BROKEN = "the registration failed by a bug; see the log"
+    BROKEN = "failed with an internal error; see the log"
 
 
-_AT_THE_END = {
-    lease_session.State.REFUSED: Standing.TAKEN,
-    lease_session.State.CLOSED: Standing.CLOSED,
+_FINAL_STATUS = {
+    lease_session.State.REFUSED: RegistrationStatus.TAKEN,
+    lease_session.State.CLOSED: RegistrationStatus.CLOSED,
 }
 
-OnChange = Callable[[Standing], None]
+OnChange = Callable[[RegistrationStatus], None]
 
 
 class Registration:
-    """A key that this incarnation holds, or seeks to hold. Made by `start` or `register`.
+    """Acquires a key and keeps it alive. Call `start`, or use `register`.
 
     Args:
-        membership: where.
-        clock: the local clock that fences.
-        key: the session key.
-        incarnation: identifies this run of this process; stands in the first line of the value.
-        body: what else the value tells.
-        ttl_s: how long the key outlives a process that dies; etcd has a least of a few seconds.
-        supersedes: earlier incarnations that are known to be dead (from our own state directory).
-        on_change: called in the event loop whenever the standing changes.
+        membership: The etcd client.
+        clock: The local clock, used for the fence.
+        key: The session key.
+        incarnation: Identifies this run of the process. It is the first line of the value.
+        body: The rest of the value.
+        ttl_s: How long the key outlives a dead process. etcd enforces a minimum of a few seconds.
+        supersedes: Earlier incarnations that are known to be dead, whose key may be taken over.
+        on_change: Called in the event loop when the status changes.
     """
 
     def __init__(
@@ -66,61 +66,61 @@ class Registration:
     ) -> None:
         self.key = key
         self._clock = clock
-        self._io = Steps(
+        self._io = StepExecutor(
             membership,
             clock,
             key,
             incarnation=incarnation,
             body=body,
             supersedes=supersedes,
-            failed=self._step_failed,
+            on_error=self._step_failed,
         )
         self._on_change = on_change
-        self._tenure = lease_session.LeaseSession(ttl_s)
+        self._session = lease_session.LeaseSession(ttl_s)
         self._events: asyncio.Queue[lease_session.Event] = asyncio.Queue()
         self._wake_ns: int | None = None
         self._steps = asyncio.TaskGroup()
-        self._standing = Standing.SEEKING
+        self._status = RegistrationStatus.ACQUIRING
         self._settled = asyncio.Event()
         self._loop_task: asyncio.Task[None] | None = None
 
     @property
-    def standing(self) -> Standing:
-        """How it stood when it was last looked at; `is_held` is the word that counts."""
-        return self._standing
+    def status(self) -> RegistrationStatus:
+        """The status after the last event. Use `is_held` for decisions."""
+        return self._status
 
     @property
     def lease(self) -> int:
-        """The lease to bind further keys to; another one after each loss, 0 while there is none."""
-        return self._tenure.lease
+        """The current lease, for attaching more keys, or 0. It changes after each expiry."""
+        return self._session.lease
 
     def is_held(self, now: Now) -> bool:
-        """Whether the key is surely ours at this instant. Needs no answer from anybody."""
-        return self._tenure.is_held(now)
+        """Return whether the key is certainly held at `now`, without contacting etcd."""
+        return self._session.is_held(now)
 
     def start(self) -> None:
-        """Begin to seek the key, in the background."""
-        assert self._loop_task is None, "started already"
+        """Start acquiring the key in the background."""
+        assert self._loop_task is None, "already started"
         self._loop_task = asyncio.create_task(self._run(), name=f"registration of {self.key}")
-        self._loop_task.add_done_callback(self._ended)
+        self._loop_task.add_done_callback(self._on_loop_done)
 
     async def wait_held(self) -> None:
         """Wait until the key is held.
 
         Raises:
-            SessionTakenError: another live incarnation has it.
-            RuntimeError: it was closed, or broke.
+            SessionTakenError: Another live incarnation holds it.
+            RuntimeError: The registration was closed or failed.
         """
         await self._settled.wait()
-        if self._standing is Standing.TAKEN and self._io.rival is not None:
-            raise self._io.rival
-        if self._standing is not Standing.HELD:
-            raise RuntimeError(f"registration of {self.key}: {self._standing.value}")
+        if self._status is RegistrationStatus.TAKEN and self._io.conflict is not None:
+            raise self._io.conflict
+        if self._status is not RegistrationStatus.HELD:
+            raise RuntimeError(f"registration of {self.key}: {self._status.value}")
 
     async def close(self, within_s: float = 2.0) -> None:
-        """Give the key up now, so that nobody has to wait for its lease to end; idempotent.
+        """Release the key, so that a successor need not wait for the lease. Idempotent.
 
-        Gives up on telling etcd after `within_s`; the lease then ends by itself.
+        If etcd does not respond in `within_s` seconds, the lease is left to expire.
         """
         if self._loop_task is None or self._loop_task.done():
             return
@@ -131,32 +131,32 @@ class Registration:
 
     async def _run(self) -> None:
         async with asyncio.TaskGroup() as self._steps:
-            self._carry_out(self._tenure.begin(self._clock.now()))
-            while self._tenure.state not in _AT_THE_END:
+            self._dispatch(self._session.start(self._clock.now()))
+            while self._session.state not in _FINAL_STATUS:
                 event = await self._next_event()
-                self._carry_out(self._tenure.handle(event, self._clock.now()))
-        # A grant that was under way has ended with the group: its lease must not linger.
+                self._dispatch(self._session.handle(event, self._clock.now()))
+        # A grant that was in flight has now completed. Revoke its lease.
         async with asyncio.TaskGroup() as self._steps:
             while not self._events.empty():
                 event = self._events.get_nowait()
-                self._carry_out(self._tenure.handle(event, self._clock.now()))
+                self._dispatch(self._session.handle(event, self._clock.now()))
 
-    def _ended(self, loop_task: asyncio.Task[None]) -> None:
-        """Notice a loop that died: nothing renews the lease any more."""
-        if not loop_task.cancelled() and (fault := loop_task.exception()) is not None:
-            _log.error("registration broke", key=self.key, exc_info=fault)
-            self._tell(Standing.BROKEN)
+    def _on_loop_done(self, loop_task: asyncio.Task[None]) -> None:
+        """Report a crashed loop, because the lease is no longer renewed."""
+        if not loop_task.cancelled() and (exc := loop_task.exception()) is not None:
+            _log.error("registration failed", key=self.key, exc_info=exc)
+            self._set_status(RegistrationStatus.BROKEN)
 
-    def _tell(self, standing: Standing) -> None:
-        if standing is self._standing:
+    def _set_status(self, status: RegistrationStatus) -> None:
+        if status is self._status:
             return
-        self._standing = standing
-        if standing is Standing.SEEKING:
+        self._status = status
+        if status is RegistrationStatus.ACQUIRING:
             self._settled.clear()
         else:
             self._settled.set()
         if self._on_change is not None:
-            self._on_change(standing)
+            self._on_change(status)
 
     async def _next_event(self) -> lease_session.Event:
         if self._wake_ns is None:
@@ -169,25 +169,27 @@ class Registration:
             self._wake_ns = None
             return lease_session.Woken()
 
-    def _carry_out(self, effects: list[lease_session.Effect]) -> None:
+    def _dispatch(self, effects: list[lease_session.Effect]) -> None:
         for effect in effects:
             match effect:
                 case lease_session.WakeAt():
                     self._wake_ns = effect.boot_ns
-                case lease_session.Tell():
-                    standing = Standing.HELD if effect.held else Standing.SEEKING
-                    self._tell(_AT_THE_END.get(self._tenure.state, standing))
+                case lease_session.HeldChanged():
+                    status = (
+                        RegistrationStatus.HELD if effect.held else RegistrationStatus.ACQUIRING
+                    )
+                    self._set_status(_FINAL_STATUS.get(self._session.state, status))
                 case _:
                     self._steps.create_task(self._step(effect))
-        if self._tenure.state in _AT_THE_END:
-            self._tell(_AT_THE_END[self._tenure.state])
+        if self._session.state in _FINAL_STATUS:
+            self._set_status(_FINAL_STATUS[self._session.state])
 
-    def _step_failed(self, fault: InfrastructureError) -> None:
-        _log.warning("registration step failed", key=self.key, fault=str(fault))
+    def _step_failed(self, exc: InfrastructureError) -> None:
+        _log.warning("registration step failed", key=self.key, fault=str(exc))
 
     async def _step(self, effect: Step) -> None:
-        """Do one thing in etcd and report what came of it as an event."""
-        event = await self._io.take(effect)
+        """Execute one effect and queue the resulting event."""
+        event = await self._io.execute(effect)
         if event is not None:
             self._events.put_nowait(event)
 
@@ -203,12 +205,12 @@ async def register(
     supersedes: Collection[str] = (),
     on_change: OnChange | None = None,
 ) -> Registration:
-    """Hold a key; returns once it is held. Waits as long as etcd is away: bound it if you must.
+    """Start a `Registration` with these arguments and wait until its key is held.
 
-    Arguments are those of `Registration`.
+    This waits indefinitely while etcd is unavailable, so the caller may need a timeout.
 
     Raises:
-        SessionTakenError: another live incarnation has it; `holder` is what stands there.
+        SessionTakenError: Another live incarnation holds the key.
     """
     registration = Registration(
         membership,

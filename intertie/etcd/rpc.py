@@ -1,7 +1,4 @@
-"""etcd's methods by raw path, and the translation between our values and etcd's messages.
-
-The only file, with `client` and `watch`, that touches the generated messages.
-"""
+"""etcd's RPC methods, and conversions between `port` values and etcd's protobuf messages."""
 
 from collections.abc import Iterable, Sequence
 
@@ -11,7 +8,7 @@ from intertie.etcd.port import (
     Absent,
     Delete,
     Entry,
-    Guard,
+    Precondition,
     Put,
     Remove,
     TxnResult,
@@ -33,17 +30,17 @@ STATUS = Method("/etcdserverpb.Maintenance/Status", pb.StatusRequest, pb.StatusR
 
 
 def key_to_pb(key: str) -> bytes:
-    """A key as etcd has it."""
+    """Encode a key."""
     return key.encode(errors="surrogateescape")
 
 
 def key_from_pb(key: bytes) -> str:
-    """A key as text. One that is no UTF-8 was not written by us; it must not break a watch."""
+    """Decode a key. Invalid UTF-8 from another writer must not break a watch."""
     return key.decode(errors="surrogateescape")
 
 
 def prefix_range(prefix: str) -> tuple[bytes, bytes]:
-    """First key and exclusive end of all keys that start with `prefix`; "" is every key."""
+    """Return the key range [start, end) of a prefix. The empty prefix matches every key."""
     if not prefix:
         return b"\0", b"\0"
     first = prefix.encode()
@@ -52,7 +49,7 @@ def prefix_range(prefix: str) -> tuple[bytes, bytes]:
 
 
 def entry_from_pb(kv: pb.KeyValue) -> Entry:
-    """A key as it stands."""
+    """Convert a key-value message."""
     return Entry(
         key=key_from_pb(kv.key),
         value=kv.value,
@@ -63,52 +60,54 @@ def entry_from_pb(kv: pb.KeyValue) -> Entry:
 
 
 def change_from_pb(event: pb.Event) -> Put | Delete:
-    """A change of a key."""
+    """Convert a watch event."""
     if event.type == pb.Event.EVENT_TYPE_PUT:
         return Put(entry_from_pb(event.kv))
     return Delete(key_from_pb(event.kv.key), event.kv.mod_revision)
 
 
-def txn_to_pb(guards: Sequence[Guard], operations: Iterable[Write | Remove]) -> pb.TxnRequest:
-    """A transaction that reads its guarded keys when it is refused."""
+def txn_to_pb(
+    preconditions: Sequence[Precondition], operations: Iterable[Write | Remove]
+) -> pb.TxnRequest:
+    """Build a transaction that reads the compared keys if a precondition fails."""
     return pb.TxnRequest(
-        compare=[_guard_to_pb(guard) for guard in guards],
+        compare=[_precondition_to_pb(precondition) for precondition in preconditions],
         success=[_operation_to_pb(operation) for operation in operations],
         failure=[
             pb.RequestOp(request_range=pb.RangeRequest(key=key_to_pb(key)))
-            for key in dict.fromkeys(guard.key for guard in guards)
+            for key in dict.fromkeys(precondition.key for precondition in preconditions)
         ],
     )
 
 
 def txn_result_from_pb(response: pb.TxnResponse) -> TxnResult:
-    """What a transaction did, or what stood in its way."""
-    standing = {}
+    """Convert a transaction response."""
+    current = {}
     if not response.succeeded:
         found = [entry_from_pb(kv) for r in response.responses for kv in r.response_range.kvs]
-        standing = {entry.key: entry for entry in found}
-    return TxnResult(response.succeeded, response.header.revision, standing)
+        current = {entry.key: entry for entry in found}
+    return TxnResult(response.succeeded, response.header.revision, current)
 
 
-def _guard_to_pb(guard: Guard) -> pb.Compare:
-    key, equal = key_to_pb(guard.key), pb.Compare.RESULT_EQUAL
-    match guard:
+def _precondition_to_pb(precondition: Precondition) -> pb.Compare:
+    key, equal = key_to_pb(precondition.key), pb.Compare.RESULT_EQUAL
+    match precondition:
         case Absent():
             return pb.Compare(
                 key=key, result=equal, target=pb.Compare.TARGET_CREATE, create_revision=0
             )
         case Unchanged():
-            assert guard.mod_revision > 0, "use Absent for a key that does not exist"
+            assert precondition.mod_revision > 0, "use Absent for a key that does not exist"
             return pb.Compare(
                 key=key,
                 result=equal,
                 target=pb.Compare.TARGET_MOD,
-                mod_revision=guard.mod_revision,
+                mod_revision=precondition.mod_revision,
             )
         case UnderLease():
-            assert guard.lease != 0, "every missing key is under lease 0"
+            assert precondition.lease != 0, "lease 0 would match every missing key"
             return pb.Compare(
-                key=key, result=equal, target=pb.Compare.TARGET_LEASE, lease=guard.lease
+                key=key, result=equal, target=pb.Compare.TARGET_LEASE, lease=precondition.lease
             )
 
 

@@ -1,7 +1,6 @@
-"""What a tenure asks of etcd, and what comes of it, as an event for the tenure.
+"""Execute the effects of a `LeaseSession` against etcd, and turn the results into events.
 
-Awaits nothing but the membership: `registration` runs it with asyncio, the simulator in virtual
-time. Must not decide anything; that is in `tenure`.
+This module awaits only `Membership`, so it runs both on asyncio and in the simulator.
 """
 
 from collections.abc import Callable, Collection
@@ -27,17 +26,17 @@ Step = (
 )
 
 
-class Steps:
-    """See the module's text.
+class StepExecutor:
+    """Executes the etcd requests for one key.
 
     Args:
-        membership: where.
-        clock: the local clock, for when a request was sent.
-        key: the key to hold.
-        incarnation: identifies this run of this process; stands in the first line of the value.
-        body: what else the value tells.
-        supersedes: earlier incarnations that are known to be dead.
-        failed: told of each step that got no answer, or was refused.
+        membership: The etcd client.
+        clock: The local clock, for recording when a request was sent.
+        key: The key to hold.
+        incarnation: Identifies this run of the process. It is the first line of the value.
+        body: The rest of the value.
+        supersedes: Earlier incarnations that are known to be dead.
+        on_error: Called when a request times out or is rejected.
     """
 
     def __init__(
@@ -49,26 +48,26 @@ class Steps:
         incarnation: str,
         body: bytes,
         supersedes: Collection[str],
-        failed: Callable[[InfrastructureError], None],
+        on_error: Callable[[InfrastructureError], None],
     ) -> None:
         self.key = key
-        self.rival: SessionTakenError | None = None
-        """Who has the key, if a claim was refused."""
+        self.conflict: SessionTakenError | None = None
+        """Identifies the current holder after a claim was refused."""
         self._membership = membership
         self._clock = clock
-        self._failed = failed
+        self._on_error = on_error
         self._value = session_value(incarnation, body)
-        self._ours = frozenset({incarnation, *supersedes})
+        self._own_incarnations = frozenset({incarnation, *supersedes})
 
-    async def take(self, effect: Step) -> lease_session.Event | None:
-        """Do one thing in etcd; what came of it, None if that is no news."""
+    async def execute(self, effect: Step) -> lease_session.Event | None:
+        """Execute one effect. Return the resulting event, or None if nothing changed."""
         lease = 0 if isinstance(effect, lease_session.Grant) else effect.lease
         try:
             return await self._do(effect)
         except LeaseGoneError:
             return lease_session.LeaseGone(lease)
-        except (EtcdUnavailableError, EtcdRefusedError) as fault:
-            self._failed(fault)
+        except (EtcdUnavailableError, EtcdRefusedError) as exc:
+            self._on_error(exc)
             return None if isinstance(effect, lease_session.Check) else lease_session.Failed(lease)
 
     async def _do(self, effect: Step) -> lease_session.Event | None:
@@ -81,8 +80,8 @@ class Steps:
                 return await self._renew(effect.lease, effect.within_ns / lease_session.NANO)
             case lease_session.Check():
                 entry = await self._membership.get(self.key)
-                mine = entry is not None and entry.lease == effect.lease
-                return None if mine else lease_session.KeyGone(effect.lease)
+                is_held = entry is not None and entry.lease == effect.lease
+                return None if is_held else lease_session.KeyGone(effect.lease)
             case lease_session.Revoke():
                 await self._membership.revoke(effect.lease)
                 return None
@@ -93,10 +92,12 @@ class Steps:
         return lease_session.Granted(granted.lease, granted.ttl_s, sent_ns)
 
     async def _claim(self, lease: int) -> lease_session.Event:
-        holder = await claim_session(self._membership, self.key, self._value, lease, self._ours)
+        holder = await claim_session(
+            self._membership, self.key, self._value, lease, self._own_incarnations
+        )
         if holder is None:
             return lease_session.Claimed(lease)
-        self.rival = SessionTakenError(holder, incarnation_of(holder.value))
+        self.conflict = SessionTakenError(holder, incarnation_of(holder.value))
         return lease_session.Refused(lease)
 
     async def _renew(self, lease: int, within_s: float) -> lease_session.Event:

@@ -1,16 +1,14 @@
-"""Follow a prefix through outages: never miss a change, never tell one twice.
+"""Watch a prefix across outages, delivering each change exactly once.
 
-`WatchCursor` decides what a response means and is pure; `follow` moves bytes. A break in the stream
-is healed by a new one, at another member if there is one, from the revision after the last one
-told. Three things make that impossible, and then everything is listed again and told as a `Resync`:
-the wanted revision is compacted, the cluster is another one, or it went back to an older state (a
-backup was restored). Its revision may have passed ours again by the time we look, so the last write
-that we were told of must still be there in its history. Listing too often is harmless; missing a
-change is not.
+`WatchCursor` tracks the position and `follow` does the I/O. After a broken stream, the watch
+resumes at the next revision, on another member if possible. If it cannot resume, it lists the
+prefix again and sends a `Resync`. That happens if the revision was compacted, the cluster was
+replaced, or a backup was restored. A restored cluster may already have passed the old revision, so
+the watch also checks that the last delivered write is still in the history.
 
-A silent stream proves nothing, so the member is asked for a sign of life every heartbeat. Its
-answer never moves the cursor: before 3.4.25 and 3.5.8 etcd may answer with a revision whose events
-are still to come (etcd issue 15220).
+To detect a dead stream, the watch requests a progress notification at every heartbeat. The response
+never advances the cursor: before 3.4.25 and 3.5.8, etcd could report a revision whose events it had
+not yet sent (etcd issue 15220).
 """
 
 import asyncio
@@ -30,20 +28,20 @@ from intertie.etcd.reads import Head, read_at, read_head, read_prefix
 from intertie.etcd.rpc import RANGE, WATCH, change_from_pb, prefix_range
 
 _log = structlog.get_logger(__name__)
-_BROKEN = (grpc.aio.AioRpcError, CallEndedError, TimeoutError)
+_STREAM_ERRORS = (grpc.aio.AioRpcError, CallEndedError, TimeoutError)
 
 
-class Verdict(Enum):
+class WatchAction(Enum):
     """What to do after a response."""
 
-    GO_ON = "go on"
+    CONTINUE = "continue"
     REOPEN = "open another stream at the next revision"
-    LIST_AGAIN = "changes may be missing: list everything"
+    RELIST = "changes may be missing; list the prefix again"
 
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """A response on a watch, in plain values."""
+    """A watch response, in plain values."""
 
     events: tuple[Put | Delete, ...] = ()
     cancelled: bool = False
@@ -52,33 +50,33 @@ class Batch:
 
 @dataclass(slots=True)
 class WatchCursor:
-    """How far one watch has been told. All events up to `head.revision` are out, none after it.
+    """The position of a watch. Exactly the events up to `head.revision` have been delivered.
 
-    `last` is the newest write among them, None if there was none.
+    `last` is the newest delivered write, if any.
     """
 
     head: Head
     last: Entry | None = None
 
-    def fits(self, head: Head) -> bool:
-        """Whether the cluster, as read just now, is the one that we follow and not behind us."""
+    def is_consistent_with(self, head: Head) -> bool:
+        """Return whether `head` is from the same cluster and is not behind the cursor."""
         return head.cluster_id == self.head.cluster_id and head.revision >= self.head.revision
 
-    def take(self, batch: Batch) -> tuple[Verdict, Sequence[Put | Delete]]:
-        """Move over a response; returns the changes that are to be told now."""
+    def advance(self, batch: Batch) -> tuple[WatchAction, Sequence[Put | Delete]]:
+        """Advance over a response. Return the next action and the changes to deliver."""
         if batch.cancelled:
-            gone = batch.compact_revision > 0
-            return (Verdict.LIST_AGAIN if gone else Verdict.REOPEN), ()
+            compacted = batch.compact_revision > 0
+            return (WatchAction.RELIST if compacted else WatchAction.REOPEN), ()
         fresh = [event for event in batch.events if revision_of(event) > self.head.revision]
         if fresh:
             self.head = Head(self.head.cluster_id, revision_of(fresh[-1]))
             written = [event.entry for event in fresh if isinstance(event, Put)]
             self.last = written[-1] if written else self.last
-        return Verdict.GO_ON, fresh
+        return WatchAction.CONTINUE, fresh
 
 
 async def follow(cluster: Cluster, prefix: str, limits: Limits) -> AsyncGenerator[WatchEvent, None]:
-    """Tell the state of a prefix, then every change, until the cluster is closed."""
+    """Yield the state of a prefix, then every change, until the cluster is closed."""
     cursor: WatchCursor | None = None
     pause_s = limits.backoff_s
     while not cluster.closed:
@@ -86,9 +84,9 @@ async def follow(cluster: Cluster, prefix: str, limits: Limits) -> AsyncGenerato
         if member is None:
             continue
         try:
-            if cursor is None or not await _goes_on(member, cursor, limits):
+            if cursor is None or not await _can_resume(member, cursor, limits):
                 head, listing = await _listing(member, prefix, limits)
-                is_older = cursor is not None  # a mere gap has none
+                is_older = cursor is not None  # compaction resets the cursor to None
                 newest = max(listing.entries, key=lambda e: e.mod_revision, default=None)
                 cursor = WatchCursor(head, newest)
                 yield Resync(listing.revision, listing.entries, is_older)
@@ -96,34 +94,39 @@ async def follow(cluster: Cluster, prefix: str, limits: Limits) -> AsyncGenerato
             async with contextlib.aclosing(stream):
                 async for batch in stream:
                     pause_s = limits.backoff_s
-                    verdict, events = cursor.take(batch)
+                    action, events = cursor.advance(batch)
                     for event in events:
                         yield event
-                    if verdict is not Verdict.GO_ON:
-                        cursor = None if verdict is Verdict.LIST_AGAIN else cursor
+                    if action is not WatchAction.CONTINUE:
+                        cursor = None if action is WatchAction.RELIST else cursor
                         break
-        except _BROKEN as fault:
-            _log.info("etcd watch broke", prefix=prefix, endpoint=member.target, fault=_why(fault))
-            cluster.suspect(member)
+        except _STREAM_ERRORS as exc:
+            _log.info(
+                "etcd watch interrupted",
+                prefix=prefix,
+                endpoint=member.target,
+                fault=_describe_error(exc),
+            )
+            cluster.demote(member)
         await asyncio.sleep(pause_s)
         pause_s = min(2 * pause_s, limits.backoff_max_s)
 
 
-async def _goes_on(member: Member, cursor: WatchCursor, limits: Limits) -> bool:
-    """Whether the member has the history that we were told, as far as it remembers."""
+async def _can_resume(member: Member, cursor: WatchCursor, limits: Limits) -> bool:
+    """Return whether the member's history is consistent with the delivered events."""
 
     async def read(request: pb.RangeRequest) -> pb.RangeResponse:
         return await member.call(RANGE, request, timeout_s=limits.attempt_s)
 
-    if not cursor.fits(await read_head(read)):
+    if not cursor.is_consistent_with(await read_head(read)):
         return False
     if cursor.last is None:
         return True
     try:
         return await read_at(read, cursor.last.key, cursor.last.mod_revision) == cursor.last
-    except grpc.aio.AioRpcError as refusal:
-        if refusal.code() is grpc.StatusCode.OUT_OF_RANGE:
-            return True  # compacted: the watch itself will say so if it matters
+    except grpc.aio.AioRpcError as exc:
+        if exc.code() is grpc.StatusCode.OUT_OF_RANGE:
+            return True  # compacted; the watch reports this if it matters
         raise
 
 
@@ -138,39 +141,39 @@ async def _listing(member: Member, prefix: str, limits: Limits) -> tuple[Head, L
 async def _batches(
     member: Member, prefix: str, start_revision: int, limits: Limits
 ) -> AsyncGenerator[Batch, None]:
-    """One stream at one member. Raises one of `_BROKEN` when it breaks or falls silent."""
+    """Yield the responses of one stream. Raises one of `_STREAM_ERRORS` on failure or timeout."""
     first, end = prefix_range(prefix)
     create = pb.WatchCreateRequest(key=first, range_end=end, start_revision=start_revision)
     stream = member.stream(WATCH)
-    async with asyncio.timeout(limits.silence_s):
+    async with asyncio.timeout(limits.idle_timeout_s):
         await stream.send(pb.WatchRequest(create_request=create))
-    asking = asyncio.create_task(_ask_for_life(stream, limits.heartbeat_s))
+    heartbeats = asyncio.create_task(_request_progress(stream, limits.heartbeat_s))
     try:
         while True:
-            async with asyncio.timeout(limits.silence_s):
+            async with asyncio.timeout(limits.idle_timeout_s):
                 response = await stream.receive()
             if response.events or response.canceled:
                 yield _batch_from_pb(response)
     finally:
-        asking.cancel()
+        heartbeats.cancel()
         stream.close()
-        await asyncio.gather(asking, return_exceptions=True)
+        await asyncio.gather(heartbeats, return_exceptions=True)
 
 
-async def _ask_for_life(
+async def _request_progress(
     stream: Stream[pb.WatchRequest, pb.WatchResponse], heartbeat_s: float
 ) -> None:
-    """Ask for progress every heartbeat. A failure to write shows as silence at the reader."""
-    with contextlib.suppress(*_BROKEN):
+    """Request progress at every heartbeat. If a write fails, the reader times out."""
+    with contextlib.suppress(*_STREAM_ERRORS):
         while True:
             await asyncio.sleep(heartbeat_s)
             await stream.send(pb.WatchRequest(progress_request=pb.WatchProgressRequest()))
 
 
-def _why(fault: Exception) -> str:
-    if isinstance(fault, grpc.aio.AioRpcError):
-        return f"{fault.code().name}: {fault.details()}"
-    return str(fault) or "no sign of life"
+def _describe_error(exc: Exception) -> str:
+    if isinstance(exc, grpc.aio.AioRpcError):
+        return f"{exc.code().name}: {exc.details()}"
+    return str(exc) or "idle timeout"
 
 
 def _batch_from_pb(response: pb.WatchResponse) -> Batch:

@@ -1,4 +1,1 @@
-"""Identities: SPIFFE names, certificate authorities, issuing, loading and checking.
-
-Knows X.509 and files; must not know gRPC or any service.
-"""
+"""X.509 identities: SPIFFE IDs, certificate authorities, and issuing, loading and checking."""

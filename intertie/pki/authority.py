@@ -4,10 +4,9 @@ The federation root certifies replicas and users. The regions root certifies the
 of each region, and only replicas trust it, for client certificates. A region's server is verified
 against that region's own CA (`region_trust_pem`).
 
-Keys are ECDSA P-256, which every TLS library accepts (BoringSSL offers no Ed25519 by default).
-The constraint holds a region to its own trust domain for URIs and host names. BoringSSL cannot
-evaluate IP constraints, so IP addresses are excluded altogether unless the root allows them.
-Must not write files and must not issue leaves (`issue`).
+Keys are ECDSA P-256, which every TLS library accepts; BoringSSL does not enable Ed25519 by default.
+The name constraint limits a region to its own trust domain, for URIs and host names. BoringSSL
+cannot evaluate IP constraints, so IP addresses are either all allowed or all excluded.
 """
 
 from collections.abc import Sequence
@@ -21,7 +20,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from intertie.pki.profile import BACKDATE_MS, CA_LIFE_MS, REGIONAL_CA_LIFE_MS
+from intertie.pki.profile import BACKDATE_MS, CA_TTL_MS, REGIONAL_CA_TTL_MS
 from intertie.pki.spiffe import check_trust_domain, region_trust_domain
 from intertie.ports import Now
 
@@ -30,11 +29,16 @@ ALL_ADDRESSES = (ip_network("0.0.0.0/0"), ip_network("::/0"))
 
 @dataclass(frozen=True, slots=True)
 class Authority:
-    """A CA: its key, its certificate, and the certificates above it except the root itself.
+    """A certificate authority.
 
-    `federation` is the federation's trust domain; `region` is None for the federation's CAs.
-    `root` is the federation root, also in a region's CA, which does not chain to it.
-    `region_issuer` is set in the federation's CAs: their counterpart under the regions root.
+    Attributes:
+        key: The private key.
+        cert: The CA's certificate.
+        chain: The certificates to send after a leaf, without the root.
+        root: The federation root. A region's CA has it too, but does not chain to it.
+        federation: The federation's trust domain.
+        region: The region ID, or None for the federation's CAs.
+        region_issuer: For the federation's CAs, the counterpart under the regions root.
     """
 
     key: ec.EllipticCurvePrivateKey
@@ -54,12 +58,12 @@ class Authority:
 
 
 def new_key() -> ec.EllipticCurvePrivateKey:
-    """A fresh P-256 key."""
+    """Generate a P-256 key."""
     return ec.generate_private_key(ec.SECP256R1())
 
 
 def utc(ms: int) -> datetime:
-    """An instant as X.509 wants it: whole seconds."""
+    """Convert UTC milliseconds to a datetime in whole seconds, as X.509 requires."""
     return datetime.fromtimestamp(ms // 1000, UTC)
 
 
@@ -74,9 +78,9 @@ def create_root(
 
 def _root(title: str, federation: str, key: ec.EllipticCurvePrivateKey, now: Now) -> Authority:
     name = _name(f"{title} of {federation}")
-    builder = _ca(name, name, key.public_key(), now, CA_LIFE_MS, path_length=2)
-    # X509-SVID section 4.2: a signing certificate may name its trust domain. Whoever joins with
-    # nothing but the hash of this key learns the domain from it, and from no leaf.
+    builder = _ca(name, name, key.public_key(), now, CA_TTL_MS, path_length=2)
+    # X509-SVID section 4.2 lets a signing certificate name its trust domain. A joining client has
+    # only the pin of this key, and takes the trust domain from here.
     uri = x509.UniformResourceIdentifier(f"spiffe://{federation}")
     builder = builder.add_extension(x509.SubjectAlternativeName([uri]), critical=False)
     cert = builder.sign(key, hashes.SHA256())
@@ -84,13 +88,12 @@ def _root(title: str, federation: str, key: ec.EllipticCurvePrivateKey, now: Now
 
 
 def create_intermediate(root: Authority, now: Now) -> Authority:
-    """Make a CA that signs for the federation while the root's key stays offline.
+    """Create an intermediate CA, so that the root's key can stay offline.
 
-    A replica that lets regions and people join holds this one; it can be replaced without a change
-    of the root that everybody trusts.
+    Replicas that enroll regions and users hold it. It can be replaced without changing the root.
     """
-    assert root.region is None, "only the root makes intermediates"
-    assert not root.chain, "an intermediate below an intermediate"
+    assert root.region is None, "only the federation root can create intermediates"
+    assert not root.chain, "an intermediate cannot create intermediates"
     issuer = _intermediate("regions signer", region_issuer(root), now)
     return replace(_intermediate("signer", root, now), region_issuer=issuer)
 
@@ -108,7 +111,7 @@ def _intermediate(title: str, root: Authority, now: Now) -> Authority:
         root.cert.subject,
         key.public_key(),
         now,
-        REGIONAL_CA_LIFE_MS,
+        REGIONAL_CA_TTL_MS,
         path_length=1,
     ).add_extension(
         x509.AuthorityKeyIdentifier.from_issuer_public_key(root.key.public_key()), critical=False
@@ -125,16 +128,16 @@ def create_regional(
     hosts: Sequence[str] = (),
     key: ec.EllipticCurvePrivateKey | None = None,
 ) -> Authority:
-    """Make a regional CA under the regions root, held by the region's operator.
+    """Create a region's CA under the regions root.
 
     Args:
-        root: the federation's root, or its intermediate.
-        region: the region id; the CA is constrained to `<region>.<federation>`.
-        now: the time of issue.
-        hosts: further host names, or addresses, under which the region's scheduler is dialled.
-        key: the region's key; made here if absent.
+        root: The federation's root or intermediate.
+        region: The region ID. The CA is constrained to `<region>.<federation>`.
+        now: The time of issue.
+        hosts: Additional host names or IP addresses of the region's server.
+        key: The region's key. Generated if None.
     """
-    assert root.region is None, "only the root makes regional CAs"
+    assert root.region is None, "only the federation's CAs can create regional CAs"
     key = key or new_key()
     cert = sign_regional(root, region, key.public_key(), now, hosts=hosts)
     chain = (cert, *region_issuer(root).chain)
@@ -149,7 +152,7 @@ def sign_regional(
     *,
     hosts: Sequence[str] = (),
 ) -> x509.Certificate:
-    """Certify a region's CA key, which may have been made elsewhere."""
+    """Issue the CA certificate for a region's public key."""
     domain = region_trust_domain(region, root.federation)
     issuer = region_issuer(root)
     builder = _ca(
@@ -157,7 +160,7 @@ def sign_regional(
         issuer.cert.subject,
         public_key,
         now,
-        REGIONAL_CA_LIFE_MS,
+        REGIONAL_CA_TTL_MS,
         path_length=0,
     )
     builder = builder.add_extension(_constraint(domain, hosts), critical=True)
@@ -195,7 +198,7 @@ def region_trust_pem(authority: Authority) -> bytes:
 
 
 def is_issued_by(cert: x509.Certificate, issuer: x509.Certificate) -> bool:
-    """Whether `cert` names `issuer` and carries its signature. Checks nothing else."""
+    """Return whether `issuer` signed `cert`. Validity and constraints are not checked."""
     try:
         cert.verify_directly_issued_by(issuer)
     except (ValueError, TypeError, InvalidSignature):
@@ -204,7 +207,7 @@ def is_issued_by(cert: x509.Certificate, issuer: x509.Certificate) -> bool:
 
 
 def root_pin(root: x509.Certificate) -> str:
-    """SHA-256 of the root's SubjectPublicKeyInfo in hex: what a join token carries."""
+    """Return the pin used in join strings: the SHA-256 of the SubjectPublicKeyInfo, in hex."""
     digest = hashes.Hash(hashes.SHA256())
     digest.update(
         root.public_key().public_bytes(
@@ -215,7 +218,7 @@ def root_pin(root: x509.Certificate) -> str:
 
 
 def trust_domain_of(root: x509.Certificate) -> str | None:
-    """The trust domain that a root names; None if it names none."""
+    """Return the trust domain in a root certificate, or None."""
     try:
         names = root.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
@@ -227,7 +230,7 @@ def trust_domain_of(root: x509.Certificate) -> str | None:
 
 
 def is_address(host: str) -> bool:
-    """True for an IPv4 or IPv6 literal."""
+    """Return whether `host` is an IPv4 or IPv6 address."""
     try:
         ip_address(host)
     except ValueError:
@@ -250,7 +253,7 @@ def _constraint(domain: str, hosts: Sequence[str]) -> x509.NameConstraints:
 
 
 def _name(common_name: str) -> x509.Name:
-    # X.520 limits a common name to 64 characters; it is for people, the ID is in the URI SAN.
+    # X.520 limits a common name to 64 characters. It is only a label; the ID is in the URI SAN.
     return x509.Name(
         [
             x509.NameAttribute(NameOID.ORGANIZATION_NAME, "Intertie"),
@@ -264,7 +267,7 @@ def _ca(
     issuer: x509.Name,
     public_key: ec.EllipticCurvePublicKey,
     now: Now,
-    life_ms: int,
+    ttl_ms: int,
     path_length: int,
 ) -> x509.CertificateBuilder:
     usage = x509.KeyUsage(
@@ -285,7 +288,7 @@ def _ca(
         .public_key(public_key)
         .serial_number(x509.random_serial_number())
         .not_valid_before(utc(now.utc_ms - BACKDATE_MS))
-        .not_valid_after(utc(now.utc_ms + life_ms))
+        .not_valid_after(utc(now.utc_ms + ttl_ms))
         .add_extension(x509.BasicConstraints(ca=True, path_length=path_length), critical=True)
         .add_extension(usage, critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)

@@ -1,8 +1,8 @@
-"""The ban list: serials and IDs that are refused from now on. In memory; others carry and keep it.
+"""The in-memory list of banned serials and SPIFFE IDs.
 
-gRPC knows no revocation lists, so this is the only revocation there is. A region hears of bans from
-several sides, so each side replaces what it said itself and nothing else. Listeners are told of
-each change, so that open streams can be cut at once.
+gRPC does not support certificate revocation lists, so this is the only revocation mechanism. Bans
+come from several sources, and each source replaces only its own entries. Listeners are notified of
+every change, so that open streams can be closed immediately.
 """
 
 from collections.abc import Callable, Iterable
@@ -10,15 +10,15 @@ from collections.abc import Callable, Iterable
 from intertie.pki.identity import Identity
 
 Listener = Callable[[], None]
-OWN, ETCD, LINK = "own", "etcd", "link"
-"""Sides: what this service banned itself; what etcd says; what the federation says by a link."""
+OWN, ETCD, SESSION = "own", "etcd", "link"
+"""Sources of bans: this service, etcd, and the federation session."""
 
 
 class Bans:
-    """What is banned now. To be used from one thread."""
+    """The union of the bans from all sources. Not thread-safe."""
 
     def __init__(self) -> None:
-        self._sides: dict[str, tuple[frozenset[str], frozenset[str]]] = {}
+        self._sources: dict[str, tuple[frozenset[str], frozenset[str]]] = {}
         self._serials: frozenset[str] = frozenset()
         self._ids: frozenset[str] = frozenset()
         self._listeners: list[Listener] = []
@@ -33,27 +33,27 @@ class Bans:
         """Banned SPIFFE IDs."""
         return self._ids
 
-    def knows(self, side: str) -> bool:
-        """Whether a side has said anything yet; its list may be empty."""
-        return side in self._sides
+    def has_source(self, source: str) -> bool:
+        """Return whether a list, possibly empty, was received from this source."""
+        return source in self._sources
 
     def covers(self, identity: Identity) -> bool:
-        """True if the identity may not act."""
+        """Return whether the identity's serial or SPIFFE ID is banned."""
         if not self._serials and not self._ids:
             return False
         return identity.serial in self._serials or str(identity) in self._ids
 
     def ban(self, *, serials: Iterable[str] = (), ids: Iterable[str] = ()) -> None:
-        """Add to our own list."""
-        own_serials, own_ids = self._sides.get(OWN, (frozenset(), frozenset()))
+        """Add bans to this service's own list."""
+        own_serials, own_ids = self._sources.get(OWN, (frozenset(), frozenset()))
         self.replace(own_serials.union(serials), own_ids.union(ids))
 
-    def replace(self, serials: Iterable[str], ids: Iterable[str], side: str = OWN) -> None:
-        """Take over the whole list of one side, as a watch or a link delivers it."""
+    def replace(self, serials: Iterable[str], ids: Iterable[str], source: str = OWN) -> None:
+        """Replace all bans from one source and notify the listeners."""
         found = frozenset(serial.lower().lstrip("0") for serial in serials), frozenset(ids)
-        self._sides[side] = found
-        self._serials = frozenset().union(*(serials for serials, _ in self._sides.values()))
-        self._ids = frozenset().union(*(ids for _, ids in self._sides.values()))
+        self._sources[source] = found
+        self._serials = frozenset().union(*(serials for serials, _ in self._sources.values()))
+        self._ids = frozenset().union(*(ids for _, ids in self._sources.values()))
         for listener in tuple(self._listeners):
             listener()
 
@@ -61,6 +61,6 @@ class Bans:
         """Call `listener` after each change."""
         self._listeners.append(listener)
 
-    def forget(self, listener: Listener) -> None:
+    def unlisten(self, listener: Listener) -> None:
         """Stop calling `listener`."""
         self._listeners.remove(listener)

@@ -1,7 +1,6 @@
-"""A certificate authority on disk, held by whoever runs it: `ca-key.pem ca.pem chain.pem root.pem`.
+"""Read and write a CA directory: `ca-key.pem`, `ca.pem`, `chain.pem` and `root.pem`.
 
 A CA of the federation keeps the CA that certifies regions in the subdirectory `regions/`.
-Must not issue anything; `authority` makes a CA, this writes and reads it.
 """
 
 from dataclasses import replace
@@ -12,10 +11,10 @@ from cryptography.hazmat.primitives import serialization
 
 from intertie.pki.authority import Authority
 from intertie.pki.files import (
+    file_error,
     make_private_directory,
     read_private,
     read_public,
-    unusable,
     write_private,
 )
 from intertie.pki.load import key_to_pem, load_tls_key
@@ -23,14 +22,14 @@ from intertie.pki.spiffe import check_trust_domain, region_trust_domain
 
 CA_KEY, CA_CERT, CHAIN, ROOT_CERT = "ca-key.pem", "ca.pem", "chain.pem", "root.pem"
 REGION_ISSUER = "regions"
-_RESTORE = "Restore the directory of the CA, or make it again with intertie ca init."
+_RESTORE = "Restore the CA directory, or create a new one with intertie ca init."
 
 
 def write_authority(path: Path, authority: Authority) -> None:
-    """Write a new CA; never over an existing one.
+    """Write a new CA directory.
 
     Raises:
-        IntertieError: ALREADY_EXISTS if there is a CA key in the directory.
+        IntertieError: ALREADY_EXISTS if the directory already has a CA key.
     """
     make_private_directory(path)
     write_private(path / CA_KEY, key_to_pem(authority.key), replace=False)
@@ -40,17 +39,17 @@ def write_authority(path: Path, authority: Authority) -> None:
 
 
 def write_certificates(path: Path, authority: Authority) -> None:
-    """Write what is public of a CA beside its key, over what is there."""
+    """Write a CA's certificates, replacing existing ones."""
     write_private(path / ROOT_CERT, _pem(authority.root))
     write_private(path / CHAIN, b"".join(_pem(cert) for cert in authority.chain))
     write_private(path / CA_CERT, _pem(authority.cert))
 
 
 def load_authority(path: Path, federation: str, region: str | None = None) -> Authority:
-    """Load the root (`region` None) or a regional CA.
+    """Load the federation's CA, or the CA of `region`.
 
     Raises:
-        IntertieError: CONFIG_INVALID naming the file.
+        IntertieError: CONFIG_INVALID, with the name of the invalid file.
     """
     check_trust_domain(federation)
     if region is not None:
@@ -58,7 +57,7 @@ def load_authority(path: Path, federation: str, region: str | None = None) -> Au
         return _load(path, federation, region)
     authority = _load(path, federation, None)
     if not (path / REGION_ISSUER).is_dir():
-        raise unusable(
+        raise file_error(
             path,
             f"is not a CA of the federation: it has no directory {REGION_ISSUER}/",
             f"For the CA of a region, pass --region. Otherwise: {_RESTORE}",
@@ -72,7 +71,7 @@ def _load(path: Path, federation: str, region: str | None) -> Authority:
     chain = _chain(path / CHAIN)
     root = _certificate(path / ROOT_CERT)
     if key.public_key() != cert.public_key():
-        raise unusable(path / CA_KEY, f"is not the key of {path / CA_CERT}", _RESTORE)
+        raise file_error(path / CA_KEY, f"is not the key of {path / CA_CERT}", _RESTORE)
     return Authority(key, cert, chain, root, federation, region)
 
 
@@ -80,7 +79,7 @@ def _certificate(path: Path) -> x509.Certificate:
     try:
         return x509.load_pem_x509_certificate(read_public(path))
     except ValueError as problem:
-        raise unusable(path, "holds no certificate in PEM", _RESTORE) from problem
+        raise file_error(path, "contains no PEM certificate", _RESTORE) from problem
 
 
 def _chain(path: Path) -> tuple[x509.Certificate, ...]:
@@ -92,7 +91,7 @@ def _chain(path: Path) -> tuple[x509.Certificate, ...]:
     try:
         return tuple(x509.load_pem_x509_certificates(pem))
     except ValueError as problem:
-        raise unusable(path, "holds no certificates in PEM", _RESTORE) from problem
+        raise file_error(path, "contains no PEM certificates", _RESTORE) from problem
 
 
 def _pem(cert: x509.Certificate) -> bytes:

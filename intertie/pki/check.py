@@ -1,8 +1,8 @@
-"""The check of a peer's leaf on every call and every batch of a stream.
+"""Validate a peer's certificate on every call and every stream message.
 
-TLS lets through what Intertie must not: a leaf with two URI SANs, a leaf that is a CA, a
-certificate that ends while its connection is open, a banned serial. X509-SVID section 4 asks for
-exactly one URI SAN. Parsing costs about 100 us, so its result is kept by the PEM bytes.
+TLS accepts certificates that Intertie must reject: a leaf with two URI SANs (X509-SVID section 4),
+a CA used as a leaf, a banned serial, or a certificate that expires during the connection. Parsing
+takes about 100 microseconds, so the result is cached.
 """
 
 from functools import lru_cache
@@ -22,20 +22,20 @@ _REISSUE = "Issue the certificate again (intertie ca issue), or join again."
 
 
 class PeerCheck:
-    """Turns the PEM of a peer's leaf into an identity that may act now.
+    """Converts a peer's certificate into a currently valid identity.
 
     Args:
-        federation: the federation's trust domain.
-        bans: the ban list.
+        federation: The federation's trust domain.
+        bans: The ban list.
     """
 
     def __init__(self, federation: str, bans: Bans) -> None:
         self.federation = federation
         self.bans = bans
-        self._read = lru_cache(maxsize=CACHED_LEAVES)(self._read_or_problem)
+        self._read = lru_cache(maxsize=CACHED_LEAVES)(self._read_or_error)
 
     def __call__(self, leaf_pem: bytes, now: Now) -> Identity:
-        """Read and check a leaf.
+        """Parse and validate a PEM leaf certificate.
 
         Raises:
             IntertieError: IDENTITY_INVALID, CERTIFICATE_EXPIRED, CLOCK_SKEW or BANNED.
@@ -43,21 +43,21 @@ class PeerCheck:
         result = self._read(leaf_pem)
         if isinstance(result, tuple):
             raise error(Reason.IDENTITY_INVALID, result[0], remedy=result[1])
-        self.still_good(result, now)
+        self.revalidate(result, now)
         return result
 
-    def still_good(self, identity: Identity, now: Now) -> None:
-        """Check again what time and the ban list may have changed; about 1 us."""
+    def revalidate(self, identity: Identity, now: Now) -> None:
+        """Check only the validity period and the ban list. Takes about a microsecond."""
         if now.utc_ms >= identity.not_after_ms:
             raise error(
                 Reason.CERTIFICATE_EXPIRED,
                 f"The certificate of {identity} expired "
                 f"{(now.utc_ms - identity.not_after_ms) // 1000} s ago.",
-                remedy="Renew it; check the clocks of both machines if it was renewed.",
+                remedy="Renew it. If it was already renewed, check the clocks of both machines.",
             )
         if identity.not_before_ms + BACKDATE_MS - now.utc_ms > MAX_SKEW_MS:
             ahead_ms = identity.not_before_ms + BACKDATE_MS - now.utc_ms
-            raise skewed(ahead_ms, f"The certificate of {identity} was issued by a clock")
+            raise clock_skew_error(ahead_ms, f"The certificate of {identity} was issued by a clock")
         if self.bans.covers(identity):
             raise error(
                 Reason.BANNED,
@@ -66,7 +66,7 @@ class PeerCheck:
             )
 
     def check_stream(self, identity: Identity, now: Now) -> None:
-        """Like `still_good`, for an open stream.
+        """Like `revalidate`, for an open stream.
 
         Raises:
             IntertieError: STREAM_EXPIRED instead of CERTIFICATE_EXPIRED. Clients retry it, because
@@ -78,18 +78,18 @@ class PeerCheck:
                 f"The certificate with which {identity} opened this stream has expired.",
                 remedy="Reconnect with the renewed certificate.",
             )
-        self.still_good(identity, now)
+        self.revalidate(identity, now)
 
-    def _read_or_problem(self, leaf_pem: bytes) -> Identity | tuple[str, str]:
-        # A problem is kept too: a peer that retries with a bad leaf must not cost a parse a try.
+    def _read_or_error(self, leaf_pem: bytes) -> Identity | tuple[str, str]:
+        # Cache errors too, so that retries with an invalid certificate are cheap.
         try:
             return read_leaf(leaf_pem, self.federation)
         except IntertieError as problem:
             return problem.message, problem.remedy
 
 
-def skewed(ahead_ms: int, what: str) -> IntertieError:
-    """CLOCK_SKEW: the other clock is `ahead_ms` ahead of ours (behind if negative)."""
+def clock_skew_error(ahead_ms: int, what: str) -> IntertieError:
+    """Return CLOCK_SKEW for a clock that is `ahead_ms` ahead of this one (negative if behind)."""
     side = "ahead of" if ahead_ms > 0 else "behind"
     return error(
         Reason.CLOCK_SKEW,
@@ -101,10 +101,10 @@ def skewed(ahead_ms: int, what: str) -> IntertieError:
 
 
 def read_leaf(leaf_pem: bytes, federation: str) -> Identity:
-    """Read the identity from a leaf, without regard to time or bans.
+    """Parse the identity in a leaf certificate, without checking its expiry or bans.
 
     Raises:
-        IntertieError: IDENTITY_INVALID naming the rule that the leaf breaks.
+        IntertieError: IDENTITY_INVALID, with the violated rule.
     """
     try:
         leaf = x509.load_pem_x509_certificate(leaf_pem)
@@ -141,7 +141,7 @@ def _check_is_leaf(extensions: x509.Extensions) -> None:
             f"The certificate lacks the extension {problem.oid.dotted_string}."
         ) from problem
     if constraints.ca or usage.key_cert_sign or usage.crl_sign:
-        raise _invalid("The certificate is a CA; only leaves are identities.")
+        raise _invalid("The certificate is a CA; an identity must be a leaf certificate.")
     if not usage.digital_signature:
         raise _invalid("The certificate's key usage lacks digitalSignature.")
     if ExtendedKeyUsageOID.CLIENT_AUTH not in purposes:

@@ -1,8 +1,8 @@
-"""Whether anybody has confirmed our wall clock since the start.
+"""Track whether a peer has confirmed this machine's wall clock.
 
-A machine may boot with a wrong date. What cannot be taken back (forgetting, ending what waits too
-long) waits until a peer that proved who it is has told a clock close to ours. From then on the boot
-clock vouches: a wall clock that is set again needs another word. Pure; must not act on anything.
+A machine can boot with the wrong date. Irreversible actions, such as purging old data or expiring
+queued tasks, wait until an authenticated peer reports a similar time. The wall clock then stays
+trusted as long as it advances with the boot clock. After a jump, it must be confirmed again.
 """
 
 from collections.abc import Mapping
@@ -11,38 +11,41 @@ from intertie.pki.profile import MAX_SKEW_MS
 from intertie.ports import Now
 
 RECENT_MS = 600_000
-"""For how long it is told that a peer's clock differs."""
-MOST = 100
-"""Peers with other clocks that are remembered."""
+"""How long a peer's clock skew is reported in the status."""
+MAX_PEERS = 100
+"""Maximum number of skewed peers to remember."""
 _MS = 1_000_000
 
 
-class Agreement:
-    """See the module's text."""
+class ClockTrust:
+    """Compares the wall clock with the clocks that peers report."""
 
     def __init__(self) -> None:
         self._offset_ms: int | None = None
-        self._differing: dict[str, tuple[int, int]] = {}
+        self._skewed: dict[str, tuple[int, int]] = {}
 
-    def heard(self, peer: str, ahead_ms: int, now: Now) -> None:
-        """A peer whose certificate holds told its clock, which is `ahead_ms` ahead of ours."""
-        self._differing.pop(peer, None)
+    def observe(self, peer: str, ahead_ms: int, now: Now) -> None:
+        """Record that an authenticated peer's clock is `ahead_ms` ahead of this one."""
+        self._skewed.pop(peer, None)
         if abs(ahead_ms) <= MAX_SKEW_MS:
             self._offset_ms = _offset_ms(now)
             return
-        self._differing[peer] = (ahead_ms, now.boot_ns)
-        if len(self._differing) > MOST:
-            del self._differing[next(iter(self._differing))]
+        self._skewed[peer] = (ahead_ms, now.boot_ns)
+        if len(self._skewed) > MAX_PEERS:
+            del self._skewed[next(iter(self._skewed))]
 
-    def holds(self, now: Now) -> bool:
-        """Whether the wall clock may be believed."""
-        then_ms = self._offset_ms
-        return then_ms is not None and abs(_offset_ms(now) - then_ms) <= MAX_SKEW_MS
+    def is_trusted(self, now: Now) -> bool:
+        """Return whether the wall clock was confirmed and has not jumped since."""
+        confirmed_offset_ms = self._offset_ms
+        return (
+            confirmed_offset_ms is not None
+            and abs(_offset_ms(now) - confirmed_offset_ms) <= MAX_SKEW_MS
+        )
 
-    def differing(self, now: Now) -> Mapping[str, int]:
-        """Whose clocks were refused lately, and how far they are ahead of ours (ms)."""
+    def skewed_peers(self, now: Now) -> Mapping[str, int]:
+        """Return the peers with recent clock skew, and how many milliseconds each is ahead."""
         since_ns = now.boot_ns - RECENT_MS * _MS
-        return {peer: ahead for peer, (ahead, at) in self._differing.items() if at >= since_ns}
+        return {peer: ahead for peer, (ahead, at) in self._skewed.items() if at >= since_ns}
 
 
 def _offset_ms(now: Now) -> int:

@@ -1,4 +1,4 @@
-"""Writing and reading files that nobody else may read. Knows modes and renames, not X.509."""
+"""Read and write files that only their owner may access."""
 
 import os
 import stat
@@ -13,10 +13,10 @@ MAX_FILE_BYTES = 1024 * 1024
 
 
 def write_private(path: Path, data: bytes, *, replace: bool = True) -> None:
-    """Write a file of mode 0600 at once: a reader sees the old bytes or the new, never half.
+    """Atomically write a file with mode 0600.
 
     Raises:
-        IntertieError: ALREADY_EXISTS if the file is there and `replace` is False.
+        IntertieError: ALREADY_EXISTS if the file exists and `replace` is False.
     """
     temporary = path.with_name(f".{path.name}.{os.getpid()}")
     temporary.unlink(missing_ok=True)
@@ -35,20 +35,20 @@ def write_private(path: Path, data: bytes, *, replace: bool = True) -> None:
 
 
 def make_private_directory(path: Path) -> None:
-    """Create a directory of mode 0700, with its parents; an existing one is left as it is."""
+    """Create a directory with mode 0700, and its parents. An existing one is not changed."""
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
 
 
 def read_private(path: Path) -> bytes:
-    """Read a file that must be closed to group and others.
+    """Read a secret file.
 
     Raises:
-        IntertieError: CONFIG_INVALID naming the file and what to do.
+        IntertieError: CONFIG_INVALID if it is missing, too large, or accessible to group or others.
     """
     data, mode = _read(path)
     if mode & 0o077:
         problem = f"has mode {stat.S_IMODE(mode):04o}, so others can read it"
-        raise unusable(path, problem, f"Run chmod 600 {path}.")
+        raise file_error(path, problem, f"Run chmod 600 {path}.")
     return data
 
 
@@ -72,17 +72,17 @@ def load_or_create_secret(
     except ValueError:
         secret = b""
     if len(secret) != SECRET_BYTES:
-        raise unusable(path, "holds no key of 32 bytes in hex", remedy)
+        raise file_error(path, "holds no key of 32 bytes in hex", remedy)
     return secret
 
 
 def read_public(path: Path) -> bytes:
-    """Read a file that holds no secret, with the same errors for a missing one."""
+    """Like `read_private`, but without checking the mode."""
     return _read(path)[0]
 
 
-def unusable(path: Path, problem: str, remedy: str) -> IntertieError:
-    """CONFIG_INVALID for a file."""
+def file_error(path: Path, problem: str, remedy: str) -> IntertieError:
+    """Return the CONFIG_INVALID error for a file."""
     return error(Reason.CONFIG_INVALID, f"{path} {problem}.", remedy=remedy)
 
 
@@ -92,25 +92,27 @@ def _read(path: Path) -> tuple[bytes, int]:
             mode = os.fstat(file.fileno()).st_mode
             data = file.read(MAX_FILE_BYTES + 1)
     except FileNotFoundError as problem:
-        raise unusable(
+        raise file_error(
             path, "does not exist", "Issue the identity (intertie ca issue) or join."
         ) from problem
     except OSError as problem:
-        raise unusable(
+        raise file_error(
             path, f"cannot be read: {problem.strerror}", "Check its owner and mode."
         ) from problem
     if len(data) > MAX_FILE_BYTES:
-        raise unusable(path, f"has over {MAX_FILE_BYTES} bytes", "Put the right file there.")
+        raise file_error(
+            path, f"has over {MAX_FILE_BYTES} bytes", "Check that it is the correct file."
+        )
     return data, mode
 
 
 def _publish_new(temporary: Path, path: Path) -> None:
-    # link() fails if the name exists, where rename() would replace a key that is in use.
+    # link() fails if the target exists, while rename() would replace a key that is in use.
     try:
         os.link(temporary, path)
     except FileExistsError as problem:
         raise error(
             Reason.ALREADY_EXISTS,
-            f"{path} exists already.",
-            remedy="Move it away first, if it is really to be replaced.",
+            f"{path} already exists.",
+            remedy="To replace it, move it away first.",
         ) from problem

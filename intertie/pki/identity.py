@@ -1,4 +1,4 @@
-"""Who a peer is, as read from its certificate. A value; how it is read is in `check`."""
+"""A peer's identity, as parsed from its certificate by `intertie.pki.check`."""
 
 from dataclasses import dataclass
 
@@ -7,7 +7,7 @@ from intertie.pki.spiffe import Role, SpiffeId
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """A peer's identity. `serial` is lower-case hex without leading zeros, instants are UTC."""
+    """A peer's identity. `serial` is lower-case hex without leading zeros. Times are UTC."""
 
     spiffe_id: SpiffeId | None
     role: Role
@@ -25,7 +25,7 @@ class Identity:
     def of(
         cls, spiffe_id: SpiffeId, *, serial: str, not_before_ms: int, not_after_ms: int
     ) -> "Identity":
-        """The identity that a certificate with this ID gives."""
+        """Build the identity for a certificate with this SPIFFE ID."""
         return cls(
             spiffe_id=spiffe_id,
             role=spiffe_id.role,
@@ -50,4 +50,4 @@ ANONYMOUS = Identity(
     not_before_ms=0,
     not_after_ms=FOREVER_MS,
 )
-"""A peer without a certificate. The authorization table admits it to joining only."""
+"""A peer without a certificate. It is authorized only to join."""

@@ -1,7 +1,6 @@
-"""Issues leaves: one URI SAN, never a CA, short-lived, and nothing that the requester asked for.
+"""Issue short-lived leaf certificates with exactly one URI SAN (X509-SVID sections 2 to 4).
 
-From a CSR only the public key is used, after its self-signature has been checked; its names are
-ignored. Follows X509-SVID sections 2 to 4. Must not decide who may have which ID.
+Only the public key of a CSR is used, after its signature is verified. Requested names are ignored.
 """
 
 from collections.abc import Sequence
@@ -16,7 +15,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from intertie.errors import Reason, error, invalid
 from intertie.pki.authority import Authority, is_address, region_trust_pem, utc
-from intertie.pki.profile import BACKDATE_MS, LEAF_LIFE_MS
+from intertie.pki.profile import BACKDATE_MS, HOUR_MS, LEAF_TTL_MS
 from intertie.pki.spiffe import SERVING_ROLES, Role, SpiffeId
 from intertie.ports import Now
 
@@ -25,7 +24,7 @@ MAX_CSR_BYTES = 16 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Issued:
-    """A leaf with what must travel with it, as PEM. `serial` is hex as in `Identity`."""
+    """An issued certificate with its chain and trust anchors, as PEM. `serial` is in hex."""
 
     cert_pem: bytes
     chain_pem: bytes
@@ -36,10 +35,10 @@ class Issued:
 
 
 def public_key_of_csr(csr_pem: bytes) -> ec.EllipticCurvePublicKey:
-    """The P-256 key of a CSR whose self-signature holds.
+    """Verify a CSR's signature and return its P-256 public key.
 
     Raises:
-        IntertieError: INVALID_FIELD for `csr_pem` otherwise.
+        IntertieError: INVALID_FIELD for `csr_pem`.
     """
     if len(csr_pem) > MAX_CSR_BYTES:
         raise invalid("csr_pem", f"has {len(csr_pem)} bytes; at most {MAX_CSR_BYTES} are allowed.")
@@ -48,16 +47,16 @@ def public_key_of_csr(csr_pem: bytes) -> ec.EllipticCurvePublicKey:
         key = csr.public_key()
         signed = csr.is_signature_valid
     except (ValueError, TypeError, InvalidSignature) as problem:
-        raise invalid("csr_pem", "is no PKCS#10 request in PEM.") from problem
+        raise invalid("csr_pem", "is not a PEM-encoded PKCS#10 request.") from problem
     if not signed:
         raise invalid("csr_pem", "is not signed by its own key.")
     if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
-        raise invalid("csr_pem", "must hold an ECDSA P-256 key.")
+        raise invalid("csr_pem", "must contain an ECDSA P-256 key.")
     return key
 
 
 def create_csr(key: ec.EllipticCurvePrivateKey) -> bytes:
-    """A request that proves possession of `key`; it names nothing, names would be ignored."""
+    """Create a CSR that proves possession of `key`. It contains no names."""
     builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
     return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
@@ -69,38 +68,47 @@ def issue(
     now: Now,
     *,
     hosts: Sequence[str] = (),
-    life_ms: int | None = None,
+    ttl_ms: int | None = None,
     since_ms: int | None = None,
 ) -> Issued:
-    """Issue a leaf for `spiffe_id`.
+    """Issue a leaf certificate. The caller must already have authorized the request.
 
     Args:
-        authority: must be the CA of the ID's trust domain.
-        spiffe_id: the identity; whoever calls has decided that the key's owner may have it.
-        public_key: the key to certify.
-        now: the time of issue.
-        hosts: host names and addresses that clients dial, for roles that serve.
-        life_ms: a shorter life than the role's, in milliseconds.
-        since_ms: valid from this instant on already, for an issuer whose own clock may be ahead.
+        authority: The CA of the ID's trust domain.
+        spiffe_id: The identity to certify.
+        public_key: The key to certify.
+        now: The time of issue.
+        hosts: Host names and IP addresses, for server roles.
+        ttl_ms: The lifetime. Defaults to the role's maximum.
+        since_ms: An earlier UTC start of validity, for an issuer whose clock may be ahead.
+
+    Raises:
+        IntertieError: INVALID_FIELD, or IDENTITY_INVALID if the CA is for another trust domain.
     """
     _check_authority(authority, spiffe_id)
     if hosts and spiffe_id.role not in SERVING_ROLES:
-        raise invalid("hosts", f"{spiffe_id.role} accepts no connections, so it has no hosts.")
-    longest_ms = LEAF_LIFE_MS[spiffe_id.role]
-    life_ms = longest_ms if life_ms is None else life_ms
-    if not 0 < life_ms <= longest_ms:
-        raise invalid("life_ms", f"must be above 0 and at most {longest_ms} for {spiffe_id.role}.")
-    begin_ms = now.utc_ms - BACKDATE_MS
+        raise invalid("hosts", f"{spiffe_id.role} is not a server role, so it cannot have hosts.")
+    max_ttl_ms = LEAF_TTL_MS[spiffe_id.role]
+    ttl_ms = max_ttl_ms if ttl_ms is None else ttl_ms
+    if not 0 < ttl_ms <= max_ttl_ms:
+        raise invalid(
+            "ttl",
+            (
+                f"must be positive, and {spiffe_id.role} certificates last at most "
+                f"{max_ttl_ms // HOUR_MS}h."
+            ),
+        )
+    start_ms = now.utc_ms - BACKDATE_MS
     if since_ms is not None:
-        begin_ms = min(begin_ms, since_ms)
-    cert = build_leaf(authority, spiffe_id, public_key, (begin_ms, now.utc_ms + life_ms), hosts)
+        start_ms = min(start_ms, since_ms)
+    cert = build_leaf(authority, spiffe_id, public_key, (start_ms, now.utc_ms + ttl_ms), hosts)
     has_regional_peers = spiffe_id.region is not None or spiffe_id.role is Role.FEDERATION
     return Issued(
         cert_pem=_pem(cert),
         chain_pem=b"".join(_pem(above) for above in authority.chain),
         trust_pem=_pem(authority.root),
         serial=f"{cert.serial_number:x}",
-        not_after_ms=(now.utc_ms + life_ms) // 1000 * 1000,
+        not_after_ms=(now.utc_ms + ttl_ms) // 1000 * 1000,
         region_trust_pem=region_trust_pem(authority) if has_regional_peers else b"",
     )
 
@@ -112,7 +120,7 @@ def build_leaf(
     valid_ms: tuple[int, int],
     hosts: Sequence[str],
 ) -> x509.Certificate:
-    """Build and sign the certificate itself, valid from one instant to the other."""
+    """Build and sign the certificate. `valid_ms` is its (start, end) in UTC."""
     names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(str(spiffe_id))]
     names += [x509.DNSName(name) for name in spiffe_id.dns_names]
     names += [_host(host) for host in hosts if host not in spiffe_id.dns_names]

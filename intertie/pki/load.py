@@ -1,13 +1,12 @@
-"""An identity on disk, in one directory.
+"""Read and write an identity directory.
 
     key.pem           the private key
     cert.pem          the certificate, followed by its intermediates
     trust.pem         the federation root
     region-trust.pem  members of a region: that region's CA; replicas: the regions root
 
-Every error names the file and what to do about it. Rotation replaces the files one by one, the
-certificate last; a reader that sees a key and a certificate which do not match keeps what it has.
-Must not decide whether the identity is still good (`check`).
+Rotation replaces the files one by one, the certificate last. A reader that sees a mismatched key
+and certificate keeps its current credentials. Expiry and bans are checked in `check`.
 """
 
 from dataclasses import dataclass
@@ -19,10 +18,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from intertie.pki.check import read_leaf
 from intertie.pki.files import (
+    file_error,
     make_private_directory,
     read_private,
     read_public,
-    unusable,
     write_private,
 )
 from intertie.pki.identity import Identity
@@ -35,7 +34,7 @@ _ISSUE = "Issue the identity again (intertie ca issue)."
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """All that TLS needs, as PEM, and who it makes us."""
+    """The PEM data for TLS, and the identity in the certificate."""
 
     key_pem: bytes
     cert_pem: bytes
@@ -45,11 +44,11 @@ class Credentials:
 
 
 class IdentityDirectory:
-    """The files of one identity, read again when they change. Thread-safe: values are replaced.
+    """An identity directory that can be reloaded when its files change. Thread-safe.
 
     Args:
-        path: the directory.
-        federation: the federation's trust domain, to parse the ID in the certificate.
+        path: The directory.
+        federation: The federation's trust domain, for parsing the certificate's ID.
     """
 
     def __init__(self, path: Path, federation: str) -> None:
@@ -60,14 +59,14 @@ class IdentityDirectory:
 
     @property
     def current(self) -> Credentials:
-        """The credentials as last read."""
+        """The most recently loaded credentials."""
         return self._current
 
     def refresh(self) -> bool:
-        """Read again if the certificate or the trust bundle changed; True if so.
+        """Reload if the certificate or a trust bundle changed, and return whether one did.
 
         Raises:
-            IntertieError: CONFIG_INVALID; what was read before stays current.
+            IntertieError: CONFIG_INVALID. The previous credentials stay in use.
         """
         stamp = self._read_stamp()
         if stamp == self._stamp:
@@ -89,10 +88,10 @@ class IdentityDirectory:
 
 
 def load(path: Path, federation: str) -> Credentials:
-    """Load and cross-check one identity directory.
+    """Load an identity directory and check that its files match.
 
     Raises:
-        IntertieError: CONFIG_INVALID naming the file, IDENTITY_INVALID for a leaf that is no SVID.
+        IntertieError: CONFIG_INVALID, or IDENTITY_INVALID if the certificate is not a valid SVID.
     """
     key_pem = read_private(path / KEY)
     cert_pem = read_public(path / CERT)
@@ -100,7 +99,7 @@ def load(path: Path, federation: str) -> Credentials:
     leaf = _certificates(path / CERT, cert_pem)[0]
     _certificates(path / TRUST, trust_pem)
     if load_tls_key(path / KEY, key_pem).public_key() != leaf.public_key():
-        raise unusable(path / KEY, f"is not the key of {path / CERT}", _ISSUE)
+        raise file_error(path / KEY, f"is not the key of {path / CERT}", _ISSUE)
     identity = read_leaf(cert_pem, federation)
     region_trust_pem = b""
     if identity.region is not None or identity.role is Role.FEDERATION:
@@ -114,14 +113,14 @@ def load_tls_key(path: Path, pem: bytes) -> ec.EllipticCurvePrivateKey:
     try:
         key = serialization.load_pem_private_key(pem, password=None)
     except (ValueError, TypeError) as problem:
-        raise unusable(path, "holds no private key in PEM", _ISSUE) from problem
+        raise file_error(path, "contains no PEM private key", _ISSUE) from problem
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise unusable(path, "holds a key that is not ECDSA P-256", _ISSUE)
+        raise file_error(path, "contains a key that is not ECDSA P-256", _ISSUE)
     return key
 
 
 def write_identity(path: Path, key: ec.EllipticCurvePrivateKey, issued: Issued) -> None:
-    """Write or rotate the files; the certificate last, as its change is what readers watch."""
+    """Write or rotate the files. The certificate is last, because readers watch it for changes."""
     make_private_directory(path)
     write_private(path / TRUST, issued.trust_pem)
     if issued.region_trust_pem:
@@ -131,7 +130,7 @@ def write_identity(path: Path, key: ec.EllipticCurvePrivateKey, issued: Issued) 
 
 
 def key_to_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
-    """PKCS#8 PEM without a password: the file's mode protects it."""
+    """Encode a key as unencrypted PKCS#8 PEM. The file mode protects it."""
     return key.private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,
@@ -143,4 +142,4 @@ def _certificates(path: Path, pem: bytes) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(pem)
     except ValueError as problem:
-        raise unusable(path, "holds no certificate in PEM", _ISSUE) from problem
+        raise file_error(path, "contains no PEM certificate", _ISSUE) from problem

@@ -1,6 +1,6 @@
-"""How long certificates live, by role, and how far clocks may be apart. Numbers only.
+"""Certificate lifetimes by role, and the allowed clock skew.
 
-`certs/profiles.toml` repeats them for the issuing script; a test pins the two to each other.
+`certs/profiles.toml` repeats these values for the issuing script. A test checks that they match.
 """
 
 from collections.abc import Mapping
@@ -13,15 +13,15 @@ HOUR_MS = 60 * MINUTE_MS
 DAY_MS = 24 * HOUR_MS
 
 BACKDATE_MS = 15 * MINUTE_MS
-"""NotBefore lies this far before the moment of issue."""
+"""NotBefore is set this far before the time of issue."""
 
 MAX_SKEW_MS = 10 * MINUTE_MS
-"""Clocks further apart are named. Below BACKDATE_MS, so TLS still lets the error be told."""
+"""Maximum clock skew. It is below BACKDATE_MS, so TLS succeeds and can carry a clear error."""
 
-CA_LIFE_MS = 3650 * DAY_MS
-REGIONAL_CA_LIFE_MS = 1825 * DAY_MS
+CA_TTL_MS = 3650 * DAY_MS
+REGIONAL_CA_TTL_MS = 1825 * DAY_MS
 
-LEAF_LIFE_MS: Mapping[Role, int] = {
+LEAF_TTL_MS: Mapping[Role, int] = {
     Role.FEDERATION: 24 * HOUR_MS,
     Role.SCHEDULER: 24 * HOUR_MS,
     Role.NODE: HOUR_MS,
@@ -34,10 +34,10 @@ LEAF_LIFE_MS: Mapping[Role, int] = {
 
 
 def renew_at_ms(not_before_ms: int, not_after_ms: int, random: Random) -> int:
-    """When to renew: between half and two thirds of the life after issue, spread by chance."""
+    """Return a random UTC time between half and two thirds of the certificate's lifetime."""
     issued_ms = not_before_ms + BACKDATE_MS
-    if issued_ms >= not_after_ms:  # a short certificate from a CA that does not backdate
+    if issued_ms >= not_after_ms:  # a short-lived certificate that was not backdated
         issued_ms = not_before_ms
-    life_ms = not_after_ms - issued_ms
-    assert life_ms > 0, "a certificate ends after it was issued"
-    return issued_ms + round(life_ms * random.uniform(1 / 2, 2 / 3))
+    ttl_ms = not_after_ms - issued_ms
+    assert ttl_ms > 0, "a certificate must expire after it was issued"
+    return issued_ms + round(ttl_ms * random.uniform(1 / 2, 2 / 3))

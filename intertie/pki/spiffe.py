@@ -1,8 +1,7 @@
-"""SPIFFE IDs of Intertie: strict parsing and printing, the role that a path stands for.
+"""Parse and format Intertie's SPIFFE IDs, and derive the role from the path.
 
-Follows the SPIFFE-ID standard, sections 2 and 2.1 to 2.3 (scheme, trust domain, path). Only the
-shapes of the table below exist; anything else is refused, so no path can be read in two ways.
-Must not touch certificates or files.
+This follows the SPIFFE-ID standard, sections 2.1 to 2.3. Only the path forms defined below are
+accepted, so no ID is ambiguous.
 """
 
 import re
@@ -13,18 +12,18 @@ from enum import StrEnum
 from intertie.errors import IntertieError, Reason, error
 
 MAX_ID_BYTES = 2048
-"""SPIFFE-ID section 2.3: implementations must support and may refuse more than 2048 bytes."""
+"""SPIFFE-ID section 2.3: implementations must support IDs of up to 2048 bytes."""
 
 _TRUST_DOMAIN = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*")
 _REGION = re.compile(r"[a-z][a-z0-9-]{1,30}")
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 RESERVED_REGIONS = frozenset({"federation", "admin", "project", "billing", "witness", "here"})
-"""A region of this name could issue host names of the federation's own identities."""
+"""A region with one of these names could issue the host names of federation identities."""
 
 
 class Role(StrEnum):
-    """What an identity may be. The path of its SPIFFE ID decides, nothing else."""
+    """The role of an identity. It is determined only by the path of the SPIFFE ID."""
 
     FEDERATION = "federation"
     ADMIN = "admin"
@@ -35,7 +34,7 @@ class Role(StrEnum):
     OPERATOR = "operator"
     NODE = "node"
     ANONYMOUS = "anonymous"
-    """No certificate: only on a port that admits joining peers."""
+    """A peer without a certificate. Accepted only on a join port."""
 
 
 _FEDERATION_PATHS: Mapping[str, Role] = {
@@ -53,12 +52,12 @@ _REGION_PATHS: Mapping[str, Role] = {
 _SEGMENTS: Mapping[Role, int] = {Role.SCHEDULER: 1, Role.PROJECT: 3}
 
 SERVING_ROLES = frozenset({Role.FEDERATION, Role.SCHEDULER, Role.WITNESS})
-"""Roles that accept connections; only their leaves may carry dialled host names."""
+"""Roles that accept connections. Only their certificates may contain extra host names."""
 
 
 @dataclass(frozen=True, slots=True)
 class SpiffeId:
-    """One identity: `spiffe://<trust_domain>/<path>`, together with what it means."""
+    """A parsed `spiffe://<trust_domain>/<path>`."""
 
     trust_domain: str
     path: str
@@ -72,9 +71,9 @@ class SpiffeId:
 
     @property
     def dns_name(self) -> str:
-        """The DNS name that stands for this ID where only host names can be verified.
+        """A DNS name for this ID, for TLS libraries that verify only host names.
 
-        The path read backwards below the trust domain, so a region's name constraint covers it.
+        It is the reversed path under the trust domain, so a region's name constraint covers it.
         """
         return ".".join([*reversed(self.path.split("/")), self.trust_domain])
 
@@ -87,33 +86,33 @@ class SpiffeId:
 
 
 def federation_dns_name(trust_domain: str) -> str:
-    """The name that any replica of the federation answers to."""
+    """Return the DNS name that all replicas share."""
     return f"federation.{trust_domain}"
 
 
 def region_trust_domain(region: str, trust_domain: str) -> str:
-    """The trust domain of a region; refuses what is not a region id."""
+    """Return a region's trust domain. Raises IDENTITY_INVALID for an invalid region ID."""
     if not _REGION.fullmatch(region) or region in RESERVED_REGIONS:
         raise _invalid(
             f"region id {region!r}",
             "must match [a-z][a-z0-9-]{1,30} and be unreserved",
-            f"Choose another id; reserved are {', '.join(sorted(RESERVED_REGIONS))}.",
+            f"Choose another ID. These are reserved: {', '.join(sorted(RESERVED_REGIONS))}.",
         )
     return f"{region}.{check_trust_domain(trust_domain)}"
 
 
 def check_trust_domain(trust_domain: str) -> str:
-    """Return the trust domain if it is one, else raise IDENTITY_INVALID."""
+    """Return the trust domain if it is valid. Raises IDENTITY_INVALID otherwise."""
     if len(trust_domain) > 255 or not _TRUST_DOMAIN.fullmatch(trust_domain):
         raise _invalid(f"trust domain {trust_domain!r}", "must be lower-case DNS labels")
     return trust_domain
 
 
 def parse(text: str, federation: str) -> SpiffeId:
-    """Parse an ID of the federation `federation` or one of its regions.
+    """Parse an ID in the trust domain `federation` or in one of its regions.
 
     Raises:
-        IntertieError: IDENTITY_INVALID for anything that is not exactly one of the known shapes.
+        IntertieError: IDENTITY_INVALID if the ID does not match one of the known forms.
     """
     if len(text) > MAX_ID_BYTES:
         raise _invalid(f"SPIFFE ID of {len(text)} bytes", f"must have at most {MAX_ID_BYTES}")
@@ -137,13 +136,13 @@ def _with_path(
     segments = path.split("/")
     role = roles.get(segments[0])
     if role is None or len(segments) != _SEGMENTS.get(role, 2):
-        raise _invalid(f"path /{path} in trust domain {trust_domain}", "stands for no role")
+        raise _invalid(f"path /{path} in trust domain {trust_domain}", "does not match any role")
     for segment in segments[1:]:
         if not _NAME.fullmatch(segment):
             raise _invalid(
                 f"path /{path}",
-                "must have names of 1 to 63 of a-z, 0-9 and inner hyphens",
-                f"Choose another name than {segment[:63]!r}.",
+                "names must have 1 to 63 characters: a-z, 0-9 and inner hyphens",
+                f"Use a different name instead of {segment[:63]!r}.",
             )
     project = segments[1] if role is Role.PROJECT else None
     return SpiffeId(trust_domain, path, role, segments[-1], project, region)
@@ -153,5 +152,5 @@ def _invalid(what: str, rule: str, remedy: str = "") -> IntertieError:
     return error(
         Reason.IDENTITY_INVALID,
         f"{what}: {rule}.",
-        remedy=remedy or "Give an ID of a form that docs/security.md lists.",
+        remedy=remedy or "Use one of the ID forms listed in docs/security.md.",
     )

@@ -1,8 +1,4 @@
-"""What the durable effects of one batch come to: one commit per shard, and the new log entries.
-
-Of each row only the last change counts, of each unique name the one reservation. Must not know the
-core, the queue or the callers.
-"""
+"""Convert the durable effects of a batch into one commit per shard."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -13,7 +9,7 @@ from intertie.values import Value
 
 
 class LogEntry(Value, frozen=True):
-    """A committed log entry with its number."""
+    """A committed change log entry with its sequence number."""
 
     shard: int
     seq: int
@@ -24,7 +20,7 @@ class LogEntry(Value, frozen=True):
 
 @dataclass(slots=True)
 class _Shard:
-    """What changes in one shard. `head` is as before the batch."""
+    """Pending changes of one shard. `head` is the state before the batch."""
 
     head: ShardHead
     rows: dict[tuple[str, str], Write | Erase]
@@ -33,7 +29,10 @@ class _Shard:
 
 
 class Batch:
-    """See the module's text. `heads` are the shards as of the last commit."""
+    """Collects durable effects. If a row changes several times, only the last change is kept.
+
+    `heads` is the state of each shard after the previous batch.
+    """
 
     def __init__(
         self, heads: Mapping[int, ShardHead], encode: Callable[[object], bytes], utc_ms: int
@@ -48,16 +47,16 @@ class Batch:
 
     @property
     def is_durable(self) -> bool:
-        """Whether there is anything to commit: most events change nothing."""
+        """Whether there is anything to commit. Most events change nothing."""
         return bool(self._shards)
 
     @property
     def rows(self) -> Iterable[Write | Erase]:
-        """The last change of each row, whatever its shard."""
+        """The last change of each row, over all shards."""
         return self._rows.values()
 
     def add(self, effect: Durable) -> None:
-        """Take in the next durable effect."""
+        """Add a durable effect."""
         shard = self._shards.get(effect.shard)
         if shard is None:
             assert effect.shard in self._heads, f"shard {effect.shard} is not owned"
@@ -80,7 +79,7 @@ class Batch:
         return claim
 
     def commits(self) -> Sequence[ShardCommit]:
-        """What is to be made durable, in the order of shards."""
+        """Return the commits, ordered by shard."""
         return [self._commit(shard) for _, shard in sorted(self._shards.items())]
 
     def _commit(self, shard: _Shard) -> ShardCommit:
@@ -97,7 +96,7 @@ class Batch:
         return ShardCommit(head.shard, head.epoch, head.last_seq + 1, changes, events)
 
     def heads_after(self) -> Iterable[ShardHead]:
-        """The shards that the batch changes, as they are once it is durable."""
+        """Yield the head that each changed shard has after the commit."""
         for shard in self._shards.values():
             head = shard.head
             yield ShardHead(head.shard, head.epoch, head.last_seq + len(shard.events))

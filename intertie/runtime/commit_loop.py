@@ -1,8 +1,4 @@
-"""Turns the crank of a drive with asyncio and a store: the one loop of each service.
-
-Must not decide anything: what to do is the core's business, when it is durable the store's. This
-file only carries events in, commits across, and released effects out.
-"""
+"""The main loop of a service: batch events, commit state changes, then dispatch effects."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
@@ -27,40 +23,41 @@ from intertie.runtime.runtime import EventT, ExternalT, LoadedRow, LogEntry, Rel
 from intertie.runtime.waiters import BatchWaiter, Waiter
 
 MAX_SLEEP_S = 1.0
-"""Timers of the event loop stand still while the host is suspended, deadlines of a core do not: so
-they are looked at this often."""
+"""Longest sleep between deadline checks. asyncio timers pause while the host is suspended, but the
+core's deadlines do not.
+"""
 MAX_WAITING = 50_000
-"""Callers that may wait at once; beyond, they are told to come back later."""
+"""Maximum number of waiting callers. Further calls fail with RATE_LIMITED."""
 
 T = TypeVar("T")
 EventFactory = Callable[[int], EventT]
-"""Makes an event from the ticket of its caller."""
+"""Builds an event from the correlation ID assigned to its caller."""
 
 RequestKey = tuple[str, str, str]
-"""A request_id: (space, name, payload digest)."""
+"""Identifies an idempotent request: (space, request_id, payload digest)."""
 
 log = structlog.get_logger(__name__)
 
 
 class CommitLoop(Generic[EventT, ExternalT]):
-    """Runs one drive over one store.
+    """Runs a `Runtime` against a store, on asyncio.
+
+    The loop recovers from FencedError and StoreUnavailableError by reloading the core. Any other
+    exception is a bug: the loop stops, all waiting calls fail, and `wait_stopped` raises it.
 
     Args:
-        drive: the drive; loaded by `start`.
-        store: where commits go.
-        clock: read once per batch.
-        shards: the shards to own.
-        decoders: how each kind that the core needs is read back.
-        release: receives outward effects and log entries, in commit order, after each commit.
-            Replies to waiting callers are delivered by the pump itself.
-        again: called before each core is made, which is done in a thread: whoever knew the one
-            before begins again too.
-        reloaded: called when a core is in place again after a commit that was not confirmed.
-        gives_way: whether a shard that somebody else has taken is left to them: the loop ends, and
-            `wait_stopped` raises FencedError. Otherwise it is taken back.
-
-    Whatever the core, the store or `release` raise beyond the store's two known faults is a fault
-    of ours: the loop ends, all callers are refused, and `wait_stopped` raises it.
+        runtime: The runtime to run. `start` loads it.
+        store: Receives the commits.
+        clock: Read once per batch.
+        shards: The shards to acquire.
+        decoders: A decoder for each row kind that the core loads.
+        release: Called after each commit, in commit order, with the external effects and the new
+            log entries. The loop delivers replies to callers itself.
+        before_load: Called before each core is built, so that adapters can reset state that belongs
+            to the previous core.
+        on_reload: Called after the core was reloaded following an unconfirmed commit.
+        yields_to_leader: If true, stop with FencedError when another process acquires a shard. If
+            false, acquire the shard again.
     """
 
     def __init__(
@@ -82,86 +79,93 @@ class CommitLoop(Generic[EventT, ExternalT]):
         self._shards = tuple(shards)
         self._decoders = decoders
         self._release = release
-        self._anew = before_load
-        self._reloaded = on_reload
-        self._holding = ShardOwnership(shards, yields_to_leader=yields_to_leader)
+        self._before_load = before_load
+        self._on_reload = on_reload
+        self._ownership = ShardOwnership(shards, yields_to_leader=yields_to_leader)
         self._wake = asyncio.Event()
-        self._took = asyncio.Event()
-        self._next_ticket = 1
+        self._queue_drained = asyncio.Event()
+        self._next_correlation_id = 1
         self._waiting: dict[int, Waiter | BatchWaiter] = {}
         self._task: asyncio.Task[None] | None = None
         self._stopping = False
-        self._ahead: asyncio.Task[Sequence[ShardCommit]] | None = None
+        self._pipelined: asyncio.Task[Sequence[ShardCommit]] | None = None
 
     @property
     def heads(self) -> Mapping[int, ShardHead]:
-        """The shards as they were when they were taken last."""
-        return self._holding.heads
+        """The head of each shard at the time it was last acquired."""
+        return self._ownership.heads
 
     @property
     def is_loaded(self) -> bool:
-        """Whether a core is in place: false while the store is away."""
+        """Whether a core is loaded. False while the store is unavailable."""
         return self.runtime.core is not None
 
     async def start(self) -> None:
-        """Own the shards, load the core, begin. Errors of the first load are the caller's."""
+        """Acquire the shards, load the core and start the loop. Raises if the first load fails."""
         await self._load()
         self._task = asyncio.create_task(self._run(), name="pump")
 
     async def stop(self) -> None:
-        """Finish the running batch, refuse those who wait. Idempotent, and never raises.
+        """Finish the current batch and fail all waiting calls. Idempotent; never raises.
 
-        If the caller is cancelled meanwhile, the batch is finished all the same.
+        The batch finishes even if the caller is cancelled.
         """
         self._stopping = True
         self._wake.set()
-        self._took.set()
+        self._queue_drained.set()
         if self._task is not None:
             await asyncio.wait([self._task])
-        self._refuse(self._waiting, _stopping)
+        self._fail_calls(self._waiting, _stopping)
 
     def post(self, event: EventT) -> None:
-        """Queue an event for which nobody waits."""
+        """Queue an event that needs no reply."""
         self.runtime.push(event)
         self._wake.set()
 
-    async def call(self, make: EventFactory[EventT], request: RequestKey | None = None) -> object:
-        """Queue `make(ticket)` and wait for its reply.
+    async def call(
+        self, build_event: EventFactory[EventT], request: RequestKey | None = None
+    ) -> object:
+        """Queue an event and return the core's reply.
 
-        Raises what the core answered with, or STORE_UNAVAILABLE if the commit was not confirmed.
+        Args:
+            build_event: Builds the event from its correlation ID.
+            request: Makes the call idempotent. A repeated request returns `Replayed`.
+
+        Raises:
+            IntertieError: The core's error, or STORE_UNAVAILABLE if the commit was not confirmed.
         """
-        return await self.submit(make, request)
+        return await self.submit(build_event, request)
 
-    async def wait_for_backlog(self, most: int) -> None:
-        """Return when at most so many events wait: whoever only tells must not tell without end."""
-        while self.runtime.backlog > most and not self._stopping:
-            self._took.clear()
-            await self._took.wait()
+    async def wait_for_backlog(self, max_events: int) -> None:
+        """Wait until at most `max_events` events are queued. This is backpressure for `post`."""
+        while self.runtime.backlog > max_events and not self._stopping:
+            self._queue_drained.clear()
+            await self._queue_drained.wait()
 
     def submit(
-        self, make: EventFactory[EventT], request: RequestKey | None = None
+        self, build_event: EventFactory[EventT], request: RequestKey | None = None
     ) -> asyncio.Future[object]:
-        """Do as `call` does, without waiting: events submitted together share one commit.
+        """Like `call`, but return a future. Events submitted together share one commit.
 
-        An error that is set on the future has to be looked at, by awaiting it for instance.
+        The caller must retrieve the future's result or exception.
         """
         self._admit(1)
-        one = Waiter()
-        self._push(one, make, request)
-        return one.future
+        waiter = Waiter()
+        self._push(waiter, build_event, request)
+        return waiter.future
 
     async def call_batch(
-        self, questions: Sequence[tuple[EventFactory[EventT], RequestKey]]
+        self, calls: Sequence[tuple[EventFactory[EventT], RequestKey]]
     ) -> Sequence[object]:
-        """Ask many at once, in one commit; the answers in order, with errors among them."""
-        if not questions:
+        """Submit several events together. Return the replies in order, with errors as values."""
+        if not calls:
             return ()
-        self._admit(len(questions))
-        many = BatchWaiter(self._next_ticket, len(questions))
-        for make, request in questions:
-            self._push(many, make, request)
-        await many.future
-        return many.answers
+        self._admit(len(calls))
+        waiter = BatchWaiter(self._next_correlation_id, len(calls))
+        for build_event, request in calls:
+            self._push(waiter, build_event, request)
+        await waiter.future
+        return waiter.answers
 
     def _admit(self, count: int) -> None:
         if self._stopping:
@@ -169,24 +173,27 @@ class CommitLoop(Generic[EventT, ExternalT]):
         if len(self._waiting) + count > MAX_WAITING:
             raise error(
                 Reason.RATE_LIMITED,
-                f"{len(self._waiting)} calls wait for the store already.",
-                remedy="Come back later.",
+                f"{len(self._waiting)} calls are already waiting for the store.",
+                remedy="Retry later.",
                 retry_after_ms=1_000,
             )
 
     def _push(
-        self, caller: Waiter | BatchWaiter, make: EventFactory[EventT], request: RequestKey | None
+        self,
+        caller: Waiter | BatchWaiter,
+        build_event: EventFactory[EventT],
+        request: RequestKey | None,
     ) -> None:
-        correlation_id = self._next_ticket
-        self._next_ticket += 1
+        correlation_id = self._next_correlation_id
+        self._next_correlation_id += 1
         self._waiting[correlation_id] = caller
         self.runtime.push(
-            make(correlation_id), Request(*request, correlation_id) if request else None
+            build_event(correlation_id), Request(*request, correlation_id) if request else None
         )
         self._wake.set()
 
     async def wait_stopped(self) -> None:
-        """Return when the loop has ended, by `stop`; raises what broke it."""
+        """Wait until the loop has stopped. Raises the exception that stopped it, if any."""
         assert self._task is not None, "not started"
         await asyncio.shield(self._task)
 
@@ -194,22 +201,22 @@ class CommitLoop(Generic[EventT, ExternalT]):
         try:
             while not self._stopping:
                 await self._step()
-            await self._leave_ahead()
-        except FencedError as fault:
-            log.warning("another process owns the shards now", fault=str(fault))
-            self._refuse(self._waiting, _elsewhere)
+            await self._discard_pipelined()
+        except FencedError as exc:
+            log.warning("another process acquired the shards", fault=str(exc))
+            self._fail_calls(self._waiting, _not_leader_error)
             raise
-        except Exception as fault:
-            log.critical("the core is broken", fault=repr(fault))
+        except Exception as exc:
+            log.critical("unexpected error in the commit loop", fault=repr(exc))
             queued = {fail.correlation_id for fail in self.runtime.reject_queued()}
-            self._refuse(self._waiting.keys() - queued, _broken)
+            self._fail_calls(self._waiting.keys() - queued, _internal_error)
             raise
         finally:
             self._stopping = True
-            with suppress(Exception):  # what ends all is told already
-                await self._leave_ahead()
-            self._took.set()
-            self._refuse(self._waiting, _stopping)
+            with suppress(Exception):  # the first error is already being raised
+                await self._discard_pipelined()
+            self._queue_drained.set()
+            self._fail_calls(self._waiting, _stopping)
 
     async def _step(self) -> None:
         if self.runtime.core is None:
@@ -217,69 +224,71 @@ class CommitLoop(Generic[EventT, ExternalT]):
             return
         if self.runtime.deadline is not None:
             self.runtime.tick(self._clock.now())
-        if self.runtime.backlog or self._ahead is not None:
-            await self._turn()
-            # Nothing else may have waited: a release that tells the pump would hold the loop.
+        if self.runtime.backlog or self._pipelined is not None:
+            await self._process_batch()
+            # Yield to other tasks: if `release` posts events, this loop may never block.
             await asyncio.sleep(0)
         else:
             await self._sleep()
 
-    async def _turn(self) -> None:
-        """Commit the batch that was decided ahead, or the next; decide a full one meanwhile."""
-        ahead, self._ahead = self._ahead, None
+    async def _process_batch(self) -> None:
+        """Commit one batch. If a full batch is queued, decide it during the commit."""
+        pipelined, self._pipelined = self._pipelined, None
         try:
-            commits = await (ahead or self._decide())
+            commits = await (pipelined or self._decide())
             if commits and self.runtime.is_full:
-                self._ahead = asyncio.create_task(self._decide())
+                self._pipelined = asyncio.create_task(self._decide())
             if commits:
                 await self.store.commit(commits)
-        except (FencedError, StoreUnavailableError) as fault:
-            log.warning("commit not confirmed; reloading", fault=str(fault))
-            await self._leave_ahead()
+        except (FencedError, StoreUnavailableError) as exc:
+            log.warning("commit not confirmed; reloading", fault=str(exc))
+            await self._discard_pipelined()
             self._deliver(self.runtime.on_commit_failed())
-            self._give_way(fault)
+            self._raise_if_deposed(exc)
             return
         if commits:
-            self._holding.on_committed()
-        self._out(self.runtime.on_committed())
+            self._ownership.on_committed()
+        self._dispatch(self.runtime.on_committed())
 
-    async def _leave_ahead(self) -> None:
-        """Wait until nothing is decided ahead any more; raises what broke the core meanwhile."""
-        ahead, self._ahead = self._ahead, None
-        if ahead is not None:
+    async def _discard_pipelined(self) -> None:
+        """Wait for the pipelined batch and discard it. Re-raises errors from the core."""
+        pipelined, self._pipelined = self._pipelined, None
+        if pipelined is not None:
             with suppress(FencedError, StoreUnavailableError):
-                await ahead
+                await pipelined
 
     async def _decide(self) -> Sequence[ShardCommit]:
         names = self.runtime.begin_batch()
-        assert names is not None, "a turn without a core or events"
-        self._took.set()
-        found = await self.store.claims(names) if names else {}
-        return self.runtime.decide(found, self._clock.now())
+        assert names is not None, "no core or no events to process"
+        self._queue_drained.set()
+        claims = await self.store.claims(names) if names else {}
+        return self.runtime.decide(claims, self._clock.now())
 
-    def _out(self, released: Released[ExternalT]) -> None:
-        outward = self._deliver(released.effects)
-        if outward or released.logged:
-            self._release(outward, released.logged)
+    def _dispatch(self, released: Released[ExternalT]) -> None:
+        external = self._deliver(released.effects)
+        if external or released.logged:
+            self._release(external, released.logged)
 
     def _deliver(self, effects: Iterable[Reply | Fail | ExternalT]) -> list[ExternalT]:
-        """Answer callers; returns the effects that are no answers."""
-        outward: list[ExternalT] = []
+        """Deliver replies to their callers and return the external effects."""
+        external: list[ExternalT] = []
         for effect in effects:
             if isinstance(effect, Reply):
                 answer: object = effect.value
             elif isinstance(effect, Fail):
                 answer = effect.error
             else:
-                outward.append(effect)
+                external.append(effect)
                 continue
             caller = self._waiting.pop(effect.correlation_id, None)
             if caller is not None:
                 caller.answer(effect.correlation_id, answer)
-        return outward
+        return external
 
-    def _refuse(self, correlation_ids: Iterable[int], why: Callable[[], IntertieError]) -> None:
-        self._deliver([Fail(correlation_id, why()) for correlation_id in correlation_ids])
+    def _fail_calls(
+        self, correlation_ids: Iterable[int], make_error: Callable[[], IntertieError]
+    ) -> None:
+        self._deliver([Fail(correlation_id, make_error()) for correlation_id in correlation_ids])
 
     async def _sleep(self) -> None:
         self._wake.clear()
@@ -289,69 +298,70 @@ class CommitLoop(Generic[EventT, ExternalT]):
             return
         delay_s = (deadline - self._clock.now().boot_ns) / 1e9
         if delay_s > 0:
-            await self._woken(min(delay_s, MAX_SLEEP_S))
+            await self._wait_for_wakeup(min(delay_s, MAX_SLEEP_S))
 
-    async def _woken(self, within_s: float) -> None:
+    async def _wait_for_wakeup(self, within_s: float) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(within_s):
                 await self._wake.wait()
 
     async def _reload(self) -> None:
-        """Try to load."""
-        await self._pause(self._holding.next_backoff_ms() / 1000)
+        await self._pause(self._ownership.next_backoff_ms() / 1000)
         if self._stopping:
             return
         try:
             await self._load()
-        except (FencedError, StoreUnavailableError) as fault:
-            log.warning("store unavailable", fault=str(fault))
-            self._give_way(fault)
+        except (FencedError, StoreUnavailableError) as exc:
+            log.warning("store unavailable", fault=str(exc))
+            self._raise_if_deposed(exc)
         else:
             log.info("reloaded")
-            self._reloaded()
+            self._on_reload()
 
     async def _pause(self, duration_s: float) -> None:
-        """Wait; meanwhile whoever asks is told at once that the store is away."""
+        """Sleep, and fail incoming calls immediately because the store is unavailable."""
         loop = asyncio.get_running_loop()
         until = loop.time() + duration_s
-        while not self._stopping and (left_s := until - loop.time()) > 0:
+        while not self._stopping and (remaining_s := until - loop.time()) > 0:
             self._deliver(self.runtime.reject_queued())
-            self._took.set()
+            self._queue_drained.set()
             self._wake.clear()
-            await self._woken(left_s)
+            await self._wait_for_wakeup(remaining_s)
 
     async def _load(self) -> None:
         rows: list[tuple[str, Sequence[Row]]] = []
-        for step in self._holding.load_steps():
+        for step in self._ownership.load_steps():
             if isinstance(step, AcquireShards):
-                await _all(
-                    self._acquire(shard, held) for shard, held in step.expected_epochs.items()
+                await _gather_all(
+                    self._acquire(shard, expected_epoch)
+                    for shard, expected_epoch in step.expected_epochs.items()
                 )
             else:
-                rows = await self._read()
-        self._anew()
-        # Hundreds of thousands of tasks take seconds, in which leases have to be renewed.
-        heads, loaded = self.heads.values(), self._decoded(rows)
+                rows = await self._read_all()
+        self._before_load()
+        # Load in a thread: a large store takes seconds, and leases must be renewed meanwhile.
+        heads, loaded = self.heads.values(), self._decode_rows(rows)
         await asyncio.to_thread(self.runtime.load, heads, loaded, self._clock.now())
 
-    async def _acquire(self, shard: int, held: int) -> None:
-        self._holding.on_acquired(await self.store.acquire(shard, held))
+    async def _acquire(self, shard: int, expected_epoch: int) -> None:
+        self._ownership.on_acquired(await self.store.acquire(shard, expected_epoch))
 
-    def _give_way(self, fault: Exception) -> None:
-        """Go no further if the shards are somebody else's now, and to be left to them."""
-        if self._holding.is_lost(fault):
-            raise fault
+    def _raise_if_deposed(self, exc: Exception) -> None:
+        if self._ownership.is_lost(exc):
+            raise exc
 
-    async def _read(self) -> list[tuple[str, Sequence[Row]]]:
+    async def _read_all(self) -> list[tuple[str, Sequence[Row]]]:
         return list(
-            await _all(self._rows(kind, shard) for kind in self._decoders for shard in self._shards)
+            await _gather_all(
+                self._read_rows(kind, shard) for kind in self._decoders for shard in self._shards
+            )
         )
 
-    async def _rows(self, kind: str, shard: int) -> tuple[str, Sequence[Row]]:
+    async def _read_rows(self, kind: str, shard: int) -> tuple[str, Sequence[Row]]:
         return kind, [row async for row in self.store.scan(shard, kind)]
 
-    def _decoded(self, parts: list[tuple[str, Sequence[Row]]]) -> Iterator[LoadedRow]:
-        """What the rows hold; lets go of them one part after the other."""
+    def _decode_rows(self, parts: list[tuple[str, Sequence[Row]]]) -> Iterator[LoadedRow]:
+        """Decode the rows, freeing each part as soon as it is decoded."""
         parts.reverse()
         while parts:
             kind, rows = parts.pop()
@@ -360,9 +370,9 @@ class CommitLoop(Generic[EventT, ExternalT]):
                 yield LoadedRow(kind, row.key, decode(row.body))
 
 
-async def _all(waits: Iterable[Awaitable[T]]) -> Sequence[T]:
-    """The results of all, as many at once as the store takes; a fault only when all have ended."""
-    done = await asyncio.gather(*waits, return_exceptions=True)
+async def _gather_all(awaitables: Iterable[Awaitable[T]]) -> Sequence[T]:
+    """Run all awaitables concurrently. Raise the first error only after all have finished."""
+    done = await asyncio.gather(*awaitables, return_exceptions=True)
     for result in done:
         if isinstance(result, BaseException):
             raise result
@@ -373,18 +383,18 @@ def _stopping() -> IntertieError:
     return error(Reason.SHUTTING_DOWN, "The server is stopping.")
 
 
-def _elsewhere() -> IntertieError:
+def _not_leader_error() -> IntertieError:
     return error(
         Reason.NOT_LEADER,
-        "Another replica owns the task's shard now.",
+        "Another replica is now the leader.",
         remedy="Retry with the same request_id.",
         retry_after_ms=500,
     )
 
 
-def _broken() -> IntertieError:
+def _internal_error() -> IntertieError:
     return error(
         Reason.INTERNAL,
-        "The server stops after a fault of its own; the change may or may not have been made.",
-        remedy="Look at the state before you try again, and report the fault with the log.",
+        "The server is stopping after an internal error. The change may have been applied.",
+        remedy="Check the current state before you retry, and report the error with the server log.",
     )

@@ -1,8 +1,7 @@
-"""What a domain asks for: durable effects, replies, and anything else that goes outward.
+"""Effects that all domains share: durable changes and replies.
 
-A domain's `handle` returns a list of effects. The drive makes the durable ones one commit and
-releases the others, in order, only after that commit is durable (invariant I13: commit before send
-or ack).
+A core's `handle` returns a list of effects. The runtime writes the durable effects in one commit.
+It releases all other effects, in order, only after that commit is durable.
 """
 
 from intertie.errors import IntertieError
@@ -10,9 +9,7 @@ from intertie.values import Value
 
 
 class Write(Value, frozen=True):
-    """The new state of an entity. `scope` and `ord` are what lists are read by (see
-    `ports.Put`).
-    """
+    """Store the new state of an entity. See `ports.Put` for `scope` and `ord`."""
 
     shard: int
     kind: str
@@ -31,7 +28,7 @@ class Erase(Value, frozen=True):
 
 
 class Record(Value, frozen=True):
-    """One entry of the shard's change log, under the next dense number."""
+    """Append an entry to the shard's change log."""
 
     shard: int
     key: str
@@ -40,7 +37,7 @@ class Record(Value, frozen=True):
 
 
 class Reserve(Value, frozen=True):
-    """Make a unique name durable together with its effect (a request_id with what it created)."""
+    """Reserve a unique name, such as a request_id, in the same commit as the request's changes."""
 
     shard: int
     space: str
@@ -50,37 +47,37 @@ class Reserve(Value, frozen=True):
 
 
 class CheckOwnership(Value, frozen=True):
-    """Nothing changes, but what leaves with this batch leaves only if the shard is still ours.
+    """Change nothing, but release this batch's effects only if the shard is still owned.
 
-    For promises that rest on owning a shard alone, such as a lease: without it, whoever lost the
-    shard and does not know it yet could go on making them.
+    Use it for effects that depend only on ownership, such as a lease renewal. Without it, a deposed
+    leader could keep renewing leases.
     """
 
     shard: int
 
 
 class Reply(Value, frozen=True):
-    """Answer the caller that waits under `correlation_id`."""
+    """Return a value to the caller with this `correlation_id`."""
 
     correlation_id: int
     value: object
 
 
 class Fail(Value, frozen=True, gc=True):
-    """Answer the caller that waits under `correlation_id` with an error."""
+    """Return an error to the caller with this `correlation_id`."""
 
     correlation_id: int
     error: IntertieError
 
 
 class Replayed(Value, frozen=True):
-    """The reply to a request whose request_id is taken by the same payload: what it made then."""
+    """The reply to a repeated request. `result` identifies what the first request created."""
 
     result: str
 
 
 class Request(Value, frozen=True):
-    """The request_id of an event: a unique name, the payload's digest, and who waits."""
+    """Idempotency data of an event: the request_id, the payload digest and the waiting caller."""
 
     space: str
     name: str
@@ -89,9 +86,9 @@ class Request(Value, frozen=True):
 
 
 class Tick(Value, frozen=True):
-    """Time has passed: timers are due. Sent when the core's `deadline` is reached."""
+    """Event sent to a core when its `deadline` is reached."""
 
 
 Durable = Write | Erase | Record | Reserve | CheckOwnership
 Effect = object
-"""A durable effect, `Reply`, `Fail`, or any outward value that the service's shell knows."""
+"""Any effect. Each domain defines a precise union of its own."""

@@ -1,26 +1,24 @@
-"""The drive: from events to durable commits to released effects, as a machine without I/O.
+"""The runtime state machine: events in, commits out, effects released after the commit.
 
-The host (asyncio in a service, virtual time in the simulator) owns time and the store and turns the
-crank, as with etcd raft's Ready and Advance:
+It does no I/O. The host (`CommitLoop` in a service, virtual time in the simulator) owns the clock
+and the store, and calls it like etcd raft's Ready and Advance:
 
-    drive.push(event)                      any time, also while a commit runs
-    names  = drive.take()                  begin a batch; which request_ids to look up in the store
-    commit = drive.decide(found, now)      run the core over the batch; what to make durable
-    done   = drive.committed()             the commit is durable: released effects, log entries
-    lost   = drive.failed()                it failed, or nobody knows: core and batch are discarded
+    runtime.push(event)                    # at any time, also during a commit
+    names = runtime.begin_batch()          # request_ids to look up in the store
+    commits = runtime.decide(claims, now)  # run the core; returns what to commit
+    released = runtime.on_committed()      # on success: effects and log entries
+    replies = runtime.on_commit_failed()   # on failure or unknown outcome
 
-While a commit runs the next batch may be taken and decided, which is worth it when a full one waits
-(`is_full`): then the core is at work while the disk is. Commits are made in the order of their
-batches, and if one fails all that was decided after it is discarded too.
+The host may decide the next batch during a commit, which helps when a full batch is queued
+(`is_full`). Batches commit in order. If one fails, all later batches are discarded too.
 
-Rules kept here, once, for all services:
-- nothing leaves before the commit that it rests on is durable;
-- reads see only the committed view;
-- after a failed or unknown commit the core is discarded, because it may hold what the store does
-  not;
-- a request_id is looked up before its event is handled and reserved in the commit of its effect:
-  same payload = the first answer again, other payload = REQUEST_ID_REUSED;
-- each shard numbers its log entries 1, 2, 3 ... in commit order.
+Guarantees:
+- An effect is released only after the commit that it depends on is durable.
+- Readers see only committed state.
+- After a failed or unconfirmed commit, the core is discarded, because it may be ahead of the store.
+- A request_id is reserved in the same commit as the request's changes. Repeating it with the same
+  payload returns the first result. Another payload fails with REQUEST_ID_REUSED.
+- Each shard numbers its log entries 1, 2, 3 ... in commit order.
 """
 
 from collections import deque
@@ -49,7 +47,7 @@ from intertie.runtime.effects import (
 from intertie.runtime.view import View
 from intertie.values import Value
 
-# Asked of each effect: to find that a value is of none of several classes takes isinstance long.
+# Checked for every effect. A set lookup is much faster than isinstance with several classes.
 _DURABLE = frozenset({Write, Erase, Record, Reserve, CheckOwnership})
 
 
@@ -62,22 +60,22 @@ _ExternalT_co = TypeVar("_ExternalT_co", covariant=True, default=Any)
 
 
 class Core(Protocol[_EventT_contra, _ExternalT_co]):
-    """The domain of a service."""
+    """The pure decision logic of a service, generic over its events and external effects."""
 
     @property
     def deadline(self) -> int | None:
-        """The boot_ns at which a Tick is due, None if no timer runs."""
+        """The `boot_ns` at which the next Tick is due, or None if no timer is set."""
         ...
 
     def handle(
         self, event: _EventT_contra | Tick, now: Now
     ) -> Sequence[Durable | Reply | Fail | _ExternalT_co]:
-        """Apply one event and say what follows. The only mutator."""
+        """Apply one event and return its effects. No other method changes state."""
         ...
 
 
 class LoadedRow(Value, frozen=True):
-    """A committed value as read from the store when a core is made."""
+    """A decoded row, read from the store to build a core."""
 
     kind: str
     key: str
@@ -85,21 +83,28 @@ class LoadedRow(Value, frozen=True):
 
 
 class Released(Value, Generic[ExternalT], frozen=True, gc=True):
-    """What may leave now: effects in the order of their events, and the new log entries."""
+    """The output of a durable commit: effects in event order, and the new log entries."""
 
     effects: Sequence[Reply | Fail | ExternalT]
     logged: Sequence[LogEntry]
 
 
 class _Decided(Value, frozen=True, gc=True):
-    """A batch that is not known to be durable, and what leaves when it is."""
+    """A batch that waits for its commit, with the effects to release afterwards."""
 
     batch: Batch
     effects: Sequence[object]
 
 
 class Runtime(Generic[EventT, ExternalT]):
-    """See the module's text. One instance per core and process life."""
+    """Batches events for one core and holds back its effects until they are committed.
+
+    Args:
+        make_core: Builds a core from the stored rows.
+        encode: Serializes the value of a row or log entry.
+        hidden_kinds: Row kinds that are stored but left out of `view`, such as finished tasks.
+        max_batch: Maximum number of events in a batch.
+    """
 
     def __init__(
         self,
@@ -109,54 +114,53 @@ class Runtime(Generic[EventT, ExternalT]):
         hidden_kinds: frozenset[str] = frozenset(),
         max_batch: int = 500,
     ) -> None:
-        """`hidden_kinds` kinds are written but not kept in the view (final states, for instance)."""
         self.view = View()
         self._make_core = make_core
         self._encode = encode
-        self._unseen = hidden_kinds
+        self._hidden_kinds = hidden_kinds
         self._max_batch = max_batch
         self._queue: list[tuple[EventT | Tick, Request | None]] = []
         self._events: list[tuple[EventT | Tick, Request | None]] = []
-        self._earlier: Sequence[Batch] = ()
+        self._uncommitted: Sequence[Batch] = ()
         self._decided: deque[_Decided] = deque()
         self._core: Core[EventT, ExternalT] | None = None
         self._deadline: int | None = None
         self._heads: dict[int, ShardHead] = {}
-        self._owed: dict[int, None] = {}
+        self._unanswered: dict[int, None] = {}
         self._is_tick_queued = False
 
     @property
     def core(self) -> Core[EventT, ExternalT] | None:
-        """The present core, None until loaded. For the host's timers only."""
+        """The current core, or None until loaded. It may hold uncommitted state."""
         return self._core
 
     @property
     def deadline(self) -> int | None:
-        """When the core wants a Tick, as boot_ns. Asked of it when it has handled a batch."""
+        """The `boot_ns` at which the next Tick is due. Updated after each batch."""
         return self._deadline
 
     @property
     def backlog(self) -> int:
-        """Events that wait for a batch."""
+        """The number of queued events."""
         return len(self._queue)
 
     @property
     def is_full(self) -> bool:
-        """Whether so many events wait that the next batch will grow no more."""
+        """Whether enough events are queued to fill a batch."""
         return len(self._queue) >= self._max_batch
 
     def load(self, heads: Iterable[ShardHead], rows: Iterable[LoadedRow], now: Now) -> None:
-        """Make a fresh core from what the store holds; `heads` are as just acquired.
+        """Build a new core from the stored rows and the heads of the newly acquired shards.
 
-        May run in a thread of its own, while others push events and read the view: they see the
-        new core and its view when both are whole.
+        This may run in another thread while events are pushed and the view is read. The new core
+        and view become visible only when both are complete.
         """
         assert not self._events, "load during a batch"
         assert not self._decided, "load during a commit"
         loaded = list(rows)
         view = View()
         for row in loaded:
-            if row.kind not in self._unseen:
+            if row.kind not in self._hidden_kinds:
                 view.put(row.kind, row.key, row.value)
         core = self._make_core(loaded, now)
         self._heads = {head.shard: head for head in heads}
@@ -168,10 +172,9 @@ class Runtime(Generic[EventT, ExternalT]):
         self._queue.append((event, request))
 
     def tick(self, now: Now) -> None:
-        """Queue a Tick if the core's deadline is reached and no Tick waits.
+        """Queue a Tick if the core's deadline has passed and no Tick is queued.
 
-        It stands behind what came before it, so that no lease runs out over a renewal that waits
-        in the queue.
+        The Tick goes to the end of the queue, so a lease cannot expire while its renewal is queued.
         """
         deadline = self._deadline
         if deadline is not None and deadline <= now.boot_ns and not self._is_tick_queued:
@@ -179,42 +182,42 @@ class Runtime(Generic[EventT, ExternalT]):
             self._queue.append((Tick(), None))
 
     def begin_batch(self) -> Sequence[tuple[str, str]] | None:
-        """Begin a batch. Returns the (space, name) pairs to look up; None = nothing to do."""
-        assert not self._events, "take during a batch"
+        """Start a batch. Return the (space, name) claims to look up, or None if there is no work."""
+        assert not self._events, "begin_batch during a batch"
         if self._core is None or not self._queue:
             return None
-        most, owed = self._max_batch, self._owed
-        self._events, self._queue = self._queue[:most], self._queue[most:]
+        limit, unanswered = self._max_batch, self._unanswered
+        self._events, self._queue = self._queue[:limit], self._queue[limit:]
         names: dict[tuple[str, str], None] = {}
         for event, request in self._events:
             if request is not None:
                 names[request.space, request.name] = None
             if correlation_id := _correlation_id(event, request):
-                owed[correlation_id] = None
+                unanswered[correlation_id] = None
             elif type(event) is Tick:
                 self._is_tick_queued = False
-        # The store may be asked for the names before these are in it, and say so when they are.
+        # The lookup may run before these batches commit, so `decide` checks their claims too.
         if self._decided:
-            self._earlier = [turn.batch for turn in self._decided]
+            self._uncommitted = [decided.batch for decided in self._decided]
         return list(names)
 
-    def decide(self, found: Mapping[tuple[str, str], Claim], now: Now) -> Sequence[ShardCommit]:
-        """Run the core over the batch. Returns what to commit; empty = call `on_committed` at once.
+    def decide(self, claims: Mapping[tuple[str, str], Claim], now: Now) -> Sequence[ShardCommit]:
+        """Run the core over the batch and return the commits to write.
 
-        A name that an event of this batch has just reserved counts as found: the answer to its
-        replay is released with the commit that makes it true.
+        If the result is empty, call `on_committed` immediately. A request that repeats an earlier
+        one in the same batch is treated as a replay; both replies are released by the same commit.
         """
-        assert self._events, "decide without take"
+        assert self._events, "decide without begin_batch"
         assert self._core is not None, "decide without a core"
         batch = Batch(self._heads, self._encode, now.utc_ms)
         effects: list[object] = []
         handle, add, release = self._core.handle, batch.add, effects.append
-        for earlier in self._earlier:
-            found = {**found, **earlier.claimed}
+        for earlier in self._uncommitted:
+            claims = {**claims, **earlier.claimed}
         for event, request in self._events:
             if request is not None:
                 name = (request.space, request.name)
-                claim = found.get(name) or batch.claimed.get(name)
+                claim = claims.get(name) or batch.claimed.get(name)
                 if claim is not None:
                     release(_replay(request, claim))
                     continue
@@ -229,43 +232,47 @@ class Runtime(Generic[EventT, ExternalT]):
             commits = batch.commits()
             self._heads |= {head.shard: head for head in batch.heads_after()}
         self._decided.append(_Decided(batch, effects))
-        self._events, self._earlier = [], ()
+        self._events, self._uncommitted = [], ()
         return commits
 
     def on_committed(self) -> Released[ExternalT]:
-        """The first commit of those decided is durable: update the view, and let the effects go."""
-        assert self._decided, "committed without decide"
-        turn = self._decided.popleft()
-        batch, effects = turn.batch, turn.effects
+        """Mark the oldest decided batch as durable, update the view and return its effects."""
+        assert self._decided, "on_committed without decide"
+        decided = self._decided.popleft()
+        batch, effects = decided.batch, decided.effects
         for row in batch.rows:
             if type(row) is not Write:
                 self.view.drop(row.kind, row.key)
-            elif row.kind not in self._unseen:
+            elif row.kind not in self._hidden_kinds:
                 self.view.put(row.kind, row.key, row.value)
-        if self._owed:
+        if self._unanswered:
             for effect in effects:
                 if type(effect) is Reply or type(effect) is Fail:
-                    self._owed.pop(effect.correlation_id, None)
+                    self._unanswered.pop(effect.correlation_id, None)
         return Released(cast("Sequence[Reply | Fail | ExternalT]", effects), batch.logged)
 
     def on_commit_failed(self) -> Sequence[Fail]:
-        """A commit failed or its outcome is unknown: discard core and batches; who must be told.
+        """Discard the core and all uncommitted batches. The host must call `load` next.
 
-        `load` must follow. Told are the callers of the batch and those of earlier batches to whom
-        the core still owes an answer: it dies with what it knew of them. Events without a waiter
-        (messages of peers) are dropped: digests and re-sends repair them, as if the network had
-        lost them.
+        Messages from peers in those batches are dropped. Peers recover as they do from packet loss,
+        by resending and by exchanging run inventories.
+
+        Returns:
+            An error for every caller that the discarded core had not yet answered, including
+            callers from earlier batches.
         """
-        assert self._events or self._decided, "failed without take"
+        assert self._events or self._decided, "on_commit_failed without begin_batch"
         self._core = self._deadline = None
-        fails = [Fail(correlation_id, commit_unconfirmed_error()) for correlation_id in self._owed]
-        self._owed.clear()
-        self._events, self._earlier = [], ()
+        fails = [
+            Fail(correlation_id, commit_unconfirmed_error()) for correlation_id in self._unanswered
+        ]
+        self._unanswered.clear()
+        self._events, self._uncommitted = [], ()
         self._decided.clear()
         return fails
 
     def reject_queued(self) -> Sequence[Fail]:
-        """Answer everybody who waits in the queue while there is no core; keep the other events."""
+        """Fail all queued calls while no core is loaded. Other events stay in the queue."""
         waiting = [(e, r) for e, r in self._queue if _correlation_id(e, r)]
         self._queue = [(e, r) for e, r in self._queue if not _correlation_id(e, r)]
         return [
@@ -275,7 +282,7 @@ class Runtime(Generic[EventT, ExternalT]):
 
 
 def _correlation_id(event: object, request: Request | None) -> int:
-    """Who waits for this event: 0 = nobody. Events of callers carry a `correlation_id`."""
+    """Return the correlation ID of the caller that waits for this event, or 0 if none does."""
     if request is not None:
         return request.correlation_id
     correlation_id = getattr(event, "correlation_id", 0)
@@ -290,7 +297,7 @@ def _replay(request: Request, claim: Claim) -> Reply | Fail:
         request.correlation_id,
         error(
             Reason.REQUEST_ID_REUSED,
-            f"request_id {request.name} was used with another payload.",
+            f"request_id {request.name} was already used with a different payload.",
             remedy="Use a new UUID for a new request.",
             metadata={"request_id": request.name, "made": claim.result},
         ),
@@ -298,10 +305,10 @@ def _replay(request: Request, claim: Claim) -> Reply | Fail:
 
 
 def commit_unconfirmed_error() -> IntertieError:
-    """The error for a caller whose commit is not known to be durable."""
+    """Return the error for a call whose commit may or may not be durable."""
     return error(
         Reason.STORE_UNAVAILABLE,
         "The store did not confirm the change.",
-        remedy="Retry with the same request_id; nothing will happen twice.",
+        remedy="Retry with the same request_id; the change is applied at most once.",
         retry_after_ms=1_000,
     )

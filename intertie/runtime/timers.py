@@ -1,10 +1,10 @@
-"""What the timers of a core have in common."""
+"""Timer helpers for cores."""
 
 
-def earliest(*dues: int | None) -> int | None:
-    """The first of some instants; None = that timer does not run. A core asks after each batch."""
+def earliest(*deadlines: int | None) -> int | None:
+    """Return the earliest deadline, ignoring None. Return None if no deadline is set."""
     first = None
-    for due in dues:
-        if due is not None and (first is None or due < first):
-            first = due
+    for deadline in deadlines:
+        if deadline is not None and (first is None or deadline < first):
+            first = deadline
     return first

@@ -1,7 +1,7 @@
-"""The committed view: what reads may see of a core.
+"""An in-memory view of committed state, for readers.
 
-A core is ahead of the store while a commit runs; readers must not see what may yet be discarded.
-Values are frozen, so the view shares them with the core and costs one pointer each.
+During a commit, the core holds changes that may still be discarded, so readers use this view.
+Values are immutable and shared with the core, so each costs one pointer.
 """
 
 from collections.abc import Iterator, Mapping
@@ -17,21 +17,21 @@ class View:
         self._kinds: dict[str, dict[str, object]] = {}
 
     def get(self, kind: str, key: str) -> object | None:
-        """The committed value, if it is held in memory."""
+        """Return the committed value, or None if it is not in the view."""
         return self._kinds.get(kind, _EMPTY).get(key)
 
     def values(self, kind: str) -> Iterator[object]:
-        """Committed values of a kind; a snapshot, safe against later commits."""
+        """Return a snapshot of the values of a kind. Later commits do not affect it."""
         return iter(list(self._kinds.get(kind, _EMPTY).values()))
 
     def count(self, kind: str) -> int:
-        """How many values of a kind are held."""
+        """Return the number of values of a kind."""
         return len(self._kinds.get(kind, _EMPTY))
 
     def put(self, kind: str, key: str, value: object) -> None:
-        """Called by the drive after a commit."""
+        """Set a value. Only the runtime calls this."""
         self._kinds.setdefault(kind, {})[key] = value
 
     def drop(self, kind: str, key: str) -> None:
-        """Called by the drive after a commit."""
+        """Remove a value. Only the runtime calls this."""
         self._kinds.get(kind, {}).pop(key, None)

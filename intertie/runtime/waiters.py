@@ -1,7 +1,4 @@
-"""Who waits for the core: one caller with one question, or one with many asked at once.
-
-A batch of a hundred is one future and one list, not a hundred futures. Must not know the drive.
-"""
+"""Futures for callers that wait for the core's replies."""
 
 import asyncio
 
@@ -9,7 +6,7 @@ from intertie.errors import IntertieError
 
 
 class Waiter:
-    """Waits for one answer; an error is raised to it."""
+    """Waits for one reply. An error reply is raised."""
 
     __slots__ = ("future",)
 
@@ -17,7 +14,7 @@ class Waiter:
         self.future: asyncio.Future[object] = asyncio.get_running_loop().create_future()
 
     def answer(self, _correlation_id: int, answer: object) -> None:
-        """Tell the answer, unless the caller has gone."""
+        """Complete the future, unless the caller was cancelled."""
         if self.future.done():
             return
         if isinstance(answer, IntertieError):
@@ -27,19 +24,23 @@ class Waiter:
 
 
 class BatchWaiter:
-    """Waits for the answers of `count` tickets from `first` on; an error is an answer here."""
+    """Waits for `count` replies with consecutive correlation IDs, starting at `first`.
 
-    __slots__ = ("_first", "_left", "answers", "future")
+    One future serves the whole batch, which is cheaper than one per call. Errors are stored as
+    values.
+    """
+
+    __slots__ = ("_first", "_remaining", "answers", "future")
 
     def __init__(self, first: int, count: int) -> None:
         self.future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.answers: list[object] = [None] * count
         self._first = first
-        self._left = count
+        self._remaining = count
 
     def answer(self, correlation_id: int, answer: object) -> None:
-        """Note the answer; with the last one the caller goes on, unless it has gone."""
+        """Store a reply, and complete the future after the last one."""
         self.answers[correlation_id - self._first] = answer
-        self._left -= 1
-        if self._left == 0 and not self.future.done():
+        self._remaining -= 1
+        if self._remaining == 0 and not self.future.done():
             self.future.set_result(None)

@@ -23,14 +23,14 @@ from tenacity import (
 )
 
 from intertie.clock import SystemClock
-from intertie.enrollment.expiry import ended
+from intertie.enrollment.expiry import expiry_error
 from intertie.errors import IntertieError, Reason
 from intertie.pki.load import IdentityDirectory
 from intertie.ports import Clock
 from intertie.sdk.membership.renewing import OwnRenewal
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
-from intertie.transport.rpc_errors import told_why, unanswered
+from intertie.transport.rpc_errors import preserve_status, shorten_connection_error
 
 M = TypeVar("M")
 
@@ -120,7 +120,7 @@ class Connection:
 
     def _check_life(self) -> None:
         """Say that our certificate has ended, which TLS would only call a failed handshake."""
-        over = ended(self.identity, self.clock.now())
+        over = expiry_error(self.identity, self.clock.now())
         if over is not None:
             raise over
 
@@ -158,7 +158,7 @@ class Connection:
         method_of = getattr(self._stub(make), method)
         call = method_of(requests, timeout=timeout_s, metadata=clock_metadata(self.clock))
         try:
-            return await told_why(call)
+            return await preserve_status(call)
         except grpc.aio.AioRpcError as failure:
             raise self._error(failure) from failure
 
@@ -233,7 +233,7 @@ class Connection:
             raise self._error(failure) from failure
 
     def _error(self, failure: grpc.aio.AioRpcError) -> IntertieError:
-        return unanswered(self._channels.told(failure), self.endpoint.target)
+        return shorten_connection_error(self._channels.convert_error(failure), self.endpoint.target)
 
     def _stub(self, make: MakeStub) -> Any:  # noqa: ANN401 - a generated stub
         if not self._looking:

@@ -21,7 +21,7 @@ from intertie.sdk.calls.uploading import OnProgress, Uploader
 from intertie.sdk.connection import Endpoint
 from intertie.sdk.contexts import Context
 from intertie.sdk.resources import LENDING, NODE, POOL_RUN, QUANTITY, RECLAIM, Node, PoolRun
-from intertie.wire.failures import guard_from_pb
+from intertie.wire.failures import circuit_breaker_from_pb
 from intertie.wire.tasks import spec_to_pb
 
 PAGE = 200
@@ -88,12 +88,14 @@ class PoolClient(ServiceClient):
 
     async def get_guard(self) -> CircuitBreakerStatus:
         """Whether the guard against mass expiry holds runs of silent nodes."""
-        return guard_from_pb(await self._unary("GetCircuitBreaker", pb.GetCircuitBreakerRequest()))
+        return circuit_breaker_from_pb(
+            await self._unary("GetCircuitBreaker", pb.GetCircuitBreakerRequest())
+        )
 
     async def acknowledge_guard(self, reason: str) -> CircuitBreakerStatus:
         """Let what the guard holds move: the silent nodes are dead indeed."""
         request = pb.AcknowledgeCircuitBreakerRequest(reason=reason, request_id=self._ids.uuid7())
-        return guard_from_pb(await self._unary("AcknowledgeCircuitBreaker", request))
+        return circuit_breaker_from_pb(await self._unary("AcknowledgeCircuitBreaker", request))
 
     async def list_runs(self, *, live_only: bool = False) -> AsyncGenerator[PoolRun]:
         """Runs of the pool, native and guest, newest first."""

@@ -1,1 +1,1 @@
-"""Implementations of the Store port (memory, SQL) and the etcd client."""
+"""Implementations of `intertie.ports.Store` (memory, journal, SQL), with backup and retention."""

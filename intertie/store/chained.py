@@ -1,13 +1,13 @@
-"""Chains the log of each shard while it is written: a store around another (`audit.chain`).
+"""A store wrapper that hash-chains each shard's change log (see `intertie.audit.chain`).
 
-A link is made in the commit of its entry and kept with it, so nothing can be durable and unchained.
-Only the last link of a shard is remembered; where it is not known it is read back. Readers get
-entries as they were given, with their link beside them. Must not know what entries say.
+Each link is stored in the same commit as its entry, so every durable entry is chained. The last
+link of each shard is cached, and read from the store on a cache miss. Readers get the original
+entry body, with the link in a separate field.
 """
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 
-from intertie.audit.chain import GENESIS, link, opened, sealed
+from intertie.audit.chain import GENESIS, join_link, link, split_link
 from intertie.ports import (
     Claim,
     Event,
@@ -20,7 +20,7 @@ from intertie.ports import (
 
 
 class ChainedStore:
-    """`intertie.ports.Store` around another."""
+    """Adds chain links to entries on write, and separates them from the body on read."""
 
     def __init__(self, inner: Store) -> None:
         self.inner = inner
@@ -32,33 +32,33 @@ class ChainedStore:
         chained = []
         for commit in commits:
             if commit.events:
-                before = last.get(commit.shard) or await self._before(commit)
-                commit, last[commit.shard] = _chained(commit, before[1])
+                before = last.get(commit.shard) or await self._previous_link(commit)
+                commit, last[commit.shard] = _add_links(commit, before[1])
             chained.append(commit)
         await self.inner.commit(chained)
-        # Only now: of a commit that failed or is unknown, the store itself says what became of it.
+        # Update the cache only on success. After a failure, the link is read from the store.
         self._last.update(last)
 
-    async def _before(self, commit: ShardCommit) -> tuple[int, bytes]:
-        """The number and the link that the commit builds on."""
+    async def _previous_link(self, commit: ShardCommit) -> tuple[int, bytes]:
+        """Return the sequence number and link of the entry that precedes the commit."""
         seq = commit.first_seq - 1
-        known = self._last.get(commit.shard)
-        if known is not None and known[0] == seq:
-            return known
-        found = await self.inner.events(commit.shard, seq - 1, limit=1) if seq > 0 else ()
-        # Without it the commit is the first, or is refused for its number.
-        return seq, (opened(found[0].body)[0] if found else b"") or GENESIS
+        cached = self._last.get(commit.shard)
+        if cached is not None and cached[0] == seq:
+            return cached
+        entries = await self.inner.events(commit.shard, seq - 1, limit=1) if seq > 0 else ()
+        # If there is no such entry, this is the first commit, or the store will reject it.
+        return seq, (split_link(entries[0].body)[0] if entries else b"") or GENESIS
 
     async def events(
         self, shard: int, after: int, *, limit: int, key: str | None = None
     ) -> Sequence[StoredEvent]:
         """See `Store.events`."""
-        found = await self.inner.events(shard, after, limit=limit, key=key)
-        return [_plain(event) for event in found]
+        entries = await self.inner.events(shard, after, limit=limit, key=key)
+        return [_split_link(event) for event in entries]
 
-    async def acquire(self, shard: int, held: int = 0) -> ShardHead:
+    async def acquire(self, shard: int, expected_epoch: int = 0) -> ShardHead:
         """See `Store.acquire`."""
-        return await self.inner.acquire(shard, held)
+        return await self.inner.acquire(shard, expected_epoch)
 
     async def get(self, shard: int, kind: str, key: str) -> bytes | None:
         """See `Store.get`."""
@@ -95,29 +95,29 @@ class ChainedStore:
         """See `Store.claims`."""
         return await self.inner.claims(names)
 
-    async def forget_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
-        """See `Store.forget_claims`."""
-        return await self.inner.forget_claims(space, before_utc_ms, limit=limit)
+    async def purge_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
+        """See `Store.purge_claims`."""
+        return await self.inner.purge_claims(space, before_utc_ms, limit=limit)
 
-    async def forget_events(self, shard: int, through: int, *, limit: int) -> int:
-        """See `Store.forget_events`."""
-        return await self.inner.forget_events(shard, through, limit=limit)
+    async def purge_events(self, shard: int, through: int, *, limit: int) -> int:
+        """See `Store.purge_events`."""
+        return await self.inner.purge_events(shard, through, limit=limit)
 
     async def close(self) -> None:
         """See `Store.close`; closes the inner store."""
         await self.inner.close()
 
 
-def _chained(commit: ShardCommit, before: bytes) -> tuple[ShardCommit, tuple[int, bytes]]:
-    """The commit with its entries sealed; the number and the link of the last."""
+def _add_links(commit: ShardCommit, before: bytes) -> tuple[ShardCommit, tuple[int, bytes]]:
+    """Return the commit with links added, and the sequence number and link of its last entry."""
     shard, seq, events = commit.shard, commit.first_seq - 1, []
     for seq, event in enumerate(commit.events, commit.first_seq):
         before = link(before, shard, seq, event.key, event.scope, event.body)
-        events.append(Event(event.key, event.scope, sealed(before, event.body)))
-    made = ShardCommit(shard, commit.epoch, commit.first_seq, commit.changes, events)
-    return made, (seq, before)
+        events.append(Event(event.key, event.scope, join_link(before, event.body)))
+    linked = ShardCommit(shard, commit.epoch, commit.first_seq, commit.changes, events)
+    return linked, (seq, before)
 
 
-def _plain(event: StoredEvent) -> StoredEvent:
-    link_, body = opened(event.body)
+def _split_link(event: StoredEvent) -> StoredEvent:
+    link_, body = split_link(event.body)
     return StoredEvent(event.shard, event.seq, event.key, event.scope, body, link_)

@@ -1,9 +1,10 @@
-"""Row and event bodies: values as JSON, most defaults left out, by msgspec.
+"""JSON encoding of row and event bodies, with msgspec. Most default values are omitted.
 
-Bodies outlive the code that wrote them, so reading is lenient in the two ways that evolution needs:
-unknown fields are ignored and missing ones take their defaults. Everything else is checked. A field
-may be a value, enum (by value), tuple, frozenset, mapping, bytes (base64) or optional; a union
-of several classes is not possible, as nothing in the JSON says which. Must not know any model.
+Decoding ignores unknown fields and uses defaults for missing ones, so fields can be added and
+removed. As a result, renaming a stored field silently loses its value.
+
+A field may be a `Value`, enum, tuple, frozenset, mapping, bytes (base64) or optional. Unions of
+several classes are not supported, because the JSON has no type tag.
 """
 
 from collections.abc import Callable
@@ -20,19 +21,19 @@ _encoder = msgspec.json.Encoder(order="deterministic")
 
 
 def encode(value: object) -> bytes:
-    """The body of a value."""
+    """Encode a value as JSON."""
     return _encoder.encode(value)
 
 
 def encode_body(value: object) -> bytes:
-    """The body of a row: what was signed or is pending comes as bytes, and stays as it is."""
+    """Encode a value as JSON, but pass bytes (such as signed data) through unchanged."""
     return value if isinstance(value, bytes) else encode(value)
 
 
 def decoder(of_type: type[T]) -> Callable[[bytes], T]:
-    """Make the reader of one type; make it once, it is costly.
+    """Return a decoder for one type. Creating it is expensive, so reuse it.
 
-    The reader raises IntertieError (INTERNAL) for bytes that are no such value: a damaged store.
+    The decoder raises IntertieError (INTERNAL) for invalid data, which means the store is corrupt.
     """
     reader: msgspec.json.Decoder[T] = msgspec.json.Decoder(of_type)
     decode = reader.decode
@@ -40,12 +41,14 @@ def decoder(of_type: type[T]) -> Callable[[bytes], T]:
     def read(body: bytes) -> T:
         try:
             return decode(body)
-        except msgspec.MsgspecError as damage:
+        except msgspec.MsgspecError as exc:
             raise error(
                 Reason.INTERNAL,
-                f"A stored {of_type.__name__} cannot be read: {damage}.",
-                remedy="Restore the store from a backup, or report this if no disk fault is known.",
+                f"A stored {of_type.__name__} cannot be read: {exc}.",
+                remedy=(
+                    "Restore the store from a backup. If the disk is healthy, report this as a bug."
+                ),
                 metadata={"type": of_type.__name__},
-            ) from damage
+            ) from exc
 
     return read

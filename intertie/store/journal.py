@@ -1,15 +1,14 @@
-"""A small store in memory with an append-only journal on disk: for a process with few live rows.
+"""An in-memory store with an append-only journal on disk, for processes with few rows.
 
-An edge agent holds some hundred rows and changes each a few times; a SQL engine and its bindings
-would cost it a quarter of its memory. Same port, same semantics: a commit is durable when it
-returns, and a restart finds exactly what was committed.
+An agent has a few hundred rows, and an SQL engine would take a quarter of its memory. The
+guarantees are those of every store: a commit is durable when it returns.
 
-    DIR/journal    a header line, then one line per commit: crc32 of the body, a space, the body
-    DIR/lock       one process at a time
+    DIR/journal    a header line, then one line per commit: CRC-32, a space, the body
+    DIR/lock       allows one process at a time
 
-A torn last line is what a crash leaves of a commit that nobody was told of: it is cut off. Any
-other line that does not check is damage, and refused. The journal is rewritten as a snapshot when
-it is loaded, and when it has outgrown what is live.
+A crash can leave an incomplete last line. That commit was never acknowledged, so the line is
+dropped. Any other invalid line is corruption, and the store refuses to open. The journal is
+compacted into a snapshot at startup, and whenever it is much larger than the live data.
 """
 
 import asyncio
@@ -41,13 +40,13 @@ from intertie.store.memory import MemoryStore, _Shard
 SCHEMA_VERSION = 1
 COMPACT_FROM_BYTES = 4 << 20
 COMPACT_FACTOR = 4
-"""The journal is rewritten when it is this many times as long as what is live."""
+"""Compact when the journal is this many times the size of the last snapshot."""
 
 _NAME = "journal"
 
 
 class _Entry(msgspec.Struct, array_like=True, omit_defaults=True):
-    """One shard of one commit, or of a snapshot; an acquire is an entry with a new epoch."""
+    """One shard's part of a commit or snapshot. An acquire is an entry with a new epoch."""
 
     shard: int
     epoch: int
@@ -55,7 +54,7 @@ class _Entry(msgspec.Struct, array_like=True, omit_defaults=True):
     deletes: Sequence[Delete] = ()
     claims: Sequence[Claim] = ()
     events: Sequence[Event] = ()
-    forgotten: int = 0
+    purged: int = 0
 
 
 _encode = msgspec.json.Encoder().encode
@@ -63,69 +62,69 @@ _decoder: msgspec.json.Decoder[list[_Entry]] = msgspec.json.Decoder(list[_Entry]
 
 
 class JournalStore(MemoryStore):
-    """See the module's text.
+    """A `MemoryStore` that writes every commit to a journal file first.
+
+    The constructor blocks, so call it before the event loop starts serving.
 
     Args:
-        directory: made (0700) if missing, and locked until `close`. Blocks: make it before the
-            event loop serves.
+        directory: Created with mode 0700 if missing, and locked until `close`.
 
     Raises:
-        IntertieError: STATE_DIR_IN_USE, STATE_DIR_NEWER, CONFIG_INVALID for a damaged journal.
-        StoreUnavailableError: the disk refused.
+        IntertieError: STATE_DIR_IN_USE, STATE_DIR_OLDER, STATE_DIR_NEWER, or CONFIG_INVALID if the
+            journal is corrupt.
+        StoreUnavailableError: A disk operation failed.
     """
 
     def __init__(self, directory: Path) -> None:
         super().__init__()
-        with _disk():
+        with _translate_os_errors():
             self._lock = StateDirLock(directory)
             self._path = directory / _NAME
             self._live_bytes = 0
             self._length = 0
             self._fd = -1
-            self._is_sound = True
+            self._is_intact = True
             self._thread = ThreadPoolExecutor(1, "journal")
             try:
                 self._load()
-                self._rewrite()
+                self._compact()
             except BaseException:
                 self._lock.release()
                 raise
 
-    # --- the port --------------------------------------------------------------------------------
-
-    async def acquire(self, shard: int, held: int = 0) -> ShardHead:
+    async def acquire(self, shard: int, expected_epoch: int = 0) -> ShardHead:
         """See `Store.acquire`."""
         self._open()
-        await self._mend()
-        head = await super().acquire(shard, held)
+        await self._repair()
+        head = await super().acquire(shard, expected_epoch)
         entry = _Entry(shard, head.epoch)
         await self._on_thread(partial(self._append, [entry]))
         return head
 
     async def commit(self, commits: Sequence[ShardCommit]) -> None:
-        """See `Store.commit`: on disk first, then in memory."""
+        """See `Store.commit`. Writes to disk first, then to memory."""
         contents = self._open()
-        await self._mend()
+        await self._repair()
         self._check_fences(contents, commits)
         self._check_claims(contents, commits)
         await self._on_thread(partial(self._append, [_entry(commit) for commit in commits]))
         await super().commit(commits)
         if self._length > max(COMPACT_FROM_BYTES, COMPACT_FACTOR * self._live_bytes):
-            await self._on_thread(self._rewrite)
+            await self._on_thread(self._compact)
 
-    async def forget_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
-        """See `Store.forget_claims`; a journal forgets them when it is rewritten."""
-        forgotten = await super().forget_claims(space, before_utc_ms, limit=limit)
-        if forgotten:
-            await self._on_thread(self._rewrite)
-        return forgotten
+    async def purge_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
+        """See `Store.purge_claims`. Compacts the journal to make the purge durable."""
+        purged = await super().purge_claims(space, before_utc_ms, limit=limit)
+        if purged:
+            await self._on_thread(self._compact)
+        return purged
 
-    async def forget_events(self, shard: int, through: int, *, limit: int) -> int:
-        """See `Store.forget_events`; as with claims."""
-        forgotten = await super().forget_events(shard, through, limit=limit)
-        if forgotten:
-            await self._on_thread(self._rewrite)
-        return forgotten
+    async def purge_events(self, shard: int, through: int, *, limit: int) -> int:
+        """See `Store.purge_events`. Compacts the journal to make the purge durable."""
+        purged = await super().purge_events(shard, through, limit=limit)
+        if purged:
+            await self._on_thread(self._compact)
+        return purged
 
     async def close(self) -> None:
         """See `Store.close`."""
@@ -137,32 +136,30 @@ class JournalStore(MemoryStore):
             self._lock.release()
 
     async def _on_thread(self, call: Callable[[], None]) -> None:
-        """On a thread of our own: commits must not wait for whatever else blocks here."""
+        """Run on a dedicated thread, so that commits do not queue behind other blocking work."""
         await asyncio.get_running_loop().run_in_executor(self._thread, call)
-
-    # --- the file --------------------------------------------------------------------------------
 
     def _append(self, entries: Sequence[_Entry]) -> None:
         line = _line(_encode(entries))
-        with _disk():
+        with _translate_os_errors():
             try:
                 _write_all(self._fd, line)
                 os.fdatasync(self._fd)
             except OSError:
-                # After a failed write or sync nobody knows what is on disk; see `_mend`.
-                self._is_sound = False
+                # After a failed write or sync, the file's content is unknown. See `_repair`.
+                self._is_intact = False
                 raise
         self._length += len(line)
 
-    async def _mend(self) -> None:
-        """After a fault, write all that is known to be committed again before anything else."""
-        if not self._is_sound:
-            await self._on_thread(self._rewrite)
+    async def _repair(self) -> None:
+        """After a failed write, rebuild the journal from memory before the next write."""
+        if not self._is_intact:
+            await self._on_thread(self._compact)
 
-    def _rewrite(self) -> None:
-        """Replace the journal by a snapshot of what is committed: old or new, never a mixture."""
+    def _compact(self) -> None:
+        """Atomically replace the journal with a snapshot of the committed state."""
         temporary = self._path.with_suffix(".new")
-        with _disk():
+        with _translate_os_errors():
             fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
             try:
                 data = _line(_header()) + _line(_encode(list(self._snapshot())))
@@ -176,13 +173,13 @@ class JournalStore(MemoryStore):
             if self._fd >= 0:
                 os.close(self._fd)
             self._fd, self._length, self._live_bytes = fd, len(data), len(data)
-            self._is_sound = True
+            self._is_intact = True
 
     def _snapshot(self) -> Iterator[_Entry]:
         contents = self._contents
         for shard, state in contents.shards.items():
             events = [Event(event.key, event.scope, event.body) for event in state.events]
-            yield _Entry(shard, state.epoch, events=events, forgotten=state.forgotten)
+            yield _Entry(shard, state.epoch, events=events, purged=state.purged)
         for (shard, _), rows in contents.rows.items():
             puts = [Put(r.kind, r.key, r.body, r.scope, r.ord) for r in rows.values()]
             if puts:
@@ -197,7 +194,7 @@ class JournalStore(MemoryStore):
             lines = self._path.read_bytes().split(b"\n")
         except FileNotFoundError:
             return
-        lines.pop()  # what follows the last newline: nothing, or a torn line
+        lines.pop()  # empty, or an incomplete last line
         if lines:
             self._check_header(_body(lines[0]))
         for number, line in enumerate(lines[1:], start=2):
@@ -209,7 +206,7 @@ class JournalStore(MemoryStore):
             if entries is not None:
                 self._apply(entries)
             elif number < len(lines):
-                raise self._damaged(f"line {number} does not check")
+                raise self._corruption_error(f"line {number} is invalid")
 
     def _check_header(self, body: bytes | None) -> None:
         try:
@@ -224,12 +221,12 @@ class JournalStore(MemoryStore):
                 metadata={"found": str(version), "known": str(SCHEMA_VERSION)},
             )
         if version != SCHEMA_VERSION:
-            raise self._damaged("its header does not check")
+            raise self._corruption_error("its header is invalid")
 
-    def _damaged(self, what: str) -> Exception:
+    def _corruption_error(self, what: str) -> Exception:
         return error(
             Reason.CONFIG_INVALID,
-            f"{self._path} is damaged: {what}.",
+            f"{self._path} is corrupt: {what}.",
             remedy="Restore the state directory from a backup, or start with an empty one.",
         )
 
@@ -237,16 +234,16 @@ class JournalStore(MemoryStore):
         for entry in entries:
             state = self._contents.shards.setdefault(entry.shard, _Shard())
             state.epoch = max(state.epoch, entry.epoch)
-            state.forgotten += entry.forgotten
+            state.purged += entry.purged
             changes: list[Change] = [*entry.deletes, *entry.puts, *entry.claims]
             first_seq = state.last_seq + 1
             commit = ShardCommit(entry.shard, entry.epoch, first_seq, changes, entry.events)
-            with suppress(StopIteration):  # nothing in the memory store awaits anything
+            with suppress(StopIteration):  # the memory store never suspends
                 super().commit([commit]).send(None)
 
 
 def _entry(commit: ShardCommit) -> _Entry:
-    """A row's last change wins, so puts and deletes may be kept apart."""
+    """Convert a commit. Only a row's last change matters, so puts and deletes can be separated."""
     last: dict[tuple[str, str], Put | Delete] = {}
     claims: list[Claim] = []
     for change in commit.changes:
@@ -273,7 +270,7 @@ def _line(body: bytes) -> bytes:
 
 
 def _body(line: bytes) -> bytes | None:
-    """The body of a line, None if it does not check."""
+    """Return the body of a line, or None if its checksum is wrong."""
     crc, _, body = line.partition(b" ")
     return body if crc == b"%08x" % zlib.crc32(body) else None
 
@@ -285,8 +282,8 @@ def _write_all(fd: int, data: bytes) -> None:
 
 
 @contextmanager
-def _disk() -> Iterator[None]:
+def _translate_os_errors() -> Iterator[None]:
     try:
         yield
-    except OSError as refusal:
-        raise StoreUnavailableError(f"journal: {refusal}") from refusal
+    except OSError as exc:
+        raise StoreUnavailableError(f"journal: {exc}") from exc

@@ -1,4 +1,4 @@
-"""The lock of a state directory: one process at a time, released by the kernel when it dies."""
+"""An exclusive lock on a state directory. The kernel releases it when the process exits."""
 
 import fcntl
 import os
@@ -10,10 +10,13 @@ LOCK_NAME = "lock"
 
 
 class StateDirLock:
-    """Holds `<directory>/lock` by flock(2) from construction to `release`.
+    """Holds flock(2) on `<directory>/lock` from construction until `release`.
 
-    The file holds the pid of the holder, for people; the lock itself is the kernel's. It belongs to
-    the open file, so a second lock in the same process is refused too.
+    The file contains the holder's pid, for error messages only. The lock belongs to the open file,
+    so a second lock in the same process also fails.
+
+    Raises:
+        IntertieError: STATE_DIR_IN_USE.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -22,7 +25,7 @@ class StateDirLock:
         self._fd: int | None = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError as taken:
+        except BlockingIOError as exc:
             holder = os.pread(self._fd, 32, 0).decode("ascii", "replace").strip() or "unknown"
             self.release()
             raise error(
@@ -30,12 +33,12 @@ class StateDirLock:
                 f"{directory} is used by process {holder}.",
                 remedy=f"Stop process {holder}, or use another state directory.",
                 metadata={"pid": holder, "path": str(directory)},
-            ) from taken
+            ) from exc
         os.ftruncate(self._fd, 0)
         os.pwrite(self._fd, f"{os.getpid()}\n".encode("ascii"), 0)
 
     def release(self) -> None:
-        """Let others in; idempotent. The file stays: to remove it would race the next holder."""
+        """Release the lock. Idempotent. Deleting the file would race with the next holder."""
         if self._fd is not None:
             os.close(self._fd)
             self._fd = None

@@ -1,8 +1,7 @@
-"""The store in memory: the reference for what the port means, and the simulator's store.
+"""An in-memory store: the reference implementation of `Store`, also used by the simulator.
 
-Same semantics as the SQL stores, durability across processes apart. No method awaits anything, so a
-driver without an event loop may run each of them to its end with one `send(None)`.
-Must not take shortcuts that a SQL store cannot take: the contract suite runs over both.
+It behaves like the SQL stores, except that it is not durable; one contract suite tests them all. No
+method suspends, so code without an event loop can run one with `send(None)`.
 """
 
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
@@ -28,25 +27,25 @@ class _Shard:
     epoch: int = 0
     events: list[StoredEvent] = field(default_factory=list)
     by_key: dict[str, list[StoredEvent]] = field(default_factory=dict)
-    forgotten: int = 0
+    purged: int = 0
 
     @property
     def last_seq(self) -> int:
-        return self.forgotten + len(self.events)
+        return self.purged + len(self.events)
 
     def append(self, shard: int, event: Event) -> None:
         stored = StoredEvent(shard, self.last_seq + 1, event.key, event.scope, event.body)
         self.events.append(stored)
         self.by_key.setdefault(event.key, []).append(stored)
 
-    def forget(self, count: int) -> None:
+    def purge(self, count: int) -> None:
         for event in self.events[:count]:
             of_key = self.by_key[event.key]
             del of_key[0]
             if not of_key:
                 del self.by_key[event.key]
         del self.events[:count]
-        self.forgotten += count
+        self.purged += count
 
 
 @dataclass(slots=True)
@@ -58,29 +57,29 @@ class _Contents:
 
 
 class MemoryStore:
-    """`intertie.ports.Store` over dictionaries."""
+    """Implements `intertie.ports.Store` with dictionaries."""
 
     def __init__(self) -> None:
         self._contents = _Contents()
         self._closed = False
 
     def reopened(self) -> "MemoryStore":
-        """A store over the same contents: what a process finds after a restart."""
+        """Return a new store with the same contents, as after a restart."""
         store = MemoryStore()
         store._contents = self._contents
         return store
 
-    async def acquire(self, shard: int, held: int = 0) -> ShardHead:
+    async def acquire(self, shard: int, expected_epoch: int = 0) -> ShardHead:
         """See `Store.acquire`."""
         contents = self._open()
         state = contents.shards.setdefault(shard, _Shard())
-        if held not in (0, state.epoch):
-            raise FencedError(f"shard {shard} is at epoch {state.epoch}, not {held}")
+        if expected_epoch not in (0, state.epoch):
+            raise FencedError(f"shard {shard} is at epoch {state.epoch}, not {expected_epoch}")
         state.epoch += 1
         return ShardHead(shard, state.epoch, state.last_seq)
 
     async def commit(self, commits: Sequence[ShardCommit]) -> None:
-        """See `Store.commit`: first every fence, then every claim, then the changes."""
+        """See `Store.commit`."""
         contents = self._open()
         self._check_fences(contents, commits)
         self._check_claims(contents, commits)
@@ -135,7 +134,7 @@ class MemoryStore:
         """See `Store.events`."""
         state = self._open().shards.get(shard, _Shard())
         if key is None:
-            start = max(0, after - state.forgotten)
+            start = max(0, after - state.purged)
             return state.events[start : start + limit]
         return [event for event in state.by_key.get(key, ()) if event.seq > after][:limit]
 
@@ -149,8 +148,8 @@ class MemoryStore:
         found = ((name, claims.get(name[0], {}).get(name[1])) for name in names)
         return {name: claim for name, claim in found if claim is not None}
 
-    async def forget_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
-        """See `Store.forget_claims`: the oldest first."""
+    async def purge_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
+        """See `Store.purge_claims`."""
         claims = self._open().claims.get(space, {})
         old = [claim for claim in claims.values() if claim.utc_ms < before_utc_ms]
         old.sort(key=lambda claim: (claim.utc_ms, claim.name))
@@ -158,13 +157,13 @@ class MemoryStore:
             del claims[claim.name]
         return len(old[:limit])
 
-    async def forget_events(self, shard: int, through: int, *, limit: int) -> int:
-        """See `Store.forget_events`."""
+    async def purge_events(self, shard: int, through: int, *, limit: int) -> int:
+        """See `Store.purge_events`."""
         state = self._open().shards.get(shard, _Shard())
-        count = min(through - state.forgotten, len(state.events) - 1, limit)
+        count = min(through - state.purged, len(state.events) - 1, limit)
         if count <= 0:
             return 0
-        state.forget(count)
+        state.purge(count)
         return count
 
     async def close(self) -> None:
@@ -195,9 +194,9 @@ class MemoryStore:
         seen: dict[tuple[str, str], Claim] = {}
         for claim in _claims_of(commits):
             name = (claim.space, claim.name)
-            standing = contents.claims.get(claim.space, {}).get(claim.name) or seen.get(name)
-            if standing is not None:
-                raise ConflictError(standing)
+            existing = contents.claims.get(claim.space, {}).get(claim.name) or seen.get(name)
+            if existing is not None:
+                raise ConflictError(existing)
             seen[name] = claim
 
     @staticmethod

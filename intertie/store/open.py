@@ -1,7 +1,4 @@
-"""Opens a store by its URL: the only place that knows which kinds of store there are.
-
-Whatever the kind, its change logs are chained (`intertie.store.chained`).
-"""
+"""Open a store by URL. The change logs of every store are hash-chained."""
 
 from importlib import import_module
 from pathlib import Path
@@ -11,7 +8,7 @@ from intertie.ports import Store
 from intertie.store.chained import ChainedStore
 from intertie.store.lock import StateDirLock
 from intertie.store.memory import MemoryStore
-from intertie.store.sql.errors import translated
+from intertie.store.sql.errors import translate_errors
 from intertie.store.sql.sqlite import SqliteDatabase
 from intertie.store.sql.store import SqliteStore
 
@@ -20,18 +17,18 @@ _POSTGRES = ("postgresql://", "postgres://")
 
 
 def open_store(url: str, *, shared: bool = False) -> Store:
-    """Open, lock and migrate a store. Blocks: call it before the event loop serves.
+    """Open, lock and migrate a store. This blocks, so call it before the event loop starts serving.
 
     Args:
-        url: `memory:`, or `sqlite:///relative/path` or `sqlite:////absolute/path` of a file; its
-            directory is the state directory, made (0700) if missing and locked until `close`; or
-            `postgresql://user:password@host[,host...]/database`, which this process then owns alone
-            from its first `acquire` on.
-        shared: whether other processes may own shards of it too; PostgreSQL only.
+        url: `memory:`, `sqlite:///relative/path`, `sqlite:////absolute/path` or
+            `postgresql://user:password@host[,host...]/database`. The directory of an SQLite file is
+            created with mode 0700 if missing, and locked until `close`. A PostgreSQL database is
+            locked at the first `acquire`.
+        shared: Whether other replicas may use the same database. PostgreSQL only.
 
     Raises:
-        IntertieError: CONFIG_INVALID, STATE_DIR_IN_USE or STATE_DIR_NEWER.
-        StoreUnavailableError: the disk refused.
+        IntertieError: CONFIG_INVALID, STATE_DIR_IN_USE, STATE_DIR_OLDER or STATE_DIR_NEWER.
+        StoreUnavailableError: The disk or the database is unavailable.
     """
     return ChainedStore(_open(url, shared=shared))
 
@@ -43,12 +40,12 @@ def _open(url: str, *, shared: bool) -> Store:
         return _open_sqlite(Path(url.removeprefix(_SQLITE)))
     if url.startswith(_POSTGRES):
         return _open_postgres(url, shared=shared)
-    assert not shared, "only PostgreSQL is shared"
-    raise _invalid(url, f"The store URL's scheme {url.partition(':')[0]!r} names no kind of store.")
+    assert not shared, "only PostgreSQL can be shared"
+    raise _invalid(url, f"The store URL has the unsupported scheme {url.partition(':')[0]!r}.")
 
 
 def _open_sqlite(path: Path) -> SqliteStore:
-    with translated(str(path)):
+    with translate_errors(str(path)):
         lock = StateDirLock(path.parent)
         try:
             database = SqliteDatabase(path)
@@ -61,11 +58,11 @@ def _open_sqlite(path: Path) -> SqliteStore:
 
 
 def _open_postgres(url: str, *, shared: bool) -> Store:
-    # Imported here: asyncpg is an extra, and costs memory that the others need not pay.
+    # Import lazily: asyncpg is optional, and it uses memory.
     try:
         server = import_module("intertie.store.sql.postgres.server")
         store = import_module("intertie.store.sql.postgres.store")
-        sole = import_module("intertie.store.sql.postgres.lock")
+        lock = import_module("intertie.store.sql.postgres.lock")
     except ModuleNotFoundError as missing:
         raise error(
             Reason.CONFIG_INVALID,
@@ -75,12 +72,12 @@ def _open_postgres(url: str, *, shared: bool) -> Store:
         ) from missing
     database = server.PostgresServer(url)
     database.migrate()
-    opened: Store = store.PostgresStore(database, sole.SoleUse(database, shared=shared))
+    opened: Store = store.PostgresStore(database, lock.DatabaseLock(database, shared=shared))
     return opened
 
 
 def _invalid(url: str, message: str) -> Exception:
-    scheme = url.partition(":")[0]  # the rest may hold a password
+    scheme = url.partition(":")[0]  # the rest may contain a password
     return error(
         Reason.CONFIG_INVALID,
         message if scheme else "The store's URL is empty.",

@@ -1,8 +1,6 @@
-"""Forgets request_ids after their time, a few at once, so that a store does not grow for ever.
+"""Purge expired request_ids in small batches, so that the store does not grow without limit.
 
-A repeated request is answered with what it made for at least seven days (contract.md); after that
-its id is as good as new. A day is added, for clocks that differ. Must not be given names that are
-unique for ever: the rids of a metering log are.
+The API guarantees idempotency for seven days. One more day allows for clock differences.
 """
 
 import asyncio
@@ -10,19 +8,16 @@ import asyncio
 from intertie.ports import Clock, Store
 
 KEEP_MS = 8 * 24 * 3_600_000
-STEP = 1_000
-"""Claims forgotten in one transaction: others wait no longer than for a commit."""
+BATCH_SIZE = 1_000
+"""Claims purged per transaction. This takes about as long as a normal commit."""
 PAUSE_S = 0.05
-"""Between two steps: the store is there for others first."""
+"""Pause between batches, so that other users of the store go first."""
 
 
 class Retention:
-    """Forgets one space of claims.
+    """Purges old claims in one space.
 
-    Args:
-        store: where they are.
-        clock: what time it is.
-        space: of which names.
+    Do not use it for names that must stay unique forever, such as the record IDs of a metering log.
     """
 
     def __init__(self, store: Store, clock: Clock, space: str) -> None:
@@ -31,13 +26,13 @@ class Retention:
         self._space = space
 
     async def sweep(self) -> int:
-        """Forget everything that is due, in steps; how many there were."""
+        """Purge all expired claims and return their number."""
         before_ms = self._clock.now().utc_ms - KEEP_MS
         total = 0
         while True:
-            gone = await self._store.forget_claims(self._space, before_ms, limit=STEP)
-            assert 0 <= gone <= STEP, "a step is bounded"
-            total += gone
-            if gone < STEP:
+            purged = await self._store.purge_claims(self._space, before_ms, limit=BATCH_SIZE)
+            assert 0 <= purged <= BATCH_SIZE, "the store must respect the limit"
+            total += purged
+            if purged < BATCH_SIZE:
                 return total
             await asyncio.sleep(PAUSE_S)

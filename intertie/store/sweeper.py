@@ -1,8 +1,4 @@
-"""Repeats a sweep from time to time: what could not be done now is done the next time.
-
-What a sweep gives back is counted by itself. What is given up by its age is gone for good, so a
-sweep waits until the clock can be believed. Must not end because a store or a disk refuses.
-"""
+"""Run a cleanup job periodically. A failed run is logged and retried in the next period."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -12,53 +8,56 @@ from intertie.ports import FencedError, StoreUnavailableError
 from intertie.telemetry.logs import logger
 
 EVERY_S = 3_600.0
-LOOK_S = 1.0
-"""How often to look whether a sweep may begin."""
+POLL_S = 1.0
+"""How often to check whether sweeping is allowed."""
 
 Sweep = Callable[[], Awaitable[int]]
-"""Gives up everything that is due; how many things there were."""
+"""Deletes all expired items and returns their number."""
 
 _log = logger(__name__)
 
 
 class Sweeper:
-    """Runs one sweep.
+    """Runs one `Sweep` in a background task.
 
     Args:
-        what: what it gives up, in words of the log.
-        sweep: see `Sweep`.
-        every_s: how long between two.
+        name: What the sweep deletes, for log messages.
+        sweep: The cleanup job.
+        every_s: Seconds between runs.
     """
 
-    def __init__(self, what: str, sweep: Sweep, every_s: float = EVERY_S) -> None:
-        assert every_s > 0, "sweeps have time between them"
-        self._what = what
+    def __init__(self, name: str, sweep: Sweep, every_s: float = EVERY_S) -> None:
+        assert every_s > 0, "the interval must be positive"
+        self._name = name
         self._sweep = sweep
         self._every_s = every_s
         self._task: asyncio.Task[None] | None = None
 
-    def start(self, may: Callable[[], bool] = lambda: True) -> None:
-        """Begin, with a sweep as soon as one `may` be made."""
-        assert self._task is None, "started once"
-        self._task = asyncio.create_task(self._run(may), name=f"sweep: {self._what}")
+    def start(self, is_allowed: Callable[[], bool] = lambda: True) -> None:
+        """Start the task. It sweeps only while `is_allowed` returns true.
+
+        Deletion by age cannot be undone, so services use this to wait until the clock is trusted.
+        """
+        assert self._task is None, "already started"
+        self._task = asyncio.create_task(self._run(is_allowed), name=f"sweep: {self._name}")
 
     async def stop(self) -> None:
-        """End; idempotent."""
+        """Stop the task. Idempotent."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
             self._task = None
 
-    async def _run(self, may: Callable[[], bool]) -> None:
+    async def _run(self, is_allowed: Callable[[], bool]) -> None:
         while True:
-            if not may():
-                await asyncio.sleep(LOOK_S)
+            if not is_allowed():
+                await asyncio.sleep(POLL_S)
                 continue
             try:
-                gone = await self._sweep()
-            except (FencedError, StoreUnavailableError, IntertieError) as fault:
-                _log.warning("not swept; later", what=self._what, fault=str(fault))
+                deleted = await self._sweep()
+            except (FencedError, StoreUnavailableError, IntertieError) as exc:
+                _log.warning("sweep failed; will retry", what=self._name, fault=str(exc))
             else:
-                if gone:
-                    _log.info("swept", what=self._what, count=gone)
+                if deleted:
+                    _log.info("swept", what=self._name, count=deleted)
             await asyncio.sleep(self._every_s)

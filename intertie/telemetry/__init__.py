@@ -1,4 +1,1 @@
-"""Metrics and logs: every name defined once, and how they leave the process.
-
-Knows nothing of services, gRPC or certificates.
-"""
+"""Metric definitions, structured logging and the HTTP endpoint for metrics."""

@@ -1,9 +1,9 @@
-"""What each alarm asks of a person: the heading in docs/operations.md that says it."""
+"""The runbook for each alarm: a heading in docs/operations.md."""
 
 from collections.abc import Mapping
 
 RUNBOOKS: Mapping[str, str] = {
-    "guard_frozen": "Reassignments are frozen",
+    "rescheduling_paused": "Reassignments are frozen",
     "log_changed": "A mirrored log was changed",
     "log_fork": "Log fork",
     "node_quarantined": "A node is quarantined",
@@ -17,6 +17,6 @@ RUNBOOKS: Mapping[str, str] = {
     "usage_conflict": "Usage kept apart",
     "usage_poison": "Usage kept apart",
 }
-"""By the `kind` of `intertie_alarms_total`."""
-ALL = "Alarms and what to do"
-"""Of a kind that has none of its own."""
+"""Runbook headings, by the `kind` label of `intertie_alarms_total`."""
+DEFAULT_RUNBOOK = "Alarms and what to do"
+"""The runbook for alarms that have no specific one."""

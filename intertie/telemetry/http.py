@@ -1,7 +1,10 @@
-"""Serves /metrics and /healthz over HTTP/1.1 on a private port, from the process's event loop.
+"""Serve /metrics and /healthz over HTTP/1.1, from the service's event loop.
 
-Small on purpose: GET only, one request a connection, a bound on size and time. Must not be exposed
-beyond the host or the cluster: it asks for no identity.
+It handles one GET request per connection, with limits on size and time. It has no authentication,
+so do not expose it outside the host or cluster.
+
+prometheus_client's own server is not used: it starts a thread per connection without a timeout, and
+it would report a blocked event loop as healthy.
 """
 
 import asyncio
@@ -18,11 +21,11 @@ READ_TIMEOUT_S = 5.0
 
 
 class TelemetryServer:
-    """One listening socket.
+    """The HTTP listener.
 
     Args:
-        registry: what /metrics shows.
-        healthy: asked by each /healthz; False answers 503.
+        registry: The metrics to serve at /metrics.
+        healthy: Called for each /healthz request. False returns status 503.
     """
 
     def __init__(self, registry: CollectorRegistry, healthy: Callable[[], bool]) -> None:
@@ -31,7 +34,7 @@ class TelemetryServer:
         self._server: asyncio.Server | None = None
 
     async def start(self, port: int = 0, host: str = "127.0.0.1") -> int:
-        """Listen and return the port; 0 lets the kernel choose.
+        """Start listening and return the port. Port 0 picks a free one.
 
         Raises:
             IntertieError: PORT_IN_USE.
@@ -56,13 +59,13 @@ class TelemetryServer:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with suppress(ConnectionError, TimeoutError):
             try:
-                writer.write(await self._answer(reader))
+                writer.write(await self._respond(reader))
                 async with asyncio.timeout(READ_TIMEOUT_S):
                     await writer.drain()
             finally:
                 writer.close()
 
-    async def _answer(self, reader: asyncio.StreamReader) -> bytes:
+    async def _respond(self, reader: asyncio.StreamReader) -> bytes:
         try:
             async with asyncio.timeout(READ_TIMEOUT_S):
                 head = await reader.readuntil(b"\r\n\r\n")

@@ -1,7 +1,7 @@
-"""Structured logs: one JSON object a line on stderr, or coloured lines on a terminal.
+"""Structured logging to stderr: one JSON object per line, or coloured text on a terminal.
 
-The fields that code may bind are in `Field`. Secrets are struck out whatever their field. Records
-of libraries that use `logging` come out in the same form. Must be set up once, by a `__main__`.
+Secrets are redacted. Records from the standard `logging` module use the same format. A program's
+entry point calls `set_up` once.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Field(StrEnum):
-    """Names of what a line is about; other names carry what happened."""
+    """Standard names for the context fields of a log line."""
 
     SERVICE = "service"
     TASK = "task"
@@ -35,7 +35,7 @@ class Field(StrEnum):
 
 SECRET_PARTS = ("join_token", "secret", "password", "private_key", "key_pem")
 JOIN_TOKEN_PREFIX = "intertie1."  # noqa: S105 - the public prefix of join tokens, not a secret
-STRUCK = "[struck out]"
+REDACTED = "[redacted]"
 
 
 def set_up(
@@ -46,14 +46,14 @@ def set_up(
     stream: TextIO | None = None,
     human: bool | None = None,
 ) -> None:
-    """Set up all logging of this process.
+    """Configure logging for this process.
 
     Args:
-        clock: gives the time of each line.
-        service: the process: federation, regional, agent, cli.
-        level: the lowest level that is written.
-        stream: where to; stderr if absent.
-        human: lines for people instead of JSON; by whether `stream` is a terminal if absent.
+        clock: Provides the timestamps.
+        service: The process name: federation, regional, agent or cli.
+        level: The minimum level to log.
+        stream: The destination. Defaults to stderr.
+        human: Write text instead of JSON. Defaults to whether `stream` is a terminal.
     """
     import structlog
 
@@ -63,7 +63,7 @@ def set_up(
         structlog.contextvars.merge_contextvars,
         structlog.processors.add_log_level,
         _stamp(clock, service),
-        strike_secrets,
+        redact_secrets,
     ]
     end: list[Processor] = (
         [
@@ -91,7 +91,7 @@ def set_up(
 
 
 def logger(name: str) -> FilteringBoundLogger:
-    """A logger for one module."""
+    """Return the logger for a module."""
     return cast("FilteringBoundLogger", _LazyLogger(name))
 
 
@@ -107,17 +107,17 @@ class _LazyLogger:
         return getattr(structlog.get_logger(self._name), method)
 
 
-def strike_secrets(_logger: WrappedLogger, _name: str, event: EventDict) -> EventDict:
-    """Replace values that look like secrets, by the name of their field or by their form."""
+def redact_secrets(_logger: WrappedLogger, _name: str, event: EventDict) -> EventDict:
+    """Redact values whose field name or content looks like a secret."""
     for key, value in event.items():
         named = any(part in key.lower() for part in SECRET_PARTS)
         if named or (isinstance(value, str) and _looks_secret(value)):
-            event[key] = STRUCK
+            event[key] = REDACTED
     return event
 
 
 def _escape(_logger: WrappedLogger, _name: str, event: EventDict) -> EventDict:
-    """The console renderer prints strings as they are, and other values with `repr`."""
+    """Escape control characters, because the console renderer prints strings unchanged."""
     return {k: escape_message(v) if isinstance(v, str) else v for k, v in event.items()}
 
 

@@ -1,7 +1,7 @@
-"""Every metric of Intertie: name, kind, help and labels, as data. docs/metrics.md is made from it.
+"""Definitions of all metrics. docs/metrics.md is generated from this file.
 
-Names follow the Prometheus conventions (base units, `_total`, `_seconds`). Labels have few values:
-never a task, a request or a peer. Must not touch a registry; `registry` does.
+Names follow the Prometheus conventions (base units, `_total`, `_seconds`). Labels must have few
+values, so never use a task, request or peer as a label.
 """
 
 from collections.abc import Sequence
@@ -12,7 +12,7 @@ LATENCY_SECONDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0
 
 @dataclass(frozen=True, slots=True)
 class Metric:
-    """What all kinds have."""
+    """The name, help text and label names of a metric."""
 
     name: str
     help: str
@@ -21,46 +21,48 @@ class Metric:
 
 @dataclass(frozen=True, slots=True)
 class CounterMetric(Metric):
-    """Only goes up."""
+    """A Prometheus counter."""
 
 
 @dataclass(frozen=True, slots=True)
 class GaugeMetric(Metric):
-    """Goes up and down."""
+    """A Prometheus gauge."""
 
 
 @dataclass(frozen=True, slots=True)
 class HistogramMetric(Metric):
-    """Counts observations by upper bound."""
+    """A Prometheus histogram."""
 
     buckets: tuple[float, ...] = LATENCY_SECONDS
 
 
-BUILD = GaugeMetric("intertie_build_info", "1, with the version that runs.", ("version", "service"))
+BUILD = GaugeMetric(
+    "intertie_build_info", "Always 1; the labels give the running version.", ("version", "service")
+)
 
 RPC_HANDLED = CounterMetric(
-    "intertie_rpc_handled_total", "Calls that a server has ended, by status.", ("method", "code")
+    "intertie_rpc_handled_total", "Completed calls, by gRPC status code.", ("method", "code")
 )
 RPC_SECONDS = HistogramMetric(
-    "intertie_rpc_seconds", "Time from the arrival of a unary call to its end.", ("method",)
+    "intertie_rpc_seconds", "Duration of unary calls on the server.", ("method",)
 )
-RPC_IN_FLIGHT = GaugeMetric(
-    "intertie_rpc_in_flight", "Calls and streams that are open now.", ("method",)
-)
+RPC_IN_FLIGHT = GaugeMetric("intertie_rpc_in_flight", "Calls and streams in progress.", ("method",))
 RPC_REFUSED = CounterMetric(
     "intertie_rpc_refused_total",
-    "Calls refused before their handler ran, by reason of the error catalogue.",
+    "Calls rejected before their handler ran, by error reason.",
     ("reason",),
 )
-RPC_STREAMS_CUT = CounterMetric(
-    "intertie_rpc_streams_cut_total", "Open streams cut by a ban or an expiry.", ("reason",)
+RPC_STREAMS_ABORTED = CounterMetric(
+    "intertie_rpc_streams_aborted_total",
+    "Streams aborted by a ban or certificate expiry.",
+    ("reason",),
 )
-CERTIFICATE_END = GaugeMetric(
-    "intertie_certificate_not_after_seconds", "When this process's certificate ends (UTC)."
+CERTIFICATE_EXPIRY = GaugeMetric(
+    "intertie_certificate_not_after_seconds", "Expiry of this process's certificate (Unix time)."
 )
 CERTIFICATE_ROTATIONS = CounterMetric(
     "intertie_certificate_rotations_total",
-    "Certificates taken into use while running.",
+    "Attempts to load a rotated server certificate.",
     ("result",),
 )
 CHANNELS_REBUILT = CounterMetric(
@@ -68,33 +70,38 @@ CHANNELS_REBUILT = CounterMetric(
 )
 
 ALARMS = CounterMetric(
-    "intertie_alarms_total", "Things that a person must look at; the log says more.", ("kind",)
+    "intertie_alarms_total", "Events that need an operator; see the log for details.", ("kind",)
 )
-GUARD_FROZEN = GaugeMetric(
-    "intertie_guard_frozen", "1 while the guard against mass expiry holds reassignments."
+RESCHEDULING_PAUSED = GaugeMetric(
+    "intertie_rescheduling_paused", "1 while the circuit breaker has paused rescheduling."
 )
-LIVE_TASKS = GaugeMetric("intertie_federation_live_tasks", "Tasks that have not ended.")
+LIVE_TASKS = GaugeMetric("intertie_federation_live_tasks", "Tasks that are not in a final state.")
 ATTACHED_REGIONS = GaugeMetric(
-    "intertie_federation_attached_regions", "Regions whose link stands now."
+    "intertie_federation_attached_regions", "Regions with an open federation session."
 )
-REGION_NODES = GaugeMetric("intertie_region_nodes", "Agents attached to the region now.")
+REGION_NODES = GaugeMetric("intertie_region_nodes", "Nodes with an open agent session.")
 REGION_RUNS = GaugeMetric(
-    "intertie_region_runs", "Runs of the region that wait or hold a node.", ("state",)
+    "intertie_region_runs", "Runs in the region that are queued or on a node.", ("state",)
 )
 LOG_SIZE = GaugeMetric(
     "intertie_log_size",
-    "Records of the region's metering log: sequenced durably, or under a cosigned checkpoint.",
+    (
+        "Records in the region's metering log that are durably sequenced, or covered by a "
+        "cosigned checkpoint."
+    ),
     ("stage",),
 )
 
-AGENT_RUNS = GaugeMetric("intertie_agent_runs", "Runs that the node holds, ended ones included.")
-AGENT_ATTACHED = GaugeMetric("intertie_agent_attached", "1 while the link to the region stands.")
+AGENT_RUNS = GaugeMetric("intertie_agent_runs", "Runs tracked by the agent, including ended ones.")
+AGENT_ATTACHED = GaugeMetric(
+    "intertie_agent_attached", "1 while the session with the region is open."
+)
 AGENT_SUPERVISOR_STARTS = GaugeMetric(
-    "intertie_agent_supervisor_starts", "Supervisors started in this life of the agent."
+    "intertie_agent_supervisor_starts", "Supervisor starts since the agent started."
 )
 
 
 def all_metrics() -> Sequence[Metric]:
-    """Every metric of this file, by name."""
+    """Return all metrics defined in this file, sorted by name."""
     found = [value for value in globals().values() if isinstance(value, Metric)]
     return sorted(found, key=lambda metric: metric.name)

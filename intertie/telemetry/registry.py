@@ -1,7 +1,7 @@
-"""The metrics of one process: a registry, and bound children that are looked up once.
+"""The Prometheus registry of one process.
 
-`labels()` of prometheus_client costs 4 us a call, a bound child 1 us, so children are kept.
-A metric appears once it is first used, so a process shows only what it has.
+Labelled children are cached, because `labels()` takes 4 microseconds per call. A metric is
+registered on first use, so a process exports only the metrics that it uses.
 """
 
 from collections.abc import Callable
@@ -22,11 +22,11 @@ Instrument = TypeVar("Instrument", Counter, Gauge, Histogram)
 
 
 class Metrics:
-    """Typed access to the metrics of `intertie.telemetry.metrics`.
+    """Typed access to the metrics defined in `intertie.telemetry.metrics`.
 
     Args:
-        registry: where they are registered; a fresh one if absent, so that tests share nothing.
-        process: also report memory, CPU and open files of this process.
+        registry: The registry to use. Defaults to a new one, so that tests are isolated.
+        process: Also export this process's memory, CPU time and open files.
     """
 
     def __init__(self, registry: CollectorRegistry | None = None, *, process: bool = False) -> None:
@@ -39,7 +39,7 @@ class Metrics:
             PlatformCollector(registry=self.registry)
 
     def counter(self, metric: CounterMetric, *labels: str) -> Counter:
-        """The counter with these label values, in the order of `metric.labels`."""
+        """Return the counter with these label values, in the order of `metric.labels`."""
         child = self._counters.get((metric.name, *labels))
         return child or _child(
             self._counters,
@@ -49,7 +49,7 @@ class Metrics:
         )
 
     def gauge(self, metric: GaugeMetric, *labels: str) -> Gauge:
-        """The gauge with these label values."""
+        """Return the gauge with these label values."""
         child = self._gauges.get((metric.name, *labels))
         return child or _child(
             self._gauges,
@@ -59,7 +59,7 @@ class Metrics:
         )
 
     def histogram(self, metric: HistogramMetric, *labels: str) -> Histogram:
-        """The histogram with these label values."""
+        """Return the histogram with these label values."""
         child = self._histograms.get((metric.name, *labels))
         return child or _child(
             self._histograms,

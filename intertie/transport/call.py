@@ -1,4 +1,4 @@
-"""One call as the layers see it, and the caller as handlers see it."""
+"""Per-call state for the server layers, and context variables for handlers."""
 
 import asyncio
 from contextvars import ContextVar
@@ -14,54 +14,55 @@ from intertie.ports import Now
 Context = grpc.aio.ServicerContext[Any, Any]
 
 _caller: ContextVar[Identity] = ContextVar("intertie_caller")
-_passed_by: ContextVar[str | None] = ContextVar("intertie_passed_by", default=None)
+_forwarder_jurisdiction: ContextVar[str | None] = ContextVar("intertie_passed_by", default=None)
 _ahead_ms: ContextVar[int | None] = ContextVar("intertie_ahead_ms", default=None)
 
 
 def caller() -> Identity:
-    """Who the call that is being handled is for. The peer's certificate says so, no message."""
+    """Return the authenticated identity of the current call."""
     identity = _caller.get(None)
     assert identity is not None, "caller() outside of a call"
     return identity
 
 
 def set_caller(identity: Identity) -> None:
-    """Bind the caller for the rest of this call's task."""
+    """Set the caller for the current call's task."""
     _caller.set(identity)
 
 
-def passed_by() -> str | None:
-    """Where the replica is that passes the call on, as a jurisdiction path, empty if it declares
-    none; None if nobody passes it on. All bytes of the answer go through there.
+def forwarder_jurisdiction() -> str | None:
+    """Return the jurisdiction of the replica that forwarded this call, or None for a direct call.
+
+    It is empty if the replica declares no jurisdiction. The whole response passes through there.
     """
-    return _passed_by.get()
+    return _forwarder_jurisdiction.get()
 
 
-def set_passed_by(place: str) -> None:
-    """Bind the place of the replica that passes this call on."""
-    _passed_by.set(place)
+def set_forwarder_jurisdiction(jurisdiction: str) -> None:
+    """Set the jurisdiction of the replica that forwarded this call."""
+    _forwarder_jurisdiction.set(jurisdiction)
 
 
 def clock_ahead_ms() -> int | None:
-    """By how much the caller's clock was ahead of ours when the call came; None if it said nothing.
+    """Return how far the caller's clock was ahead of this one, or None if it sent no time.
 
-    The way that the call took counts as the caller being behind.
+    Network delay makes the caller's clock appear to be behind.
     """
     return _ahead_ms.get()
 
 
 def set_clock_ahead_ms(ahead_ms: int) -> None:
-    """Bind the difference of the clocks for the rest of this call's task."""
+    """Set the clock difference for the current call's task."""
     _ahead_ms.set(ahead_ms)
 
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """A call from its arrival to its end.
+    """The state of one call on the server.
 
-    `peer` holds the connection; `identity` is who the call is for: the peer itself unless a replica
-    of the federation forwards. `request` is None where requests are streamed. `cut` is why the call
-    is being ended from outside its handler.
+    `peer` is the identity on the connection. `identity` is the original caller, which differs from
+    `peer` only when a replica forwards the call. `request` is None for client streams.
+    `abort_error` is set when the server ends the call from outside its handler.
     """
 
     method: str
@@ -71,5 +72,5 @@ class Call:
     arrived: Now
     peer: Identity = ANONYMOUS
     identity: Identity = ANONYMOUS
-    cut: IntertieError | None = None
+    abort_error: IntertieError | None = None
     task: "asyncio.Task[Any] | None" = field(default=None, repr=False)

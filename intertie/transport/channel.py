@@ -1,7 +1,7 @@
-"""One grpc.aio channel: mutual TLS, keepalive, quick reconnection, the server's identity.
+"""Open a grpc.aio channel with mutual TLS, keepalive and fast reconnection.
 
-Stock gRPC in Python verifies host names only, so the name that is verified is the one derived from
-the server's SPIFFE ID, not the address that is dialled.
+gRPC for Python can verify only host names. The channel therefore verifies a DNS name derived from
+the server's SPIFFE ID, not the address that it connects to.
 """
 
 from dataclasses import dataclass
@@ -12,13 +12,13 @@ from intertie.ports import Clock
 from intertie.transport.client import DEFAULT_DEADLINE_S, ClientDefaults
 from intertie.transport.proxy import proxy_for
 
-MAX_ANSWER_BYTES = 64 << 20
-"""Pages are far smaller; but one task tells up to 32 runs, each with the list of its outputs."""
+MAX_RESPONSE_BYTES = 64 << 20
+"""Large enough for a task with 32 runs, each with its list of outputs."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChannelOptions:
-    """Bounds and timings of a channel."""
+    """Size limits and timeouts of a channel."""
 
     max_message_bytes: int = 4 * 1024 * 1024
     keepalive_ms: int = 3000
@@ -36,20 +36,20 @@ def open_channel(
     clock: Clock,
     options: ChannelOptions = ChannelOptions(),
 ) -> grpc.aio.Channel:
-    """Open a channel to `target` that accepts only a server with the DNS name `server_name`.
+    """Open a channel that accepts only a server with the DNS name `server_name`.
 
     Args:
-        target: `host:port`, or any name that gRPC resolves.
-        server_name: `SpiffeId.dns_name` of the server, or `federation_dns_name` for any replica.
-        credentials: from `transport.credentials`.
-        clock: told to the server with each call.
-        options: bounds and timings.
+        target: `host:port`, or any name that gRPC can resolve.
+        server_name: The server's `SpiffeId.dns_name`, or `federation_dns_name` for any replica.
+        credentials: From `intertie.transport.credentials`.
+        clock: Its time is sent with each call, to detect clock skew.
+        options: Size limits and timeouts.
     """
     proxy = proxy_for(target)
     arguments: list[tuple[str, str | int]] = [
         ("grpc.http_proxy", proxy.url) if proxy else ("grpc.enable_http_proxy", 0),
         ("grpc.ssl_target_name_override", server_name),
-        ("grpc.max_receive_message_length", MAX_ANSWER_BYTES),
+        ("grpc.max_receive_message_length", MAX_RESPONSE_BYTES),
         ("grpc.max_send_message_length", options.max_message_bytes),
         ("grpc.keepalive_time_ms", options.keepalive_ms),
         ("grpc.keepalive_timeout_ms", options.keepalive_timeout_ms),
@@ -57,8 +57,8 @@ def open_channel(
         ("grpc.http2.max_pings_without_data", 0),
         ("grpc.initial_reconnect_backoff_ms", options.first_backoff_ms),
         ("grpc.max_reconnect_backoff_ms", options.max_backoff_ms),
-        # The core's name says backoff; it is how long one attempt to connect may take. Too short,
-        # and a handshake over a slow link never ends.
+        # Despite its name, this option is the connect timeout. If it is too short, a handshake over
+        # a slow network never completes.
         ("grpc.min_reconnect_backoff_ms", options.connect_timeout_ms),
         # Channels of the same target must not share a connection made with an old certificate.
         ("grpc.use_local_subchannel_pool", 1),

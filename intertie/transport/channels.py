@@ -1,9 +1,9 @@
-"""Channels that outlive certificates: built again when the identity rotates, old ones closed.
+"""A cache of channels that are rebuilt when the client certificate rotates.
 
-gRPC has no reload on the client's side, and an expired client goes on working on an open connection
-until the server cuts it. The directory is checked every `LOOK_S` seconds, and new calls use the new
-certificate. A replaced channel stays open until its certificate has expired: closing it would raise
-CancelledError in its callers, whereas the server ends their streams with a retryable error.
+gRPC cannot reload a client certificate. The identity directory is checked every `POLL_S` seconds,
+and new calls use the new certificate. A replaced channel stays open until its certificate has
+expired: closing it would raise CancelledError in its callers, whereas the server ends their streams
+with a retryable error.
 """
 
 import asyncio
@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import grpc.aio
 
-from intertie.enrollment.expiry import ended
+from intertie.enrollment.expiry import expiry_error
 from intertie.errors import IntertieError, Reason
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.profile import MAX_SKEW_MS
 from intertie.ports import Clock
 from intertie.telemetry.logs import logger
-from intertie.telemetry.metrics import CERTIFICATE_END, CHANNELS_REBUILT
+from intertie.telemetry.metrics import CERTIFICATE_EXPIRY, CHANNELS_REBUILT
 from intertie.transport.channel import ChannelOptions, open_channel
 from intertie.transport.credentials import channel_credentials
 from intertie.transport.rpc_errors import error_from_rpc
@@ -28,7 +28,7 @@ from intertie.transport.rpc_errors import error_from_rpc
 if TYPE_CHECKING:  # clients do not load prometheus_client
     from intertie.telemetry.registry import Metrics
 
-LOOK_S = 10.0
+POLL_S = 10.0
 
 
 Stub = TypeVar("Stub")
@@ -43,13 +43,13 @@ class _Open:
 
 
 class Channels:
-    """The channels of one identity, by target and server name. For one event loop.
+    """The channels of one identity, by target and server name. Use it from one event loop.
 
     Args:
-        identity: our own identity; whoever renews it writes into the directory.
-        clock: told to servers with each call.
-        metrics: where rebuilding is counted; clients have none.
-        options: bounds and timings of the channels.
+        identity: The client's identity directory.
+        clock: Its time is sent with each call.
+        metrics: Counts rebuilt channels. The SDK passes None.
+        options: Size limits and timeouts of the channels.
     """
 
     def __init__(
@@ -65,31 +65,31 @@ class Channels:
         self._metrics = metrics
         self._options = options
         self._credentials = identity.current
-        self._tell_end()
+        self._export_expiry()
         self._open: dict[tuple[str, str], _Open] = {}
         self._replaced: dict[grpc.aio.Channel, int] = {}
         """When to close each replaced channel, in UTC milliseconds."""
-        self._looking: asyncio.Task[None] | None = None
+        self._poller: asyncio.Task[None] | None = None
 
-    def start(self, look_s: float = LOOK_S) -> None:
-        """Begin to look for rotations, on the running loop."""
-        assert self._looking is None, "started once"
-        self._looking = asyncio.create_task(self._look(look_s))
+    def start(self, poll_s: float = POLL_S) -> None:
+        """Start checking for rotated certificates in the background."""
+        assert self._poller is None, "already started"
+        self._poller = asyncio.create_task(self._poll(poll_s))
 
     def get(self, target: str, server_name: str) -> grpc.aio.Channel:
-        """The current channel; ask again for each call or stream rather than keeping it."""
+        """Return the current channel. Call this for each RPC instead of keeping the result."""
         return self._entry(target, server_name).channel
 
-    def stub(self, target: str, server_name: str, make: Callable[..., Stub]) -> Stub:
-        """A generated stub (`TaskServiceStub`) on the current channel, made once per channel."""
+    def stub(self, target: str, server_name: str, stub_class: Callable[..., Stub]) -> Stub:
+        """Return a cached stub, such as `TaskServiceStub`, on the current channel."""
         entry = self._entry(target, server_name)
-        stub = entry.stubs.get(make)
+        stub = entry.stubs.get(stub_class)
         if stub is None:
-            stub = entry.stubs[make] = make(entry.channel)
+            stub = entry.stubs[stub_class] = stub_class(entry.channel)
         return cast(Stub, stub)
 
-    def told(self, failure: grpc.aio.AioRpcError) -> IntertieError:
-        """The error of a failed call; that our certificate has ended, if that may be why."""
+    def convert_error(self, failure: grpc.aio.AioRpcError) -> IntertieError:
+        """Convert a failed call's error. Report an expired local certificate if that is the cause."""
         problem = error_from_rpc(failure, [target for target, _ in self._open])
         if problem.reason not in (
             Reason.UNREACHABLE,
@@ -98,21 +98,21 @@ class Channels:
         ):
             return problem
         self._refresh_if_expired()
-        return ended(self._identity, self._clock.now()) or problem
+        return expiry_error(self._identity, self._clock.now()) or problem
 
     def refresh(self) -> bool:
-        """Replace all channels if the identity was rotated; True if so.
+        """Replace all channels if the certificate was rotated, and return whether it was.
 
         Raises:
-            IntertieError: CONFIG_INVALID if the files are unusable; the old channels stay.
+            IntertieError: CONFIG_INVALID if the files are invalid. The old channels stay in use.
         """
         self._identity.refresh()
         if self._identity.current is self._credentials:
             return False
-        # The server's clock may be behind ours.
+        # The server's clock may be behind this one.
         close_ms = self._credentials.identity.not_after_ms + MAX_SKEW_MS
         self._credentials = self._identity.current
-        self._tell_end()
+        self._export_expiry()
         replaced, self._open = self._open, {}
         for entry in replaced.values():
             if self._metrics is not None:
@@ -121,19 +121,19 @@ class Channels:
         return True
 
     async def close(self) -> None:
-        """Close everything now."""
-        if self._looking is not None:
-            self._looking.cancel()
-            await asyncio.gather(self._looking, return_exceptions=True)
+        """Close all channels."""
+        if self._poller is not None:
+            self._poller.cancel()
+            await asyncio.gather(self._poller, return_exceptions=True)
         channels = [*self._replaced, *(entry.channel for entry in self._open.values())]
         self._replaced.clear()
         self._open.clear()
         await asyncio.gather(*(channel.close() for channel in channels))
 
-    def _tell_end(self) -> None:
+    def _export_expiry(self) -> None:
         end_s = self._credentials.identity.not_after_ms / 1000
         if self._metrics is not None:
-            self._metrics.gauge(CERTIFICATE_END).set(end_s)
+            self._metrics.gauge(CERTIFICATE_EXPIRY).set(end_s)
 
     def _refresh_if_expired(self) -> None:
         """Pick up a renewal that happened since the last periodic check."""
@@ -156,9 +156,9 @@ class Channels:
             entry = self._open[key] = _Open(channel)
         return entry
 
-    async def _look(self, look_s: float) -> None:
+    async def _poll(self, poll_s: float) -> None:
         while True:
-            await asyncio.sleep(look_s)
+            await asyncio.sleep(poll_s)
             for channel, close_ms in tuple(self._replaced.items()):
                 if self._clock.now().utc_ms >= close_ms:
                     await channel.close()
@@ -166,4 +166,4 @@ class Channels:
             try:
                 self.refresh()
             except IntertieError as problem:
-                _log.warning("identity not rotated", problem=str(problem))
+                _log.warning("failed to reload the identity", problem=str(problem))

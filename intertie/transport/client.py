@@ -1,8 +1,7 @@
-"""What every client call gets: a deadline and our clock, so that skew is named early.
+"""Defaults for client calls: a deadline, and the client's time for detecting clock skew.
 
-Only unary calls are intercepted: grpc.aio puts a queue of its own into intercepted streams, which
-breaks backpressure. Whoever opens a stream passes `clock_metadata`. Must not retry: callers decide,
-and only UNAVAILABLE is ever retried.
+Only unary calls are intercepted, because grpc.aio adds a queue to intercepted streams, which breaks
+backpressure. Streams pass `clock_metadata` explicitly. Retries are up to the caller.
 """
 
 from collections.abc import Callable
@@ -13,7 +12,7 @@ import grpc.aio
 from intertie.ports import Clock
 from intertie.transport.layers.identity import CLOCK_KEY
 
-if TYPE_CHECKING:  # generic in the stubs only, and there not a ClientInterceptor
+if TYPE_CHECKING:  # only the type stubs make it generic, and they omit the base class
 
     class _Interceptor(
         grpc.aio.UnaryUnaryClientInterceptor[Any, Any], grpc.aio.ClientInterceptor
@@ -25,12 +24,12 @@ DEFAULT_DEADLINE_S = 20.0
 
 
 def clock_metadata(clock: Clock) -> tuple[tuple[str, str], ...]:
-    """Metadata for opening a stream: what our clock shows."""
+    """Return the metadata that carries the client's time, for opening a stream."""
     return ((CLOCK_KEY, str(clock.now().utc_ms)),)
 
 
 class ClientDefaults(_Interceptor):
-    """Sets a deadline where the caller set none, and tells our clock."""
+    """Adds a default deadline and the client's time to unary calls."""
 
     def __init__(self, clock: Clock, deadline_s: float = DEFAULT_DEADLINE_S) -> None:
         self._clock = clock
@@ -44,7 +43,7 @@ class ClientDefaults(_Interceptor):
         client_call_details: grpc.aio.ClientCallDetails,
         request: object,
     ) -> Any:  # noqa: ANN401 - the call object or the response, as grpc.aio has it
-        """Complete the details and go on."""
+        """Add the defaults and make the call."""
         details = client_call_details
         metadata = details.metadata or grpc.aio.Metadata()
         metadata.add(CLOCK_KEY, str(self._clock.now().utc_ms))
@@ -55,13 +54,13 @@ class ClientDefaults(_Interceptor):
             details.credentials,
             details.wait_for_ready,
         )
-        # The stubs say a call object; grpc.aio gives a coroutine that returns one.
+        # The type stubs declare a call object, but grpc.aio returns a coroutine.
         try:
             return await continuation(completed, request)
         except grpc.aio.UsageError as closed:
-            # Not a mistake of the caller: channels are closed under it when an identity is renewed
-            # or a peer leaves. And grpc.aio raises anything but an AioRpcError once more when the
-            # call is collected.
+            # The channel was closed concurrently, after a certificate rotation or a peer's removal.
+            # Convert the error, because grpc.aio raises anything other than AioRpcError again when
+            # the call is garbage-collected.
             raise grpc.aio.AioRpcError(
                 grpc.StatusCode.UNAVAILABLE,
                 grpc.aio.Metadata(),

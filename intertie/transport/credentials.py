@@ -1,7 +1,7 @@
-"""TLS credentials of servers and channels, made from an identity directory.
+"""gRPC TLS credentials for servers and channels, built from an identity directory.
 
-Servers follow a rotation by themselves: gRPC asks at each handshake. Channels cannot, so `channels`
-builds new ones.
+A server picks up a rotated certificate at the next handshake. A channel cannot, so `channels`
+creates new ones.
 """
 
 from typing import TYPE_CHECKING
@@ -11,7 +11,7 @@ import grpc
 from intertie.errors import IntertieError
 from intertie.pki.load import Credentials, IdentityDirectory
 from intertie.telemetry.logs import logger
-from intertie.telemetry.metrics import CERTIFICATE_END, CERTIFICATE_ROTATIONS
+from intertie.telemetry.metrics import CERTIFICATE_EXPIRY, CERTIFICATE_ROTATIONS
 
 if TYPE_CHECKING:  # clients do not load prometheus_client
     from intertie.telemetry.registry import Metrics
@@ -22,30 +22,29 @@ _log = logger(__name__)
 def server_credentials(
     identity: IdentityDirectory, metrics: "Metrics", *, anonymous: bool = False
 ) -> grpc.ServerCredentials:
-    """Mutual TLS with the leaf of `identity`, taken again when its files change.
+    """Return server credentials that reload the certificate when its files change.
 
     Args:
-        identity: our own identity.
-        metrics: where rotations are counted.
-        anonymous: ask for no client certificate, for peers that join; the table admits those to
-            joining only.
+        identity: The server's identity directory.
+        metrics: Counts certificate rotations.
+        anonymous: Do not request a client certificate. Used for the join port.
     """
     offered = identity.current
-    metrics.gauge(CERTIFICATE_END).set(offered.identity.not_after_ms / 1000)
+    metrics.gauge(CERTIFICATE_EXPIRY).set(offered.identity.not_after_ms / 1000)
 
     def fetch() -> grpc.ServerCertificateConfiguration | None:
-        # gRPC calls this in a handshake, from a thread of its own; None keeps what it has.
+        # gRPC calls this from its own thread at each handshake. None means unchanged.
         nonlocal offered
         try:
             identity.refresh()
         except IntertieError as problem:
             metrics.counter(CERTIFICATE_ROTATIONS, "failed").inc()
-            _log.warning("certificate not rotated", problem=str(problem))
+            _log.warning("failed to reload the certificate", problem=str(problem))
         if identity.current is offered:
             return None
         offered = identity.current
         metrics.counter(CERTIFICATE_ROTATIONS, "ok").inc()
-        metrics.gauge(CERTIFICATE_END).set(offered.identity.not_after_ms / 1000)
+        metrics.gauge(CERTIFICATE_EXPIRY).set(offered.identity.not_after_ms / 1000)
         return _configuration(offered, anonymous=anonymous)
 
     return grpc.dynamic_ssl_server_credentials(
@@ -56,11 +55,11 @@ def server_credentials(
 
 
 def channel_credentials(credentials: Credentials, server_name: str = "") -> grpc.ChannelCredentials:
-    """Mutual TLS as a client, with exactly one trust anchor.
+    """Return client credentials for mutual TLS, with exactly one trust anchor.
 
     Args:
-        credentials: the client's identity.
-        server_name: the name to verify. The scheduler of the client's own region is verified
+        credentials: The client's identity.
+        server_name: The name to verify. The scheduler of the client's own region is verified
             against that region's CA, any other server against the federation root.
     """
     own = credentials.identity.spiffe_id
@@ -73,7 +72,7 @@ def channel_credentials(credentials: Credentials, server_name: str = "") -> grpc
 
 
 def anonymous_credentials(trust_pem: bytes) -> grpc.ChannelCredentials:
-    """TLS that verifies the server only: for joining, with a root checked against the token."""
+    """Return credentials without a client certificate, for joining with a pinned root."""
     return grpc.ssl_channel_credentials(root_certificates=trust_pem)
 
 
@@ -81,7 +80,7 @@ def _configuration(
     credentials: Credentials, *, anonymous: bool
 ) -> grpc.ServerCertificateConfiguration:
     chain_pem = credentials.cert_pem
-    if anonymous:  # whoever joins has no root yet, only the hash of its key
+    if anonymous:  # a joining client has only the root's pin, so send the root
         is_region = credentials.identity.region is not None
         chain_pem += credentials.region_trust_pem if is_region else credentials.trust_pem
     client_roots = credentials.trust_pem + credentials.region_trust_pem

@@ -1,7 +1,7 @@
-"""The authorization table: which roles may call which method. Data only.
+"""The authorization table: the roles that may call each method.
 
-A method without a row is refused when a server is built, and a test walks all service descriptors.
-What a role may touch of a resource (its own project, its own region) is in `layers.authorization`.
+A server refuses to register a method that is missing here. Access to individual projects and
+regions is checked in `layers.authorization`.
 """
 
 from collections.abc import Mapping
@@ -18,7 +18,7 @@ _LOG_READERS = frozenset(
 )
 _CERTIFIED = frozenset(Role) - {Role.ANONYMOUS}
 _JOINING = frozenset({Role.ANONYMOUS})
-"""Peers without a certificate, on a port for joining: the token in the request lets them in."""
+"""Peers without a certificate, on a join port. The token in the request authenticates them."""
 
 _FEDERATION = "/intertie.api.federation.v1."
 _REGIONAL = "/intertie.api.regional.v1."

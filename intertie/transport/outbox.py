@@ -1,8 +1,7 @@
-"""What waits to be written into one stream: bounded, batched, closed once.
+"""A bounded queue of messages for one outgoing stream, read in batches.
 
-A peer that does not read must cost a bounded amount of memory: an outbox that is full is closed,
-its stream ends, and the peer attaches again; digests and re-sends repair what was lost. Must not
-know what the messages say.
+If the peer stops reading, the outbox fills up and closes, which ends the stream. The peer then
+reconnects and recovers the lost messages through resends and run inventories.
 """
 
 import asyncio
@@ -17,58 +16,59 @@ from intertie.errors import IntertieError, Reason, error
 M = TypeVar("M", bound=Message)
 
 MAX_BATCH_BYTES = 1 << 20
-"""A batch ends with the message that passes this; none on a link is much above 2 MiB itself."""
+"""A batch ends with the message that exceeds this size. Session messages are at most about 2 MiB.
+"""
 
 
-def fitting(messages: Iterable[M]) -> list[M]:
-    """The first of them, as many as make one batch or page; no further one is taken."""
-    taken: list[M] = []
+def take_batch(messages: Iterable[M]) -> list[M]:
+    """Take messages until they reach `MAX_BATCH_BYTES`. The rest of the iterable is not consumed."""
+    batch: list[M] = []
     size = 0
     for message in messages:
-        taken.append(message)
+        batch.append(message)
         size += message.ByteSize()
         if size >= MAX_BATCH_BYTES:
             break
-    return taken
+    return batch
 
 
 class Outbox(Generic[M]):
-    """Messages to one peer. For one event loop.
+    """Messages waiting to be sent to one peer. Use it from one event loop.
 
     Args:
-        most: messages that may wait.
-        batch: most messages in one batch.
+        capacity: Maximum queued messages.
+        batch: Maximum messages per batch.
     """
 
-    def __init__(self, most: int = 20_000, batch: int = 256) -> None:
-        self._most = most
+    def __init__(self, capacity: int = 20_000, batch: int = 256) -> None:
+        self._capacity = capacity
         self._batch = batch
         self._waiting: deque[M] = deque()
         self._wake = asyncio.Event()
         self._idle = asyncio.Event()
         self._idle.set()
         self._closed = False
-        self.fault: IntertieError | None = None
+        self.error: IntertieError | None = None
 
     @property
     def is_closed(self) -> bool:
-        """Whether the stream is to end."""
+        """Whether the outbox is closed."""
         return self._closed
 
     async def flushed(self) -> None:
-        """Return when the stream has sent all that was queued, or has ended."""
+        """Wait until all queued messages are sent, or the outbox is closed."""
         await self._idle.wait()
 
     def put(self, message: M) -> None:
-        """Queue a message; dropped if the outbox is closed, which it becomes when it is full."""
+        """Queue a message. It is dropped if the outbox is closed; a full outbox closes itself."""
         if self._closed:
             return
-        if len(self._waiting) >= self._most:
+        if len(self._waiting) >= self._capacity:
             self.close(
                 error(
                     Reason.RATE_LIMITED,
-                    f"The peer left {self._most} messages unread.",
-                    remedy="Attach again.",
+                    f"The peer left {self._capacity} messages unread.",
+                    remedy="Reconnect.",
                     retry_after_ms=1_000,
                 )
             )
@@ -77,19 +77,19 @@ class Outbox(Generic[M]):
         self._idle.clear()
         self._wake.set()
 
-    def close(self, fault: IntertieError | None = None) -> None:
-        """End the stream once what waits is taken; with a fault, at once. The first call counts."""
+    def close(self, exc: IntertieError | None = None) -> None:
+        """End the stream after the queued messages, or immediately with `exc`. Idempotent."""
         if self._closed:
             return
         self._closed = True
-        if fault is not None:
-            self.fault = fault
+        if exc is not None:
+            self.error = exc
             self._waiting.clear()
         self._wake.set()
         self._idle.set()
 
     async def batches(self) -> AsyncIterator[list[M]]:
-        """Batches in order, until the outbox is closed and empty."""
+        """Yield batches in order, until the outbox is closed and empty."""
         while True:
             while self._waiting:
                 yield self._take()
@@ -100,5 +100,5 @@ class Outbox(Generic[M]):
             await self._wake.wait()
 
     def _take(self) -> list[M]:
-        most = min(len(self._waiting), self._batch)
-        return fitting(self._waiting.popleft() for _ in range(most))
+        count = min(len(self._waiting), self._batch)
+        return take_batch(self._waiting.popleft() for _ in range(count))

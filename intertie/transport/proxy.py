@@ -36,11 +36,11 @@ class Proxy:
 
     @property
     def url(self) -> str:
-        """The URL with the password. Never show it."""
+        """The URL, including the password. Never log it."""
         return f"http://{self.userinfo}{'@' if self.userinfo else ''}{self.address}"
 
     def unreachable(self, target: str, cause: str) -> IntertieError:
-        """The error for a connection that failed through this proxy."""
+        """Return the error for a connection that failed through this proxy."""
         return error(
             Reason.UNREACHABLE,
             f"Cannot reach {target} through the proxy {self.address} ({self.variable}): {cause}.",
@@ -49,7 +49,7 @@ class Proxy:
 
 
 def proxy_for(target: str) -> Proxy | None:
-    """The proxy for `host:port` or a gRPC target name; None for a direct connection.
+    """Return the proxy for `host:port` or a gRPC target, or None for a direct connection.
 
     Raises:
         IntertieError: CONFIG_INVALID if the variable that applies is not an http:// URL.

@@ -1,11 +1,8 @@
-"""grpc.aio.AioRpcError -> IntertieError, for the SDK and for peers.
+"""Convert grpc.aio errors into IntertieError, for the SDK and for services.
 
-Without a reason of ours the code decides, and what TLS says in its own words becomes a remedy.
-
-A server may end a call while its client is still writing: the write fails, and grpc.aio then puts
-INTERNAL ("Internal error from Core") in the place of the status that the server sent, for good
-(`_write` in grpc/aio/_call.py, grpcio 1.82). So the refusal of an upload and the reason why a link
-was cut are lost whenever a message was on its way, unless the call goes through `told_why`.
+If a server ends a call while the client is still writing, the write fails. grpc.aio then overwrites
+the server's status with INTERNAL ("Internal error from Core"; see `_write` in grpc/aio/_call.py,
+grpcio 1.82). Wrap client-streaming calls in `preserve_status` to keep the real error.
 """
 
 from collections.abc import Iterable
@@ -24,21 +21,21 @@ C = TypeVar("C")
 Pairs = Iterable[tuple[str, str | bytes]]
 _CAUSES = {
     "connection refused": "connection refused",
-    "dns resolution failed": "there is no such host",
-    "name or service not known": "there is no such host",
-    "no route to host": "no route to it",
+    "dns resolution failed": "unknown host",
+    "name or service not known": "unknown host",
+    "no route to host": "no route to host",
     "network is unreachable": "the network is unreachable",
     "timed out": "it timed out",
     "failed to connect": "no connection",
 }
-"""What gRPC says in many words."""
-_TLS_WORDS = ("CERTIFICATE_VERIFY_FAILED", "Hostname Verification", "handshake", "SSL", "TLS")
+"""Short descriptions for substrings of gRPC's long connection errors."""
+_TLS_MARKERS = ("CERTIFICATE_VERIFY_FAILED", "Hostname Verification", "handshake", "SSL", "TLS")
 
 
 def error_from_rpc(failure: grpc.aio.AioRpcError, targets: Iterable[str] = ()) -> IntertieError:
-    """The error that a failed call tells. Raise it `from` the failure.
+    """Convert a failed call's error. Raise the result `from` the failure.
 
-    A connection error names the proxy, if one of the dialled `targets` has one.
+    A connection error names the proxy, if one of the `targets` uses one.
     """
     status = _status(failure)
     if status is not None:
@@ -47,15 +44,15 @@ def error_from_rpc(failure: grpc.aio.AioRpcError, targets: Iterable[str] = ()) -
     if _is_too_large(failure.code(), text):
         return error(Reason.TOO_LARGE, text, remedy="Send smaller messages.")
     status = status_pb2.Status(code=failure.code().value[0], message=text)
-    told = error_of(status)
-    for target in targets if told.reason is Reason.UNREACHABLE else ():
+    converted = error_of(status)
+    for target in targets if converted.reason is Reason.UNREACHABLE else ():
         if proxy := proxy_for(target):
             return proxy.unreachable(target, text.rpartition("last error: ")[2])
-    return error(told.reason, text, remedy=_remedy(told.reason, text))
+    return error(converted.reason, text, remedy=_remedy(converted.reason, text))
 
 
 def _status(failure: grpc.aio.AioRpcError) -> status_pb2.Status | None:
-    # The stubs say mapping; grpc.aio gives pairs.
+    # The type stubs declare a mapping, but grpc.aio returns pairs.
     for key, value in cast(Pairs, failure.trailing_metadata() or ()):
         if key == DETAILS_KEY and isinstance(value, bytes):
             try:
@@ -72,30 +69,29 @@ def _is_too_large(code: grpc.StatusCode, text: str) -> bool:
 def _remedy(reason: Reason, text: str) -> str:
     if reason is not Reason.UNREACHABLE:
         return ""
-    if any(word in text for word in _TLS_WORDS):
+    if any(marker in text for marker in _TLS_MARKERS):
         return "Check that both certificates are valid now and come from the same federation."
-    return "Check the address and that the server runs."
+    return "Check the address and that the server is running."
 
 
-def unanswered(problem: IntertieError, target: str) -> IntertieError:
-    """The same in a few words, if nothing answered at an address; what TLS says stays whole."""
+def shorten_connection_error(problem: IntertieError, target: str) -> IntertieError:
+    """Shorten the message of a connection error. TLS and proxy errors are left unchanged."""
     text = problem.message.lower()
-    is_whole = any(word in problem.message for word in _TLS_WORDS)
-    if problem.reason is not Reason.UNREACHABLE or is_whole or proxy_for(target):
+    is_tls_error = any(marker in problem.message for marker in _TLS_MARKERS)
+    if problem.reason is not Reason.UNREACHABLE or is_tls_error or proxy_for(target):
         return problem
-    for words, cause in _CAUSES.items():
-        if words in text:
+    for fragment, cause in _CAUSES.items():
+        if fragment in text:
             return error(
                 Reason.UNREACHABLE,
-                f"Nothing answers at {target}: {cause}.",
-                remedy="Check the address and that the server runs; a context names both"
-                " (intertie context list).",
+                f"Cannot reach {target}: {cause}.",
+                remedy="Check the address (intertie context list) and that the server is running.",
             )
     return problem
 
 
-class _Core:
-    """What a call of grpc.aio is made of, but for the part that overwrites its status."""
+class _StatusPreservingCall:
+    """Wraps grpc.aio's internal call object so that its status is never overwritten."""
 
     __slots__ = ("_core",)
 
@@ -113,20 +109,20 @@ class _Core:
             raise
 
     def set_internal_error(self, text: str) -> None:
-        """The status that the server sent stands."""
+        """Do nothing, to keep the server's status."""
 
 
-def told_why(call: C) -> C:
-    """The call, which sends a stream and whose status is what the server said in any case."""
+def preserve_status(call: C) -> C:
+    """Patch a client-streaming call to keep the server's status after a failed write."""
     inside: Any = call
-    inside._cython_call = _Core(inside._cython_call)  # noqa: SLF001 - there is no public way
+    inside._cython_call = _StatusPreservingCall(inside._cython_call)  # noqa: SLF001 - there is no public way
     return call
 
 
 async def error_of_call(call: Any) -> IntertieError | None:  # noqa: ANN401 - of any kind
-    """The error that a call which has ended told; None if it ended well."""
+    """Wait for a call to finish. Return its error, or None if it succeeded."""
     code = await call.code()
     if code is grpc.StatusCode.OK:
         return None
-    begin, end = await call.initial_metadata(), await call.trailing_metadata()
-    return error_from_rpc(grpc.aio.AioRpcError(code, begin, end, await call.details()))
+    initial, trailing = await call.initial_metadata(), await call.trailing_metadata()
+    return error_from_rpc(grpc.aio.AioRpcError(code, initial, trailing, await call.details()))

@@ -1,8 +1,8 @@
-"""A grpc.aio server as every process of Intertie runs it.
+"""The gRPC server that all services use.
 
-Mutual TLS with rotation, the layers around every handler, health and reflection, bounds on
-everything. Services are added with the generated `add_XServicer_to_server(servicer, server)`.
-Must not be started in a process that forks afterwards.
+It provides mutual TLS with certificate rotation, the middleware layers, health checks and
+reflection. Add services with the generated `add_XServicer_to_server(servicer, server)`. Do not fork
+the process after starting it.
 """
 
 import errno
@@ -15,23 +15,23 @@ import grpc.aio
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
-from intertie.audit.trail import Trail
+from intertie.audit.trail import AuditTrail
 from intertie.errors import IntertieError, Reason, error
 from intertie.pki.check import PeerCheck
-from intertie.pki.clock_trust import Agreement
+from intertie.pki.clock_trust import ClockTrust
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.spiffe import Role
 from intertie.ports import Clock, IdSource
 from intertie.telemetry.registry import Metrics
-from intertie.transport.channel import MAX_ANSWER_BYTES
+from intertie.transport.channel import MAX_RESPONSE_BYTES
 from intertie.transport.credentials import server_credentials
 from intertie.transport.layers.authorization import AuthorizationLayer
 from intertie.transport.layers.chain import Chain, Handler
-from intertie.transport.layers.errors import Faults
+from intertie.transport.layers.errors import ErrorMapper
 from intertie.transport.layers.identity import IdentityLayer
 from intertie.transport.layers.logging import LoggingLayer
 from intertie.transport.layers.metrics import MetricsLayer
-from intertie.transport.layers.rate_limit import BoundsLayer, Limits
+from intertie.transport.layers.rate_limit import Limits, RateLimitLayer
 from intertie.transport.layers.streams import OpenStreams
 from intertie.transport.methods import METHODS
 
@@ -41,9 +41,10 @@ MAX_CONNECTION_AGE_MS = 7 * 24 * 3_600_000
 
 @dataclass(frozen=True, slots=True)
 class ServerOptions:
-    """Bounds and timings of a server; the defaults are those of the documentation.
+    """Size limits and timeouts of a server.
 
-    `max_connection_age_ms` None means half the life of our own certificate, at most 7 days.
+    `max_connection_age_ms` defaults to half the lifetime of the server's certificate, at most 7
+    days.
     """
 
     max_message_bytes: int = 4 * 1024 * 1024
@@ -58,18 +59,18 @@ class ServerOptions:
 
 
 class Server:
-    """One server with one identity, listening on one or more ports.
+    """A gRPC server with one identity and one or more ports.
 
     Args:
-        identity: our own identity.
-        check: the check of peers; its ban list cuts open streams.
-        clock: for certificates, deadlines and bounds.
-        ids: for ids of unexpected faults.
-        metrics: where calls are counted.
-        methods: the authorization table.
-        options: bounds and timings.
-        home_region: the region whose server this is; None for the federation's.
-        trail: the audit log's, which the caller starts and stops; None if there is none.
+        identity: The server's identity directory.
+        check: Validates peer certificates. Its ban list also aborts open streams.
+        clock: The time source.
+        ids: Generates error IDs.
+        metrics: Receives the RPC metrics.
+        methods: The authorization table.
+        options: Size limits and timeouts.
+        home_region: The region that this server belongs to, or None for the federation.
+        trail: The audit trail, if any. The caller starts and stops it.
     """
 
     def __init__(
@@ -83,24 +84,24 @@ class Server:
         methods: Mapping[str, frozenset[Role]] = METHODS,
         options: ServerOptions = ServerOptions(),
         home_region: str | None = None,
-        trail: Trail | None = None,
+        trail: AuditTrail | None = None,
     ) -> None:
         self._identity = identity
         self._metrics = metrics
         self._clock = clock
-        self.agreement = Agreement()
+        self.clock_trust = ClockTrust()
         self._server = grpc.aio.server(options=_channel_arguments(options, identity))
         self._authorization = AuthorizationLayer(methods, home_region=home_region)
         self.streams = OpenStreams(check, clock, metrics)
         self._chain = Chain(
             [
                 MetricsLayer(metrics, clock),
-                IdentityLayer(check, clock, self.agreement),
+                IdentityLayer(check, clock, self.clock_trust),
                 LoggingLayer(),
-                BoundsLayer(options.limits),
+                RateLimitLayer(options.limits),
                 self._authorization,
             ],
-            Faults(ids, metrics, trail),
+            ErrorMapper(ids, metrics, trail),
             self.streams,
             clock,
             options.default_deadline_s,
@@ -110,7 +111,7 @@ class Server:
         self._health = health.aio.HealthServicer()
 
     def add_registered_method_handlers(self, service: str, handlers: Mapping[str, Handler]) -> None:
-        """Add a service; generated code calls this. Asserts that the table has its methods."""
+        """Add a service. Generated code calls this. All methods must be in the table."""
         names = {name: f"/{service}/{name}" for name in handlers}
         self._authorization.require_rows(names.values())
         wrapped = {name: self._chain.wrap(names[name], handlers[name]) for name in handlers}
@@ -120,23 +121,23 @@ class Server:
         self._services.append(service)
 
     def add_generic_rpc_handlers(self, handlers: Sequence[grpc.GenericRpcHandler]) -> None:
-        """Ignored: generated code hands the same service over by name, see above."""
+        """Do nothing. Generated code also calls `add_registered_method_handlers`."""
 
     @property
     def identity(self) -> IdentityDirectory:
-        """Our own, as it is now."""
+        """The server's identity directory."""
         return self._identity
 
-    def clock_holds(self) -> bool:
-        """Whether a peer has confirmed our wall clock, so that things may end by it for good."""
-        return self.agreement.holds(self._clock.now())
+    def is_clock_trusted(self) -> bool:
+        """Return whether a peer has confirmed the wall clock. See `ClockTrust`."""
+        return self.clock_trust.is_trusted(self._clock.now())
 
     def listen(self, address: str, *, anonymous: bool = False) -> int:
-        """Bind `host:port` (port 0: the kernel chooses) and return the port.
+        """Bind an address and return the port.
 
         Args:
-            address: where to listen.
-            anonymous: admit peers without a certificate, for joining.
+            address: `host:port`. Port 0 picks a free port.
+            anonymous: Accept peers without a certificate, for joining.
 
         Raises:
             IntertieError: PORT_IN_USE, or CONFIG_INVALID for an address that cannot be bound.
@@ -148,7 +149,7 @@ class Server:
             raise _bind_error(address) from problem
 
     async def start(self) -> None:
-        """Add health and reflection and serve."""
+        """Add the health and reflection services, and start serving."""
         health_pb2_grpc.add_HealthServicer_to_server(self._health, self)
         reflection_pb2_grpc.add_ServerReflectionServicer_to_server(
             reflection.aio.ReflectionServicer((*self._services, reflection.SERVICE_NAME)), self
@@ -158,7 +159,7 @@ class Server:
         await self._server.start()
 
     async def set_serving(self, *, serving: bool) -> None:
-        """Tell health checks whether to send work here."""
+        """Set the status that health checks report."""
         status = health_pb2.HealthCheckResponse.ServingStatus.Value(
             "SERVING" if serving else "NOT_SERVING"
         )
@@ -166,13 +167,13 @@ class Server:
             await self._health.set(service, status)
 
     async def stop(self, grace_s: float) -> None:
-        """Refuse new calls, let open ones end for `grace_s`, then cancel them. Idempotent."""
+        """Reject new calls, and cancel running ones after `grace_s` seconds. Idempotent."""
         await self._health.enter_graceful_shutdown()
         await self._server.stop(grace_s)
         self.streams.stop()
 
     async def wait_for_termination(self) -> None:
-        """Return when the server has stopped."""
+        """Wait until the server has stopped."""
         await self._server.wait_for_termination()
 
 
@@ -184,9 +185,9 @@ def _channel_arguments(
     if age_ms is None:
         age_ms = (own.not_after_ms - own.not_before_ms) // 2
     return [
-        ("grpc.so_reuseport", 0),  # else two servers would share a port in silence
+        ("grpc.so_reuseport", 0),  # otherwise two servers could silently share a port
         ("grpc.max_receive_message_length", options.max_message_bytes),
-        ("grpc.max_send_message_length", MAX_ANSWER_BYTES),
+        ("grpc.max_send_message_length", MAX_RESPONSE_BYTES),
         ("grpc.max_concurrent_streams", options.max_concurrent_streams),
         ("grpc.keepalive_time_ms", options.keepalive_ms),
         ("grpc.keepalive_timeout_ms", options.keepalive_timeout_ms),
@@ -199,7 +200,7 @@ def _channel_arguments(
 
 
 def _bind_error(address: str) -> IntertieError:
-    # gRPC tells only that binding failed; the same bind by hand tells why.
+    # gRPC does not report why binding failed, so repeat the bind to find out.
     host, _, port = address.rpartition(":")
     host = host.strip("[]")
     try:
@@ -214,7 +215,7 @@ def _bind_error(address: str) -> IntertieError:
         if isinstance(problem, OSError) and problem.errno == errno.EADDRINUSE:
             return error(
                 Reason.PORT_IN_USE,
-                f"{address} is taken by another process.",
+                f"{address} is in use by another process.",
                 remedy="Stop it, or set another port.",
             )
         return error(
@@ -222,4 +223,4 @@ def _bind_error(address: str) -> IntertieError:
             f"Cannot listen on {address}: {problem}.",
             remedy="Set an address of this machine as host:port.",
         )
-    return error(Reason.PORT_IN_USE, f"{address} was taken a moment ago.", remedy="Start again.")
+    return error(Reason.PORT_IN_USE, f"{address} was in use a moment ago.", remedy="Start again.")

@@ -102,5 +102,5 @@ async def receiving(
         await asyncio.wait([receiver])
     if not receiver.cancelled():
         receiver.result()
-    if outbox.fault is not None:
-        raise outbox.fault
+    if outbox.error is not None:
+        raise outbox.error

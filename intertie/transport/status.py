@@ -1,7 +1,7 @@
-"""IntertieError <-> google.rpc.Status (AIP-193), without loss: an error reads the same everywhere.
+"""Convert between IntertieError and google.rpc.Status (AIP-193).
 
-The text is for people and ends with the remedy; programs read `ErrorInfo.reason`. The remedy also
-stands alone in ErrorInfo.metadata under `remedy`. Must not decide how an error is sent.
+The message is for people and ends with the remedy. Programs use `ErrorInfo.reason`. The remedy is
+also in `ErrorInfo.metadata["remedy"]`.
 """
 
 from collections.abc import Sequence
@@ -16,10 +16,10 @@ from intertie.errors import DOMAIN, FieldViolation, IntertieError, Reason, error
 DETAILS_KEY = "grpc-status-details-bin"
 
 REMEDY = "remedy"
-MOST_BYTES = 5_000
-"""Of a status: it travels as a header in base64, and gRPC loses headers of more than 8 KiB."""
-_MESSAGE, _TEXT = 1_500, 500
-"""Characters of the whole text, and of what is wrong with one field."""
+MAX_STATUS_BYTES = 5_000
+"""Maximum size of a status. It is sent as a base64 header, and gRPC drops headers over 8 KiB."""
+_MAX_MESSAGE, _MAX_TEXT = 1_500, 500
+"""Maximum characters of the message, and of one field violation."""
 _NUMBERS = {code.name: code.value[0] for code in StatusCode}
 _NAMES = {code.value[0]: code.name for code in StatusCode}
 
@@ -39,14 +39,16 @@ FALLBACK: dict[str, Reason] = {
     "DATA_LOSS": Reason.LOG_FORK,
     "UNAUTHENTICATED": Reason.UNAUTHENTICATED,
 }
-"""What a code means when the peer gave no reason of ours; anything else is INTERNAL."""
+"""The reason for each gRPC code, if the peer sent no known reason. Other codes map to INTERNAL."""
 
 
 def status_of(problem: IntertieError) -> status_pb2.Status:
-    """The status that tells an error; of very many faults or words only the first."""
-    fields = [FieldViolation(f.field[:_TEXT], f.description[:_TEXT]) for f in problem.fields]
+    """Convert an error to a status. Long texts and long lists of violations are truncated."""
+    fields = [
+        FieldViolation(f.field[:_MAX_TEXT], f.description[:_MAX_TEXT]) for f in problem.fields
+    ]
     status = _status(problem, fields)
-    while status.ByteSize() > MOST_BYTES and fields:
+    while status.ByteSize() > MAX_STATUS_BYTES and fields:
         fields = fields[: len(fields) // 2]
         status = _status(problem, fields)
     return status
@@ -67,14 +69,16 @@ def _status(problem: IntertieError, fields: Sequence[FieldViolation]) -> status_
         details.append(_quota(problem))
     if problem.retry_after_ms is not None:
         details.append(_retry(problem.retry_after_ms))
-    status = status_pb2.Status(code=_NUMBERS[problem.entry.code], message=str(problem)[:_MESSAGE])
+    status = status_pb2.Status(
+        code=_NUMBERS[problem.entry.code], message=str(problem)[:_MAX_MESSAGE]
+    )
     for detail in details:
         status.details.add().Pack(detail)
     return status
 
 
 def error_of(status: status_pb2.Status) -> IntertieError:
-    """The error that a status tells; a reason that we do not know falls back to its code's."""
+    """Convert a status to an error. An unknown reason falls back to one based on the code."""
     info = error_details_pb2.ErrorInfo()
     fields: list[FieldViolation] = []
     retry_after_ms: int | None = None
@@ -112,7 +116,7 @@ def _reason(
 
 
 def _unpack(detail: Any, into: Message) -> None:
-    # A peer that sends broken details still told its code and message.
+    # Ignore malformed details; the code and the message are still useful.
     try:
         detail.Unpack(into)
     except DecodeError:
@@ -131,7 +135,7 @@ def _precondition(problem: IntertieError) -> error_details_pb2.PreconditionFailu
     failure.violations.add(
         type=problem.reason.value,
         subject=problem.metadata.get("resource", ""),
-        description=problem.message[:_TEXT],
+        description=problem.message[:_MAX_TEXT],
     )
     return failure
 
@@ -139,7 +143,7 @@ def _precondition(problem: IntertieError) -> error_details_pb2.PreconditionFailu
 def _quota(problem: IntertieError) -> error_details_pb2.QuotaFailure:
     failure = error_details_pb2.QuotaFailure()
     failure.violations.add(
-        subject=problem.metadata.get("resource", ""), description=problem.message[:_TEXT]
+        subject=problem.metadata.get("resource", ""), description=problem.message[:_MAX_TEXT]
     )
     return failure
 

@@ -1,7 +1,7 @@
-"""Which software we are and which protocol versions we speak, and what two peers agree on.
+"""The software version, and protocol version negotiation.
 
-Version N works with N-1 (contract.md): both sides say a range in their hello, the highest common
-version is used, and without one the link is refused by name.
+Each side sends its supported range in its hello message, and the session uses the highest common
+version.
 """
 
 from functools import cache
@@ -15,15 +15,15 @@ PROTOCOL_MAX = 1
 
 @cache
 def software() -> str:
-    """The version of the installed package; `0` in a tree that is not installed."""
+    """Return the installed package's version, or `0` if it is not installed."""
     try:
         return metadata.version("intertie")
     except metadata.PackageNotFoundError:
         return "0"
 
 
-def agree(peer: str, lowest: int, highest: int) -> int:
-    """The highest version that both speak.
+def negotiate(peer: str, lowest: int, highest: int) -> int:
+    """Return the highest protocol version that both this process and `peer` support.
 
     Raises:
         IntertieError: VERSION_UNSUPPORTED.
@@ -32,8 +32,10 @@ def agree(peer: str, lowest: int, highest: int) -> int:
     if version < max(lowest, PROTOCOL_MIN):
         raise error(
             Reason.VERSION_UNSUPPORTED,
-            f"{peer} speaks protocol {lowest} to {highest}, we speak {PROTOCOL_MIN} to "
-            f"{PROTOCOL_MAX}.",
+            (
+                f"{peer} supports protocol {lowest} to {highest}; this process supports "
+                f"{PROTOCOL_MIN} to {PROTOCOL_MAX}."
+            ),
             remedy="Update the older side.",
             metadata={"ours": f"{PROTOCOL_MIN}-{PROTOCOL_MAX}", "theirs": f"{lowest}-{highest}"},
         )

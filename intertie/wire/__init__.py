@@ -1,1 +1,1 @@
-"""Protobuf to model and back, one module per area, validation that names the field."""
+"""Conversions between protobuf messages and model values. Errors name the invalid field."""

@@ -1,4 +1,4 @@
-"""Messages between an agent and its region on the wire (agent.v1, AgentSessionService)."""
+"""Converters for the messages of an agent session (agent.v1)."""
 
 from intertie.api.agent.v1 import session_pb2
 from intertie.model.agent_session import (

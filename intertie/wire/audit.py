@@ -1,4 +1,4 @@
-"""The audit log and exports of chained logs on the wire (federation.v1, AuditService)."""
+"""Converters for audit entries and log exports (federation.v1, AuditService)."""
 
 from intertie.api.federation.v1 import audit_service_pb2 as pb
 from intertie.audit.entry import AuditEntry, Head

@@ -1,10 +1,11 @@
-"""The bytes that stand for a spec, and the digests of specs and requests.
+"""The canonical encoding of a task spec, and the digests of specs and requests (ADR 5).
 
-A spec travels and is stored as JSON with sorted keys and no spaces. A field at its default is left
-out, so that a field of a later version changes no bytes until somebody uses it: N-1 interoperates
-in both directions. The price: a default is as fixed as a name. The SHA-256 of the bytes is what
-grants and orders cite. Bytes that are not canonical are refused, fields of a newer version with
-them: a region that ignored a field could break a bound that the submitter set.
+A spec is sent and stored as JSON with sorted keys and no spaces. Fields with their default value
+are omitted, so a new field changes no bytes until it is used. As a result, neither names nor
+defaults can ever change. Grants and start commands refer to the SHA-256 of these bytes.
+
+Non-canonical bytes and unknown fields are rejected, because a region that ignored a field could
+violate a constraint of the task.
 """
 
 import hashlib
@@ -18,19 +19,19 @@ from intertie.model.names import REQUEST_ID
 from intertie.model.spec import TaskSpec
 from intertie.model.validate.limits import MAX_SPEC_BYTES
 
-_SHOWN = 200
-"""Characters of what is wrong with bytes: it may quote all of them."""
+_MAX_ERROR_CHARS = 200
+"""Maximum length of a decoder's error message, which may quote the whole input."""
 _ENCODER = msgspec.json.Encoder(order="sorted")
 _DECODER: msgspec.json.Decoder[TaskSpec] = msgspec.json.Decoder(TaskSpec)
 
 
 def encode_spec(spec: TaskSpec) -> bytes:
-    """The canonical bytes of a spec."""
+    """Return the canonical bytes of a spec."""
     return _ENCODER.encode(bare(spec))
 
 
 def decode_spec(data: bytes) -> TaskSpec:
-    """The spec of canonical bytes; INVALID_FIELD `spec` for all other bytes."""
+    """Decode canonical bytes. Raises INVALID_FIELD for any other input."""
     spec = read_spec(data)
     if encode_spec(spec) != data:
         raise _not_canonical()
@@ -38,22 +39,22 @@ def decode_spec(data: bytes) -> TaskSpec:
 
 
 def read_spec(data: bytes) -> TaskSpec:
-    """The spec of a client's bytes; INVALID_FIELD `spec` if something in them says nothing to us.
+    """Decode a spec from a client. Raises INVALID_FIELD for malformed input or unknown fields.
 
-    Clients send the canonical bytes. A default that they spell out is not always noticed, for to
-    look for each costs more than all the rest, and does no harm: what travels on is encoded again.
+    This is faster than `decode_spec`, but may accept an explicit default value. That is harmless,
+    because the spec is encoded again before it is forwarded.
     """
     try:
         spec = _DECODER.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, CallerError) as fault:
-        raise invalid("spec", f"is no canonical spec: {str(fault)[:_SHOWN]}") from None
+        raise invalid("spec", f"is not a canonical spec: {str(fault)[:_MAX_ERROR_CHARS]}") from None
     if _ENCODER.encode(spec) != data:
         raise _not_canonical()
     return spec
 
 
 def check_size(data: bytes) -> None:
-    """Refuse the bytes of a spec that no link could carry on, with TOO_LARGE."""
+    """Raise TOO_LARGE if an encoded spec does not fit into a session message."""
     if len(data) > MAX_SPEC_BYTES:
         raise error(
             Reason.TOO_LARGE,
@@ -65,22 +66,21 @@ def check_size(data: bytes) -> None:
 def _not_canonical() -> IntertieError:
     return invalid(
         "spec",
-        "is no canonical spec: a field is unknown, at its default, or out of order",
+        "is not a canonical spec: a field is unknown, at its default, or out of order",
         remedy="Update the older side.",
     )
 
 
 def spec_sha256(spec: TaskSpec) -> str:
-    """SHA-256 of the canonical bytes, lower-case hex."""
+    """Return the SHA-256 of the canonical bytes, in lower-case hex."""
     return hashlib.sha256(encode_spec(spec)).hexdigest()
 
 
 def request_digest(request: Message) -> str:
-    """What a request_id stands for: SHA-256 over the request as it was sent, before any default.
+    """Return the SHA-256 of a request as it was sent, to detect reuse of its request_id.
 
-    The request_id itself is part of the bytes: two digests are only ever compared under one id.
-    Unknown fields count, so that a retry by a newer client is the same request only if it is the
-    same.
+    The digest includes the request_id, which is harmless because only digests with the same ID are
+    compared. It also includes unknown fields from a newer client.
     """
     kind = request.DESCRIPTOR.full_name.encode()
     return hashlib.sha256(kind + b"\0" + request.SerializeToString(deterministic=True)).hexdigest()

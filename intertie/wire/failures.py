@@ -1,4 +1,4 @@
-"""Failures, attested deaths and the guard on the wire (federation.v1)."""
+"""Converters for failures, attestations and the circuit breaker's status (federation.v1)."""
 
 from intertie.api.federation.v1 import failure_pb2
 from intertie.model.circuit_breaker import CircuitBreakerStatus
@@ -7,7 +7,7 @@ from intertie.wire.mapping import mapper
 
 FAILURE = mapper(Failure, failure_pb2.Failure)
 ATTESTATION = mapper(Attestation, failure_pb2.Attestation)
-GUARD = mapper(CircuitBreakerStatus, failure_pb2.CircuitBreakerStatus)
+CIRCUIT_BREAKER = mapper(CircuitBreakerStatus, failure_pb2.CircuitBreakerStatus)
 
 failure_to_pb = FAILURE.to_pb
-guard_from_pb, guard_to_pb = GUARD.from_pb, GUARD.to_pb
+circuit_breaker_from_pb, circuit_breaker_to_pb = CIRCUIT_BREAKER.from_pb, CIRCUIT_BREAKER.to_pb

@@ -1,6 +1,4 @@
-"""Messages between a region and the federation on the wire (federation.v1,
-FederationSessionService).
-"""
+"""Converters for the messages of a federation session (federation.v1)."""
 
 from intertie.api.federation.v1 import session_pb2
 from intertie.model.federation_session import (

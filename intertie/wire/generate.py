@@ -1,8 +1,16 @@
-"""The converters of one pair as Python source: straight-line code, one or two lines per field.
+"""Generate Python source for the converters between a value class and a protobuf message.
 
-Every submitted task, run update and list entry passes here, and a call per field would cost more
-than the field. The text is made of identifiers of our own classes and descriptors only;
-no value of a message gets into it.
+Every task, run update and list entry is converted, and one function call per field would cost more
+than the conversion. Each converter is therefore compiled with `exec` into one flat function:
+
+    def read(pb):
+        ...
+        f = 'timeout_ms'; v_timeout_ms = ms_of_duration(pb.timeout) if has('timeout') else 0
+        f = ''; return Model(name=pb.name, timeout_ms=v_timeout_ms)
+
+`f` is the current field, for error messages. For a field `x`, `d_x` is its default, `r_x` and `w_x`
+convert a nested message, and `e_x` and `n_x` are its enum tables. The source contains only
+identifiers from this project's classes and descriptors, never data from a message.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -11,7 +19,7 @@ from typing import Any, NoReturn, Protocol
 from msgspec import NODEFAULT
 
 from intertie.errors import CallerError
-from intertie.wire.matching import Match, Override, Sort, enum_numbers, unset_is_default
+from intertie.wire.matching import FieldKind, Match, Override, enum_numbers, unset_is_default
 from intertie.wire.scalars import (
     FieldError,
     fill_duration,
@@ -21,10 +29,10 @@ from intertie.wire.scalars import (
 )
 
 Read = Callable[[Any], Any]
-"""Message in, value out; raises FieldError."""
+"""Converts a message to a value. Raises FieldError."""
 
 Write = Callable[[Any, Any], None]
-"""Value and an empty message to fill; raises FieldError."""
+"""Writes a value into an empty message. Raises FieldError."""
 
 
 class _Container(Protocol):
@@ -36,12 +44,12 @@ class _Container(Protocol):
 
 
 class EnumTable(dict[int, Any]):
-    """Member by number; a number that this version does not know is a fault, not a guess."""
+    """Enum members by protobuf number. An unknown number raises FieldError."""
 
     def __missing__(self, number: int) -> NoReturn:
         if number == 0:
-            raise FieldError("must be given")
-        raise FieldError(f"has the value {number}, which this version does not know")
+            raise FieldError("is required")
+        raise FieldError(f"has the unknown value {number}")
 
 
 def generate(
@@ -50,12 +58,12 @@ def generate(
     overrides: Sequence[Override],
     inner: Callable[[Match], tuple[Read, Write]],
 ) -> tuple[Read, Write]:
-    """Make the two converters of a pair; `inner` gives those of the messages inside."""
+    """Compile the reader and writer for a class. `inner` returns those of a nested message."""
     scope: dict[str, Any] = {
         "Model": model,
         "FieldError": FieldError,
         "CallerError": CallerError,
-        "refused": _refused,
+        "refused": _from_model_error,
         "read_each": _read_each,
         "fill_each": _fill_each,
         "missing": _missing,
@@ -81,9 +89,9 @@ def _bind(
 ) -> None:
     name = match.name
     scope[f"d_{name}"] = match.fallback
-    if match.sort in (Sort.MESSAGE, Sort.MESSAGES):
+    if match.kind in (FieldKind.MESSAGE, FieldKind.MESSAGES):
         scope[f"r_{name}"], scope[f"w_{name}"] = inner(match)
-    if match.sort is Sort.ENUM:
+    if match.kind is FieldKind.ENUM:
         assert match.inner is not None, name
         assert match.descriptor.enum_type is not None, name
         numbers = enum_numbers(match.inner, match.descriptor.enum_type)
@@ -114,51 +122,53 @@ def _read_source(
         targets = "".join(f"v_{name}, " for name in override.fields)
         yield f"        f = {override.pb!r}; {targets} = read_{i}(pb.{override.pb})"
         values |= {name: f"v_{name}" for name in override.fields}
-    made = ", ".join(f"{name}={value}" for name, value in values.items())
-    yield f"        f = ''; return Model({made})"
+    arguments = ", ".join(f"{name}={value}" for name, value in values.items())
+    yield f"        f = ''; return Model({arguments})"
     yield "    except FieldError as fault: raise fault.under(f) from None"
     yield "    except CallerError as error: raise refused(error) from None"
     yield "    except ValueError as error: raise FieldError(str(error), f) from None"
 
 
 def _read(match: Match, *, zero_is_unset: bool) -> tuple[str, bool]:
-    """The expression for one field, and whether it can fail."""
+    """Return the expression that reads one field, and whether it can raise."""
     name, value, has = match.name, f"pb.{match.pb}", f"has({match.pb!r})"
     unset = f"d_{name}"
     if match.fallback is NODEFAULT:
         unset = "None" if match.optional else "missing()"
-    time = "0" if match.fallback is NODEFAULT else unset  # 0 = not yet, none
-    match match.sort:
-        case Sort.SCALAR if match.optional:
+    time = "0" if match.fallback is NODEFAULT else unset  # 0 means not set
+    match match.kind:
+        case FieldKind.SCALAR if match.optional:
             return f"{value} if {has} else None", False
-        case Sort.SCALAR if zero_is_unset and match.fallback is not NODEFAULT and match.fallback:
+        case FieldKind.SCALAR if (
+            zero_is_unset and match.fallback is not NODEFAULT and match.fallback
+        ):
             return f"{value} or d_{name}", False
-        case Sort.SCALAR:
+        case FieldKind.SCALAR:
             return value, False
-        case Sort.ENUM:
+        case FieldKind.ENUM:
             return f"e_{name}[{value}]", True
-        case Sort.MESSAGE:
+        case FieldKind.MESSAGE:
             return f"r_{name}({value}) if {has} else {unset}", True
-        case Sort.DURATION:
+        case FieldKind.DURATION:
             return f"ms_of_duration({value}) if {has} else {time}", True
-        case Sort.TIMESTAMP:
+        case FieldKind.TIMESTAMP:
             return f"ms_of_timestamp({value}) if {has} else {time}", True
-        case Sort.SCALARS:
+        case FieldKind.SCALARS:
             return f"tuple(r[:]) if (r := {value}) else ()", False
-        case Sort.MESSAGES:
+        case FieldKind.MESSAGES:
             return f"read_each(r_{name}, r) if (r := {value}) else ()", True
-        case Sort.MAP:
+        case FieldKind.MAP:
             return f"{{k: r[k] for k in r}} if (r := {value}) else {{}}", False
 
 
-def _refused(error: CallerError) -> FieldError:
-    """What the model itself refuses when a value is made of the fields."""
+def _from_model_error(error: CallerError) -> FieldError:
+    """Convert a validation error from the model's constructor."""
     first = error.fields[0]
     return FieldError(first.description, first.field)
 
 
 def _missing() -> NoReturn:
-    raise FieldError("must be given")
+    raise FieldError("is required")
 
 
 def _read_each(read: Read, container: Sequence[Any]) -> tuple[Any, ...]:
@@ -190,33 +200,33 @@ def _write_source(
 
 
 def _write(match: Match, *, zero_is_unset: bool) -> Sequence[str]:
-    """The statements for one field, its value being in `v`.
+    """Return the statements that write one field from the variable `v`.
 
-    Where an unset field means its default, a default is left out: half of a usual spec.
+    Where an unset field means the default, defaults are skipped. That halves a typical spec.
     """
     name, target = match.name, f"pb.{match.pb}"
     given = "if v is not None: " if match.optional else ""
-    match match.sort:
-        case Sort.SCALAR:
+    match match.kind:
+        case FieldKind.SCALAR:
             return (f"{given or 'if v: '}{target} = v",)
-        case Sort.ENUM:
+        case FieldKind.ENUM:
             return (f"{given}{target} = n_{name}[v]",)
-        case Sort.MESSAGE if zero_is_unset and match.fallback is not NODEFAULT:
+        case FieldKind.MESSAGE if zero_is_unset and match.fallback is not NODEFAULT:
             fill = f"s = {target}; s.SetInParent(); w_{name}(v, s)"
             return (f"if v is not d_{name} and v != d_{name}: {fill}",)
-        case Sort.MESSAGE:
+        case FieldKind.MESSAGE:
             return (f"{given}s = {target}; s.SetInParent(); w_{name}(v, s)",)
-        case Sort.DURATION if match.fallback:
+        case FieldKind.DURATION if match.fallback:
             return (f"{target}.SetInParent(); fill_duration(v, {target})",)
-        case Sort.DURATION:
+        case FieldKind.DURATION:
             return (f"if v: fill_duration(v, {target})",)
-        case Sort.TIMESTAMP:
+        case FieldKind.TIMESTAMP:
             return (f"if v: fill_timestamp(v, {target})",)
-        case Sort.SCALARS:
+        case FieldKind.SCALARS:
             return (f"if v: {target}.extend(v)",)
-        case Sort.MESSAGES:
+        case FieldKind.MESSAGES:
             return (f"if v: fill_each(w_{name}, v, {target})",)
-        case Sort.MAP:
+        case FieldKind.MAP:
             return (f"if v: {target}.update(v)",)
 
 

@@ -1,4 +1,4 @@
-"""Joining on the wire: tokens, requests and credentials as messages, and purposes back."""
+"""Converters for join tokens, join requests, bans and credentials."""
 
 from intertie.api.federation.v1 import enrollment_service_pb2 as enrollment_pb
 from intertie.api.federation.v1 import join_pb2 as pb
@@ -15,7 +15,7 @@ _PREFIX = "JOIN_PURPOSE_"
 
 
 def purpose_from_pb(value: int, where: str = "purpose") -> Purpose:
-    """The purpose. Raises INVALID_FIELD for none and for one that we do not know."""
+    """Convert a purpose. Raises INVALID_FIELD if it is unset or unknown."""
     try:
         name = pb.JoinPurpose.Name(value)
         return Purpose(name.removeprefix(_PREFIX).lower())
@@ -24,12 +24,12 @@ def purpose_from_pb(value: int, where: str = "purpose") -> Purpose:
 
 
 def purpose_to_pb(purpose: Purpose) -> str:
-    """The name of the enum's value, which messages take."""
+    """Return the name of the protobuf enum value, which message constructors accept."""
     return _PREFIX + purpose.name
 
 
 def token_to_pb(token: Token, *, revealed: str = "") -> pb.JoinToken:
-    """A token as its creator (`revealed`, the join string) or anybody else may see it."""
+    """Convert a token. Pass the join string as `revealed` only in the response to its creator."""
     message = pb.JoinToken(
         name=f"joinTokens/{token.id}",
         purpose=purpose_to_pb(token.purpose),
@@ -48,24 +48,24 @@ def token_to_pb(token: Token, *, revealed: str = "") -> pb.JoinToken:
 
 
 def serial_of(text: str) -> str:
-    """A serial as it is kept, from hex as people copy it. Raises INVALID_FIELD."""
+    """Normalize a hex serial, which may contain colons. Raises INVALID_FIELD."""
     try:
         return f"{int(text.replace(':', ''), 16):x}"
     except ValueError:
-        raise invalid("serial", f"{text[:60]!r} is no hex number.") from None
+        raise invalid("serial", f"{text[:60]!r} is not a hexadecimal number.") from None
 
 
 def ban_to_pb(ban: Ban) -> enrollment_pb.Ban:
-    """A ban, with who gave it and why."""
+    """Convert a ban."""
     message = enrollment_pb.Ban(
-        subject=ban.subject, serial=ban.serial, reason=ban.reason, banner=ban.banner
+        subject=ban.subject, serial=ban.serial, reason=ban.reason, banned_by=ban.banned_by
     )
     fill_timestamp(ban.at_ms, message.create_time)
     return message
 
 
 def request_to_pb(request: JoinRequest) -> pb.Join:
-    """A region's request, without credentials."""
+    """Convert a region's join request, without credentials."""
     message = pb.Join(
         name=f"joins/{request.id}",
         purpose=pb.JOIN_PURPOSE_REGION,
@@ -89,7 +89,7 @@ def request_to_pb(request: JoinRequest) -> pb.Join:
 def credentials_to_pb(
     issuance: Issuance, trust_pem: bytes, region_trust_pem: bytes = b""
 ) -> pb.Credentials:
-    """A certificate with what must travel with it."""
+    """Convert an issued certificate, adding its trust anchors."""
     message = pb.Credentials(
         cert_pem=issuance.cert_pem.encode(),
         chain_pem=issuance.chain_pem.encode(),
@@ -102,7 +102,7 @@ def credentials_to_pb(
 
 
 def issued_from_pb(message: pb.Credentials) -> Issued:
-    """A certificate as it is written to disk."""
+    """Convert credentials into the form that `write_identity` takes."""
     try:
         not_after_ms = ms_of_timestamp(message.expire_time)
     except FieldError as fault:

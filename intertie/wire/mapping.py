@@ -1,8 +1,7 @@
-"""Value <-> protobuf message, from their declarations alone.
+"""Convert between value classes and protobuf messages, based only on their declarations.
 
-`mapper(Model, PbMessage)` is built once per pair and cached. A fault in a message is INVALID_FIELD
-with the path as people write it (`resources.cpu`, `run.files[2].size`), never the message's own
-names. Knows nothing of any single area; the modules beside it name the pairs.
+`mapper(Model, PbMessage)` compiles the converters once per pair. An invalid message raises
+INVALID_FIELD with the model's field path, such as `resources.cpu` or `run.files[2].size`.
 """
 
 from collections.abc import Sequence
@@ -32,20 +31,20 @@ class Mapper(Generic[M, P]):
         self._write = write
 
     def to_pb(self, value: M) -> P:
-        """The message of a value; INVALID_FIELD if a field does not fit into it."""
+        """Convert a value to a message. Raises INVALID_FIELD if a field is out of range."""
         message = self._message()
         self.fill(value, message)
         return message
 
     def fill(self, value: M, message: P) -> None:
-        """Write a value into an empty message, one inside another for instance."""
+        """Write a value into an existing empty message, such as a nested one."""
         try:
             self._write(value, message)
         except FieldError as fault:
             raise _invalid(fault) from None
 
     def from_pb(self, message: P, field: str = "") -> M:
-        """The value of a message; INVALID_FIELD with the path below `field`."""
+        """Convert a message to a value. Raises INVALID_FIELD, with `field` as the path prefix."""
         try:
             value: M = self._read(message)
         except FieldError as fault:
@@ -57,7 +56,7 @@ _CONVERTERS: dict[tuple[type[Any], str], tuple[Read, Write]] = {}
 
 
 def mapper(model: type[M], message: type[P], overrides: Sequence[Override] = ()) -> Mapper[M, P]:
-    """The mapper of a pair; asserts that the two declarations fit each other."""
+    """Return the mapper for a class and a message. Asserts that their fields match."""
     read, write = _converters(model, cast(Descriptor, message.DESCRIPTOR), overrides)
     return Mapper(model, message, read, write)
 

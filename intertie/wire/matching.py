@@ -1,9 +1,8 @@
-"""Which field of a value is which field of a protobuf message, and of what sort it is.
+"""Match the fields of a value class with the fields of a protobuf message.
 
-One reading of type hints and descriptors, done once per pair when a mapper is built. Every field of
-the value must have its field in the message and the other way round, with types that fit;
-anything else is our own bug and fails the build of the mapper. Converts no value;
-`intertie.wire.generate` writes the code that does.
+This runs once per pair, when its mapper is built. Every field must have a counterpart of a
+compatible type; a mismatch is a bug and fails an assertion. `intertie.wire.generate` turns the
+matches into code.
 """
 
 import types
@@ -20,7 +19,7 @@ from intertie.model.pool import ResourceRequest
 from intertie.values import fallback, fields, is_value
 
 
-class Sort(StrEnum):
+class FieldKind(StrEnum):
     """How one field is converted."""
 
     SCALAR = "scalar"
@@ -35,9 +34,10 @@ class Sort(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Override:
-    """Fields that are not alike: some of the model's, made of one field of the message.
+    """A custom conversion between one message field and one or more model fields.
 
-    `read` gives the values of `fields`, in order; it raises `ValueError` with a text for people.
+    `read` returns the values of `fields` in order, or raises ValueError with a message for the
+    user.
     """
 
     fields: tuple[str, ...]
@@ -48,14 +48,14 @@ class Override:
 
 @dataclass(frozen=True, slots=True)
 class Match:
-    """One field on both sides. `inner` is the value or the enum inside, if there is one.
+    """A pair of matching fields. `inner` is the nested value class or enum, if any.
 
-    `fallback` is what an unset field of the message means, NODEFAULT if it must be set.
+    `fallback` is the value of an unset message field, or NODEFAULT if the field is required.
     """
 
     name: str
     pb: str
-    sort: Sort
+    kind: FieldKind
     descriptor: FieldDescriptor
     optional: bool
     fallback: Any
@@ -99,7 +99,8 @@ _ALIASES: Mapping[str, str] = {
     "left_cpu": "left_cpu_millis",
     "left_memory": "left_memory_bytes",
 }
-"""Names in messages where they differ: units are spoken out there, instants end in `_time`."""
+"""Protobuf field names that differ from the model's: they include units, and times end in `_time`.
+"""
 
 MESSAGE_NAMES: Mapping[str, str] = {
     "When": "VariantCondition",
@@ -108,7 +109,7 @@ MESSAGE_NAMES: Mapping[str, str] = {
     "Head": "LogHead",
     "StoredEvent": "LogEntry",
 }
-"""Names of messages where they differ from the class."""
+"""Protobuf message names that differ from the class name."""
 
 _DURATION, _TIMESTAMP = "google.protobuf.Duration", "google.protobuf.Timestamp"
 _F = FieldDescriptor
@@ -124,7 +125,7 @@ _SCALARS: Mapping[type, frozenset[int]] = {
 def match_fields(
     model: type[Any], message: Descriptor, overrides: Sequence[Override] = ()
 ) -> tuple[Match, ...]:
-    """Pair the fields of a class with those of a message; asserts that nothing is left over."""
+    """Pair the fields of a class with those of a message. Asserts that none is left over."""
     expected = MESSAGE_NAMES.get(model.__name__, model.__name__)
     assert message.name == expected, f"{model.__name__} is paired with {message.full_name}"
     hints = get_type_hints(model)
@@ -136,21 +137,21 @@ def match_fields(
     )
     found = {match.pb for match in matches} | {override.pb for override in overrides}
     left = set(message.fields_by_name) - found
-    assert not left, f"{message.full_name} has {sorted(left)}, {model.__name__} has not"
+    assert not left, f"{message.full_name} has {sorted(left)}, but {model.__name__} does not"
     return matches
 
 
 def unset_is_default(model: type[Any]) -> bool:
-    """Whether a zero in a message means the default.
+    """Return whether a zero value in a message means the model's default.
 
-    It does in a spec, which people write by hand in any language, and in a shape, which is made of
-    one; in all other messages both sides are ours and a zero is a zero.
+    This holds for specs, which users write in any language, and for the resource requests derived
+    from them. In all other messages, zero means zero.
     """
     return model.__module__ == spec_model.__name__ or model is ResourceRequest
 
 
 def pb_name(name: str, message: Descriptor) -> str:
-    """The field of the message that belongs to a field of the model."""
+    """Return the name of the message field that matches a model field."""
     candidates = (name, _ALIASES.get(name, ""), name.removesuffix("_ms"))
     for candidate in candidates:
         if candidate in message.fields_by_name:
@@ -159,7 +160,7 @@ def pb_name(name: str, message: Descriptor) -> str:
 
 
 def enum_numbers(enum: type[StrEnum], descriptor: EnumDescriptor) -> Mapping[StrEnum, int]:
-    """The number of each member; asserts that both sides have the same members."""
+    """Return each member's protobuf number. Asserts that both enums have the same members."""
     prefix = descriptor.values_by_number[0].name.removesuffix("UNSPECIFIED")
     numbers = {member: descriptor.values_by_name[prefix + member.name].number for member in enum}
     assert len(numbers) + 1 == len(descriptor.values), f"{enum.__name__}, {descriptor.full_name}"
@@ -170,14 +171,14 @@ def _match(model: type[Any], field: FieldInfo, hint: object, message: Descriptor
     name = pb_name(field.name, message)
     descriptor = message.fields_by_name[name]
     hint, optional = _without_none(hint)
-    sort, inner = _sort(hint, descriptor)
+    kind, inner = _field_kind(hint, descriptor)
     where = f"{model.__name__}.{field.name}"
-    if optional and sort is Sort.SCALAR:
+    if optional and kind is FieldKind.SCALAR:
         assert descriptor.has_presence, f"{where}: `optional` is missing in the message"
     default = fallback(field)
-    if sort is Sort.SCALAR and unset_is_default(model):
-        assert default is not True, f"{where}: a message could not say false"
-    return Match(field.name, name, sort, descriptor, optional, default, inner)
+    if kind is FieldKind.SCALAR and unset_is_default(model):
+        assert default is not True, f"{where}: a default of true makes false impossible to send"
+    return Match(field.name, name, kind, descriptor, optional, default, inner)
 
 
 def _without_none(hint: object) -> tuple[object, bool]:
@@ -188,43 +189,43 @@ def _without_none(hint: object) -> tuple[object, bool]:
     return inner[0], True
 
 
-def _sort(hint: object, descriptor: FieldDescriptor) -> tuple[Sort, type[Any] | None]:
+def _field_kind(hint: object, descriptor: FieldDescriptor) -> tuple[FieldKind, type[Any] | None]:
     origin = get_origin(hint)
     if origin is Mapping:
         entry = descriptor.message_type.fields_by_name
         _assert_scalar(get_args(hint)[0], entry["key"])
         _assert_scalar(get_args(hint)[1], entry["value"])
-        return Sort.MAP, None
+        return FieldKind.MAP, None
     assert descriptor.is_repeated == (origin is tuple), descriptor.full_name
     if origin is tuple:
         item = get_args(hint)[0]
         if is_value(item):
             assert isinstance(item, type), item
             assert descriptor.message_type is not None, descriptor.full_name
-            return Sort.MESSAGES, item
+            return FieldKind.MESSAGES, item
         _assert_scalar(item, descriptor)
-        return Sort.SCALARS, None
+        return FieldKind.SCALARS, None
     if descriptor.message_type is not None:
-        return _message_sort(hint, descriptor)
+        return _message_kind(hint, descriptor)
     if descriptor.enum_type is not None:
         assert isinstance(hint, type), descriptor.full_name
         assert issubclass(hint, StrEnum), descriptor.full_name
-        return Sort.ENUM, hint
+        return FieldKind.ENUM, hint
     _assert_scalar(hint, descriptor)
-    return Sort.SCALAR, None
+    return FieldKind.SCALAR, None
 
 
-def _message_sort(hint: object, descriptor: FieldDescriptor) -> tuple[Sort, type[Any] | None]:
-    known = {_DURATION: Sort.DURATION, _TIMESTAMP: Sort.TIMESTAMP}
-    sort = known.get(descriptor.message_type.full_name)
-    if sort is not None:
+def _message_kind(hint: object, descriptor: FieldDescriptor) -> tuple[FieldKind, type[Any] | None]:
+    known = {_DURATION: FieldKind.DURATION, _TIMESTAMP: FieldKind.TIMESTAMP}
+    kind = known.get(descriptor.message_type.full_name)
+    if kind is not None:
         assert hint is int, descriptor.full_name
-        return sort, None
+        return kind, None
     assert isinstance(hint, type), descriptor.full_name
     assert is_value(hint), descriptor.full_name
-    return Sort.MESSAGE, hint
+    return FieldKind.MESSAGE, hint
 
 
 def _assert_scalar(hint: object, descriptor: FieldDescriptor) -> None:
     assert isinstance(hint, type), descriptor.full_name
-    assert descriptor.type in _SCALARS[hint], f"{descriptor.full_name} is no {hint}"
+    assert descriptor.type in _SCALARS[hint], f"{descriptor.full_name} is not of type {hint}"

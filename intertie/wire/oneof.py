@@ -1,4 +1,4 @@
-"""The messages of a link: one envelope with a oneof, one class of values per member of it."""
+"""Converter for session messages: an envelope with a oneof, and one value class per member."""
 
 from collections.abc import Mapping
 from typing import Any, Generic, TypeVar, cast
@@ -33,7 +33,7 @@ class OneOf(Generic[M, P]):
         return self._by_field
 
     def to_pb(self, value: M) -> P:
-        """The envelope of a value."""
+        """Wrap a value in an envelope."""
         name, inner = self._by_type[type(value)]
         envelope = self._envelope()
         member = getattr(envelope, name)
@@ -42,8 +42,8 @@ class OneOf(Generic[M, P]):
         return envelope
 
     def from_pb(self, envelope: P) -> M:
-        """The value in an envelope; INVALID_FIELD if it is empty or of a newer kind."""
+        """Unwrap an envelope. Raises INVALID_FIELD if it is empty or its member is unknown."""
         name = envelope.WhichOneof("message")
         if name is None:
-            raise invalid("message", "is empty or of a kind that this version does not know")
+            raise invalid("message", "is empty or of an unknown kind")
         return cast(M, self._by_field[name].from_pb(getattr(envelope, name), name))

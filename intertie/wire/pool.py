@@ -1,4 +1,4 @@
-"""What nodes have and regions advertise on the wire (federation.v1), and tokens."""
+"""Converters for node capabilities, region summaries and fencing tokens (federation.v1)."""
 
 from intertie.api.federation.v1 import files_pb2, pool_pb2, token_pb2
 from intertie.model.pool import NodeCapability, ResourceRequest, Summary
@@ -8,14 +8,14 @@ from intertie.wire.mapping import mapper
 
 CAPABILITY = mapper(NodeCapability, pool_pb2.NodeCapability)
 SUMMARY = mapper(Summary, pool_pb2.Summary)
-SHAPE = mapper(ResourceRequest, pool_pb2.ResourceRequest)
+RESOURCE_REQUEST = mapper(ResourceRequest, pool_pb2.ResourceRequest)
 TOKEN = mapper(Token, token_pb2.Token)
 EPOCH = mapper(Epoch, token_pb2.Epoch)
 CHECKPOINT = mapper(CheckpointRef, files_pb2.CheckpointRef)
 
 capability_from_pb, capability_to_pb = CAPABILITY.from_pb, CAPABILITY.to_pb
 summary_from_pb, summary_to_pb = SUMMARY.from_pb, SUMMARY.to_pb
-shape_from_pb, shape_to_pb = SHAPE.from_pb, SHAPE.to_pb
+resource_request_from_pb, resource_request_to_pb = RESOURCE_REQUEST.from_pb, RESOURCE_REQUEST.to_pb
 token_from_pb, token_to_pb = TOKEN.from_pb, TOKEN.to_pb
 epoch_from_pb, epoch_to_pb = EPOCH.from_pb, EPOCH.to_pb
 checkpoint_from_pb, checkpoint_to_pb = CHECKPOINT.from_pb, CHECKPOINT.to_pb

@@ -1,14 +1,14 @@
-"""Values that protobuf writes in its own way: durations, instants, and the faults found in them.
+"""Convert between milliseconds and protobuf's Duration and Timestamp.
 
-Milliseconds on our side. Durations are exact: one that is finer, negative or out of range is
-refused, never rounded. Instants are for people and are cut to the millisecond.
+Durations are never rounded: negative, out-of-range and sub-millisecond values are rejected.
+Timestamps are truncated to milliseconds.
 """
 
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
 MAX_SECONDS = 315_576_000_000
-"""Bound of google.protobuf.Duration: 10,000 years."""
+"""The maximum of google.protobuf.Duration: 10,000 years."""
 
 _MIN_INSTANT_S, _MAX_INSTANT_S = -62_135_596_800, 253_402_300_799
 _NANOS_PER_MS = 1_000_000
@@ -16,7 +16,7 @@ _NANOS_PER_S = 1_000_000_000
 
 
 class FieldError(Exception):
-    """A value that cannot be mapped, with the path of the field as far as it is known."""
+    """A field cannot be converted. `path` grows as the error propagates to outer messages."""
 
     def __init__(self, text: str, path: str = "") -> None:
         super().__init__(text)
@@ -24,20 +24,20 @@ class FieldError(Exception):
         self.path = path
 
     def under(self, name: str) -> "FieldError":
-        """The same fault as the message around it sees it."""
+        """Return this error with `name` prepended to its path."""
         joined = name if not self.path else f"{name}{'' if self.path[0] == '[' else '.'}{self.path}"
         return FieldError(self.text, joined)
 
 
 def ms_of_duration(duration: Duration) -> int:
-    """Milliseconds of a duration that is not negative."""
+    """Convert a non-negative duration to milliseconds."""
     seconds, nanos = duration.seconds, duration.nanos
     if seconds < 0 or nanos < 0:
         raise FieldError("a duration must not be negative")
     if seconds > MAX_SECONDS or nanos >= _NANOS_PER_S:
         raise FieldError(f"{seconds} s and {nanos} ns is out of range for a duration")
     if nanos % _NANOS_PER_MS:
-        raise FieldError(f"{nanos} ns: durations are kept in whole milliseconds")
+        raise FieldError(f"{nanos} ns: durations must be whole milliseconds")
     return seconds * 1000 + nanos // _NANOS_PER_MS
 
 
@@ -51,17 +51,17 @@ def fill_duration(ms: int, duration: Duration) -> None:
 
 
 def ms_of_timestamp(timestamp: Timestamp) -> int:
-    """Milliseconds since 1970, UTC, cut to whole milliseconds."""
+    """Convert a timestamp to whole milliseconds since the Unix epoch."""
     seconds, nanos = timestamp.seconds, timestamp.nanos
     if not (_MIN_INSTANT_S <= seconds <= _MAX_INSTANT_S and 0 <= nanos < _NANOS_PER_S):
-        raise FieldError(f"{seconds} s and {nanos} ns is out of range for an instant")
+        raise FieldError(f"{seconds} s and {nanos} ns is out of range for a timestamp")
     return seconds * 1000 + nanos // _NANOS_PER_MS
 
 
 def fill_timestamp(ms: int, timestamp: Timestamp) -> None:
-    """Write milliseconds since 1970, UTC, into a timestamp."""
+    """Write milliseconds since the Unix epoch into a timestamp."""
     seconds, rest = divmod(ms, 1000)
     if not _MIN_INSTANT_S <= seconds <= _MAX_INSTANT_S:
-        raise FieldError(f"{ms} ms is out of range for an instant")
+        raise FieldError(f"{ms} ms is out of range for a timestamp")
     timestamp.seconds = seconds
     timestamp.nanos = rest * _NANOS_PER_MS

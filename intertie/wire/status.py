@@ -1,4 +1,4 @@
-"""How a service is, on the wire (federation.v1)."""
+"""Converter for a service's status (federation.v1)."""
 
 from intertie.api.federation.v1 import status_service_pb2
 from intertie.model.condition import ServiceStatus

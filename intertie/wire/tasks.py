@@ -1,4 +1,4 @@
-"""Tasks, specs, runs, events and plans on the wire (federation.v1)."""
+"""Converters for tasks, specs, runs, events and plans (federation.v1)."""
 
 from typing import Any
 

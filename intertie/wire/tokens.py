@@ -1,8 +1,7 @@
-"""Opaque tokens of pages and watches: where to go on, bound to what was asked.
+"""Opaque page tokens and watch tokens (AIP-158).
 
-A token is a payload under a MAC with a key that all servers of one kind share. The MAC covers the
-purpose and the other arguments of the call, so a token works for the same question only (AIP-158).
-Must not hold anything that the caller may not know.
+A token is a payload with a MAC. The MAC also covers the token's purpose and the call's other
+arguments, so the token is valid only for the same query. The payload is not encrypted.
 """
 
 import base64
@@ -21,31 +20,27 @@ MAX_TOKEN = 8_192
 
 
 class Tokens:
-    """Seals and opens tokens.
-
-    Args:
-        key: 32 secret bytes that all servers of one kind share.
-    """
+    """Creates and verifies tokens. `key` is 32 secret bytes, shared by all replicas of a service."""
 
     def __init__(self, key: bytes) -> None:
         assert len(key) == 32, "a token key has 32 bytes"
         self._key = key
 
     def seal(self, purpose: str, bound: Sequence[str], payload: bytes) -> str:
-        """Make a token for `payload`, good for this purpose with these arguments only."""
+        """Create a token for `payload` that is valid only for this purpose and these arguments."""
         sealed = self._mac(purpose, bound, payload) + payload
         return base64.urlsafe_b64encode(sealed).rstrip(b"=").decode()
 
     def open(self, purpose: str, bound: Sequence[str], token: str, field: str) -> bytes:
-        """The payload of a token.
+        """Verify a token and return its payload. `field` is the name to use in errors.
 
         Raises:
-            IntertieError: TOKEN_INVALID; altered, or made for other arguments.
+            IntertieError: TOKEN_INVALID if it was modified or issued for other arguments.
         """
         sealed = _decoded(token)
         mac, payload = sealed[:MAC_BYTES], sealed[MAC_BYTES:]
         if not hmac.compare_digest(mac, self._mac(purpose, bound, payload)):
-            raise invalid_token(field, "was altered, or made for other arguments")
+            raise invalid_token(field, "was altered, or issued for other arguments")
         return payload
 
     def open_page(self, purpose: str, bound: Sequence[str], token: str) -> str:
@@ -71,11 +66,11 @@ class Tokens:
 
 
 def invalid_token(field: str, why: str) -> IntertieError:
-    """TOKEN_INVALID for a field."""
+    """Return the TOKEN_INVALID error for a field."""
     return error(
         Reason.TOKEN_INVALID,
         f"{field}: {why}.",
-        remedy="Use a token of an earlier response, with the same other arguments; or none.",
+        remedy="Use a token from an earlier response with the same other arguments, or omit it.",
         fields=[FieldViolation(field, why)],
     )
 
@@ -87,5 +82,5 @@ def _decoded(token: str) -> bytes:
         sealed = base64.b64decode(token + "=" * (-len(token) % 4), altchars=b"-_", validate=True)
     except (binascii.Error, ValueError):
         return b""
-    again = base64.urlsafe_b64encode(sealed).rstrip(b"=").decode()
-    return sealed if again == token else b""  # one spelling a token
+    canonical = base64.urlsafe_b64encode(sealed).rstrip(b"=").decode()
+    return sealed if canonical == token else b""  # accept only the canonical encoding

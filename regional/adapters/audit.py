@@ -14,8 +14,8 @@ from intertie.api.federation.v1 import audit_service_pb2 as pb
 from intertie.audit.entry import AUDIT, AuditEntry, Kind
 from intertie.audit.heads import heads_of
 from intertie.audit.log import AuditLog
-from intertie.audit.service import told
-from intertie.audit.trail import OK, Trail
+from intertie.audit.service import peer_head_entry
+from intertie.audit.trail import OK, AuditTrail
 from intertie.model.federation_session import BanList
 from intertie.ports import Clock
 from intertie.transport.rpc_errors import error_from_rpc
@@ -39,26 +39,26 @@ def head_exchanger(stubs: FederationStubs, clock: Clock) -> Callable[[AuditLog],
         except grpc.aio.AioRpcError as failure:
             raise error_from_rpc(failure) from failure
         head = HEAD.from_pb(response.head, "head")
-        await log.append(told("federation", "federation", head, clock.now().utc_ms))
+        await log.append(peer_head_entry("federation", "federation", head, clock.now().utc_ms))
 
     return exchange_heads
 
 
 def audited_ban_handler(
-    bans: FederationBans, trail: Trail, clock: Clock
+    bans: FederationBans, trail: AuditTrail, clock: Clock
 ) -> Callable[[BanList], None]:
     """Return a handler that applies the federation's ban list and audits each change."""
 
     def on_bans(message: BanList) -> None:
         if bans.update(message):
             entry = AuditEntry(
-                kind=Kind.ACT,
+                kind=Kind.ACTION,
                 at_ms=clock.now().utc_ms,
                 actor="federation",
-                act="FederationSessionService/Banned",
+                action="FederationSessionService/Banned",
                 details=json.dumps({"ids": message.ids, "serials": message.serials}),
                 outcome=OK,
             )
-            trail.note(entry)
+            trail.append_later(entry)
 
     return on_bans

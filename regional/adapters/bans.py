@@ -8,7 +8,7 @@ import json
 from pathlib import Path
 
 from intertie.model.federation_session import BanList
-from intertie.pki.bans import LINK, Bans
+from intertie.pki.bans import SESSION, Bans
 from intertie.pki.files import read_private, write_private
 
 FEATURE = "bans"
@@ -40,4 +40,4 @@ class FederationBans:
 
     def _apply(self, message: BanList) -> None:
         self._last = message
-        self._bans.replace(message.serials, message.ids, LINK)
+        self._bans.replace(message.serials, message.ids, SESSION)

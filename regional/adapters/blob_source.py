@@ -180,7 +180,7 @@ class BlobSource:
             StoreUnavailableError: The blob root cannot be read.
         """
         try:
-            root = await asyncio.to_thread(BlobRoot, url, make=False)
+            root = await asyncio.to_thread(BlobRoot, url, create=False)
             size = await asyncio.to_thread(root.size, sha256)
             if size is None:
                 return False

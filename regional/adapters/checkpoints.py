@@ -3,7 +3,7 @@
 from collections import OrderedDict
 from collections.abc import Mapping
 
-from intertie.blobs.service import RENEW_MS
+from intertie.blobs.service import TOUCH_AFTER_MS
 from intertie.blobs.store import BlobStore
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.manifest import MAX_BYTES, decode_manifest
@@ -43,7 +43,7 @@ class CheckpointIndex:
         if not sizes:
             raise error(Reason.NOT_FOUND, f"The region no longer has the checkpoint of {task}.")
         for digest, size in sizes.items():
-            await self._blobs.renew(digest, self._clock.now().utc_ms - RENEW_MS)
+            await self._blobs.touch(digest, self._clock.now().utc_ms - TOUCH_AFTER_MS)
             self._sizes[task, digest] = size
         while len(self._sizes) > MAX_CACHED_BLOBS:
             self._sizes.popitem(last=False)

@@ -40,9 +40,9 @@ from intertie.telemetry.logs import logger
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
 from intertie.transport.outbox import Outbox
-from intertie.transport.rpc_errors import error_of_call, told_why
+from intertie.transport.rpc_errors import error_of_call, preserve_status
 from intertie.transport.session_stream import MAX_BACKLOG, EventSink
-from intertie.transport.versions import agree
+from intertie.transport.versions import negotiate
 from intertie.wire.federation_session import federation_message_from_pb, region_message_to_pb
 from regional.adapters.assignments import AssignmentVerifier
 from regional.adapters.egress import decode_policy_update
@@ -184,14 +184,14 @@ class FederationClient:
         """Run one session. Raises the error that ended it, if there is one."""
         channel = self._deps.channels.get(self._target, self._server_name)
         metadata = clock_metadata(self._deps.clock)
-        call = told_why(FederationSessionServiceStub(channel).Attach(metadata=metadata))
+        call = preserve_status(FederationSessionServiceStub(channel).Attach(metadata=metadata))
         try:
             await call.write(pb.AttachRequest(messages=[region_message_to_pb(self._deps.hello())]))
             async with asyncio.timeout(self._hello_timeout_s):
                 first = await _read(call)
             await self._exchange(call, self._check_hello(first), first)
         except grpc.aio.AioRpcError as failure:
-            raise self._deps.channels.told(failure) from failure
+            raise self._deps.channels.convert_error(failure) from failure
         except TimeoutError:
             raise error(
                 Reason.UNREACHABLE, f"{self._target} did not respond to the hello."
@@ -206,7 +206,7 @@ class FederationClient:
         hello = federation_message_from_pb(first.messages[0]) if first.messages else None
         if not isinstance(hello, FederationHello):
             raise error(Reason.VERSION_UNSUPPORTED, f"{self._target} did not send a hello.")
-        agree(self._target, hello.protocol, hello.protocol)
+        negotiate(self._target, hello.protocol, hello.protocol)
         self._features = hello.features
         _log.info("attached to the federation", target=self._target, replica=hello.replica)
         return hello
@@ -255,8 +255,8 @@ class FederationClient:
     ) -> None:
         async for batch in outbox.batches():
             await call.write(pb.AttachRequest(messages=batch))
-        if outbox.fault is not None:
-            raise outbox.fault
+        if outbox.error is not None:
+            raise outbox.error
 
     async def _renew(self, outbox: Outbox[session_pb2.RegionMessage]) -> None:
         """Renew the lease periodically, starting after the core has sent its runs and summary.

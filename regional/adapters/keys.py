@@ -9,9 +9,9 @@ from pathlib import Path
 
 from intertie.metering.log.note import Signer
 from intertie.pki.files import (
+    file_error,
     load_or_create_secret,
     make_private_directory,
-    unusable,
     write_private,
 )
 from intertie.ports import IdSource
@@ -37,7 +37,7 @@ def load_keys(directory: Path, origin: str, ids: IdSource, *, has_log: bool) -> 
     """
     make_private_directory(directory)
     if has_log and not (directory / "log.key").exists():
-        raise unusable(directory / "log.key", f"is missing, but {origin} has records", _RESTORE)
+        raise file_error(directory / "log.key", f"is missing, but {origin} has records", _RESTORE)
     log = Signer.from_seed(origin, load_or_create_secret(directory / "log.key", ids, _RESTORE))
     write_private(directory / "log.vkey", log.key.vkey.encode() + b"\n")
     return Keys(log, load_or_create_secret(directory / "token.key", ids, _RESTORE))

@@ -89,7 +89,7 @@ class BlobReferences:
             self._scanned_cutoff_ms = before_utc_ms
         if bytes.fromhex(sha256) in self._needed:
             return False
-        return await self._blobs.is_aged(sha256, before_utc_ms)
+        return await self._blobs.is_older_than(sha256, before_utc_ms)
 
     async def _all_needed(self) -> frozenset[bytes]:
         needed: set[str] = set()
@@ -133,7 +133,7 @@ def make_sweepers(
         clock,
         upload_ms=config.blob.upload_timeout,
         keep_ms=config.blob.retention,
-        let_go=BlobReferences(commit_loop.store, blobs).let_go,
+        release_blob=BlobReferences(commit_loop.store, blobs).let_go,
     )
     return (
         Sweeper("request ids", Retention(commit_loop.store, clock, REQUESTS).sweep),

@@ -30,7 +30,7 @@ from intertie.enrollment.peers import peer_address
 from intertie.enrollment.public_keys import key_digest
 from intertie.enrollment.registry import Bearer
 from intertie.enrollment.requests import JoinRequest
-from intertie.enrollment.tokens import Token, refused
+from intertie.enrollment.tokens import Token, invalid_token_error
 from intertie.errors import Reason, error, invalid
 from intertie.pki.authority import Authority, region_trust_pem, root_pin
 from intertie.pki.issue import public_key_of_csr
@@ -39,7 +39,7 @@ from intertie.pki.spiffe import Role, SpiffeId, parse
 from intertie.telemetry.logs import logger
 from intertie.transport.call import Context, caller
 from intertie.transport.server import Server
-from intertie.transport.versions import agree
+from intertie.transport.versions import negotiate
 from intertie.wire.join import ban_to_pb, credentials_to_pb, token_to_pb
 from intertie.wire.tokens import Tokens
 from regional.config import Config
@@ -203,9 +203,11 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
             intended = (
                 f"nodes of {presented.region}" if presented.region else f"a {presented.purpose}"
             )
-            raise refused("server", f"This token is for {intended}, not for nodes of this region.")
+            raise invalid_token_error(
+                "server", f"This token is for {intended}, not for nodes of this region."
+            )
         await enrollment.registry.token(presented)
-        agree("the node", request.protocol_min, request.protocol_max)
+        negotiate("the node", request.protocol_min, request.protocol_max)
         if len(request.software) > MAX_TEXT:
             raise invalid("software", f"has over {MAX_TEXT} characters.")
         subject = str(enrollment.node(request.node))

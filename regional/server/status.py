@@ -93,9 +93,9 @@ def add_status(
     sources: Sequence[Callable[[Now], Awaitable[Iterable[Condition]]]] = (
         common.store(id_, commit_loop),
         common.certificate(id_, server.identity),
-        common.clock(id_, server.agreement),
+        common.clock(id_, server.clock_trust),
         common.backup(id_, config.state_dir, commit_loop.store),
-        common.guard(id_, lambda: core().breaker.status()),
+        common.circuit_breaker(id_, lambda: core().breaker.status()),
         common.alarms(id_, metrics),
         restored,
         federation,
@@ -167,7 +167,7 @@ def _node(node: Node, now: Now) -> Condition:
         subject=f"nodes/{node.id}",
         name="node",
         need="REACHABLE and schedulable",
-        have=f"{reach.value}{quarantined}{unfenced}, last seen {common.ago(idle_ms)} ago",
+        have=f"{reach.value}{quarantined}{unfenced}, last seen {common.format_age(idle_ms)} ago",
         passed=reach is Reachability.REACHABLE and node.is_schedulable,
         runbook=_node_runbook(node),
     )

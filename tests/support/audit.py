@@ -3,7 +3,7 @@
 from dataclasses import dataclass, replace
 
 from intertie.audit.entry import AUDIT, AuditEntry, Head, Kind
-from intertie.audit.heads import Citing, LogRetention, heads_of
+from intertie.audit.heads import HeadRecorder, LogRetention, heads_of
 from intertie.audit.log import AuditLog
 from intertie.audit.verify import Report, Verifier
 from intertie.ports import Event, ShardCommit, StoredEvent
@@ -40,7 +40,7 @@ class Past:
         self.inner = MemoryStore()
         self.store = ChainedStore(self.inner)
         self.log = AuditLog(self.store)
-        self.citing = Citing(self.log, self.clock, lambda: CHANGES)
+        self.citing = HeadRecorder(self.log, self.clock, lambda: CHANGES)
 
     async def day(self, changes: int = 3, *, store: ChainedStore | None = None) -> None:
         """Some changes in each log, two acts, and heads at the end."""
@@ -51,7 +51,7 @@ class Past:
             await (store or self.store).commit([commit])
         now_ms = self.clock.now().utc_ms
         act = AuditEntry(
-            kind=Kind.ACT, at_ms=now_ms, actor="ann", act="Cordon", subject="regions/eu"
+            kind=Kind.ACTION, at_ms=now_ms, actor="ann", action="Cordon", subject="regions/eu"
         )
         number = await self.log.append(act)
         await self.log.append(AuditEntry(kind=Kind.OUTCOME, at_ms=now_ms, of=number, outcome="OK"))

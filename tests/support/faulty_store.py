@@ -96,9 +96,9 @@ class FaultyStore:
         if fault is Fault.FAIL_AFTER:
             raise StoreUnavailableError("injected: failed after the commit")
 
-    async def acquire(self, shard: int, held: int = 0) -> ShardHead:
+    async def acquire(self, shard: int, expected_epoch: int = 0) -> ShardHead:
         """See `Store.acquire`."""
-        return await self._reachable_store().acquire(shard, held)
+        return await self._reachable_store().acquire(shard, expected_epoch)
 
     async def get(self, shard: int, kind: str, key: str) -> bytes | None:
         """See `Store.get`."""
@@ -142,13 +142,13 @@ class FaultyStore:
         """See `Store.claims`."""
         return await self._reachable_store().claims(names)
 
-    async def forget_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
-        """See `Store.forget_claims`."""
-        return await self._reachable_store().forget_claims(space, before_utc_ms, limit=limit)
+    async def purge_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
+        """See `Store.purge_claims`."""
+        return await self._reachable_store().purge_claims(space, before_utc_ms, limit=limit)
 
-    async def forget_events(self, shard: int, through: int, *, limit: int) -> int:
-        """See `Store.forget_events`."""
-        return await self._reachable_store().forget_events(shard, through, limit=limit)
+    async def purge_events(self, shard: int, through: int, *, limit: int) -> int:
+        """See `Store.purge_events`."""
+        return await self._reachable_store().purge_events(shard, through, limit=limit)
 
     async def close(self) -> None:
         """Close the inner store."""

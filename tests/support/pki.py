@@ -102,7 +102,7 @@ class FederationPki:
             key.public_key(),
             (clock or self.clock).now(),
             hosts=LOOPBACK_HOSTS if serves else (),
-            life_ms=life_ms,
+            ttl_ms=life_ms,
         )
         return self._write(key, issued, path)
 

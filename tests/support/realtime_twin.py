@@ -12,9 +12,9 @@ from typing import Any, TypeVar
 from intertie.clock import SystemClock
 from intertie.etcd.port import (
     Entry,
-    Guard,
     Lease,
     Listing,
+    Precondition,
     Remove,
     TxnResult,
     WatchEvent,
@@ -98,14 +98,14 @@ class PacedEtcd:
 
     async def txn(
         self,
-        guards: tuple[Guard, ...],
+        preconditions: tuple[Precondition, ...],
         operations: tuple[Write | Remove, ...],
         *,
         repeatable: bool = False,
     ) -> TxnResult:
         """See `Membership.txn`."""
         return await self._paced.awaited(
-            self._client.txn(guards, operations, repeatable=repeatable)
+            self._client.txn(preconditions, operations, repeatable=repeatable)
         )
 
     async def grant(self, ttl_s: int) -> Lease:

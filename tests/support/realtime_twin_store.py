@@ -54,9 +54,11 @@ class PacedStore:
         self._session = SharedStorage(shared.database, host)
         self._is_closed = False
 
-    async def acquire(self, shard: int, held: int = 0) -> ShardHead:
+    async def acquire(self, shard: int, expected_epoch: int = 0) -> ShardHead:
         """See `Store.acquire`."""
-        head = await self._answer(lambda answered: self._session.acquire(shard, held, answered))
+        head = await self._answer(
+            lambda answered: self._session.acquire(shard, expected_epoch, answered)
+        )
         assert isinstance(head, ShardHead), "unexpected response type"
         return head
 
@@ -128,8 +130,8 @@ class PacedStore:
         self._open()
         return self._session.claims(names)
 
-    async def forget_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
-        """See `Store.forget_claims`."""
+    async def purge_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
+        """See `Store.purge_claims`."""
         claimed = self._open().claimed
         old = [c for c in claimed.values() if c.space == space and c.utc_ms < before_utc_ms]
         old.sort(key=lambda claim: (claim.utc_ms, claim.name))
@@ -137,8 +139,8 @@ class PacedStore:
             del claimed[claim.space, claim.name]
         return len(old[:limit])
 
-    async def forget_events(self, shard: int, through: int, *, limit: int) -> int:
-        """See `Store.forget_events`."""
+    async def purge_events(self, shard: int, through: int, *, limit: int) -> int:
+        """See `Store.purge_events`."""
         newest = await self.last_seq(shard)
         old = await self.events(shard, 0, limit=limit)
         gone = [event for event in old if event.seq <= through and event.seq < newest]

@@ -56,7 +56,7 @@ class Connection:
 
     def to_error(self, failure: grpc.aio.AioRpcError) -> IntertieError:
         """Convert a failed call to an error."""
-        return self._channels.told(failure)
+        return self._channels.convert_error(failure)
 
     def _stub(self, make: Callable[..., Stub]) -> Stub:
         return self._channels.stub(self._address, self._name, make)

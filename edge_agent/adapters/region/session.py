@@ -29,8 +29,8 @@ from intertie.ports import Clock
 from intertie.telemetry.logs import logger
 from intertie.transport.client import clock_metadata
 from intertie.transport.outbox import Outbox
-from intertie.transport.rpc_errors import error_of_call, told_why
-from intertie.transport.versions import agree
+from intertie.transport.rpc_errors import error_of_call, preserve_status
+from intertie.transport.versions import negotiate
 from intertie.wire.agent import agent_message_to_pb, scheduler_message_from_pb
 
 HELLO_TIMEOUT_S = 10.0
@@ -172,7 +172,7 @@ class RegionSession:
         """Run one session, from the hello until it closes."""
         self._was_up = False
         self.last_error = None
-        stream: Stream = told_why(self._stub().Attach(metadata=clock_metadata(self._clock)))
+        stream: Stream = preserve_status(self._stub().Attach(metadata=clock_metadata(self._clock)))
         try:
             hello = agent_message_to_pb(self._hello())
             async with asyncio.timeout(HELLO_TIMEOUT_S):
@@ -185,7 +185,7 @@ class RegionSession:
                 raise PeerError(
                     Reason.INVALID_FIELD, "The region's first message is not a welcome."
                 )
-            agree("The region", welcome.protocol, welcome.protocol)
+            negotiate("The region", welcome.protocol, welcome.protocol)
             margin = self._margin.negotiate(welcome.kill_ms, welcome.delta_ms)
             await self._serve(stream, responses, welcome, margin, first)
         except asyncio.InvalidStateError:  # The stream was closed before a write.
@@ -259,8 +259,8 @@ class RegionSession:
     async def _send_all(self, stream: Stream, outbox: Outbox[session_pb2.AgentMessage]) -> None:
         async for batch in outbox.batches():
             await stream.write(pb.AttachRequest(messages=batch))
-        if outbox.fault is not None:
-            raise outbox.fault
+        if outbox.error is not None:
+            raise outbox.error
 
     async def _heartbeat(self, outbox: Outbox[session_pb2.AgentMessage], every_s: float) -> None:
         while True:

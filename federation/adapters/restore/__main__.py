@@ -125,7 +125,11 @@ async def restore(config: Config, reason: str) -> Generation:
     store = open_store(config.store_url, shared=config.is_shared)
     clock, by, log = SystemClock(), getpass.getuser(), AuditLog(store)
     act = AuditEntry(
-        kind=Kind.ACT, at_ms=clock.now().utc_ms, actor=by, act="federation restore", reason=reason
+        kind=Kind.ACTION,
+        at_ms=clock.now().utc_ms,
+        actor=by,
+        action="federation restore",
+        reason=reason,
     )
     try:
         high_water, joined = await _read_etcd(config, clock)

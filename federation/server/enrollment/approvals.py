@@ -32,7 +32,7 @@ class Approvals:
             self._enrollment.check_region(join_request.region)
             await self._admit(join_request, decider)
         approved = await self._enrollment.registry.decide(
-            id_, JoinState.APPROVED, decider=decider, reason=reason, make=issuer.issue_region_ca
+            id_, JoinState.APPROVED, decider=decider, reason=reason, issue=issuer.issue_region_ca
         )
         _log.info("region approved", region=approved.region, by=decider, reason=reason)
         return approved

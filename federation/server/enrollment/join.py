@@ -17,14 +17,14 @@ from intertie.enrollment.join_string import JoinString, Purpose, hash_secret, pa
 from intertie.enrollment.public_keys import key_digest, key_to_text
 from intertie.enrollment.registry import Bearer, Redeemed
 from intertie.enrollment.requests import JoinRequest, JoinState
-from intertie.enrollment.tokens import Token, refused
+from intertie.enrollment.tokens import Token, invalid_token_error
 from intertie.errors import invalid
 from intertie.model.jurisdiction import Jurisdiction
 from intertie.model.validate.iso3166 import code_fault
 from intertie.pki.issue import public_key_of_csr
 from intertie.pki.spiffe import parse
 from intertie.telemetry.logs import logger
-from intertie.transport.versions import agree
+from intertie.transport.versions import negotiate
 from intertie.wire.join import credentials_to_pb, purpose_to_pb, request_to_pb
 
 MAX_TEXT = 256
@@ -57,7 +57,7 @@ class JoinHandler:
     async def _verify_token(self, presented: JoinString) -> Token:
         """Verify the secret and return the stored token."""
         if presented.purpose is Purpose.NODE:
-            raise refused(
+            raise invalid_token_error(
                 "server",
                 (
                     f"This token is for a node of region {presented.region}; use that region's endpoint."
@@ -124,8 +124,8 @@ class JoinHandler:
         join_request = await enrollment.registry.request(presented.token_id)
         expected = hash_secret(presented.secret)
         if join_request is None or not hmac.compare_digest(join_request.secret_sha256, expected):
-            enrollment.throttle.wrong(address, enrollment.clock.now())
-            raise refused("unknown", "There is no join request for this token.")
+            enrollment.throttle.record_failure(address, enrollment.clock.now())
+            raise invalid_token_error("unknown", "There is no join request for this token.")
         if request.name != f"joins/{join_request.id}":
             raise invalid("name", f"must be joins/{join_request.id} for this token.")
         return await self._join_to_pb(join_request)
@@ -136,7 +136,9 @@ class JoinHandler:
             self._enrollment.check_region(join_request.region)
             issuance = await self._enrollment.registry.issuance(join_request.subject)
             if issuance is None or issuance.key_sha256 != join_request.key_sha256:
-                raise refused("used", "The region has since joined again with another key.")
+                raise invalid_token_error(
+                    "used", "The region has since joined again with another key."
+                )
             message.credentials.CopyFrom(
                 credentials_to_pb(issuance, self._enrollment.issuer.trust_pem)
             )
@@ -144,7 +146,7 @@ class JoinHandler:
         return message
 
     def _validate(self, request: pb.RequestJoinRequest, token: Token) -> None:
-        agree("the joining client", request.protocol_min, request.protocol_max)
+        negotiate("the joining client", request.protocol_min, request.protocol_max)
         if len(request.software) > MAX_TEXT:
             raise invalid("software", f"has over {MAX_TEXT} characters.")
         if token.purpose is not Purpose.REGION:

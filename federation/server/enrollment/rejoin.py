@@ -22,7 +22,7 @@ from intertie.model import names
 from intertie.pki.issue import public_key_of_csr
 from intertie.pki.spiffe import region_trust_domain
 from intertie.telemetry.logs import logger
-from intertie.transport.versions import agree
+from intertie.transport.versions import negotiate
 from intertie.wire.join import credentials_to_pb, request_to_pb
 
 _log = logger(__name__)
@@ -37,7 +37,7 @@ class RejoinHandler:
     async def request(self, request: pb.RequestJoinRequest, address: str) -> join_pb2.Join:
         """Issue a CA certificate for the CSR's key, if the proof covers that key."""
         enrollment, proof = self._enrollment, request.log_key_proof
-        agree("the region", request.protocol_min, request.protocol_max)
+        negotiate("the region", request.protocol_min, request.protocol_max)
         record = self._record(proof.region)
         key = public_key_of_csr(request.csr_pem)
         key_sha256 = key_digest(key)
@@ -51,7 +51,7 @@ class RejoinHandler:
                 now_ms=enrollment.clock.now().utc_ms,
             )
         except IntertieError as problem:
-            enrollment.throttle.wrong(address, enrollment.clock.now())
+            enrollment.throttle.record_failure(address, enrollment.clock.now())
             _log.warning("rejoin refused", region=record.id, address=address, error=str(problem))
             raise
         await self._check_hosts(record.id, request.hosts)

@@ -12,7 +12,7 @@ from intertie.enrollment.issuance import Issuance
 from intertie.enrollment.issuing import token_ttl_ms
 from intertie.enrollment.join_string import Purpose, hash_secret, new_join_string
 from intertie.enrollment.peers import peer_address
-from intertie.enrollment.tokens import LONGEST_MS, Token
+from intertie.enrollment.tokens import MAX_TTL_MS, Token
 from intertie.errors import invalid
 from intertie.pki.spiffe import parse, region_trust_domain
 from intertie.telemetry.logs import logger
@@ -56,7 +56,7 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
                 subject=subject,
                 creator=who,
                 created_ms=now_ms,
-                expires_ms=now_ms + token_ttl_ms(request.ttl, LONGEST_MS[purpose]),
+                expires_ms=now_ms + token_ttl_ms(request.ttl, MAX_TTL_MS[purpose]),
                 pre_approved=request.pre_approved,
             )
         )

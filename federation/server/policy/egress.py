@@ -14,7 +14,7 @@ from intertie.pki.identity import Identity
 from intertie.pki.spiffe import Role
 from intertie.ports import Clock
 from intertie.residency import Policy, Stop, Want, day_of, may_leave, want_of
-from intertie.transport.call import passed_by
+from intertie.transport.call import forwarder_jurisdiction
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +48,7 @@ class Egress:
 
     def relays(self) -> tuple[Stop, ...]:
         """Return the replicas on the path of the current call: this one and any forwarder."""
-        forwarder = passed_by()
+        forwarder = forwarder_jurisdiction()
         local = Stop("relay", self.relay)
         return (local,) if forwarder is None else (local, Stop("relay", forwarder))
 

@@ -35,7 +35,7 @@ class BanPublisher:
 
     async def stop(self) -> None:
         """Stop watching the list."""
-        self._bans.forget(self._on_change)
+        self._bans.unlisten(self._on_change)
 
     def send(self, session: RegionSession) -> None:
         """Send the current list to one region, if it supports bans."""

@@ -13,7 +13,7 @@ from intertie.model.condition import Condition
 from intertie.model.states import Reachability, RegionState
 from intertie.ports import NS_PER_MS, Now
 from intertie.runtime.commit_loop import CommitLoop
-from intertie.transport.conditions.common import ago, expiry
+from intertie.transport.conditions.common import expiry, format_age
 
 MAX_SKEW_MS = 5_000
 """Clock skew above this fails the status check. At 10 minutes, calls are rejected."""
@@ -75,7 +75,7 @@ def _reachability_condition(subject: str, member: Member | None, now: Now) -> Co
     reach = member.reachability if member is not None else Reachability.UNKNOWN
     have = reach.value
     if member is not None:
-        have += f", last seen {ago((now.boot_ns - member.last_seen_ns) // NS_PER_MS)} ago"
+        have += f", last seen {format_age((now.boot_ns - member.last_seen_ns) // NS_PER_MS)} ago"
     return Condition(
         subject=subject,
         name="session",

@@ -19,7 +19,7 @@ from intertie.ports import NS_PER_MS, Clock
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.transport.call import Context, caller
 from intertie.wire.canonical import check_request_id
-from intertie.wire.failures import guard_to_pb
+from intertie.wire.failures import circuit_breaker_to_pb
 from intertie.wire.pool import summary_to_pb
 from intertie.wire.scalars import fill_timestamp
 from intertie.wire.tokens import Tokens
@@ -100,7 +100,7 @@ class RegionServicer(pb_grpc.RegionServiceServicer):
         if core is None:
             raise error(Reason.STORE_UNAVAILABLE, "The store is unavailable.", remedy="Try again.")
         assert isinstance(core, FederationCore), "expected a FederationCore"
-        return guard_to_pb(core.recovery.guard.status())
+        return circuit_breaker_to_pb(core.recovery.guard.status())
 
     async def AcknowledgeCircuitBreaker(
         self, request: pb.AcknowledgeCircuitBreakerRequest, context: Context
@@ -119,7 +119,7 @@ class RegionServicer(pb_grpc.RegionServiceServicer):
             )
         )
         assert isinstance(status, CircuitBreakerStatus), "expected a circuit breaker status"
-        return guard_to_pb(status)
+        return circuit_breaker_to_pb(status)
 
     def _rtt_to_pb(self, origin: str, region: str, measurement: Measurement | None) -> pb.Rtt:
         if measurement is None:

@@ -36,7 +36,7 @@ from intertie.model.federation_session import (
 )
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.telemetry.logs import logger
-from intertie.transport.call import Context, caller, clock_ahead_ms, passed_by
+from intertie.transport.call import Context, caller, clock_ahead_ms, forwarder_jurisdiction
 from intertie.transport.session_stream import read_first_batch, receiving
 from intertie.transport.versions import software
 from intertie.values import changed
@@ -101,7 +101,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
         if not isinstance(hello, RegionHello):
             raise invalid("messages[0]", "must be the hello")
         protocol = check_hello(hello, caller(), self._trust_domain)
-        session = self._sessions.open(hello, caller(), clock_ahead_ms(), passed_by())
+        session = self._sessions.open(hello, caller(), clock_ahead_ms(), forwarder_jurisdiction())
         try:
             await self._admit(session, self._welcome(protocol, hello))
             if POLICY in hello.features:
@@ -126,7 +126,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
             self._sessions.send_beacons(BEACONS)
             self._commit_loop.post(SessionClosed(session=session.number, region=hello.region))
             _log.info(
-                "region detached", region=hello.region, reason=str(session.outbox.fault or "ended")
+                "region detached", region=hello.region, reason=str(session.outbox.error or "ended")
             )
 
     async def _admit(self, session: RegionSession, welcome: FederationHello) -> None:

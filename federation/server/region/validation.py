@@ -35,7 +35,7 @@ from intertie.model.task import CheckpointRef
 from intertie.model.token import Token
 from intertie.model.validate.limits import MAX_GANG
 from intertie.pki.identity import Identity
-from intertie.transport.versions import agree
+from intertie.transport.versions import negotiate
 
 POLICY = "policy"
 BEACONS = "beacons"
@@ -85,7 +85,7 @@ def check_hello(hello: RegionHello, peer: Identity, trust_domain: str) -> int:
         raise invalid("hello.coordinates", problem)
     if hello.log_vkey:
         _check_log_key(hello.log_vkey, origin_of(trust_domain, hello.region))
-    return agree(hello.region, hello.protocol_min, hello.protocol_max)
+    return negotiate(hello.region, hello.protocol_min, hello.protocol_max)
 
 
 def _check_log_key(vkey: str, origin: str) -> None:

@@ -26,8 +26,8 @@ from intertie.transport.call import Context, caller
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
 from intertie.transport.layers.chain import Handler
-from intertie.transport.layers.identity import ON_BEHALF_KEY, PLACE_KEY, SERIAL_KEY
-from intertie.transport.rpc_errors import error_from_rpc, told_why
+from intertie.transport.layers.identity import JURISDICTION_KEY, ON_BEHALF_KEY, SERIAL_KEY
+from intertie.transport.rpc_errors import error_from_rpc, preserve_status
 from intertie.transport.server import Server
 
 Pairs = Iterable[tuple[str, str | bytes]]
@@ -135,12 +135,12 @@ class Forwarder:
         identity = (
             (ON_BEHALF_KEY, str(who)),
             (SERIAL_KEY, who.serial),
-            (PLACE_KEY, self._jurisdiction),
+            (JURISDICTION_KEY, self._jurisdiction),
         )
         forwarded_metadata = (*clock_metadata(self._clock), *identity)
         left_s = context.time_remaining()
         call = getattr(channel, kind)(path)(request, metadata=forwarded_metadata, timeout=left_s)
-        return told_why(call) if kind.startswith("stream") else call
+        return preserve_status(call) if kind.startswith("stream") else call
 
 
 def no_leader_error() -> IntertieError:

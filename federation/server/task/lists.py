@@ -16,7 +16,7 @@ from intertie.model.tags import nearest
 from intertie.model.task import Run, StoredFile, Task, TaskEvent
 from intertie.ports import Store
 from intertie.store.codec import decoder
-from intertie.transport.outbox import fitting
+from intertie.transport.outbox import take_batch
 from intertie.wire.tasks import event_to_pb, run_to_pb, task_to_pb
 from intertie.wire.tokens import Tokens
 
@@ -49,7 +49,7 @@ class TaskLister:
             token = self._tokens.seal_page("tasks", bound, before)
             return pb.ListTasksResponse(count=count, next_page_token=token)
         found, before = await self._matching(project, filter_, size, before)
-        tasks = fitting(task_to_pb(self._tasks.with_wait_reason(task)) for task in found)
+        tasks = take_batch(task_to_pb(self._tasks.with_wait_reason(task)) for task in found)
         if len(tasks) < len(found):
             before = order_of_id(found[len(tasks) - 1].id)
         return pb.ListTasksResponse(

@@ -16,7 +16,7 @@ from intertie.model.names import TaskName
 from intertie.model.task import Task, TaskEvent
 from intertie.ports import NS_PER_MS, Clock
 from intertie.runtime.runtime import LogEntry
-from intertie.transport.outbox import MAX_BATCH_BYTES, fitting
+from intertie.transport.outbox import MAX_BATCH_BYTES, take_batch
 from intertie.wire.tasks import event_to_pb, task_to_pb
 from intertie.wire.tokens import Tokens, invalid_token
 
@@ -98,7 +98,7 @@ class TaskWatcher:
     def _initial(self, tasks: Sequence[Task], token: str) -> Iterator[pb.WatchTasksResponse]:
         """Yield the current states. Only the last message has a resume token."""
         while True:
-            part = fitting(task_to_pb(self._tasks.with_wait_reason(task)) for task in tasks)
+            part = take_batch(task_to_pb(self._tasks.with_wait_reason(task)) for task in tasks)
             tasks = tasks[len(part) :]
             yield pb.WatchTasksResponse(tasks=part, resume_token="" if tasks else token)
             if not tasks:

@@ -11,14 +11,14 @@ from typing import Annotated, Any
 
 import typer
 
-from intertie.audit.entry import AUDIT, AuditEntry, Head, Kind, Wanted, settled
+from intertie.audit.entry import AUDIT, AuditEntry, AuditFilter, Head, Kind, merge_outcomes
 from intertie.audit.export import (
     ExportHeader,
     event_line,
     header_line,
+    peer_heads_of,
     read_event,
     read_header,
-    told_of,
 )
 from intertie.audit.verify import Report, Verifier
 from intertie.cli.calling import open_audit, run
@@ -45,7 +45,7 @@ _ENTRIES: View[AuditEntry] = View(
         Column("TIME", lambda entry: instant(entry.at_ms)),
         Column("KIND", lambda entry: entry.kind.value),
         Column("ACTOR", lambda entry: entry.actor),
-        Column("ACT", lambda entry: entry.act),
+        Column("ACT", lambda entry: entry.action),
         Column("SUBJECT", lambda entry: entry.subject),
         Column("OUTCOME", lambda entry: _outcome(entry)),
         Column("WHY", lambda entry: entry.reason),
@@ -77,14 +77,14 @@ def list_(
     Left out are entries about the logs themselves, unless --kind asks for them.
     """
     now_ms = SystemClock().now().utc_ms
-    kinds = frozenset(kind or (Kind.ACT, Kind.REFUSED))
-    wanted = Wanted(
+    kinds = frozenset(kind or (Kind.ACTION, Kind.REFUSED))
+    wanted = AuditFilter(
         since_ms=max(0, now_ms - parse_millis(since, "--since")),
         before_ms=now_ms - parse_millis(until, "--until") if until else 0,
-        kinds=kinds | {Kind.OUTCOME} if Kind.ACT in kinds else kinds,
+        kinds=kinds | {Kind.OUTCOME} if Kind.ACTION in kinds else kinds,
         actor=actor,
         subject=subject,
-        act=act,
+        action=act,
     )
     if until and wanted.before_ms <= wanted.since_ms:
         problem = f"{until} ago is not after --since, {since} ago"
@@ -94,7 +94,7 @@ def list_(
         async with open_audit(ctx, region=region) as client:
             return [entry async for entry in client.list_entries(wanted)]
 
-    entries = [e for e in settled(run(ask())) if e.kind in kinds]
+    entries = [e for e in merge_outcomes(run(ask())) if e.kind in kinds]
     _ENTRIES.many(entries, output)
     if not entries:
         notice(f"No entry of the last {since} matches.")
@@ -194,7 +194,7 @@ def _told(header: ExportHeader, against: list[Path]) -> list[Head]:
     for file in against:
         with _opened(file) as text:
             read_header(next(text, ""))
-            told += told_of(_events(text), header.subject)
+            told += peer_heads_of(_events(text), header.subject)
     return told
 
 
@@ -219,7 +219,7 @@ def _events(text: Iterator[str]) -> Iterator[StoredEvent]:
 
 
 def _tell(header: ExportHeader, report: Report, told: int, output: Format) -> None:
-    found = [{"log": _log(f.shard), "seq": f.seq, "problem": f.what} for f in report.findings]
+    found = [{"log": _log(f.shard), "seq": f.seq, "problem": f.problem} for f in report.findings]
     if output in (Format.JSON, Format.YAML):
         said: dict[str, Any] = {
             "ok": not found,
@@ -227,8 +227,8 @@ def _tell(header: ExportHeader, report: Report, told: int, output: Format) -> No
             "id": header.id,
             "logs": report.logs,
             "entries": report.entries,
-            "older_than_the_chain": report.older,
-            "forgotten": report.forgotten,
+            "older_than_the_chain": report.unchained,
+            "forgotten": report.purged,
             "told_heads": told,
             "findings": found,
         }
@@ -239,8 +239,11 @@ def _tell(header: ExportHeader, report: Report, told: int, output: Format) -> No
             ("of", f"{header.service} {header.id}, {instant(header.at_ms)}"),
             ("logs", str(report.logs)),
             ("entries", str(report.entries)),
-            ("forgotten", f"{report.forgotten}, their time was over" if report.forgotten else ""),
-            ("unprotected", f"{report.older} from before the chain" if report.older else ""),
+            ("forgotten", f"{report.purged}, their time was over" if report.purged else ""),
+            (
+                "unprotected",
+                f"{report.unchained} from before the chain" if report.unchained else "",
+            ),
             ("compared", f"{told} heads that others were told" if told else ""),
         ]
     )
@@ -256,4 +259,4 @@ def _log(shard: int) -> str:
 def _outcome(entry: AuditEntry) -> str:
     if entry.kind is Kind.REFUSED:
         return f"{entry.outcome} x{entry.count}" if entry.count > 1 else entry.outcome
-    return entry.outcome or ("unknown" if entry.kind is Kind.ACT else "")
+    return entry.outcome or ("unknown" if entry.kind is Kind.ACTION else "")

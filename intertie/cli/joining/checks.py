@@ -6,7 +6,7 @@ from pathlib import Path
 
 from intertie.cli.printing import lines
 from intertie.enrollment.join_string import Purpose
-from intertie.enrollment.pending_key import key_at
+from intertie.enrollment.pending_key import load_or_create_key
 from intertie.pki.ca_files import CA_KEY
 from intertie.pki.issue import create_csr
 from intertie.pki.load import KEY
@@ -30,7 +30,7 @@ class Wish:
         path = self.directory.joinpath(*directories) if self.directory is not None else None
         if path is None or not path.exists():
             return b""
-        return create_csr(key_at(path)[0])
+        return create_csr(load_or_create_key(path)[0])
 
 
 async def check_join(joiner: Joiner, endpoint: str, wish: Wish) -> None:

@@ -32,7 +32,7 @@ BANS: View[Ban] = View(
     (
         Column("BANNED", lambda ban: ban.subject or f"serial {ban.serial}"),
         Column("SINCE", lambda ban: instant(ban.created_ms)),
-        Column("BY", lambda ban: ban.banner),
+        Column("BY", lambda ban: ban.banned_by),
         Column("WHY", lambda ban: ban.reason),
     ),
     lambda ban: ban.subject or ban.serial,

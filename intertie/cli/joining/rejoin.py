@@ -15,7 +15,7 @@ from intertie.enrollment.public_keys import key_digest
 from intertie.errors import Reason, error
 from intertie.pki.authority import root_pin
 from intertie.pki.ca_files import ROOT_CERT
-from intertie.pki.files import read_private, read_public, unusable
+from intertie.pki.files import file_error, read_private, read_public
 from intertie.pki.issue import create_csr
 from intertie.sdk.membership.identity_files import ca_key, write_ca
 from intertie.sdk.membership.joiner import Joiner
@@ -72,10 +72,10 @@ def _config(path: Path) -> dict[str, Any]:
     try:
         found = tomllib.loads(read_public(path).decode())
     except (UnicodeDecodeError, tomllib.TOMLDecodeError) as problem:
-        raise unusable(path, f"is no TOML: {problem}", "Mend the line that it names.") from None
+        raise file_error(path, f"is no TOML: {problem}", "Mend the line that it names.") from None
     for name in ("region", "state_dir"):
         if not isinstance(found.get(name), str):
-            raise unusable(path, f"names no {name}", "Give the directory that it joined in.")
+            raise file_error(path, f"names no {name}", "Give the directory that it joined in.")
     return found
 
 
@@ -83,4 +83,4 @@ def _seed(path: Path) -> bytes:
     try:
         return bytes.fromhex(read_private(path).decode())
     except ValueError:
-        raise unusable(path, "holds no key of 32 bytes in hex", "Restore it.") from None
+        raise file_error(path, "holds no key of 32 bytes in hex", "Restore it.") from None

@@ -65,7 +65,7 @@ def _fields(manifest: Manifest) -> dict[str, object]:
     return {
         "service": manifest.service,
         "software": manifest.software,
-        "made_time": instant(manifest.made_ms),
+        "made_time": instant(manifest.created_ms),
         "schema": manifest.schema,
         "changes": sum(shard.last_seq for shard in manifest.shards),
         "shards": [
@@ -86,7 +86,7 @@ _VIEW: View[Manifest] = View(
     "backups",
     (
         Column("SERVICE", lambda manifest: manifest.service),
-        Column("MADE", lambda manifest: instant(manifest.made_ms)),
+        Column("MADE", lambda manifest: instant(manifest.created_ms)),
         Column("SOFTWARE", lambda manifest: manifest.software),
         Column("SCHEMA", lambda manifest: str(manifest.schema)),
         Column("STORE", lambda manifest: size(manifest.by_path[STORE].size)),
@@ -94,6 +94,6 @@ _VIEW: View[Manifest] = View(
         Column("KEYS", _keys),
         Column("FILES", lambda manifest: str(len(manifest.files)), wide=True),
     ),
-    lambda manifest: f"{manifest.service}-{manifest.made_ms}",
+    lambda manifest: f"{manifest.service}-{manifest.created_ms}",
     _fields,
 )

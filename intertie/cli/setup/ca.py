@@ -97,7 +97,7 @@ def issue(
         key.public_key(),
         SystemClock().now(),
         hosts=tuple(hosts or ()),
-        life_ms=parse_millis(life, "--life") if life else None,
+        ttl_ms=parse_millis(life, "--life") if life else None,
     )
     write_identity(out, key, issued)
     lines([f"wrote {identity} to {out}; it ends at {instant(issued.not_after_ms)}"])

@@ -1,7 +1,7 @@
-"""How a service's process begins, runs and ends; the same for all services.
+"""Startup and shutdown of a service process.
 
-Imported first by a service's `__main__`: from then on structlog does without rich, which it would
-load for coloured tracebacks, 3 MiB that no service needs.
+A service's `__main__` imports this package first. That stops structlog from importing rich, which
+takes 3 MiB and is only used for coloured tracebacks.
 """
 
 import sys

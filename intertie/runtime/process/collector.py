@@ -1,10 +1,10 @@
-"""How Python's collector of cycles runs in a service: among young objects only, and seldom.
+"""Tuning of Python's cyclic garbage collector for services.
 
-A service holds many long-lived values that are free of cycles: with the defaults of Python a third
-of a submission goes into looking through them (bench/submit.py), at last in pauses of seconds, in
-which leases run out. What has outlived one look is exempt from the next; reference counts still
-free it. What this gives up is a cycle that becomes garbage after it has outlived a look: 60,000
-calls, half of them refused, leave no more memory behind than without the exemption.
+A service holds many long-lived objects without cycles. With the default settings, scanning them
+takes a third of the time of a submission (bench/submit.py) and causes pauses long enough for leases
+to expire. Objects that survive one collection are therefore frozen. Reference counting still frees
+them, but a cycle that becomes garbage later is leaked. In a test with 60,000 calls, half of them
+rejected, this did not increase memory use.
 """
 
 import gc
@@ -12,25 +12,25 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 YOUNG_OBJECTS = 50_000
-"""New objects between two looks for cycles: those of about 500 submissions."""
+"""Allocations between two collections: about 500 submissions."""
 
 
-def spare() -> None:
-    """Call once, when a service has started: its modules and what it has loaded are exempt too."""
+def tune_for_service() -> None:
+    """Freeze all current objects and all later survivors. Call once, after startup."""
 
-    def exempt(phase: str, _info: dict[str, int]) -> None:
+    def freeze_survivors(phase: str, _info: dict[str, int]) -> None:
         if phase == "stop":
             gc.freeze()
 
     gc.collect()
     gc.freeze()
     gc.set_threshold(YOUNG_OBJECTS)
-    gc.callbacks.append(exempt)
+    gc.callbacks.append(freeze_survivors)
 
 
 @contextmanager
-def seldom() -> Iterator[None]:
-    """Look for cycles as seldom as a service does, for a while; nothing is exempt for good."""
+def reduced_frequency() -> Iterator[None]:
+    """Temporarily use a service's collection threshold, without freezing objects."""
     before = gc.get_threshold()
     gc.set_threshold(YOUNG_OBJECTS)
     try:

@@ -18,20 +18,23 @@ def main(
     serve: Callable[[C], int],
     arguments: Sequence[str] | None = None,
 ) -> int:
-    """Read the configuration and serve; the exit code is that of the error catalogue.
+    """Parse the command line, load the configuration and run the service.
 
     Args:
-        name: the package that runs.
-        config: what its configuration file holds.
-        serve: called with that; its exit code is ours.
-        arguments: of the command line; None = those of this process.
+        name: The service's package name, for the usage text.
+        config: The configuration class.
+        serve: Runs the service with the loaded configuration and returns the exit code.
+        arguments: Command-line arguments. Defaults to `sys.argv`.
+
+    Returns:
+        The process exit code (see `intertie.errors.Exit`).
     """
     options = _parser(name).parse_args(arguments)
     try:
         loaded = load(config, file=options.config, flags=options.set)
-    except IntertieError as problem:
-        sys.stderr.write(f"{problem}\n")
-        return problem.entry.exit
+    except IntertieError as exc:
+        sys.stderr.write(f"{exc}\n")
+        return exc.entry.exit
     if options.check:
         sys.stdout.write("The configuration is valid.\n")
         return 0
@@ -40,11 +43,11 @@ def main(
 
 def _parser(name: str) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        prog=f"python -m {name}", description="Serve until a signal comes."
+        prog=f"python -m {name}", description="Run the service until SIGTERM or SIGINT."
     )
-    parser.add_argument("--config", type=Path, help="TOML file")
+    parser.add_argument("--config", type=Path, help="path of the TOML configuration file")
     parser.add_argument("--check", action="store_true", help="check the configuration and exit")
     parser.add_argument(
-        "--set", action="append", default=[], metavar="KEY=VALUE", help="overrides a setting"
+        "--set", action="append", default=[], metavar="KEY=VALUE", help="override a setting"
     )
     return parser

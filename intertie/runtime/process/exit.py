@@ -14,13 +14,13 @@ from typing import NoReturn
 
 
 def exit_process(code: int) -> NoReturn:
-    """End this process: what libraries registered for the end runs, all output is flushed."""
-    gc.freeze()  # makes the collection that the SDK runs at exit free
+    """Run the atexit handlers, flush all output and exit with `code`."""
+    gc.freeze()  # makes the SDK's garbage collection at exit cheap
     atexit._run_exitfuncs()  # noqa: SLF001 - the only way to run them before leaving
     logging.shutdown()
     for stream in filter(None, (sys.stdout, sys.stderr)):
         try:
             stream.flush()
-        except OSError:  # whoever read it is gone
+        except OSError:  # the reader closed the pipe
             code = code or 1
     os._exit(code)

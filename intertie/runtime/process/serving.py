@@ -1,6 +1,6 @@
-"""Runs a service until a signal, or until it ends by itself.
+"""Run a service until it receives a signal or stops by itself.
 
-Must not read configuration: the link has none of those libraries in its memory.
+This module does not import the configuration libraries, to keep the agent's memory use low.
 """
 
 import asyncio
@@ -19,51 +19,51 @@ from intertie.telemetry import logs
 
 
 class Service(Protocol):
-    """What runs: an `Application`."""
+    """The lifecycle of a service's `Application`."""
 
     @property
     def ports(self) -> Mapping[str, object]:
-        """Where it serves; whoever started it on port 0 learns the ports from this."""
+        """The bound ports. They are printed at startup, so a parent process can use port 0."""
         ...
 
     async def start(self) -> None:
-        """Begin to serve."""
+        """Start serving."""
         ...
 
     async def ended(self) -> None:
-        """Return when it has ended by itself; raises what broke it."""
+        """Wait until the service stops by itself. Raises the error that stopped it, if any."""
         ...
 
     async def stop(self) -> None:
-        """End in good order."""
+        """Shut down gracefully."""
         ...
 
 
 def run(service: Service, name: str, log_level: str) -> int:
-    """Serve; the exit code is that of the error catalogue.
+    """Set up logging, run the service and return the process exit code.
 
     Args:
-        service: not started.
-        name: in every line of the log.
-        log_level: as of the configuration.
+        service: The service, not yet started.
+        name: The service name, added to every log line.
+        log_level: The minimum level to log.
     """
     logs.set_up(SystemClock(), service=name, level=log_level)
     try:
         return uvloop.run(_serve(service))
-    except IntertieError as problem:
-        logs.logger(__name__).error("cannot serve", problem=str(problem))
-        return problem.entry.exit
+    except IntertieError as exc:
+        logs.logger(__name__).error("service failed", problem=str(exc))
+        return exc.entry.exit
 
 
 async def _serve(service: Service) -> int:
     await service.start()
-    collector.spare()
-    loop, told = asyncio.get_running_loop(), asyncio.Event()
+    collector.tune_for_service()
+    loop, stop_requested = asyncio.get_running_loop(), asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, told.set)
+        loop.add_signal_handler(number, stop_requested.set)
     sys.stdout.write(json.dumps(service.ports) + "\n")
     sys.stdout.flush()
-    waits = [asyncio.ensure_future(told.wait()), asyncio.ensure_future(service.ended())]
+    waits = [asyncio.ensure_future(stop_requested.wait()), asyncio.ensure_future(service.ended())]
     try:
         done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
         for ended in done:

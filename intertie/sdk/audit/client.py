@@ -5,7 +5,7 @@ from functools import partial
 
 from intertie.api.federation.v1 import audit_service_pb2 as pb
 from intertie.api.federation.v1.audit_service_pb2_grpc import AuditServiceStub
-from intertie.audit.entry import AuditEntry, Wanted
+from intertie.audit.entry import AuditEntry, AuditFilter
 from intertie.audit.export import ExportHeader
 from intertie.ports import StoredEvent
 from intertie.sdk.calls.client import ServiceClient
@@ -18,14 +18,14 @@ PAGE = 200
 class AuditClient(ServiceClient):
     """See the module's text."""
 
-    async def list_entries(self, wanted: Wanted) -> AsyncIterator[AuditEntry]:
+    async def list_entries(self, wanted: AuditFilter) -> AsyncIterator[AuditEntry]:
         """Entries that match, oldest first."""
         request = pb.ListAuditEntriesRequest(
             page_size=PAGE,
             kinds=[f"AUDIT_KIND_{kind.name}" for kind in sorted(wanted.kinds)],
             actor=wanted.actor,
             subject=wanted.subject,
-            act=wanted.act,
+            action=wanted.action,
         )
         fill_timestamp(wanted.since_ms, request.start_time)
         fill_timestamp(wanted.before_ms, request.end_time)

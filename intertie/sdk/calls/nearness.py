@@ -11,7 +11,7 @@ from intertie.errors import Reason, error
 from intertie.latency import Stats, Window
 from intertie.model.spec import HERE, Latency, MeasuredRtt, TaskSpec
 from intertie.model.validate.limits import MAX_MEASURED
-from intertie.transport.beacons.probe import ask
+from intertie.transport.beacons.probe import measure_rtt_us
 from intertie.values import changed
 
 PROBES = 20
@@ -32,7 +32,7 @@ async def _probe(address: str) -> Stats | None:
     async def one(number: int) -> int | None:
         await asyncio.sleep(number * EVERY_S)
         nonce = bytes.fromhex(ids.token_hex(16))
-        return await ask(address, nonce, lambda: clock.now().boot_ns, TIMEOUT_S)
+        return await measure_rtt_us(address, nonce, lambda: clock.now().boot_ns, TIMEOUT_S)
 
     trips = await asyncio.gather(*(one(number) for number in range(PROBES)))
     now_ns = clock.now().boot_ns

@@ -29,7 +29,7 @@ from intertie.sdk.membership.values import (
     WhoAmI,
 )
 from intertie.sdk.resources import REGION, Region
-from intertie.wire.failures import guard_from_pb
+from intertie.wire.failures import circuit_breaker_from_pb
 from intertie.wire.join import purpose_to_pb
 from intertie.wire.scalars import fill_duration
 
@@ -119,7 +119,7 @@ class AdminClient(ServiceClient):
 
     async def get_guard(self) -> CircuitBreakerStatus:
         """Whether the guard against mass expiry holds reassignments between regions."""
-        return guard_from_pb(
+        return circuit_breaker_from_pb(
             await self.connection.unary(
                 RegionServiceStub, "GetCircuitBreaker", region_pb.GetCircuitBreakerRequest()
             )
@@ -130,7 +130,7 @@ class AdminClient(ServiceClient):
         request = region_pb.AcknowledgeCircuitBreakerRequest(
             reason=reason, request_id=self._ids.uuid7()
         )
-        return guard_from_pb(
+        return circuit_breaker_from_pb(
             await self.connection.unary(RegionServiceStub, "AcknowledgeCircuitBreaker", request)
         )
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from intertie.enrollment.pending_key import key_at
+from intertie.enrollment.pending_key import load_or_create_key
 from intertie.errors import IntertieError, Reason, error
 from intertie.pki.authority import Authority
 from intertie.pki.ca_files import CA_KEY, write_certificates
@@ -22,12 +22,12 @@ from intertie.sdk.membership.values import Credentials, FederationAccess
 
 def ca_key(directory: Path) -> tuple[ec.EllipticCurvePrivateKey, bool]:
     """The key of a CA directory."""
-    return key_at(directory / CA_KEY)
+    return load_or_create_key(directory / CA_KEY)
 
 
 def identity_key(directory: Path) -> tuple[ec.EllipticCurvePrivateKey, bool]:
     """The key of an identity directory."""
-    return key_at(directory / KEY)
+    return load_or_create_key(directory / KEY)
 
 
 def write_leaf(directory: Path, key: ec.EllipticCurvePrivateKey, given: Credentials) -> None:

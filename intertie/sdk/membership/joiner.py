@@ -16,7 +16,7 @@ from intertie.api.regional.v1.enrollment_service_pb2_grpc import (
 )
 from intertie.clock import SystemClock
 from intertie.enrollment.join_string import JoinString, Purpose, parse_join_string
-from intertie.enrollment.pinning import Pinned, fetch_pinned
+from intertie.enrollment.pinning import PinnedRoot, fetch_pinned
 from intertie.pki.spiffe import federation_dns_name, parse, region_trust_domain
 from intertie.ports import Clock
 from intertie.sdk.membership.values import ENROLLMENT, JOIN, Enrollment, Join, LogKeyProof
@@ -37,7 +37,7 @@ class Joiner:
     """
 
     def __init__(
-        self, token: JoinString, pinned: Pinned, channel: grpc.aio.Channel, endpoint: str
+        self, token: JoinString, pinned: PinnedRoot, channel: grpc.aio.Channel, endpoint: str
     ) -> None:
         self.token = token
         self.endpoint = endpoint

@@ -110,7 +110,7 @@ class Ban(Value, frozen=True, kw_only=True):
     subject: str = ""
     serial: str = ""
     reason: str = ""
-    banner: str = ""
+    banned_by: str = ""
     created_ms: int = 0
 
 

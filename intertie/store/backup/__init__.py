@@ -1,11 +1,11 @@
-"""Backups of a federation's or a region's state directory: its store and keys in one tar file.
+"""Backup and restore of a federation's or region's state directory, as one tar file.
 
-    manifest.json      format, what made it and when, where each shard stood, each file with digest
-    store.sqlite       one consistent state, also of a service that runs
-    keys/...           and every other small file of the directory
+    manifest.json      format, software version, time, shard heads, file digests
+    store.sqlite       a consistent snapshot, even if the service is running
+    keys/...           and all other small files in the directory
 
-Blobs stay apart (they are immutable files, any tool copies them), and so does what must never come
-back with an old state: the lock, and the incarnations by which a process takes its session over.
-A backup holds private keys: it is written for its owner alone. Nothing here asks a service, so it
-may be down; an agent has nothing to back up.
+Blobs are not included; they are immutable files that any tool can copy. The lock file and the
+process incarnations are also left out, because they must never be restored. A backup contains
+private keys, so only its owner can read it. The service does not need to be running. Agents need no
+backup.
 """

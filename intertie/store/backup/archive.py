@@ -1,4 +1,4 @@
-"""The file of a backup: its manifest, and reading it with every digest checked."""
+"""The backup file format, and a reader that verifies every digest."""
 
 import hashlib
 import json
@@ -15,17 +15,17 @@ FORMAT = "intertie.backup/v1"
 MANIFEST = "manifest.json"
 STORE = "store.sqlite"
 RESTORED = "restored"
-"""File in the state directory of a region whose store is an older copy, until it has started."""
+"""Marker file in a region's state directory. It exists from a restore until the next start."""
 MAX_MANIFEST_BYTES = 16 << 20
 CHUNK_BYTES = 1 << 20
 
-Take = Callable[["File", Iterator[bytes]], None]
-"""Called with each file and its bytes, in the order of the manifest; reads all of them."""
+FileHandler = Callable[["File", Iterator[bytes]], None]
+"""Receives each file and its content, in manifest order."""
 
 
 @dataclass(frozen=True, slots=True)
 class File:
-    """A file of a backup: its path below the state directory, its permissions, its bytes."""
+    """A file in a backup. `path` is relative to the state directory."""
 
     path: str
     mode: int
@@ -35,7 +35,7 @@ class File:
 
 @dataclass(frozen=True, slots=True)
 class Shard:
-    """Where a shard of the store stood: its epoch, its last change."""
+    """A shard's epoch and last sequence number at the time of the backup."""
 
     shard: int
     epoch: int
@@ -44,26 +44,26 @@ class Shard:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Manifest:
-    """What a backup holds. `service`: federation or regional; `schema`: version of the store."""
+    """Describes a backup. `service` is federation or regional; `schema` is the store's version."""
 
     service: str
     software: str
-    made_ms: int
+    created_ms: int
     schema: int
     shards: tuple[Shard, ...]
     files: tuple[File, ...]
 
     def encode(self) -> bytes:
-        """As the first file of the archive."""
+        """Serialize the manifest, which is the first file in the archive."""
         return json.dumps({"format": FORMAT, **asdict(self)}, indent=1).encode() + b"\n"
 
     @classmethod
     def decode(cls, data: bytes) -> "Manifest":
-        """Raises KeyError, TypeError, ValueError for what is no manifest of this format."""
+        """Parse a manifest. Raises KeyError, TypeError or ValueError if it is invalid."""
         body: dict[str, Any] = json.loads(data)
-        found = body.pop("format")
-        if found != FORMAT:
-            raise ValueError(f"its format is {found!r}, not {FORMAT}")
+        format_name = body.pop("format")
+        if format_name != FORMAT:
+            raise ValueError(f"its format is {format_name!r}, not {FORMAT}")
         shards = tuple(Shard(**shard) for shard in body.pop("shards"))
         files = tuple(File(**file) for file in body.pop("files"))
         for file in files:
@@ -72,38 +72,38 @@ class Manifest:
 
     @property
     def by_path(self) -> Mapping[str, File]:
-        """Its files by their path."""
+        """The files, indexed by path."""
         return {file.path: file for file in self.files}
 
 
-def read_backup(path: Path, take: Take | None = None) -> Manifest:
-    """Read a whole backup and check it; every file goes to `take` if given.
+def read_backup(path: Path, on_file: FileHandler | None = None) -> Manifest:
+    """Read and verify a backup, passing each file to `on_file` if given.
 
     Raises:
-        IntertieError: NOT_FOUND; DIGEST_MISMATCH, naming what is wrong: then what was taken before
-            is worthless too.
+        IntertieError: NOT_FOUND, or DIGEST_MISMATCH if the backup is corrupt. In that case, discard
+            the files already received.
     """
-    with _opened(path) as archive:
+    with _open_archive(path) as archive:
         members = iter(archive)
-        manifest = _manifest(archive, next(members, None))
+        manifest = _read_manifest(archive, next(members, None))
         for file in manifest.files:
             member = next(members, None)
             if member is None or member.name != file.path or not member.isreg():
                 raise ValueError(f"{file.path} is missing")
             body = archive.extractfile(member)
-            assert body is not None, "a regular file has bytes"
-            chunks = _checked(body, file)
-            if take is not None:
-                take(file, chunks)
+            assert body is not None, "a regular file must have content"
+            chunks = _verified_chunks(body, file)
+            if on_file is not None:
+                on_file(file, chunks)
             for _ in chunks:
                 pass
         if next(members, None) is not None:
-            raise ValueError("it holds more than its manifest says")
+            raise ValueError("it contains files that are not in its manifest")
     return manifest
 
 
 def digest(file: IO[bytes]) -> tuple[int, str]:
-    """Size and SHA-256 of what is left of a file."""
+    """Return the size and SHA-256 of the rest of a file."""
     size, sha256 = 0, hashlib.sha256()
     while chunk := file.read(CHUNK_BYTES):
         size += len(chunk)
@@ -112,45 +112,45 @@ def digest(file: IO[bytes]) -> tuple[int, str]:
 
 
 @contextmanager
-def _opened(path: Path) -> Iterator[tarfile.TarFile]:
+def _open_archive(path: Path) -> Iterator[tarfile.TarFile]:
     try:
         with tarfile.open(path, "r:") as archive:
             yield archive
     except FileNotFoundError:
-        raise error(Reason.NOT_FOUND, f"There is no backup {path}.") from None
-    except (tarfile.TarError, ValueError, KeyError, TypeError, EOFError) as fault:
-        raise damaged(path, str(fault)) from None
+        raise error(Reason.NOT_FOUND, f"Backup {path} does not exist.") from None
+    except (tarfile.TarError, ValueError, KeyError, TypeError, EOFError) as exc:
+        raise corrupt_backup_error(path, str(exc)) from None
 
 
-def damaged(path: Path, why: str) -> IntertieError:
-    """DIGEST_MISMATCH for a backup."""
+def corrupt_backup_error(path: Path, detail: str) -> IntertieError:
+    """Return the DIGEST_MISMATCH error for a corrupt backup."""
     return error(
         Reason.DIGEST_MISMATCH,
-        f"{path} is no sound backup: {why[:200]}.",
-        remedy="Use another one; nothing of this one can be trusted.",
+        f"{path} is not a valid backup: {detail[:200]}.",
+        remedy="Use another backup.",
         metadata={"path": str(path)},
     )
 
 
-def _manifest(archive: tarfile.TarFile, member: tarfile.TarInfo | None) -> Manifest:
+def _read_manifest(archive: tarfile.TarFile, member: tarfile.TarInfo | None) -> Manifest:
     if member is None or member.name != MANIFEST or member.size > MAX_MANIFEST_BYTES:
-        raise ValueError(f"it does not begin with {MANIFEST}")
+        raise ValueError(f"it does not start with {MANIFEST}")
     body = archive.extractfile(member)
-    assert body is not None, "a regular file has bytes"
+    assert body is not None, "a regular file must have content"
     return Manifest.decode(body.read())
 
 
-def _checked(body: IO[bytes], file: File) -> Iterator[bytes]:
+def _verified_chunks(body: IO[bytes], file: File) -> Iterator[bytes]:
     size, sha256 = 0, hashlib.sha256()
     while chunk := body.read(CHUNK_BYTES):
         size += len(chunk)
         sha256.update(chunk)
         yield chunk
     if (size, sha256.hexdigest()) != (file.size, file.sha256):
-        raise ValueError(f"{file.path} does not have the digest that the manifest says")
+        raise ValueError(f"{file.path} does not match its digest in the manifest")
 
 
 def _check_path(path: str) -> None:
     pure = PurePosixPath(path)
     if pure.is_absolute() or not pure.parts or ".." in pure.parts or str(pure) != path:
-        raise ValueError(f"{path!r} is no path below a state directory")
+        raise ValueError(f"{path!r} is not a path inside the state directory")

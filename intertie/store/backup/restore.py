@@ -1,4 +1,4 @@
-"""Makes a state directory from a backup; must not be started before its service's own checks."""
+"""Restore a state directory from a backup. Run the service's restore checks before starting it."""
 
 import os
 import shutil
@@ -12,21 +12,22 @@ from intertie.store.durable import sync_directory
 
 
 def restore(backup: Path, state: Path) -> Manifest:
-    """Write all files of a backup into a new state directory, whole or not at all.
+    """Extract a backup into a new state directory, atomically.
 
     Args:
-        backup: checked while it is read.
-        state: must not exist, or be empty.
+        backup: The backup file. It is verified during extraction.
+        state: The directory to create. It must be empty or not exist.
 
     Raises:
-        IntertieError: NOT_FOUND, CORRUPT; ALREADY_EXISTS for the directory.
-        OSError: the disk refused.
+        IntertieError: NOT_FOUND or DIGEST_MISMATCH for the backup; ALREADY_EXISTS for the
+            directory.
+        OSError: A disk operation failed.
     """
     if state.exists() and (not state.is_dir() or any(state.iterdir())):
         raise error(
             Reason.ALREADY_EXISTS,
             f"{state} exists and is not empty.",
-            remedy="Name a directory that does not exist; move the damaged one aside first.",
+            remedy="Choose a new directory, or move the existing one away first.",
         )
     part = state.with_name(f".{state.name}.part.{os.getpid()}")
     part.mkdir(mode=0o700, parents=True)

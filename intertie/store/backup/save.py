@@ -1,4 +1,4 @@
-"""Makes a backup of a state directory, while its service runs or not."""
+"""Back up a state directory. The service may be running."""
 
 import io
 import os
@@ -16,13 +16,13 @@ from intertie.store.backup.archive import MANIFEST, RESTORED, STORE, File, Manif
 from intertie.store.durable import sync_directory
 from intertie.store.lock import LOCK_NAME
 
-LAST = "last-backup.json"
-"""Written into the state directory after a backup, for `intertie status`."""
+LAST_BACKUP = "last-backup.json"
+"""File in the state directory that records the time of the last backup, for `intertie status`."""
 MAX_FILE_BYTES = 64 << 20
-"""Larger files of a state directory are no keys and no settings: logs, pulled copies."""
+"""Larger files are skipped: they are logs or downloaded copies, not keys or settings."""
 _NOT_SAVED = frozenset(
     {
-        *(LOCK_NAME, STORE, f"{STORE}-wal", f"{STORE}-shm", LAST, RESTORED),
+        *(LOCK_NAME, STORE, f"{STORE}-wal", f"{STORE}-shm", LAST_BACKUP, RESTORED),
         *("incarnations.json", "log.jsonl"),
     }
 )
@@ -30,24 +30,22 @@ _BLOBS = "blobs"
 
 
 def save(state: Path, target: Path, *, software: str, now: Now) -> Manifest:
-    """Write a backup of `state` to `target`, whole or not at all.
+    """Write a backup of a state directory, atomically.
 
     Args:
-        state: the state directory; its store is the SQLite file in it.
-        target: must not exist.
-        software: version, for people.
-        now: the time that the backup says.
+        state: The state directory, which must contain an SQLite store.
+        target: The backup file to create.
+        software: The software version, recorded for information.
+        now: The time to record in the manifest.
 
     Raises:
-        IntertieError: NOT_FOUND without a store; ALREADY_EXISTS for the target.
-        OSError: the disk refused.
+        IntertieError: NOT_FOUND if there is no store; ALREADY_EXISTS if the target exists.
+        OSError: A disk operation failed.
     """
     if not (state / STORE).is_file():
-        raise _not_there(state, STORE)
+        raise _missing_file_error(state, STORE)
     if target.exists():
-        raise error(
-            Reason.ALREADY_EXISTS, f"{target} exists.", remedy="Name a file that does not exist."
-        )
+        raise error(Reason.ALREADY_EXISTS, f"{target} exists.", remedy="Choose a new file name.")
     snapshot = target.with_name(f".{target.name}.store.{os.getpid()}")
     part = target.with_name(f".{target.name}.part.{os.getpid()}")
     try:
@@ -56,9 +54,9 @@ def save(state: Path, target: Path, *, software: str, now: Now) -> Manifest:
         sources = [(STORE, snapshot), *_small_files(state)]
         files = tuple(_describe(path, source) for path, source in sources)
         manifest = Manifest(
-            service=_service(state),
+            service=_detect_service(state),
             software=software,
-            made_ms=now.utc_ms,
+            created_ms=now.utc_ms,
             schema=schema,
             shards=shards,
             files=files,
@@ -70,51 +68,53 @@ def save(state: Path, target: Path, *, software: str, now: Now) -> Manifest:
     finally:
         snapshot.unlink(missing_ok=True)
         part.unlink(missing_ok=True)
-    write_private(state / LAST, f'{{"made_ms": {now.utc_ms}}}\n'.encode())
+    write_private(state / LAST_BACKUP, f'{{"created_ms": {now.utc_ms}}}\n'.encode())
     return manifest
 
 
-def _service(state: Path) -> str:
-    """Whose state it is: each has a key that the other has not."""
+def _detect_service(state: Path) -> str:
+    """Identify the service that owns a state directory by its signing key."""
     for service, key in (("federation", "grant.key"), ("regional", "log.key")):
         if (state / "keys" / key).is_file():
             return service
-    raise _not_there(state, "keys/log.key and no keys/grant.key")
+    raise _missing_file_error(state, "keys/log.key and no keys/grant.key")
 
 
-def _not_there(state: Path, what: str) -> IntertieError:
+def _missing_file_error(state: Path, what: str) -> IntertieError:
     return error(
         Reason.NOT_FOUND,
-        f"{state} holds no {what}.",
-        remedy="Name the state_dir of a federation or region that keeps its store in SQLite; a "
-        "PostgreSQL database is backed up with its own tools.",
+        f"{state} contains no {what}.",
+        remedy=(
+            "Give the state_dir of a federation or region that uses SQLite. Back up a PostgreSQL "
+            "database with PostgreSQL's tools."
+        ),
     )
 
 
 def _copy_store(source: Path, snapshot: Path) -> tuple[int, tuple[Shard, ...]]:
-    """One consistent state, whatever its service writes meanwhile."""
+    """Copy a consistent snapshot of the store. Return its schema version and shard heads."""
     uri = f"{source.absolute().as_uri()}?mode=ro"
     with (
         closing(sqlite3.connect(uri, uri=True)) as live,
         closing(sqlite3.connect(snapshot)) as copy,
     ):
-        live.backup(copy)  # in one step: a reader's snapshot, and the writer goes on
-        copy.execute("PRAGMA journal_mode=DELETE").fetchall()  # one file, no -wal beside it
+        live.backup(copy)  # one step reads one snapshot and does not block the writer
+        copy.execute("PRAGMA journal_mode=DELETE").fetchall()  # one file, without a -wal file
         ((schema,),) = copy.execute("SELECT value FROM meta WHERE name = 'schema_version'")
         rows = copy.execute("SELECT shard, epoch, last_seq FROM shards ORDER BY shard").fetchall()
     return int(schema), tuple(Shard(*row) for row in rows)
 
 
 def _small_files(state: Path) -> Iterator[tuple[str, Path]]:
-    """Every other file that belongs to the service: keys, its identity, its settings."""
+    """Yield the service's other files: keys, identity and settings."""
     for directory, directories, names in os.walk(state):
-        here = Path(directory)
-        directories[:] = sorted(name for name in directories if here != state or name != _BLOBS)
+        current = Path(directory)
+        directories[:] = sorted(name for name in directories if current != state or name != _BLOBS)
         for name in sorted(names):
-            path = here / name
-            is_left = (here == state and name in _NOT_SAVED) or name.startswith(".")
-            found = path.lstat()
-            if not is_left and stat.S_ISREG(found.st_mode) and found.st_size <= MAX_FILE_BYTES:
+            path = current / name
+            is_excluded = (current == state and name in _NOT_SAVED) or name.startswith(".")
+            info = path.lstat()
+            if not is_excluded and stat.S_ISREG(info.st_mode) and info.st_size <= MAX_FILE_BYTES:
                 yield path.relative_to(state).as_posix(), path
 
 
@@ -129,17 +129,17 @@ def _write(part: Path, manifest: Manifest, sources: dict[str, Path]) -> None:
         with tarfile.open(fileobj=out, mode="w", format=tarfile.PAX_FORMAT) as archive:
             body = manifest.encode()
             first = File(MANIFEST, PRIVATE, len(body), "")
-            archive.addfile(_member(first, manifest.made_ms), io.BytesIO(body))
+            archive.addfile(_member(first, manifest.created_ms), io.BytesIO(body))
             for file in manifest.files:
                 with sources[file.path].open("rb") as source:
-                    archive.addfile(_member(file, manifest.made_ms), source)
+                    archive.addfile(_member(file, manifest.created_ms), source)
         out.flush()
         os.fsync(out.fileno())
 
 
-def _member(file: File, made_ms: int) -> tarfile.TarInfo:
+def _member(file: File, created_ms: int) -> tarfile.TarInfo:
     member = tarfile.TarInfo(file.path)
-    member.size, member.mode, member.mtime = file.size, file.mode, made_ms // 1000
+    member.size, member.mode, member.mtime = file.size, file.mode, created_ms // 1000
     return member
 
 

@@ -1,1 +1,1 @@
-"""The SQL store: one set of tables and statements; SQLite is built in."""
+"""SQL stores: tables and statements shared by SQLite and PostgreSQL."""

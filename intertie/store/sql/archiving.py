@@ -1,4 +1,4 @@
-"""Whether a database server keeps its own log apart, from which it can be restored."""
+"""Status of a database server's write-ahead log (WAL) archiving."""
 
 from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
@@ -6,9 +6,10 @@ from typing import Protocol, runtime_checkable
 
 @dataclass(frozen=True, slots=True)
 class Archiving:
-    """`is_on`: it is told to; `is_failing`: it has not succeeded since it last failed.
+    """WAL archiving status.
 
-    `last_ms`: UTC of the last success, 0 if there was none.
+    `is_failing` means that the last attempt failed. `last_ms` is the UTC time of the last success,
+    or 0 if there was none.
     """
 
     is_on: bool
@@ -18,8 +19,8 @@ class Archiving:
 
 @runtime_checkable
 class Archived(Protocol):
-    """A store that a server keeps, which is backed up with the server's own tools."""
+    """A store on a database server, which is backed up with that server's tools."""
 
     async def archiving(self) -> Archiving:
-        """Ask the server; StoreUnavailableError if it does not answer."""
+        """Return the archiving status. Raises StoreUnavailableError."""
         ...

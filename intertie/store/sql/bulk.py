@@ -1,12 +1,11 @@
-"""Any number of rows by one SQLite statement: a whole commit, or the claims under many names.
+"""Write a whole commit, or read many claims, with one SQLite statement.
 
-The driver lets go of the interpreter's lock while a statement runs and then queues for it again,
-some times a statement; beside a busy event loop each time can take 5 ms. So a commit is one
-statement: an INSERT into a view whose trigger does all of it, from the fences to the disk, without
-the lock. SQLite has no stored procedures; a trigger is what it has instead. View and triggers are
-temporary, of the writer's connection alone: the schema on disk knows nothing of them.
+The sqlite3 driver releases and reacquires the GIL several times per statement. Next to a busy event
+loop, each reacquisition can take 5 ms. A commit is therefore a single INSERT into a view, and a
+trigger on the view does all the work without the GIL. (SQLite has no stored procedures.) The views
+and triggers are temporary, so they are not part of the schema on disk.
 
-Rows travel as JSON arrays, their bodies side by side in one blob, cut by `substr`.
+Rows are passed as JSON arrays. Their bodies are concatenated in one blob and split with `substr`.
 """
 
 from collections.abc import Iterable, Sequence
@@ -17,22 +16,23 @@ from intertie.ports import Put, ShardCommit
 from intertie.store.sql.commit import claims_of, last_changes
 
 COMMIT = "INSERT INTO batch VALUES (?, ?, ?, ?, ?, ?)"
-"""Takes what `written` gives, and is a transaction of its own. It changes nothing and fails with an
-IntegrityError if a fence does not hold or a claim is taken."""
+"""Runs as its own transaction, with the arguments from `commit_arguments`. If a shard is fenced or
+a claim exists, it raises IntegrityError and changes nothing.
+"""
 
 READ_CLAIMS = """
 SELECT claims.* FROM json_each(?) AS asked CROSS JOIN claims
 ON space = json_extract(asked.value, '$[0]') AND name = json_extract(asked.value, '$[1]')
 """
-"""Takes `listed` pairs of space and name."""
+"""Takes (space, name) pairs encoded by `encode_rows`."""
 
 
 _BODY = "coalesce(substr(NEW.bodies, start, size), x'')"
-"""The body of a row; SQLite cuts nothing out of an empty blob."""
+"""A row's body. `substr` of an empty blob is NULL, hence the `coalesce`."""
 
 
 def _rows(column: str, *fields: str) -> str:
-    """The arrays in a column of the batch, as rows with these fields."""
+    """Return a subquery that reads a JSON column of the batch as rows with these fields."""
     values = ", ".join(f"json_extract(value, '$[{i}]') AS {name}" for i, name in enumerate(fields))
     return f"(SELECT {values} FROM json_each(NEW.{column}))"  # noqa: S608 - names of ours
 
@@ -64,27 +64,27 @@ CREATE TEMP TRIGGER apply INSTEAD OF INSERT ON batch BEGIN
     FROM {_rows("appended", "shard", "seq", "key", "scope", "start", "size")};
 END;
 """  # noqa: S608 - names of ours
-"""Run once on the connection that writes."""
+"""Run once on the writer's connection."""
 
 _encode = msgspec.json.Encoder().encode
 
 
-def listed(rows: Iterable[Sequence[object]]) -> str:
-    """Rows as the statements take them. Their texts have no NUL: SQLite would cut them there."""
+def encode_rows(rows: Iterable[Sequence[object]]) -> str:
+    """Encode rows as JSON. Strings must not contain NUL, where SQLite would truncate them."""
     text = _encode(list(rows)).decode()
     nul = r"\u0000"
-    assert nul not in text or nul not in text.replace(r"\\", ""), "a NUL in a text of a row"
+    assert nul not in text or nul not in text.replace(r"\\", ""), "a row contains a NUL character"
     return text
 
 
-def written(commits: Sequence[ShardCommit]) -> Sequence[str | bytes]:
-    """Commits as `COMMIT` takes them."""
+def commit_arguments(commits: Sequence[ShardCommit]) -> Sequence[str | bytes]:
+    """Return the arguments for `COMMIT`."""
     fences: list[Sequence[object]] = []
     deletes: list[Sequence[object]] = []
     puts: list[Sequence[object]] = []
     events: list[Sequence[object]] = []
     bodies: list[bytes] = []
-    start = 1  # as SQL counts
+    start = 1  # SQL offsets start at 1
     for commit in commits:
         old_seq = commit.first_seq - 1
         numbers = (old_seq, old_seq + len(commit.events)) if commit.events else (None, None)
@@ -102,4 +102,4 @@ def written(commits: Sequence[ShardCommit]) -> Sequence[str | bytes]:
             deletes.append((shard, kind, key))
     claims = [(c.space, c.name, c.digest, c.result, c.utc_ms) for c in claims_of(commits)]
     tables = (fences, claims, deletes, puts, events)
-    return (*(listed(table) for table in tables), b"".join(bodies))
+    return (*(encode_rows(table) for table in tables), b"".join(bodies))

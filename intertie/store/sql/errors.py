@@ -1,4 +1,4 @@
-"""What a database error means: the world's fault (typed) or our own bug (let through)."""
+"""Translate SQLite errors into store errors."""
 
 import sqlite3
 from collections.abc import Iterator
@@ -7,25 +7,25 @@ from contextlib import contextmanager
 from intertie.errors import Reason, error
 from intertie.ports import StoreUnavailableError
 
-# Subclasses of DatabaseError that only a wrong statement or argument of ours can raise.
-_OUR_BUGS = (sqlite3.IntegrityError, sqlite3.ProgrammingError, sqlite3.DataError)
+# These indicate a bug in a statement or its arguments, so they are not translated.
+_PROGRAMMING_ERRORS = (sqlite3.IntegrityError, sqlite3.ProgrammingError, sqlite3.DataError)
 
 
 @contextmanager
-def translated(path: str) -> Iterator[None]:
-    """Turn a refusal of the database (full disk, I/O error, lost file) into the port's error."""
+def translate_errors(path: str) -> Iterator[None]:
+    """Raise StoreUnavailableError for failures such as a full disk, I/O error or missing file."""
     try:
         yield
-    except _OUR_BUGS:
+    except _PROGRAMMING_ERRORS:
         raise
-    except sqlite3.DatabaseError as refusal:
-        if getattr(refusal, "sqlite_errorcode", None) == sqlite3.SQLITE_NOTADB:
+    except sqlite3.DatabaseError as exc:
+        if getattr(exc, "sqlite_errorcode", None) == sqlite3.SQLITE_NOTADB:
             raise error(
                 Reason.CONFIG_INVALID,
                 f"{path} is not an SQLite database.",
-                remedy="Name another file, or move this one away.",
+                remedy="Use another file, or move this one away.",
                 metadata={"path": path},
-            ) from refusal
-        raise StoreUnavailableError(f"{path}: {refusal}") from refusal
-    except OSError as refusal:
-        raise StoreUnavailableError(f"{path}: {refusal}") from refusal
+            ) from exc
+        raise StoreUnavailableError(f"{path}: {exc}") from exc
+    except OSError as exc:
+        raise StoreUnavailableError(f"{path}: {exc}") from exc

@@ -27,7 +27,7 @@ MIGRATIONS: tuple[Migration, ...] = (_create_version_1,)
 
 
 def schema_version(connection: Connection) -> int:
-    """The version on disk, 0 for an empty database."""
+    """Return the stored schema version, or 0 for an empty database."""
     if not inspect(connection).has_table(schema_1.meta.name):
         return 0
     value: str = connection.execute(
@@ -36,17 +36,17 @@ def schema_version(connection: Connection) -> int:
     return int(value)
 
 
-def migrate(connection: Connection, migrations: Sequence[Migration], place: str) -> None:
-    """Run the steps that are missing. `place` names the database in errors."""
+def migrate(connection: Connection, migrations: Sequence[Migration], location: str) -> None:
+    """Run the steps that are missing. `location` names the database in errors."""
     found = schema_version(connection)
     connection.rollback()
     newest = len(migrations)
     if found > newest:
         raise error(
             Reason.STATE_DIR_NEWER,
-            f"{place} has schema version {found}; this software knows versions up to {newest}.",
+            f"{location} has schema version {found}; this software knows versions up to {newest}.",
             remedy="Run the version of Intertie that wrote it, or a newer one.",
-            metadata={"found": str(found), "newest_known": str(newest), "path": place},
+            metadata={"found": str(found), "newest_known": str(newest), "path": location},
         )
     for version, step in enumerate(migrations[found:], start=found + 1):
         with connection.begin():

@@ -1,7 +1,7 @@
-"""The tables of schema version 1. Frozen once released: version 2 gets its own file.
+"""The SQL tables. After a release, changes go into a new migration instead of this file.
 
-Text compares by bytes (SQLite's BINARY, PostgreSQL's "C"), which for UTF-8 is the order of Python's
-`str`, so that every store lists in the same order.
+Text is compared bytewise (BINARY in SQLite, "C" in PostgreSQL). For UTF-8 this matches the order of
+Python's `str`, so all stores sort the same way.
 """
 
 from sqlalchemy import (
@@ -37,8 +37,8 @@ shards = Table(
     sqlite_with_rowid=False,
 )
 
-# Bodies are hundreds of bytes and keys are random: with the body out of the key's tree (a rowid
-# table) inserts are 10-20% faster than WITHOUT ROWID.
+# Bodies are hundreds of bytes and keys are random, so inserts into a rowid table are 10-20% faster
+# than WITHOUT ROWID.
 rows = Table(
     "rows",
     metadata,
@@ -50,7 +50,7 @@ rows = Table(
     Column("body", LargeBinary, nullable=False),
 )
 
-# Rows without an order (metering leaves, tiles) are in no list, so they pay for no index entry.
+# A partial index: rows without `ord` (metering leaves, tiles) are never listed.
 LISTED = text("ord <> ''")
 rows_listed = Index(
     "rows_listed",
@@ -59,7 +59,7 @@ rows_listed = Index(
     rows.c.ord,
     rows.c.shard,
     rows.c.key,
-    sqlite_where=LISTED,  # PostgreSQL's is set where that dialect is loaded: it takes 3 MiB
+    sqlite_where=LISTED,  # `migrations` sets this for PostgreSQL, whose dialect takes 3 MiB
 )
 
 events = Table(

@@ -1,4 +1,4 @@
-"""SQLite's side of the SQL store: files, connections and their settings. Knows no table."""
+"""SQLite database files and connection settings."""
 
 import os
 import sqlite3
@@ -16,14 +16,14 @@ from intertie.store.sql.statements import Statements
 _BUSY_TIMEOUT_S = 5.0
 _CACHED_STATEMENTS = 256
 _WRITER_CACHE_KIB = 64 * 1024
-_WAL_PAGES = 4000  # 16 MiB between two checkpoints: each page is then written back once, not often
+_WAL_PAGES = 4000  # checkpoint every 16 MiB, so that hot pages are written back less often
 _WAL_KEPT_BYTES = 64 << 20
 
 
 class SqliteDatabase:
-    """One database file. Opens connections; the caller closes them.
+    """Opens connections to one database file. The caller closes them.
 
-    WAL with synchronous=FULL: a commit has reached the disk when it returns, readers never wait.
+    It uses WAL with synchronous=FULL: commits are durable on return, and readers never block.
     """
 
     def __init__(self, path: Path) -> None:
@@ -31,11 +31,11 @@ class SqliteDatabase:
         self.statements = Statements(sqlite_dialect(paramstyle="qmark"))
 
     def create(self) -> None:
-        """Make the file, readable by its owner only; SQLite gives -wal and -shm the same mode."""
+        """Create the file with mode 0600. SQLite uses the same mode for -wal and -shm."""
         os.close(os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
 
     def migrate(self, migrations: tuple[Migration, ...] = MIGRATIONS) -> None:
-        """Bring the tables to this version's schema."""
+        """Migrate to the current schema."""
         engine = self._engine()
         try:
             with engine.connect() as connection:
@@ -46,11 +46,11 @@ class SqliteDatabase:
             engine.dispose()
 
     def connect_writer(self) -> sqlite3.Connection:
-        """The one connection that writes. It begins and ends transactions only when told."""
+        """Open the writer's connection, in autocommit mode."""
         return self._connect_owner(bulk.SETUP)
 
     def connect_reader(self) -> sqlite3.Connection:
-        """A connection that cannot write."""
+        """Open a read-only connection."""
         return self._connect("ro", "query_only=ON")
 
     def _connect_owner(self, setup: str = "") -> sqlite3.Connection:
@@ -89,7 +89,7 @@ class SqliteDatabase:
 
         @event.listens_for(engine, "begin")
         def _begin(connection: Connection) -> None:
-            # The driver begins no transaction for DDL by itself.
+            # The driver does not start a transaction for DDL.
             connection.exec_driver_sql("BEGIN IMMEDIATE")
 
         return engine

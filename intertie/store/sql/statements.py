@@ -1,8 +1,7 @@
-"""Every statement of the SQL store, written in SQLAlchemy Core and compiled to text once.
+"""SQL statements shared by both databases, built with SQLAlchemy Core and compiled once.
 
-The text runs on the DBAPI cursor: SQLAlchemy's own execution costs more than SQLite's work. What
-writes many rows is each database's own: `bulk` for SQLite, `postgres.statements`. Nothing here runs
-a statement.
+The stores run the SQL text directly on the driver, because SQLAlchemy's execution layer costs more
+than the SQLite query itself. Bulk writes are in `bulk` (SQLite) and `postgres.statements`.
 """
 
 from functools import lru_cache
@@ -24,17 +23,17 @@ from sqlalchemy import (
 
 from intertie.store.sql.schema_1 import claims, events, rows, shards
 
-# Written out, or SQLAlchemy's SQLite dialect would bind a zero that the others do not bind.
+# A literal offset. Otherwise the SQLite dialect adds a bound parameter that PostgreSQL lacks.
 _NO_OFFSET = literal_column("0", Integer)
 
 
 class Statements:
-    """The texts for one dialect. Argument orders are given above each."""
+    """SQL text for one dialect. The comment above each statement lists its arguments."""
 
     def __init__(self, dialect: Dialect) -> None:
         assert dialect.positional, "the store binds by position"
         self._dialect = dialect
-        # Only the dialect in use is loaded: PostgreSQL's costs 3 MiB.
+        # Import only the dialect in use, because PostgreSQL's takes 3 MiB.
         self._upsert = import_module(f"sqlalchemy.dialects.{dialect.name}").insert
         self.scan = lru_cache(maxsize=None)(self._scan)
         self.list_rows = lru_cache(maxsize=None)(self._list_rows)
@@ -96,10 +95,10 @@ class Statements:
             .offset(_NO_OFFSET)
         )
         # (space, before, limit): the oldest first
-        self.forget_claims = self._text(
+        self.purge_claims = self._text(
             delete(claims).where(tuple_(claims.c.space, claims.c.name).in_(old))
         )
-        past = events.alias("past")  # or it would be taken for the row that is deleted
+        past = events.alias("past")  # an alias keeps the subquery from being correlated
         due = (
             select(past.c.shard, past.c.seq)
             .where(
@@ -113,12 +112,12 @@ class Statements:
             .offset(_NO_OFFSET)
         )
         # (shard, through, limit): the oldest first, never the newest of the shard
-        self.forget_events = self._text(
+        self.purge_events = self._text(
             delete(events).where(tuple_(events.c.shard, events.c.seq).in_(due))
         )
 
     def _scan(self, *, from_start: bool) -> str:
-        """(shard, kind, key, limit): from this key on, or after it."""
+        """(shard, kind, key, limit). The key itself is included only with `from_start`."""
         key: BindParameter[str] = bindparam("from_key")
         return self._text(
             select(rows)
@@ -133,7 +132,7 @@ class Statements:
         conditions = [
             rows.c.kind == bindparam("of_kind"),
             rows.c.scope == bindparam("of_scope"),
-            literal_column("ord <> ''"),  # lets SQLite prove that the partial index is enough
+            literal_column("ord <> ''"),  # lets SQLite use the partial index
             rows.c.ord > bindparam("after"),
         ]
         if bounded:

@@ -1,8 +1,4 @@
-"""The Store port over SQLite: one thread writes, a few read, the event loop only waits.
-
-Statements are in `statements` and `bulk`, files and settings in `sqlite`. Must
-not run a statement on the caller's thread.
-"""
+"""The SQLite store. Statements run on one writer thread and a few reader threads."""
 
 import asyncio
 import sqlite3
@@ -12,7 +8,7 @@ from typing import Any
 from intertie.ports import Claim, Row, ShardCommit, ShardHead, StoredEvent
 from intertie.store.lock import StateDirLock
 from intertie.store.sql import bulk
-from intertie.store.sql.commit import check_claims, check_fences, claims_of, fenced
+from intertie.store.sql.commit import check_claims, check_fences, claims_of, fenced_error
 from intertie.store.sql.sqlite import SqliteDatabase
 from intertie.store.sql.threads import Readers, Writer, transaction
 
@@ -20,9 +16,9 @@ SCAN_PAGE_ROWS = 1000
 
 
 class SqliteStore:
-    """`intertie.ports.Store` over one database file, which this process must own alone.
+    """Implements `intertie.ports.Store` on a database file that only this process uses.
 
-    A cancelled `commit` may still be applied: the writer's thread does not stop in the middle.
+    A cancelled `commit` may still be applied, because the writer thread is not interrupted.
     """
 
     def __init__(self, database: SqliteDatabase, lock: StateDirLock) -> None:
@@ -31,14 +27,14 @@ class SqliteStore:
         self._writer = Writer(database)
         self._readers = Readers(database)
 
-    async def acquire(self, shard: int, held: int = 0) -> ShardHead:
+    async def acquire(self, shard: int, expected_epoch: int = 0) -> ShardHead:
         """See `Store.acquire`."""
 
         def bump(connection: sqlite3.Connection) -> ShardHead:
             with transaction(connection) as cursor:
                 epoch, last_seq = self._head(connection, shard) or (0, 0)
-                if held not in (0, epoch):
-                    raise fenced(ShardCommit(shard, held, 0), epoch, last_seq)
+                if expected_epoch not in (0, epoch):
+                    raise fenced_error(ShardCommit(shard, expected_epoch, 0), epoch, last_seq)
                 cursor.execute(self._statements.bump_epoch, (shard,))
                 return ShardHead(shard, epoch + 1, last_seq)
 
@@ -49,21 +45,21 @@ class SqliteStore:
 
         def run(connection: sqlite3.Connection) -> None:
             try:
-                connection.execute(bulk.COMMIT, bulk.written(commits))
+                connection.execute(bulk.COMMIT, bulk.commit_arguments(commits))
             except sqlite3.IntegrityError:
-                # In the same job: no other write may come between the refusal and the look.
-                self._explain(connection, commits)
+                # Find the cause in the same job, before another write can change it.
+                self._raise_cause(connection, commits)
                 raise
 
         await self._writer.run(run)
 
-    def _explain(self, connection: sqlite3.Connection, commits: Sequence[ShardCommit]) -> None:
-        """Raise what a refused commit is refused for."""
+    def _raise_cause(self, connection: sqlite3.Connection, commits: Sequence[ShardCommit]) -> None:
+        """Raise the FencedError or ConflictError that caused a commit to fail."""
         shards = {commit.shard for commit in commits}
         heads = {shard: self._head(connection, shard) for shard in shards}
         check_fences(commits, {shard: head for shard, head in heads.items() if head is not None})
         claims = claims_of(commits)
-        names = bulk.listed((claim.space, claim.name) for claim in claims)
+        names = bulk.encode_rows((claim.space, claim.name) for claim in claims)
         check_claims(claims, _by_name(connection.execute(bulk.READ_CLAIMS, (names,))))
 
     def _head(self, connection: sqlite3.Connection, shard: int) -> tuple[int, int] | None:
@@ -126,15 +122,15 @@ class SqliteStore:
 
     async def claims(self, names: Sequence[tuple[str, str]]) -> Mapping[tuple[str, str], Claim]:
         """See `Store.claims`."""
-        return _by_name(await self._readers.fetch(bulk.READ_CLAIMS, (bulk.listed(names),)))
+        return _by_name(await self._readers.fetch(bulk.READ_CLAIMS, (bulk.encode_rows(names),)))
 
-    async def forget_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
-        """See `Store.forget_claims`: the oldest first."""
-        return await self._delete(self._statements.forget_claims, space, before_utc_ms, limit)
+    async def purge_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
+        """See `Store.purge_claims`: the oldest first."""
+        return await self._delete(self._statements.purge_claims, space, before_utc_ms, limit)
 
-    async def forget_events(self, shard: int, through: int, *, limit: int) -> int:
-        """See `Store.forget_events`."""
-        return await self._delete(self._statements.forget_events, shard, through, limit)
+    async def purge_events(self, shard: int, through: int, *, limit: int) -> int:
+        """See `Store.purge_events`."""
+        return await self._delete(self._statements.purge_events, shard, through, limit)
 
     async def _delete(self, sql: str, *arguments: int | str) -> int:
         """Run a statement that deletes; how many rows there were."""
@@ -147,7 +143,7 @@ class SqliteStore:
         return await self._writer.run(delete)
 
     async def close(self) -> None:
-        """See `Store.close`: waits for what was begun."""
+        """See `Store.close`. Waits for running statements."""
         await asyncio.to_thread(self._close)
 
     def _close(self) -> None:

@@ -1,4 +1,4 @@
-"""The threads that touch the database, and the connections that belong to them."""
+"""Writer and reader threads for SQLite, each with its own connection."""
 
 import asyncio
 import sqlite3
@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
 
 from intertie.ports import StoreUnavailableError
-from intertie.store.sql.errors import translated
+from intertie.store.sql.errors import translate_errors
 from intertie.store.sql.sqlite import SqliteDatabase
 
 READER_THREADS = 2
@@ -19,14 +19,14 @@ T = TypeVar("T")
 
 @contextmanager
 def transaction(connection: sqlite3.Connection) -> Iterator[sqlite3.Cursor]:
-    """BEGIN, then COMMIT or, after any error, ROLLBACK."""
+    """Run a transaction, and roll it back on any error."""
     cursor = connection.cursor()
     cursor.execute("BEGIN IMMEDIATE")
     try:
         yield cursor
         cursor.execute("COMMIT")
     except BaseException:
-        # A full disk may have rolled back already.
+        # SQLite may have rolled back already if the disk is full.
         if connection.in_transaction:
             cursor.execute("ROLLBACK")
         raise
@@ -35,7 +35,7 @@ def transaction(connection: sqlite3.Connection) -> Iterator[sqlite3.Cursor]:
 
 
 class _Threads:
-    """A pool that refuses work once it is closed."""
+    """A thread pool that raises StoreUnavailableError after it is closed."""
 
     def __init__(self, database: SqliteDatabase, count: int, name: str) -> None:
         self._database = database
@@ -50,10 +50,9 @@ class _Threads:
 
 
 class Writer(_Threads):
-    """Runs jobs one after the other on the one connection that writes.
+    """Runs jobs sequentially on the writer's connection.
 
-    After a refusal of the database the connection is replaced, so that nothing half-done or cached
-    outlives it and the next job finds what the disk has.
+    After a database error the connection is replaced, so the next job sees only what is on disk.
     """
 
     def __init__(self, database: SqliteDatabase) -> None:
@@ -65,12 +64,12 @@ class Writer(_Threads):
         return await self._submit(lambda: self._run(job))
 
     def close(self) -> None:
-        """Finish what was begun and close; idempotent. Blocks."""
+        """Wait for running jobs, then close. Idempotent."""
         self._executor.shutdown(wait=True)
         self._drop_connection()
 
     def _run(self, job: Callable[[sqlite3.Connection], T]) -> T:
-        with translated(str(self._database.path)):
+        with translate_errors(str(self._database.path)):
             try:
                 if self._connection is None:
                     self._connection = self._database.connect_writer()
@@ -81,34 +80,34 @@ class Writer(_Threads):
 
     def _drop_connection(self) -> None:
         if self._connection is not None:
-            with suppress(sqlite3.Error):  # a checkpoint at closing may meet the same full disk
+            with suppress(sqlite3.Error):  # the final checkpoint may fail on a full disk
                 self._connection.close()
             self._connection = None
 
 
 class Readers(_Threads):
-    """Runs queries, each on a snapshot that has every commit that has returned."""
+    """Runs queries. Each query sees every completed commit."""
 
     def __init__(self, database: SqliteDatabase) -> None:
         super().__init__(database, READER_THREADS, "store-reader")
         self._local = threading.local()
-        self._opened: list[sqlite3.Connection] = []
+        self._connections: list[sqlite3.Connection] = []
 
     async def fetch(self, sql: str, arguments: Sequence[Any]) -> list[Any]:
-        """All rows of one query."""
+        """Return all rows of a query."""
         return await self._submit(lambda: self._fetch(sql, arguments))
 
     def close(self) -> None:
-        """Finish what was begun and close; idempotent. Blocks."""
+        """Wait for running queries, then close. Idempotent."""
         self._executor.shutdown(wait=True)
-        while self._opened:
-            self._opened.pop().close()
+        while self._connections:
+            self._connections.pop().close()
 
     def _fetch(self, sql: str, arguments: Sequence[Any]) -> list[Any]:
-        with translated(str(self._database.path)):
+        with translate_errors(str(self._database.path)):
             connection: sqlite3.Connection | None = getattr(self._local, "connection", None)
             if connection is None:
                 connection = self._database.connect_reader()
                 self._local.connection = connection
-                self._opened.append(connection)
+                self._connections.append(connection)
             return connection.execute(sql, arguments).fetchall()

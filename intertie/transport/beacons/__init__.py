@@ -1,1 +1,1 @@
-"""Both halves of a probe over UDP: the beacon that echoes, and whoever asks it."""
+"""UDP latency probes: the beacon that echoes them, and the client that sends them."""

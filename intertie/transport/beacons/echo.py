@@ -1,7 +1,7 @@
-"""The beacon: a UDP port that echoes probes, for whoever wants to know how far this region is.
+"""The beacon: a UDP port that echoes probes, so that peers can measure their latency to a region.
 
-It answers without knowing who asks, so it must be useless to abuse: an answer is as long as its
-question, what is no probe gets none, and the rate is bounded, for all together and for each host.
+It is unauthenticated, so it must not amplify traffic. A reply is no larger than its probe, other
+packets are ignored, and replies are rate-limited both in total and per host.
 """
 
 import asyncio
@@ -12,16 +12,16 @@ from intertie.errors import Reason, error
 from intertie.latency import echo
 from intertie.ports import Clock
 
-MOST_HOSTS = 1_024
-"""Hosts whose rate is remembered; the longest silent is forgotten first."""
+MAX_HOSTS = 1_024
+"""Maximum hosts with their own rate limit. The least recently seen host is evicted first."""
 SHARE = 4
-"""A single host gets at most one in so many of all answers."""
+"""One host may use at most 1/SHARE of the total rate."""
 
 _S = 1_000_000_000
 
 
-class Rate:
-    """A token bucket that holds the tokens of one second; full at the start."""
+class TokenBucket:
+    """A token bucket with a burst of one second. It starts full."""
 
     def __init__(self, per_s: int, now_ns: int) -> None:
         self._per_s = per_s
@@ -29,9 +29,9 @@ class Rate:
         self._at_ns = now_ns
 
     def take(self, now_ns: int) -> bool:
-        """Take a token, if there is one."""
-        grown = (now_ns - self._at_ns) / _S * self._per_s
-        self._tokens = min(float(self._per_s), self._tokens + grown)
+        """Take a token, and return whether one was available."""
+        refill = (now_ns - self._at_ns) / _S * self._per_s
+        self._tokens = min(float(self._per_s), self._tokens + refill)
         self._at_ns = now_ns
         if self._tokens < 1:
             return False
@@ -40,52 +40,47 @@ class Rate:
 
 
 class Echo(asyncio.DatagramProtocol):
-    """See the module's text.
-
-    Args:
-        clock: time.
-        per_s: answers a second, all hosts together.
-    """
+    """Echoes valid probes, at most `per_s` per second over all hosts."""
 
     def __init__(self, clock: Clock, per_s: int) -> None:
         self._clock = clock
         self._per_host = max(1, per_s // SHARE)
-        self._all = Rate(per_s, clock.now().boot_ns)
-        self._hosts: OrderedDict[str, Rate] = OrderedDict()
+        self._all = TokenBucket(per_s, clock.now().boot_ns)
+        self._hosts: OrderedDict[str, TokenBucket] = OrderedDict()
         self._transport: asyncio.DatagramTransport | None = None
         self.answered = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Keep where answers go."""
-        # asyncio's own class of UDP does not derive from DatagramTransport.
+        """Store the transport."""
+        # asyncio's UDP transport does not inherit from DatagramTransport.
         self._transport = cast(asyncio.DatagramTransport, transport)
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
-        """Answer a probe."""
-        answer = echo(data)
-        if answer is None or not self._may_answer(addr[0]):
+        """Echo a probe, unless it is invalid or over the rate limit."""
+        reply = echo(data)
+        if reply is None or not self._is_within_rate(addr[0]):
             return
-        assert self._transport is not None, "a datagram before its transport"
-        self._transport.sendto(answer, addr)
+        assert self._transport is not None, "received a datagram before connection_made"
+        self._transport.sendto(reply, addr)
         self.answered += 1
 
-    def _may_answer(self, host: str) -> bool:
+    def _is_within_rate(self, host: str) -> bool:
         now_ns = self._clock.now().boot_ns
-        rate = self._hosts.get(host) or Rate(self._per_host, now_ns)
+        rate = self._hosts.get(host) or TokenBucket(self._per_host, now_ns)
         self._hosts[host] = rate
         self._hosts.move_to_end(host)
-        if len(self._hosts) > MOST_HOSTS:
+        if len(self._hosts) > MAX_HOSTS:
             self._hosts.popitem(last=False)
         return rate.take(now_ns) and self._all.take(now_ns)
 
 
 class Beacon:
-    """The port of an `Echo`.
+    """Serves an `Echo` on a UDP port.
 
     Args:
-        clock: time.
-        listen: host:port over UDP; port 0 lets the system choose.
-        per_s: answers a second.
+        clock: The time source.
+        listen: `host:port`. Port 0 picks a free port.
+        per_s: Maximum replies per second.
     """
 
     def __init__(self, clock: Clock, listen: str, per_s: int) -> None:
@@ -96,11 +91,11 @@ class Beacon:
 
     @property
     def answered(self) -> int:
-        """Probes that were echoed."""
+        """The number of probes echoed."""
         return self._echo.answered
 
     async def start(self) -> None:
-        """Listen. Raises CONFIG_INVALID if the address cannot be had."""
+        """Start listening. Raises CONFIG_INVALID if the address cannot be bound."""
         host, _, port = self._listen.rpartition(":")
         loop = asyncio.get_running_loop()
         try:
@@ -116,7 +111,7 @@ class Beacon:
         self.port = self._transport.get_extra_info("sockname")[1]
 
     async def stop(self) -> None:
-        """Close the port; idempotent."""
+        """Close the port. Idempotent."""
         if self._transport is not None:
             self._transport.close()
             self._transport = None

@@ -1,7 +1,7 @@
-"""One probe of one beacon: send it, wait for its echo, say how long that took.
+"""Measure the round-trip time to a beacon with one probe.
 
-Each probe has a port of its own that hears nobody but the beacon, and a nonce that nobody can
-guess; so nobody else can answer in its place. The time that two busy processes take is part of it.
+Each probe uses its own connected socket and a random nonce, so a third party cannot forge the
+reply. The result includes scheduling delays in both processes.
 """
 
 import asyncio
@@ -12,8 +12,8 @@ from intertie.latency import is_echo, probe
 NS_PER_US = 1_000
 
 
-class _Answer(asyncio.DatagramProtocol):
-    """Knows when the echo came; errors of the way (nobody listens there) end the wait too."""
+class _EchoReceiver(asyncio.DatagramProtocol):
+    """Records the arrival time of the echo, or None after a network error."""
 
     def __init__(self, nonce: bytes, now_ns: Callable[[], int]) -> None:
         self._nonce = nonce
@@ -26,28 +26,28 @@ class _Answer(asyncio.DatagramProtocol):
             self.at_ns.set_result(self._now_ns())
 
     def error_received(self, exc: Exception) -> None:
-        del exc  # refused, or no way there: lost like one that is never answered
+        del exc  # refused or unreachable; treated as a lost probe
         if not self.at_ns.done():
             self.at_ns.set_result(None)
 
 
-async def ask(
+async def measure_rtt_us(
     address: str, nonce: bytes, now_ns: Callable[[], int], timeout_s: float
 ) -> int | None:
-    """Round trip to a beacon at host:port in microseconds; None if no echo came in time."""
+    """Return the round-trip time to `host:port` in microseconds, or None if no echo arrives."""
     host, _, port = address.rpartition(":")
     loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(timeout_s):
-            transport, answer = await loop.create_datagram_endpoint(
-                lambda: _Answer(nonce, now_ns), remote_addr=(host.strip("[]"), int(port))
+            transport, reply = await loop.create_datagram_endpoint(
+                lambda: _EchoReceiver(nonce, now_ns), remote_addr=(host.strip("[]"), int(port))
             )
             try:
                 sent_ns = now_ns()
                 transport.sendto(probe(nonce))
-                at_ns = await answer.at_ns
+                at_ns = await reply.at_ns
             finally:
                 transport.close()
-    except (OSError, TimeoutError):  # no such host, no way there, no echo
+    except (OSError, TimeoutError):  # unknown host, no route, or timeout
         return None
     return None if at_ns is None else (at_ns - sent_ns) // NS_PER_US

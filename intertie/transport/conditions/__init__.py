@@ -1,1 +1,1 @@
-"""How a process is, told by itself: what every service has, and the service that tells it."""
+"""Health conditions for `intertie status`, and the gRPC service that reports them."""

@@ -1,7 +1,4 @@
-"""The conditions of every service: its store, its certificate, its backup, its guard, its alarms.
-
-Each function gives a source (`service.Source`).
-"""
+"""Conditions that every service reports: store, certificate, clock, backup, alarms and breaker."""
 
 import asyncio
 import json
@@ -11,127 +8,131 @@ from pathlib import Path
 from intertie.model.circuit_breaker import CircuitBreakerStatus
 from intertie.model.condition import Condition
 from intertie.model.units import format_millis
-from intertie.pki.clock_trust import Agreement
+from intertie.pki.clock_trust import ClockTrust
 from intertie.pki.identity import Identity
 from intertie.pki.load import IdentityDirectory
 from intertie.ports import Now, Store, StoreUnavailableError
 from intertie.runtime.commit_loop import CommitLoop
-from intertie.store.backup.save import LAST
+from intertie.store.backup.save import LAST_BACKUP
 from intertie.store.chained import ChainedStore
 from intertie.store.sql.archiving import Archived, Archiving
-from intertie.telemetry.alarms import ALL, RUNBOOKS
+from intertie.telemetry.alarms import DEFAULT_RUNBOOK, RUNBOOKS
 from intertie.telemetry.metrics import ALARMS
 from intertie.telemetry.registry import Metrics
 from intertie.transport.conditions.service import Source
 
 BACKUP_EVERY_MS = 7 * 86_400_000
-_SHOWN = 3
+_MAX_LISTED = 3
 _SECOND_MS, _HOUR_MS, _DAY_MS = 1_000, 3_600_000, 86_400_000
 
 
-def ago(ms: int) -> str:
-    """A duration in whole seconds, or hours, or days: as exact as people need it."""
+def format_age(ms: int) -> str:
+    """Format a duration, rounded down to seconds, hours or days."""
     for unit_ms in (_DAY_MS, _HOUR_MS, _SECOND_MS):
         if ms >= 2 * unit_ms:
             return format_millis(ms // unit_ms * unit_ms)
     return format_millis(max(0, ms))
 
 
-def store(id_: str, pump: CommitLoop) -> Source:
-    """Whether the store answers, so that anything can be acknowledged."""
+def store(id_: str, commit_loop: CommitLoop) -> Source:
+    """Return a source that checks whether the store is available."""
 
-    async def ask(_: Now) -> Iterable[Condition]:
-        holds = pump.is_loaded
+    async def check(_: Now) -> Iterable[Condition]:
+        is_available = commit_loop.is_loaded
         return [
             Condition(
                 subject=id_,
                 name="store",
                 need="commits",
-                have="commits" if holds else "does not answer; it is tried again",
-                passed=holds,
+                have="commits" if is_available else "unavailable; retrying",
+                passed=is_available,
                 runbook="Store unavailable",
             )
         ]
 
-    return ask
+    return check
 
 
 def certificate(id_: str, identity: IdentityDirectory) -> Source:
-    """Whether our certificate is renewed in time."""
+    """Return a source that checks whether the certificate is being renewed in time."""
 
-    async def ask(now: Now) -> Iterable[Condition]:
+    async def check(now: Now) -> Iterable[Condition]:
         return [expiry(id_, identity.current.identity, now)]
 
-    return ask
+    return check
 
 
-def clock(id_: str, agreement: Agreement) -> Source:
-    """Whether those who call have the time that we have; if not, nobody knows yet who is wrong."""
+def clock(id_: str, clock_trust: ClockTrust) -> Source:
+    """Return a source that checks for clock skew. It cannot determine which clock is wrong."""
 
-    async def ask(now: Now) -> Iterable[Condition]:
+    async def check(now: Now) -> Iterable[Condition]:
         found = [
-            f"{peer} is {ago(abs(ahead_ms))} {'ahead' if ahead_ms > 0 else 'behind'}"
-            for peer, ahead_ms in agreement.differing(now).items()
+            f"{peer} is {format_age(abs(ahead_ms))} {'ahead' if ahead_ms > 0 else 'behind'}"
+            for peer, ahead_ms in clock_trust.skewed_peers(now).items()
         ]
-        more = f" and {len(found) - _SHOWN} more" if len(found) > _SHOWN else ""
+        more = f" and {len(found) - _MAX_LISTED} more" if len(found) > _MAX_LISTED else ""
         return [
             Condition(
                 subject=id_,
                 name="clock",
-                need="that of those who call",
-                have=", ".join(found[:_SHOWN]) + more if found else "the same",
+                need="in sync with peers",
+                have=", ".join(found[:_MAX_LISTED]) + more if found else "in sync",
                 passed=not found,
                 runbook="Clock skew",
             )
         ]
 
-    return ask
+    return check
 
 
 def backup(id_: str, state: Path, store: Store) -> Source:
-    """Whether our state can be restored: a late backup, or a database server that archives."""
-    kept = store.inner if isinstance(store, ChainedStore) else store
+    """Return a source that checks for a recent backup, or for WAL archiving on PostgreSQL."""
+    backend = store.inner if isinstance(store, ChainedStore) else store
 
-    async def ask(now: Now) -> Iterable[Condition]:
-        if isinstance(kept, Archived):
+    async def check(now: Now) -> Iterable[Condition]:
+        if isinstance(backend, Archived):
             try:
-                return [_archived(id_, await kept.archiving(), now)]
+                return [_archived(id_, await backend.archiving(), now)]
             except StoreUnavailableError:
-                return []  # which the condition of the store tells
-        made_ms = await asyncio.to_thread(_last_backup, state / LAST)
-        age_ms = now.utc_ms - made_ms
+                return []  # the store condition reports this
+        created_ms = await asyncio.to_thread(_last_backup, state / LAST_BACKUP)
+        age_ms = now.utc_ms - created_ms
         return [
             Condition(
                 subject=id_,
                 name="backup",
-                need=f"one of the last {format_millis(BACKUP_EVERY_MS)}",
-                have=f"{ago(age_ms)} old" if made_ms else "none was made",
-                passed=made_ms > 0 and age_ms <= BACKUP_EVERY_MS,
+                need=f"newer than {format_millis(BACKUP_EVERY_MS)}",
+                have=f"{format_age(age_ms)} old" if created_ms else "no backup yet",
+                passed=created_ms > 0 and age_ms <= BACKUP_EVERY_MS,
                 runbook="Backup",
             )
         ]
 
-    return ask
+    return check
 
 
-def _archived(id_: str, found: Archiving, now: Now) -> Condition:
-    have = f"the last one {ago(now.utc_ms - found.last_ms)} ago" if found.last_ms else "none yet"
-    if found.is_failing:
-        have = f"it fails; {have}"
+def _archived(id_: str, status: Archiving, now: Now) -> Condition:
+    have = (
+        f"last archived {format_age(now.utc_ms - status.last_ms)} ago"
+        if status.last_ms
+        else "none yet"
+    )
+    if status.is_failing:
+        have = f"failing; {have}"
     return Condition(
         subject=id_,
         name="backup",
-        need="PostgreSQL archives its log",
-        have=have if found.is_on else "archive_mode is off",
-        passed=found.is_on and not found.is_failing,
+        need="PostgreSQL WAL archiving",
+        have=have if status.is_on else "archive_mode is off",
+        passed=status.is_on and not status.is_failing,
         runbook="Backup",
     )
 
 
 def alarms(id_: str, metrics: Metrics) -> Source:
-    """The alarms of this life of the process: one condition for each kind that was raised."""
+    """Return a source with one condition for each kind of alarm raised since startup."""
 
-    async def ask(_: Now) -> Iterable[Condition]:
+    async def check(_: Now) -> Iterable[Condition]:
         counts = [
             (sample.labels["kind"], int(sample.value))
             for family in metrics.registry.collect()
@@ -139,59 +140,64 @@ def alarms(id_: str, metrics: Metrics) -> Source:
             for sample in family.samples
             if sample.name == ALARMS.name and sample.value
         ]
-        raised = [(f"{kind} {count}", RUNBOOKS.get(kind, ALL)) for kind, count in sorted(counts)]
+        raised = [
+            (f"{kind} {count}", RUNBOOKS.get(kind, DEFAULT_RUNBOOK))
+            for kind, count in sorted(counts)
+        ]
         return [
             Condition(
                 subject=id_,
                 name="alarms",
-                need="none since the start",
+                need="none since startup",
                 have=have,
                 passed=not counts,
                 runbook=runbook,
             )
-            for have, runbook in raised or [("none", ALL)]
+            for have, runbook in raised or [("none", DEFAULT_RUNBOOK)]
         ]
 
-    return ask
+    return check
 
 
-def guard(id_: str, ask_core: Callable[[], CircuitBreakerStatus]) -> Source:
-    """Whether the guard against mass expiry lets runs move."""
+def circuit_breaker(id_: str, get_status: Callable[[], CircuitBreakerStatus]) -> Source:
+    """Return a source that checks whether the circuit breaker has paused rescheduling."""
 
-    async def ask(_: Now) -> Iterable[Condition]:
-        found = ask_core()
+    async def check(_: Now) -> Iterable[Condition]:
+        found = get_status()
         return [
             Condition(
                 subject=id_,
-                name="guard",
-                need="moves are not frozen",
-                have=f"frozen: {found.reason}; {found.held} held" if found.frozen else "open",
+                name="circuit breaker",
+                need="rescheduling is not paused",
+                have=f"frozen: {found.reason}; {found.held} held" if found.frozen else "not paused",
                 passed=not found.frozen,
-                runbook=RUNBOOKS["guard_frozen"],
+                runbook=RUNBOOKS["rescheduling_paused"],
             )
         ]
 
-    return ask
+    return check
 
 
 def _last_backup(path: Path) -> int:
     try:
-        return int(json.loads(path.read_text(encoding="ascii"))["made_ms"])
+        return int(json.loads(path.read_text(encoding="ascii"))["created_ms"])
     except (FileNotFoundError, ValueError, KeyError, TypeError):
         return 0
 
 
 def expiry(subject: str, identity: Identity, now: Now) -> Condition:
-    """Whether a certificate is renewed in time: renewal begins before a third of it is left."""
-    life_ms, left_ms = (
+    """Check a certificate's remaining lifetime. Renewal starts while at least a third remains."""
+    ttl_ms, remaining_ms = (
         identity.not_after_ms - identity.not_before_ms,
         identity.not_after_ms - now.utc_ms,
     )
     return Condition(
         subject=subject,
         name="certificate",
-        need="more than a quarter of its life is left",
-        have=f"{ago(left_ms)} of {ago(life_ms)}" if left_ms > 0 else "it has ended",
-        passed=left_ms * 4 > life_ms,
+        need="more than a quarter of its lifetime remains",
+        have=f"{format_age(remaining_ms)} of {format_age(ttl_ms)}"
+        if remaining_ms > 0
+        else "expired",
+        passed=remaining_ms * 4 > ttl_ms,
         runbook="Certificate expired",
     )

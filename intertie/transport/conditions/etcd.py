@@ -1,11 +1,11 @@
-"""How etcd is, as a process sees it: whether our session stands, and which members answer."""
+"""Conditions for etcd: whether this replica's session is held, and which members respond."""
 
 import asyncio
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Protocol
 
-from intertie.enrollment.session import Session
+from intertie.enrollment.session import ReplicaSession
 from intertie.errors import InfrastructureError
 from intertie.etcd.channels import Limits, Tls, read_tls
 from intertie.etcd.client import EtcdClient
@@ -13,34 +13,34 @@ from intertie.model.condition import Condition
 from intertie.ports import Now
 from intertie.transport.conditions.service import Source
 
-ASKED_S = 2.0
-"""How long a member may take: whoever waits for a status sits before a screen."""
+TIMEOUT_S = 2.0
+"""Timeout per member. It is short because a user is waiting for the status."""
 _RUNBOOK = "etcd"
 
 
-def session(id_: str, held: Callable[[], Session | None]) -> Source:
-    """Whether our session surely stands; nothing to tell without etcd."""
+def session(id_: str, get_session: Callable[[], ReplicaSession | None]) -> Source:
+    """Return a source that checks the etcd session. It reports nothing without etcd."""
 
-    async def ask(_: Now) -> Iterable[Condition]:
-        ours = held()
-        if ours is None:
+    async def check(_: Now) -> Iterable[Condition]:
+        current = get_session()
+        if current is None:
             return []
         return [
             Condition(
                 subject=id_,
                 name="etcd",
-                need="our session is held",
-                have="held" if ours.is_held else "not held",
-                passed=ours.is_held,
+                need="the session is held",
+                have="held" if current.is_held else "not held",
+                passed=current.is_held,
                 runbook=_RUNBOOK,
             )
         ]
 
-    return ask
+    return check
 
 
-class Where(Protocol):
-    """The members of etcd, and our certificate there: a section of a service's configuration."""
+class EtcdConfig(Protocol):
+    """The etcd section of a service's configuration."""
 
     endpoints: tuple[str, ...]
     ca: Path | None
@@ -48,33 +48,35 @@ class Where(Protocol):
     key: Path | None
 
 
-def members(id_: str, where: Where) -> Source:
-    """Which members answer with a read that a majority stands behind; nothing without etcd."""
-    endpoints = where.endpoints
+def members(id_: str, config: EtcdConfig) -> Source:
+    """Return a source that checks each member with a linearizable read."""
+    endpoints = config.endpoints
 
-    async def ask(_: Now) -> Iterable[Condition]:
+    async def check(_: Now) -> Iterable[Condition]:
         if not endpoints:
             return []
-        tls = read_tls(where.ca, where.cert, where.key)
-        answers = await asyncio.gather(*(_answers(endpoint, tls) for endpoint in endpoints))
-        silent = [each for each, answer in zip(endpoints, answers, strict=True) if not answer]
-        have = f"{len(endpoints) - len(silent)} of {len(endpoints)}"
+        tls = read_tls(config.ca, config.cert, config.key)
+        results = await asyncio.gather(*(_is_reachable(endpoint, tls) for endpoint in endpoints))
+        unreachable = [
+            each for each, is_reachable in zip(endpoints, results, strict=True) if not is_reachable
+        ]
+        have = f"{len(endpoints) - len(unreachable)} of {len(endpoints)}"
         return [
             Condition(
                 subject=id_,
                 name="etcd members",
-                need="all answer",
-                have=f"{have}; not {', '.join(silent)}" if silent else have,
-                passed=not silent,
+                need="all respond",
+                have=f"{have}; unreachable: {', '.join(unreachable)}" if unreachable else have,
+                passed=not unreachable,
                 runbook=_RUNBOOK,
             )
         ]
 
-    return ask
+    return check
 
 
-async def _answers(endpoint: str, tls: Tls | None) -> bool:
-    client = EtcdClient([endpoint], tls=tls, limits=Limits(call_s=ASKED_S, attempt_s=ASKED_S))
+async def _is_reachable(endpoint: str, tls: Tls | None) -> bool:
+    client = EtcdClient([endpoint], tls=tls, limits=Limits(call_s=TIMEOUT_S, attempt_s=TIMEOUT_S))
     try:
         await client.get("federation/owner")
     except InfrastructureError:

@@ -1,4 +1,4 @@
-"""StatusService: asks each source for its conditions. Must not know any of them."""
+"""The gRPC StatusService, which collects conditions from a list of sources."""
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 
@@ -11,17 +11,17 @@ from intertie.transport.versions import software
 from intertie.wire.status import STATUS
 
 Source = Callable[[Now], Awaitable[Iterable[Condition]]]
-"""Tells some conditions as they are now."""
+"""Returns the current value of some conditions."""
 
 
 class StatusServicer(pb_grpc.StatusServiceServicer):
-    """Made when the process begins to serve.
+    """Implements StatusService. Its creation time is reported as the start time.
 
     Args:
-        service: federation or regional.
-        id_: of the replica or region.
-        clock: what time it is.
-        sources: in the order in which they are told.
+        service: `federation` or `regional`.
+        id_: The replica or region ID.
+        clock: The time source.
+        sources: The condition sources, in display order.
     """
 
     def __init__(self, service: str, id_: str, clock: Clock, sources: Sequence[Source]) -> None:
@@ -32,7 +32,7 @@ class StatusServicer(pb_grpc.StatusServiceServicer):
         self._started_ms = clock.now().utc_ms
 
     async def GetStatus(self, request: pb.GetStatusRequest, context: Context) -> pb.ServiceStatus:
-        """Say how this process is."""
+        """Return the status of this process."""
         del request, context
         now = self._clock.now()
         conditions = [condition for source in self._sources for condition in await source(now)]

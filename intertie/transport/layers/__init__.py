@@ -1,7 +1,6 @@
-"""What surrounds every handler, one concern a file, composed in `intertie.transport.server`.
+"""Server middleware, composed in `intertie.transport.server`.
 
-A layer is synchronous and cheap: it looks at the call when it enters and when it leaves, and may
-refuse it by raising an `IntertieError`.
+A layer is synchronous and cheap. It rejects a call by raising an `IntertieError`.
 """
 
 from typing import Protocol
@@ -10,16 +9,16 @@ from intertie.transport.call import Call
 
 
 class Layer(Protocol):
-    """One concern around handlers."""
+    """Hooks that run around every handler."""
 
     def enter(self, call: Call, /) -> None:
-        """Before the handler; raising refuses the call."""
+        """Run before the handler. Raise to reject the call."""
         ...
 
     def message(self, call: Call, /) -> None:
-        """On each message of a stream, either way; raising ends it."""
+        """Run for each stream message, in either direction. Raise to end the stream."""
         ...
 
     def leave(self, call: Call, code: str, /) -> None:
-        """After the handler, with the status code's name; runs if `enter` returned."""
+        """Run after the handler if `enter` succeeded. `code` is the gRPC status name."""
         ...

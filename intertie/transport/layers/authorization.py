@@ -1,8 +1,11 @@
-"""What a caller may do: method x role x relation, decided before the request is validated.
+"""Authorization, which runs before the request is validated.
 
-Three questions, in this order. May the role call the method (the table)? Does the caller belong
-here (a regional server admits its own region's identities only)? Is the resource named in the
-request the caller's own? The answer never tells whether a resource exists.
+There are three checks, in order:
+1. The caller's role may call the method (`intertie.transport.methods`).
+2. On a region's server, a regional identity belongs to that region.
+3. The resource in the request belongs to the caller's project or region.
+
+An error never reveals whether a resource exists.
 """
 
 from collections.abc import Iterable, Mapping
@@ -18,38 +21,38 @@ OWNED_BY: Mapping[Role, str] = {
     Role.OPERATOR: "regions",
     Role.SCHEDULER: "regions",
 }
-"""Role -> the collection of which it may touch only its own member, in names of resources."""
+"""For each role, the resource collection in which it may access only its own member."""
 
 _REGIONAL = frozenset({Role.SCHEDULER, Role.OPERATOR, Role.NODE})
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """One row of the table."""
+    """The roles that may call one method."""
 
     method: str
     roles: frozenset[Role]
 
     def check(self, caller: Identity) -> None:
-        """Refuse a role that the row does not name."""
+        """Raise an error unless the caller has one of the roles."""
         if caller.role in self.roles:
             return
         if caller.role is Role.ANONYMOUS:
             raise error(
                 Reason.UNAUTHENTICATED,
                 f"{self.method} needs a client certificate.",
-                remedy="Join first (intertie join), or name an identity in your context.",
+                remedy="Join first (intertie join), or set an identity in your context.",
             )
         allowed = ", ".join(sorted(self.roles))
         raise denied(f"{caller} may not call {self.method}; it is for: {allowed}.")
 
 
 class AuthorizationLayer:
-    """Applies the table.
+    """Enforces the authorization table.
 
     Args:
-        methods: full method name -> roles.
-        home_region: the region whose server this is; None for the federation's.
+        methods: The allowed roles, by full method name.
+        home_region: The region that this server belongs to, or None for the federation.
     """
 
     def __init__(
@@ -59,12 +62,12 @@ class AuthorizationLayer:
         self._home_region = home_region
 
     def require_rows(self, methods: Iterable[str]) -> None:
-        """Assert that each method has a row: one without is a fault of the build."""
+        """Assert that the table has a rule for each method."""
         missing = sorted(method for method in methods if method not in self._rules)
         assert not missing, f"no row in the authorization table for {', '.join(missing)}"
 
     def enter(self, call: Call) -> None:
-        """Refuse what the caller may not do."""
+        """Reject an unauthorized call."""
         caller = call.identity
         self._rules[call.method].check(caller)
         if self._home_region is not None and caller.role in _REGIONAL:
@@ -76,10 +79,10 @@ class AuthorizationLayer:
                     check_relation(caller, name)
 
     def message(self, call: Call) -> None:
-        """Messages of a stream are the handler's to judge, by `check_relation`."""
+        """Do nothing. Handlers check stream messages with `check_relation`."""
 
     def leave(self, call: Call, code: str) -> None:
-        """Nothing to undo."""
+        """Do nothing."""
 
     def _check_home(self, caller: Identity) -> None:
         if caller.region != self._home_region:
@@ -87,10 +90,9 @@ class AuthorizationLayer:
 
 
 def check_relation(caller: Identity, resource: str) -> None:
-    """Refuse a resource name that lies in another project or region than the caller's.
+    """Raise PERMISSION_DENIED for a resource in another project or region than the caller's.
 
-    Names outside the caller's kind of collection (a region, for a project) pass: the table has
-    decided about them.
+    Other collections, such as regions for a project member, are governed only by the method table.
     """
     collection = OWNED_BY.get(caller.role)
     if collection is None or not resource.startswith(f"{collection}/"):
@@ -98,14 +100,14 @@ def check_relation(caller: Identity, resource: str) -> None:
     own = caller.project if caller.role is Role.PROJECT else caller.region
     if resource.split("/", 2)[1] != own:
         raise denied(
-            f"{caller} may not touch {resource[:200]}; only {collection}/{own} is its own."
+            f"{caller} may not access {resource[:200]}; it is limited to {collection}/{own}."
         )
 
 
 def denied(message: str) -> IntertieError:
-    """PERMISSION_DENIED with a remedy."""
+    """Return a PERMISSION_DENIED error."""
     return error(
         Reason.PERMISSION_DENIED,
         message,
-        remedy="Use an identity that may, or ask an administrator.",
+        remedy="Use an identity with that permission, or ask an administrator.",
     )

@@ -1,8 +1,7 @@
-"""Wraps method handlers in the layers, once, when a service is added.
+"""Wrap gRPC method handlers in the layers, once, when a service is added.
 
-grpc.aio's own interceptors build a new handler for each call; wrapping at build time costs nothing
-per call but the layers themselves. Cancellation passes through untouched, unless it was us who cut
-the stream: then it becomes the error that says why.
+grpc.aio interceptors build a new handler for each call, which is slower. Cancellation propagates
+unchanged, unless the server aborted the stream; the client then receives the reason as an error.
 """
 
 import asyncio
@@ -13,13 +12,13 @@ from typing import Any, TypeAlias
 import grpc
 import grpc.aio
 
-from intertie.audit.actions import ACTS
-from intertie.audit.trail import Trail
+from intertie.audit.actions import AUDIT_RULES
+from intertie.audit.trail import AuditTrail
 from intertie.ports import Clock
 from intertie.transport.call import Call, Context
 from intertie.transport.layers import Layer
 from intertie.transport.layers.deadline import default_deadline
-from intertie.transport.layers.errors import Faults
+from intertie.transport.layers.errors import ErrorMapper
 from intertie.transport.layers.streams import OpenStreams
 
 Handler: TypeAlias = "grpc.RpcMethodHandler[Any, Any]"
@@ -33,7 +32,7 @@ _ATTRIBUTES = {
     (True, False): "stream_unary",
     (True, True): "stream_stream",
 }
-_MAKERS: dict[tuple[bool, bool], Callable[..., Handler]] = {
+_HANDLER_FACTORIES: dict[tuple[bool, bool], Callable[..., Handler]] = {
     (False, False): grpc.unary_unary_rpc_method_handler,
     (False, True): grpc.unary_stream_rpc_method_handler,
     (True, False): grpc.stream_unary_rpc_method_handler,
@@ -42,39 +41,39 @@ _MAKERS: dict[tuple[bool, bool], Callable[..., Handler]] = {
 
 
 class Chain:
-    """The layers, outermost first, with what only the chain itself can do.
+    """Runs the layers, the audit trail and the error mapping around each handler.
 
     Args:
-        layers: entered in this order, left in the reverse order.
-        faults: turns what handlers raise into a status.
-        streams: open streams, which may be cut.
-        clock: reads the time once per call.
-        default_deadline_s: for unary calls whose client set none.
-        trail: where acts are recorded; None for a server without an audit log.
+        layers: Entered in this order, and left in reverse order.
+        errors: Converts exceptions into statuses.
+        streams: Tracks open streams, so that they can be aborted.
+        clock: Read once per call.
+        default_deadline_s: Applied to unary calls without a deadline.
+        trail: Records audited calls. None if the server has no audit log.
     """
 
     def __init__(
         self,
         layers: Sequence[Layer],
-        faults: Faults,
+        errors: ErrorMapper,
         streams: OpenStreams,
         clock: Clock,
         default_deadline_s: float,
-        trail: Trail | None = None,
+        trail: AuditTrail | None = None,
     ) -> None:
         self._layers = tuple(layers)
-        self._faults = faults
+        self._errors = errors
         self._streams = streams
         self._clock = clock
         self._default_deadline_s = default_deadline_s
         self._trail = trail
 
     def wrap(self, method: str, handler: Handler) -> Handler:
-        """Return the handler with all layers around it."""
+        """Return the handler wrapped in all layers."""
         shape = (handler.request_streaming, handler.response_streaming)
         behaviour: Behaviour = getattr(handler, _ATTRIBUTES[shape])
         body: Body = {
-            (False, False): self._act if self._trail and method in ACTS else self._unary,
+            (False, False): self._audited if self._trail and method in AUDIT_RULES else self._unary,
             (True, False): self._upload,
             (False, True): self._responses,
             (True, True): self._exchange,
@@ -90,7 +89,9 @@ class Chain:
             )
             return await self._run(call, body, behaviour, request)
 
-        return _MAKERS[shape](handle, handler.request_deserializer, handler.response_serializer)
+        return _HANDLER_FACTORIES[shape](
+            handle, handler.request_deserializer, handler.response_serializer
+        )
 
     async def _run(
         self,
@@ -115,15 +116,15 @@ class Chain:
             raise
         except asyncio.CancelledError:
             code = "CANCELLED"
-            if call.cut is None or call.task is None:
+            if call.abort_error is None or call.task is None:
                 raise
             call.task.uncancel()
-            code = call.cut.entry.code
-            await self._faults.abort(call, call.cut)
+            code = call.abort_error.entry.code
+            await self._errors.abort(call, call.abort_error)
         except Exception as problem:  # noqa: BLE001 - the last place that can tell the peer
-            told = self._faults.told(call, problem, in_handler=entered == len(self._layers))
-            code = told.entry.code
-            await self._faults.abort(call, told)
+            reported = self._errors.to_error(call, problem, in_handler=entered == len(self._layers))
+            code = reported.entry.code
+            await self._errors.abort(call, reported)
         else:
             return response
         finally:
@@ -132,12 +133,12 @@ class Chain:
             for layer in reversed(self._layers[:entered]):
                 layer.leave(call, code)
 
-    async def _act(self, call: Call, behaviour: Behaviour, request: object) -> object:
-        assert self._trail is not None, "chosen where there is one"
-        act = self._trail.act_of(call)
-        if act is None:
+    async def _audited(self, call: Call, behaviour: Behaviour, request: object) -> object:
+        assert self._trail is not None, "only used with an audit trail"
+        rule = self._trail.rule_for(call)
+        if rule is None:
             return await self._unary(call, behaviour, request)
-        return await self._trail.record(call, act, lambda: self._unary(call, behaviour, request))
+        return await self._trail.record(call, rule, lambda: self._unary(call, behaviour, request))
 
     async def _unary(self, call: Call, behaviour: Behaviour, request: object) -> object:
         if call.context.time_remaining() is not None:
@@ -148,12 +149,12 @@ class Chain:
     async def _upload(
         self, call: Call, behaviour: Behaviour, requests: AsyncIterator[object]
     ) -> object:
-        return await behaviour(_Checked(requests, call, self._layers), call.context)
+        return await behaviour(_CheckedRequests(requests, call, self._layers), call.context)
 
     async def _exchange(
         self, call: Call, behaviour: Behaviour, requests: AsyncIterator[object]
     ) -> None:
-        await self._responses(call, behaviour, _Checked(requests, call, self._layers))
+        await self._responses(call, behaviour, _CheckedRequests(requests, call, self._layers))
 
     async def _responses(self, call: Call, behaviour: Behaviour, request: object) -> None:
         produced = behaviour(request, call.context)
@@ -167,8 +168,8 @@ class Chain:
                 await call.context.write(response)
 
 
-class _Checked:
-    """The requests of a stream, each shown to the layers before the handler gets it."""
+class _CheckedRequests:
+    """Passes each request of a stream through the layers before the handler gets it."""
 
     __slots__ = ("_call", "_layers", "_requests")
 
@@ -179,7 +180,7 @@ class _Checked:
         self._call = call
         self._layers = layers
 
-    def __aiter__(self) -> "_Checked":
+    def __aiter__(self) -> "_CheckedRequests":
         return self
 
     async def __anext__(self) -> object:
@@ -190,15 +191,15 @@ class _Checked:
 
 
 async def _send_headers(context: Context) -> None:
-    """Before a stream can be cut.
+    """Send the headers before the stream can be aborted.
 
-    grpc.aio would send them with the first response, and not note that if the write is cancelled:
-    it then sends them again with the status, which fails, and the peer waits for ever.
+    Otherwise grpc.aio sends them with the first response. If that write is cancelled, it sends them
+    again with the status, which fails and leaves the client waiting forever.
     """
     try:
         await context.send_initial_metadata(())
     except grpc.aio.InternalError:
-        raise asyncio.CancelledError from None  # the peer is gone
+        raise asyncio.CancelledError from None  # the client disconnected
 
 
 def _code_set(context: Context) -> str:

@@ -1,4 +1,4 @@
-"""A deadline for unary calls whose client set none: no call may hold resources for ever."""
+"""A default deadline for unary calls, so that no call holds resources forever."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -13,11 +13,11 @@ async def default_deadline(seconds: float) -> AsyncIterator[None]:
     try:
         async with asyncio.timeout(seconds) as timeout:
             yield
-    except TimeoutError as late:
+    except TimeoutError as exc:
         if not timeout.expired():
             raise
         raise error(
             Reason.DEADLINE_EXCEEDED,
-            f"The call set no deadline and took over the server's {seconds:g} s.",
-            remedy="Set a deadline that the call needs.",
-        ) from late
+            f"The call had no deadline and exceeded the server's default of {seconds:g} s.",
+            remedy="Set a longer deadline explicitly.",
+        ) from exc

@@ -1,69 +1,71 @@
-"""Who calls: the peer's certificate, checked on every call and every message of a stream.
+"""Authenticate the peer by its certificate, on every call and every stream message.
 
-A replica of the federation may forward for a client and names it in metadata; from anybody else
-that is refused. The peer's clock, if it tells it, is compared with ours.
+Only a federation replica may forward a call for a client, whose identity it passes in metadata. If
+the peer sends its time, the layer also checks for clock skew.
 """
 
 from collections.abc import Iterable
 from typing import cast
 
 from intertie.errors import Reason, error, invalid
-from intertie.pki.check import PeerCheck, skewed
-from intertie.pki.clock_trust import Agreement
+from intertie.pki.check import PeerCheck, clock_skew_error
+from intertie.pki.clock_trust import ClockTrust
 from intertie.pki.identity import ANONYMOUS, Identity
 from intertie.pki.profile import MAX_SKEW_MS
 from intertie.pki.spiffe import Role, parse
 from intertie.ports import Clock
-from intertie.transport.call import Call, set_caller, set_clock_ahead_ms, set_passed_by
+from intertie.transport.call import Call, set_caller, set_clock_ahead_ms, set_forwarder_jurisdiction
 
 Pairs = Iterable[tuple[str, str | bytes]]
 
 CLOCK_KEY = "intertie-utc-ms"
-"""Request metadata: the client's UTC clock in milliseconds, so that skew is named early."""
+"""Request metadata: the client's UTC time in milliseconds."""
 
 ON_BEHALF_KEY = "intertie-on-behalf-of"
-"""Request metadata: the SPIFFE ID that a replica forwards for."""
+"""Request metadata of a forwarded call: the original caller's SPIFFE ID."""
 
 
 SERIAL_KEY = "intertie-serial"
-"""Request metadata of a replica that forwards: the serial of that one's certificate."""
+"""Request metadata of a forwarded call: the serial of the original caller's certificate."""
 
-PLACE_KEY = "intertie-place"
-"""Request metadata of a replica that forwards: where it is."""
+JURISDICTION_KEY = "intertie-place"
+"""Request metadata of a forwarded call: the forwarding replica's jurisdiction."""
 
 
 class IdentityLayer:
-    """Sets `call.peer`, `call.identity` and `caller()`; tells `agreement` the clocks of peers."""
+    """Sets `call.peer`, `call.identity` and `caller()`, and reports peer clocks to `ClockTrust`."""
 
-    def __init__(self, check: PeerCheck, clock: Clock, agreement: Agreement) -> None:
+    def __init__(self, check: PeerCheck, clock: Clock, clock_trust: ClockTrust) -> None:
         self._check = check
         self._clock = clock
-        self._agreement = agreement
+        self._clock_trust = clock_trust
 
     def enter(self, call: Call) -> None:
-        """Refuse a peer that is no valid identity now."""
+        """Reject a peer whose identity is not currently valid."""
         call.peer = self._peer(call)
         call.identity = call.peer
-        # The stubs say mapping; grpc.aio gives a tuple of pairs.
+        # The type stubs declare a mapping, but grpc.aio returns a tuple of pairs.
         pairs = tuple(cast(Pairs, call.context.invocation_metadata() or ()))
         for key, value in pairs:
             if key == CLOCK_KEY:
                 self._compare_clocks(call, str(value))
-        told = {key: str(value) for key, value in pairs}
-        if ON_BEHALF_KEY in told:
-            call.identity = self._principal(call, told[ON_BEHALF_KEY], told.get(SERIAL_KEY, ""))
-            set_passed_by(told.get(PLACE_KEY, ""))
+        metadata = {key: str(value) for key, value in pairs}
+        if ON_BEHALF_KEY in metadata:
+            call.identity = self._principal(
+                call, metadata[ON_BEHALF_KEY], metadata.get(SERIAL_KEY, "")
+            )
+            set_forwarder_jurisdiction(metadata.get(JURISDICTION_KEY, ""))
         set_caller(call.identity)
 
     def message(self, call: Call) -> None:
-        """Check again what may have changed since the stream opened."""
+        """Check for an expiry or a ban since the stream was opened."""
         now = self._clock.now()
         self._check.check_stream(call.peer, now)
         if call.identity is not call.peer:
             self._check.check_stream(call.identity, now)
 
     def leave(self, call: Call, code: str) -> None:
-        """Nothing to undo: the caller is bound to the call's own task."""
+        """Do nothing. The context variables end with the call's task."""
 
     def _peer(self, call: Call) -> Identity:
         pem = _first(call.context.auth_context().get("x509_pem_cert"))
@@ -76,9 +78,9 @@ class IdentityLayer:
             raise invalid(f"metadata {CLOCK_KEY}", "must be UTC in milliseconds.")
         ahead_ms = int(value) - call.arrived.utc_ms
         if call.peer is not ANONYMOUS:
-            self._agreement.heard(str(call.peer), ahead_ms, call.arrived)
+            self._clock_trust.observe(str(call.peer), ahead_ms, call.arrived)
         if abs(ahead_ms) > MAX_SKEW_MS:
-            raise skewed(ahead_ms, f"The clock of {call.peer} is")
+            raise clock_skew_error(ahead_ms, f"The clock of {call.peer} is")
         set_clock_ahead_ms(ahead_ms)
 
     def _principal(self, call: Call, text: str, serial: str) -> Identity:
@@ -94,7 +96,7 @@ class IdentityLayer:
             not_before_ms=call.peer.not_before_ms,
             not_after_ms=call.peer.not_after_ms,
         )
-        self._check.still_good(principal, call.arrived)
+        self._check.revalidate(principal, call.arrived)
         return principal
 
 

@@ -1,7 +1,7 @@
-"""A stream on which nothing comes any longer, though its connection stands.
+"""End a stream whose peer has stopped sending, even though the connection is still open.
 
-A peer that is frozen still has a kernel that acknowledges bytes, and gRPC's keepalive may take that
-for life. Peers of ours say something every heartbeat, so silence itself ends the stream.
+The kernel of a frozen process still acknowledges packets, so gRPC keepalive may not detect it.
+Peers send a message at every heartbeat, so an idle stream means that the peer has failed.
 """
 
 import asyncio
@@ -14,22 +14,22 @@ M = TypeVar("M")
 
 
 async def with_idle_timeout(
-    messages: AsyncIterator[M], silence_s: float, who: str
+    messages: AsyncIterator[M], timeout_s: float, peer: str
 ) -> AsyncIterator[M]:
-    """The messages, for as long as the next one comes in time.
+    """Yield the messages, waiting at most `timeout_s` seconds for each.
 
-    Time in which nobody asks for the next one does not count.
+    Time that the consumer spends between messages does not count.
 
     Raises:
-        IntertieError: DEADLINE_EXCEEDED; `who` was silent for longer.
+        IntertieError: DEADLINE_EXCEEDED, naming `peer`.
     """
     while True:
         try:
-            async with asyncio.timeout(silence_s):
+            async with asyncio.timeout(timeout_s):
                 message = await anext(messages)
         except StopAsyncIteration:
             return
         except TimeoutError:
-            text = f"{who} said nothing for {silence_s:g} s."
-            raise error(Reason.DEADLINE_EXCEEDED, text, remedy="Attach again.") from None
+            text = f"{peer} sent nothing for {timeout_s:g} s."
+            raise error(Reason.DEADLINE_EXCEEDED, text, remedy="Reconnect.") from None
         yield message

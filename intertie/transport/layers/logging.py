@@ -1,6 +1,6 @@
-"""Binds what a call is about to every log line written while it is handled.
+"""Add the call's context to every log line that its handler writes.
 
-The call runs in its own task, whose context ends with it, so nothing is unbound.
+Each call runs in its own task, so the context does not need to be cleared.
 """
 
 from structlog.contextvars import bind_contextvars
@@ -10,10 +10,10 @@ from intertie.transport.call import Call
 
 
 class LoggingLayer:
-    """After identity: the peer is known."""
+    """Binds log fields. It must run after `IdentityLayer`."""
 
     def enter(self, call: Call) -> None:
-        """Bind method, peer, region and, from the request, its id and the task."""
+        """Bind the method, peer, region, request_id and task."""
         fields = {Field.METHOD.value: call.method, Field.PEER.value: str(call.identity)}
         if call.identity.region is not None:
             fields[Field.REGION.value] = call.identity.region
@@ -28,7 +28,7 @@ class LoggingLayer:
         bind_contextvars(**fields)
 
     def message(self, call: Call) -> None:
-        """A stream's handler binds what its messages are about."""
+        """Do nothing. Handlers bind the fields of stream messages."""
 
     def leave(self, call: Call, code: str) -> None:
-        """Nothing to undo."""
+        """Do nothing."""

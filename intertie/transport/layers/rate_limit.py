@@ -1,7 +1,7 @@
-"""Bounds per identity: calls by a token bucket, streams by a count. Beyond: RESOURCE_EXHAUSTED.
+"""Limit each identity's call rate and open streams. Excess calls fail with RESOURCE_EXHAUSTED.
 
-Buckets of identities that went quiet are forgotten, oldest first, so the table stays small. A
-forgotten bucket starts full, which is what it would have become.
+The least recently used token buckets are evicted, to bound memory. An evicted bucket starts full
+again, as it would be after a quiet period.
 """
 
 from collections import OrderedDict
@@ -17,7 +17,7 @@ MAX_BUCKETS = 10_000
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Per identity: calls a second on average, how many at once, and open streams."""
+    """Limits per identity: average calls per second, burst size, and open streams."""
 
     calls_per_s: float = 2000.0
     burst: int = 4000
@@ -31,28 +31,28 @@ class _Bucket:
     streams: int = 0
 
 
-class BoundsLayer:
-    """Counts calls and streams by identity; peers without one by their address."""
+class RateLimitLayer:
+    """Enforces `Limits` per identity, or per address for anonymous peers."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self._buckets: OrderedDict[str, _Bucket] = OrderedDict()
 
     def enter(self, call: Call) -> None:
-        """Take a token, and a place for a stream."""
+        """Take a token, and a stream slot if the call is a stream."""
         bucket = self._bucket(_key(call), call.arrived.boot_ns)
         if bucket.tokens < 1.0:
             wait_ms = int((1.0 - bucket.tokens) / self._limits.calls_per_s * 1000) + 1
             raise error(
                 Reason.RATE_LIMITED,
-                f"{call.identity} makes over {self._limits.calls_per_s:g} calls a second.",
+                f"{call.identity} exceeded {self._limits.calls_per_s:g} calls per second.",
                 remedy="Send batches, or wait.",
                 retry_after_ms=wait_ms,
             )
         if call.streaming and bucket.streams >= self._limits.streams:
             raise error(
                 Reason.RATE_LIMITED,
-                f"{call.identity} has {bucket.streams} streams open, as many as are allowed.",
+                f"{call.identity} has reached the limit of {bucket.streams} open streams.",
                 remedy="Close some first.",
                 retry_after_ms=1000,
             )
@@ -60,17 +60,17 @@ class BoundsLayer:
         bucket.streams += call.streaming
 
     def message(self, call: Call) -> None:
-        """Messages are bounded by flow control and the message size."""
+        """Do nothing. Flow control and the message size limit apply instead."""
 
     def leave(self, call: Call, _code: str) -> None:
-        """Give the place of a stream back."""
+        """Release the stream slot."""
         if call.streaming:
             self._buckets[_key(call)].streams -= 1
 
     def _bucket(self, key: str, now_ns: int) -> _Bucket:
         bucket = self._buckets.get(key)
         if bucket is None:
-            self._forget_quiet()
+            self._evict_idle()
             bucket = self._buckets[key] = _Bucket(float(self._limits.burst), now_ns)
             return bucket
         self._buckets.move_to_end(key)
@@ -79,7 +79,7 @@ class BoundsLayer:
         bucket.filled_ns = now_ns
         return bucket
 
-    def _forget_quiet(self) -> None:
+    def _evict_idle(self) -> None:
         if len(self._buckets) < MAX_BUCKETS:
             return
         for key, bucket in self._buckets.items():

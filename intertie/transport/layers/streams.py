@@ -1,7 +1,7 @@
-"""The streams that are open now, so that a ban or an expiry can cut them from outside.
+"""Track open streams, and abort those whose certificate is banned or has expired.
 
-A ban cuts at once; expiry is looked for every `SWEEP_S` seconds, as a stream without messages would
-never notice. Must not decide who may act; it asks the `PeerCheck`.
+A ban takes effect immediately. Expiry is checked every `SWEEP_S` seconds, because an idle stream
+would not be checked otherwise.
 """
 
 import asyncio
@@ -9,7 +9,7 @@ import asyncio
 from intertie.errors import IntertieError
 from intertie.pki.check import PeerCheck
 from intertie.ports import Clock
-from intertie.telemetry.metrics import RPC_STREAMS_CUT
+from intertie.telemetry.metrics import RPC_STREAMS_ABORTED
 from intertie.telemetry.registry import Metrics
 from intertie.transport.call import Call
 
@@ -30,42 +30,42 @@ class OpenStreams:
         return len(self._calls)
 
     def start(self) -> None:
-        """Begin to watch bans and expiry, on the running loop."""
+        """Start watching for bans and expiry."""
         self._check.bans.listen(self.sweep)
         self._arm()
 
     def stop(self) -> None:
         """Stop watching."""
         if self._timer is not None:
-            self._check.bans.forget(self.sweep)
+            self._check.bans.unlisten(self.sweep)
             self._timer.cancel()
             self._timer = None
 
     def add(self, call: Call) -> None:
-        """A stream opened; to be called in the task that handles it."""
+        """Register a stream. Call this from the task that handles it."""
         call.task = asyncio.current_task()
         self._calls.add(call)
 
     def discard(self, call: Call) -> None:
-        """A stream ended."""
+        """Unregister a stream."""
         self._calls.discard(call)
 
     def sweep(self) -> None:
-        """Cut every stream whose peer may not act any more."""
+        """Abort every stream whose identity is no longer valid."""
         now = self._clock.now()
         for call in tuple(self._calls):
             try:
                 self._check.check_stream(call.peer, now)
                 self._check.check_stream(call.identity, now)
             except IntertieError as problem:
-                self._cut(call, problem)
+                self._abort(call, problem)
 
-    def _cut(self, call: Call, problem: IntertieError) -> None:
+    def _abort(self, call: Call, problem: IntertieError) -> None:
         assert call.task is not None, "add() sets the task"
         self._calls.discard(call)
-        call.cut = problem
+        call.abort_error = problem
         call.task.cancel()
-        self._metrics.counter(RPC_STREAMS_CUT, problem.reason.value).inc()
+        self._metrics.counter(RPC_STREAMS_ABORTED, problem.reason.value).inc()
 
     def _arm(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(SWEEP_S, self._tick)

@@ -18,9 +18,9 @@ from intertie.etcd.errors import (
 from intertie.etcd.model.keyspace import Keyspace
 from intertie.etcd.port import (
     Entry,
-    Guard,
     Lease,
     Listing,
+    Precondition,
     Remove,
     Resync,
     TxnResult,
@@ -80,7 +80,7 @@ class Etcd:
     def restore(self, snapshot: Keyspace) -> None:
         """Restore a snapshot. Later writes are lost and all leases are renewed."""
         cluster = self.keys.cluster + 1
-        self.keys = snapshot.copied()
+        self.keys = snapshot.snapshot()
         self.keys.cluster = cluster
         self.keys.extend(self._clock.boot_ns)
 
@@ -142,7 +142,7 @@ class EtcdClient:
 
     async def txn(
         self,
-        guards: tuple[Guard, ...],
+        preconditions: tuple[Precondition, ...],
         operations: tuple[Write | Remove, ...],
         *,
         repeatable: bool = False,
@@ -150,7 +150,7 @@ class EtcdClient:
         """See `Membership.txn`."""
         return await self._request(
             "write",
-            lambda keys, _: keys.apply(guards, operations),
+            lambda keys, _: keys.apply(preconditions, operations),
             is_write=True,
             repeatable=repeatable,
         )

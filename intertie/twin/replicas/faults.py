@@ -29,7 +29,7 @@ def _etcd_response_loss(replica_set: ReplicaSet, _: str, magnitude: float) -> Un
 
 def _etcd_restore(replica_set: ReplicaSet, _: str, __: float) -> Undo:
     """Take a snapshot now, and restore it when the fault ends."""
-    snapshot = replica_set.etcd.keys.copied()
+    snapshot = replica_set.etcd.keys.snapshot()
     return lambda: replica_set.etcd.restore(snapshot)
 
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection
 from intertie.errors import InfrastructureError
 from intertie.etcd import lease_session
 from intertie.etcd.port import Membership
-from intertie.etcd.steps import Steps
+from intertie.etcd.steps import StepExecutor
 from intertie.twin.engine.host import Host
 from intertie.twin.replicas.future import run_coroutine
 
@@ -17,7 +17,7 @@ FINAL_STATES = frozenset({lease_session.State.REFUSED, lease_session.State.CLOSE
 
 
 class Registration:
-    """Acquires and renews one key. Calls `on_change` when `is_held` or `rival` may have changed."""
+    """Acquires and renews one key. Calls `on_change` when `is_held` or `conflict` may have changed."""
 
     def __init__(
         self,
@@ -32,14 +32,14 @@ class Registration:
         body: bytes = b"",
     ) -> None:
         self._host = host
-        self._steps = Steps(
+        self._steps = StepExecutor(
             membership,
             host.clock,
             key,
             incarnation=incarnation,
             body=body,
             supersedes=supersedes,
-            failed=_ignore_error,
+            on_error=_ignore_error,
         )
         self._session = lease_session.LeaseSession(ttl_s)
         self._on_change = on_change
@@ -53,12 +53,12 @@ class Registration:
     @property
     def rival(self) -> bytes | None:
         """The value written by another live holder, if registration was refused for that reason."""
-        refused = self._session.state is lease_session.State.REFUSED and self._steps.rival
+        refused = self._session.state is lease_session.State.REFUSED and self._steps.conflict
         return refused.holder.value if refused else None
 
     def start(self) -> None:
         """Start acquiring the key."""
-        self._execute(self._session.begin(self._host.clock.now()))
+        self._execute(self._session.start(self._host.clock.now()))
 
     def close(self) -> None:
         """Release the key."""
@@ -75,10 +75,10 @@ class Registration:
                     self._wake_ns = boot_ns
                     left_ns = boot_ns - self._host.clock.boot_ns
                     self._host.call_later(max(0, left_ns) / 1_000_000 + 1, self._wake, boot_ns)
-                case lease_session.Tell():
+                case lease_session.HeldChanged():
                     self._on_change()
                 case _:
-                    run_coroutine(self._steps.take(effect), self._handle)
+                    run_coroutine(self._steps.execute(effect), self._handle)
         if self._session.state in FINAL_STATES:
             self._wake_ns = None
             self._on_change()

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from intertie.model.task import Task
-from intertie.runtime.process.collector import seldom
+from intertie.runtime.process.collector import reduced_frequency
 from intertie.twin.checkers.all import all_checkers
 from intertie.twin.checkers.base import CheckerSet, Violation
 from intertie.twin.checkers.transitions import Transition, TransitionCoverage
@@ -46,7 +46,7 @@ class Result:
     transitions: frozenset[Transition] = frozenset()
 
 
-@seldom()
+@reduced_frequency()
 def simulate(plan: Plan, *, watch: Callable[[Entry], None] | None = None) -> Result:
     """Run a plan to its end or to the first violation. `watch` receives each history entry."""
     transitions = TransitionCoverage()

@@ -13,7 +13,7 @@ from intertie.latency import Window
 from intertie.model.federation_session import Beacons, RoundTrip, RttReport
 from intertie.ports import Clock, IdSource
 from intertie.runtime.background import cancel_and_wait
-from intertie.transport.beacons.probe import ask
+from intertie.transport.beacons.probe import measure_rtt_us
 
 MAX_BEACONS = 256
 """Maximum number of beacons that one region probes. The rest stay unmeasured."""
@@ -90,7 +90,7 @@ class Prober:
         await asyncio.sleep(max_jitter_s * self._rng.random())
         nonce = bytes.fromhex(self._ids.token_hex(16))
         timeout_s = self._settings.timeout_ms / 1000
-        rtt_us = await ask(address, nonce, lambda: self._clock.now().boot_ns, timeout_s)
+        rtt_us = await measure_rtt_us(address, nonce, lambda: self._clock.now().boot_ns, timeout_s)
         self._in_flight.discard(region)
         if self._addresses.get(region) != address:
             return  # The address changed during the probe.

@@ -85,7 +85,7 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
         finally:
             self._sessions.remove(session)
             self._core.post(NodeDisconnected(session_id=session.number, node=hello.node))
-            _log.info("node detached", node=hello.node, reason=str(session.outbox.fault or "ended"))
+            _log.info("node detached", node=hello.node, reason=str(session.outbox.error or "ended"))
 
     def _handle_batch(
         self, session: AgentSession, envelopes: Sequence[session_pb2.AgentMessage]

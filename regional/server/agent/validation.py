@@ -22,7 +22,7 @@ from intertie.model.states import RunState
 from intertie.model.task import StoredFile
 from intertie.model.token import Token
 from intertie.pki.identity import Identity
-from intertie.transport.versions import agree
+from intertie.transport.versions import negotiate
 from regional.domain.runs.usage import MAX_INSTANT_MS, sample_error
 
 MAX_INCARNATION = 128
@@ -57,7 +57,7 @@ def check_hello(hello: AgentHello, peer: Identity, jurisdiction: str) -> int:
     for run in hello.runs:
         TaskName.parse(run.task, "hello.runs.task")
         _check_token(run.token)
-    return agree(hello.node, hello.protocol_min, hello.protocol_max)
+    return negotiate(hello.node, hello.protocol_min, hello.protocol_max)
 
 
 def _check_site(site: str, jurisdiction: str) -> None:

@@ -11,7 +11,7 @@ from intertie.runtime.commit_loop import CommitLoop
 from intertie.runtime.effects import Replayed
 from intertie.transport.call import Context, caller
 from intertie.wire.canonical import check_request_id, request_digest
-from intertie.wire.failures import guard_to_pb
+from intertie.wire.failures import circuit_breaker_to_pb
 from regional.domain import events
 from regional.domain.core import REQUESTS, RegionCore
 from regional.server.validation import MAX_REASON, check_reason
@@ -93,7 +93,7 @@ class FailureMethods:
     ) -> failure_pb2.CircuitBreakerStatus:
         """Return whether the circuit breaker is holding the runs of unreachable nodes."""
         del request, context
-        return guard_to_pb(self._core().breaker.status())
+        return circuit_breaker_to_pb(self._core().breaker.status())
 
     async def AcknowledgeCircuitBreaker(
         self, request: pb.AcknowledgeCircuitBreakerRequest, context: Context
@@ -118,7 +118,7 @@ class FailureMethods:
         assert isinstance(status, CircuitBreakerStatus), (
             f"expected a circuit breaker status, got {type(status).__name__}"
         )
-        return guard_to_pb(status)
+        return circuit_breaker_to_pb(status)
 
     def _core(self) -> RegionCore:
         """Return the core. Raises STORE_UNAVAILABLE while it is not loaded."""

@@ -26,7 +26,7 @@ from intertie.runtime.commit_loop import CommitLoop
 from intertie.runtime.effects import Replayed
 from intertie.store.codec import decoder
 from intertie.transport.call import Context, caller
-from intertie.transport.outbox import fitting
+from intertie.transport.outbox import take_batch
 from intertie.wire.canonical import check_request_id, check_size, encode_spec, request_digest
 from intertie.wire.tasks import spec_from_pb
 from intertie.wire.tokens import Tokens
@@ -172,7 +172,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
             )
             by_order |= {row.ord: _decode(row.body) for row in rows}
         page = sorted(by_order, reverse=True)
-        runs = fitting(run_to_pb(self._core(), by_order[order]) for order in page[:size])
+        runs = take_batch(run_to_pb(self._core(), by_order[order]) for order in page[:size])
         more = page[len(runs) - 1] if len(page) > len(runs) else ""
         return pb.ListRunsResponse(
             runs=[run for run in runs if not (request.live_only and run.outcome)],

@@ -10,7 +10,7 @@ from intertie.enrollment.join_string import JoinString, Purpose, hash_secret, ne
 from intertie.enrollment.ledger import Ledger, StoreLedger
 from intertie.enrollment.registry import Bearer, Registry
 from intertie.enrollment.requests import JoinRequest, JoinState
-from intertie.enrollment.tokens import KEPT_MS, REPLAY_MS, Token
+from intertie.enrollment.tokens import REPLAY_MS, RETENTION_MS, Token
 from intertie.errors import IntertieError, Reason
 from intertie.etcd.model.memory import MemoryEtcd
 from intertie.etcd.port import Absent, Remove, Unchanged, Write
@@ -77,7 +77,7 @@ async def refusal(call: Any) -> Reason:
 
 async def approve(registry: Registry, id_: str, serial: str = "a") -> JoinRequest:
     return await registry.decide(
-        id_, JoinState.APPROVED, decider="root", reason="known", make=certified(serial)
+        id_, JoinState.APPROVED, decider="root", reason="known", issue=certified(serial)
     )
 
 
@@ -176,7 +176,7 @@ async def test_a_token_is_made_once_and_forgotten_late(
     await token_for(registry, clock)
     again = token_for(registry, clock, creator="somebody else")
     assert await refusal(again) is Reason.ALREADY_EXISTS
-    clock.advance_ns((HOUR_MS + KEPT_MS + 1) * 10**6)
+    clock.advance_ns((HOUR_MS + RETENTION_MS + 1) * 10**6)
     await token_for(registry, clock, seed=2)
     assert len(await registry.tokens()) == 1
 
@@ -190,7 +190,7 @@ async def test_a_ledger_does_all_or_nothing(ledger: Ledger) -> None:
     assert (await ledger.txn((Absent("a"),), (Write("a", b"1"), Write("b", b"1")))).succeeded
     refused = await ledger.txn((Absent("a"),), (Write("b", b"2"),))
     assert not refused.succeeded
-    assert refused.standing["a"].value == b"1"
+    assert refused.current["a"].value == b"1"
     entry = await ledger.get("b")
     assert entry is not None
     assert entry.value == b"1"
@@ -211,8 +211,8 @@ async def test_lost_answers_of_etcd_lock_nobody_out(clock: FakeClock) -> None:
     etcd = MemoryEtcd(clock)
     registry = Registry(etcd, clock)
     shown = await token_for(registry, clock)
-    etcd.lose_answers = 1
+    etcd.lose_responses = 1
     redeemed = await registry.redeem(shown, bearer(), waiting("k1"))
     assert redeemed.token.uses == 1
-    etcd.lose_answers = 1
+    etcd.lose_responses = 1
     assert (await approve(registry, shown.token_id)).state is JoinState.APPROVED

@@ -85,7 +85,7 @@ async def test_a_refused_transaction_changes_nothing_and_shows_what_stands(
         (Write(root + "b", b"2"), Remove(root + "a")),
     )
     assert not result.succeeded
-    assert {key: entry.value for key, entry in result.standing.items()} == {root + "a": b"1"}
+    assert {key: entry.value for key, entry in result.current.items()} == {root + "a": b"1"}
     assert [entry.value for entry in (await membership.list(root)).entries] == [b"1"]
 
 
@@ -97,14 +97,14 @@ async def test_a_guard_on_the_last_write_fails_after_another_write(
     assert (await membership.txn((guard,), (Write(root + "a", b"2"),))).succeeded
     refused = await membership.txn((guard,), (Write(root + "a", b"3"),))
     assert not refused.succeeded
-    assert refused.standing[root + "a"].value == b"2"
+    assert refused.current[root + "a"].value == b"2"
 
 
 async def test_a_guard_on_a_key_that_is_gone_shows_nothing_standing(
     membership: Membership, root: str
 ) -> None:
     result = await membership.txn((Unchanged(root + "a", 1),), (Write(root + "a", b"2"),))
-    assert (result.succeeded, result.standing) == (False, {})
+    assert (result.succeeded, result.current) == (False, {})
 
 
 async def test_a_guard_on_a_lease_tells_owners_apart(membership: Membership, root: str) -> None:

@@ -10,7 +10,7 @@ from intertie.errors import Reason
 from intertie.etcd.claims import body_of, incarnation_of
 from intertie.etcd.errors import SessionTakenError
 from intertie.etcd.port import Membership, Remove, Write
-from intertie.etcd.registration import Registration, Standing, register
+from intertie.etcd.registration import Registration, RegistrationStatus, register
 from intertie.ports import Now
 from tests.support.waiting import consistently, eventually
 
@@ -26,7 +26,7 @@ class Register(Protocol):
         *,
         body: bytes = b"",
         supersedes: tuple[str, ...] = (),
-        standings: list[Standing] | None = None,
+        standings: list[RegistrationStatus] | None = None,
     ) -> Registration: ...
 
 
@@ -41,7 +41,7 @@ async def hold(membership: Membership) -> AsyncIterator[Register]:
         *,
         body: bytes = b"",
         supersedes: tuple[str, ...] = (),
-        standings: list[Standing] | None = None,
+        standings: list[RegistrationStatus] | None = None,
     ) -> Registration:
         registration = await register(
             membership,
@@ -64,7 +64,7 @@ async def hold(membership: Membership) -> AsyncIterator[Register]:
 async def test_a_registration_holds_its_key_for_longer_than_its_lease(
     membership: Membership, root: str, hold: Register
 ) -> None:
-    standings: list[Standing] = []
+    standings: list[RegistrationStatus] = []
     registration = await hold(root + "s", "one", body=b"a\nb", standings=standings)
     entry = await membership.get(root + "s")
     assert entry is not None
@@ -73,7 +73,7 @@ async def test_a_registration_holds_its_key_for_longer_than_its_lease(
 
     await consistently(lambda: registration.is_held(CLOCK.now()), 1.5 * TTL_S)
     assert await membership.get(root + "s") == entry
-    assert standings == [Standing.HELD]
+    assert standings == [RegistrationStatus.HELD]
 
 
 async def test_another_incarnation_is_refused_and_sees_who_is_there(
@@ -109,26 +109,30 @@ async def test_a_restarted_process_takes_over_from_its_dead_incarnation(
 async def test_closing_frees_the_key_at_once(
     root: str, hold: Register, membership: Membership
 ) -> None:
-    standings: list[Standing] = []
+    standings: list[RegistrationStatus] = []
     registration = await hold(root + "s", "one", standings=standings)
     await registration.close()
     await registration.close()
     assert not registration.is_held(CLOCK.now())
     assert await membership.get(root + "s") is None
-    assert standings == [Standing.HELD, Standing.CLOSED]
+    assert standings == [RegistrationStatus.HELD, RegistrationStatus.CLOSED]
     assert (await hold(root + "s", "two")).is_held(CLOCK.now())
 
 
 async def test_a_lost_lease_is_noticed_and_the_key_taken_again(
     root: str, hold: Register, membership: Membership
 ) -> None:
-    standings: list[Standing] = []
+    standings: list[RegistrationStatus] = []
     registration = await hold(root + "s", "one", standings=standings)
     lost = registration.lease
     await membership.revoke(lost)
     await eventually(lambda: registration.lease not in (0, lost), TTL_S)
     await registration.wait_held()
-    assert standings == [Standing.HELD, Standing.SEEKING, Standing.HELD]
+    assert standings == [
+        RegistrationStatus.HELD,
+        RegistrationStatus.ACQUIRING,
+        RegistrationStatus.HELD,
+    ]
     entry = await membership.get(root + "s")
     assert entry is not None
     assert entry.lease == registration.lease
@@ -150,14 +154,14 @@ async def test_a_key_that_somebody_deleted_is_noticed_and_taken_again(
 async def test_a_key_that_a_rival_took_is_given_up(
     root: str, hold: Register, membership: Membership
 ) -> None:
-    standings: list[Standing] = []
+    standings: list[RegistrationStatus] = []
     registration = await hold(root + "s", "one", standings=standings)
     await membership.txn((), (Write(root + "s", b"two"),))
-    await eventually(lambda: registration.standing is Standing.TAKEN, TTL_S)
+    await eventually(lambda: registration.status is RegistrationStatus.TAKEN, TTL_S)
     with pytest.raises(SessionTakenError):
         await registration.wait_held()
     assert not registration.is_held(CLOCK.now())
-    assert standings[-1] is Standing.TAKEN
+    assert standings[-1] is RegistrationStatus.TAKEN
     entry = await membership.get(root + "s")
     assert entry is not None
     assert entry.value == b"two"

@@ -68,7 +68,7 @@ async def _take(store: Store, step: Step) -> object:
     if isinstance(step, int):
         return await store.acquire(step)
     if isinstance(step, tuple):
-        return await store.forget_claims(step[0], step[1], limit=2)
+        return await store.purge_claims(step[0], step[1], limit=2)
     try:
         await store.commit(step)
     except FencedError as fenced:

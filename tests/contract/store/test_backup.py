@@ -15,11 +15,11 @@ from intertie.errors import IntertieError, Reason
 from intertie.ports import Put, ShardCommit
 from intertie.store.backup.archive import MANIFEST, RESTORED, STORE, Manifest, read_backup
 from intertie.store.backup.restore import restore
-from intertie.store.backup.save import LAST, save
+from intertie.store.backup.save import LAST_BACKUP, save
 from intertie.store.open import open_store
 
 SHARD = 3
-LEFT_OUT = {"lock", "incarnations.json", "log.jsonl", LAST, RESTORED}
+LEFT_OUT = {"lock", "incarnations.json", "log.jsonl", LAST_BACKUP, RESTORED}
 
 
 def url(state: Path) -> str:

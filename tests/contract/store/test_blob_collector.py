@@ -52,12 +52,12 @@ async def test_old_blobs_go_when_the_judge_lets_them_and_new_ones_are_not_asked_
     asked = []
 
     async def let_go(sha256: str, before_ms: int) -> bool:
-        assert blobs.hold(sha256).locked(), "a blob is judged while it is held"
+        assert blobs.lock(sha256).locked(), "a blob is judged while it is held"
         assert before_ms == clock.now().utc_ms - HOUR_MS
         asked.append(sha256)
         return sha256 != sha(NEEDED)
 
-    collector = BlobCollector(blobs, clock, upload_ms=HOUR_MS, keep_ms=HOUR_MS, let_go=let_go)
+    collector = BlobCollector(blobs, clock, upload_ms=HOUR_MS, keep_ms=HOUR_MS, release_blob=let_go)
     assert await collector.sweep() == 2
     assert await there(blobs) == {NEEDED, NEW}
     assert sorted(asked) == sorted([sha(OLD), sha(NEEDED)])
@@ -70,8 +70,8 @@ async def test_a_blob_that_somebody_holds_waits(
     async def let_go(sha256: str, before_ms: int) -> bool:
         return True
 
-    collector = BlobCollector(blobs, clock, upload_ms=HOUR_MS, keep_ms=HOUR_MS, let_go=let_go)
-    async with blobs.hold(sha(OLD)):
+    collector = BlobCollector(blobs, clock, upload_ms=HOUR_MS, keep_ms=HOUR_MS, release_blob=let_go)
+    async with blobs.lock(sha(OLD)):
         sweep = asyncio.create_task(collector.sweep())
         await eventually(lambda: not any((tmp_path / "blobs" / "uploads").iterdir()))
         assert OLD in await there(blobs)
@@ -83,10 +83,10 @@ async def test_a_blob_that_is_asked_for_counts_as_new(tmp_path: Path) -> None:
     blobs = BlobStore(str(tmp_path / "blobs"))
     hour_ago_ms = SystemClock().now().utc_ms - HOUR_MS
     sha256 = await blobs.put(OLD)
-    assert not await blobs.is_aged(sha256, hour_ago_ms)
+    assert not await blobs.is_older_than(sha256, hour_ago_ms)
     os.utime(tmp_path / "blobs" / sha256[:2] / sha256, ns=(0, 0))
-    assert await blobs.is_aged(sha256, hour_ago_ms)
-    await blobs.renew(sha256, hour_ago_ms)
-    assert not await blobs.is_aged(sha256, hour_ago_ms)
-    await blobs.renew(sha(b"never came"), hour_ago_ms)
-    assert not await blobs.is_aged(sha(b"never came"), hour_ago_ms)
+    assert await blobs.is_older_than(sha256, hour_ago_ms)
+    await blobs.touch(sha256, hour_ago_ms)
+    assert not await blobs.is_older_than(sha256, hour_ago_ms)
+    await blobs.touch(sha(b"never came"), hour_ago_ms)
+    assert not await blobs.is_older_than(sha(b"never came"), hour_ago_ms)

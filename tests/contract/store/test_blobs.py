@@ -278,10 +278,10 @@ async def test_bytes_are_checked_while_others_hold_the_blob_and_appear_when_they
     seen = []
 
     async def then() -> None:
-        assert blobs.hold(_OTHER).locked()
+        assert blobs.lock(_OTHER).locked()
         seen.append(await blobs.get(_OTHER, 10))
 
-    async with blobs.hold(_OTHER):
+    async with blobs.lock(_OTHER):
         with pytest.raises(IntertieError) as caught:
             await asyncio.wait_for(wrong.finish(), WAIT_TIMEOUT_S)
         assert _reason(caught) is Reason.DIGEST_MISMATCH
@@ -298,7 +298,7 @@ async def test_a_blob_that_goes_while_it_is_uploaded_again_has_to_come_again(
     await early.append(0, b"wrong")  # never checked: the blob comes from another owner
     await _upload(blobs, b"other")
     upload = await blobs.begin(_OTHER, 5)  # it is there: nothing has to come
-    async with blobs.hold(_OTHER):
+    async with blobs.lock(_OTHER):
         finishing = [asyncio.create_task(u.finish()) for u in (early, upload)]
         await asyncio.wait(finishing, timeout=0.2)  # both have seen it by now, or soon will
         await blobs.delete(_OTHER)
@@ -311,9 +311,9 @@ async def test_a_blob_that_goes_while_it_is_uploaded_again_has_to_come_again(
 
 async def test_what_is_not_known_to_the_caller_is_not_there(blobs: BlobStore) -> None:
     await _upload(blobs)
-    (hidden,) = await blobs.stat([_SHA], owner="eve", known=())
+    (hidden,) = await blobs.stat([_SHA], owner="eve", visible=())
     assert hidden == BlobStat(_SHA, exists=False, size=0)
-    (shown,) = await blobs.stat([_SHA], owner="ann", known={_SHA})
+    (shown,) = await blobs.stat([_SHA], owner="ann", visible={_SHA})
     assert shown == BlobStat(_SHA, exists=True, size=len(_DATA))
 
 
@@ -321,8 +321,8 @@ async def test_blobs_are_listed_by_when_they_came(blobs: BlobStore) -> None:
     await _upload(blobs)
     await _upload(blobs, b"other")
     await blobs.begin("0" * 64, 5)
-    assert {sha256 async for sha256 in blobs.aged(1 << 50)} == {_SHA, _OTHER}
-    assert not [sha256 async for sha256 in blobs.aged(1_000)]
+    assert {sha256 async for sha256 in blobs.list_older_than(1 << 50)} == {_SHA, _OTHER}
+    assert not [sha256 async for sha256 in blobs.list_older_than(1_000)]
 
 
 async def test_an_upload_that_was_given_up_starts_again(blobs: BlobStore) -> None:

@@ -162,11 +162,11 @@ async def test_forgetting_drops_the_oldest_claims_first(store: Store) -> None:
     claims = [Claim("request", f"r{i}", "", "", utc_ms=i) for i in (3, 1, 4, 2)]
     other = Claim("rid", "kept", "", "", utc_ms=0)
     await store.commit([ShardCommit(0, 1, 0, [*claims, other])])
-    assert await store.forget_claims("request", 4, limit=2) == 2
+    assert await store.purge_claims("request", 4, limit=2) == 2
     assert await _standing(store, "request", "r2") is None
     assert await _standing(store, "request", "r3") is not None
-    assert await store.forget_claims("request", 4, limit=2) == 1
-    assert await store.forget_claims("request", 4, limit=2) == 0
+    assert await store.purge_claims("request", 4, limit=2) == 1
+    assert await store.purge_claims("request", 4, limit=2) == 0
     assert await _standing(store, "request", "r4") is not None
     assert await _standing(store, "rid", "kept") is not None
 
@@ -175,7 +175,7 @@ async def test_a_forgotten_name_can_be_claimed_again(store: Store) -> None:
     await store.acquire(0)
     old, new = (Claim("request", "r", digest, "", utc_ms=1) for digest in ("old", "new"))
     await store.commit([ShardCommit(0, 1, 0, [old])])
-    await store.forget_claims("request", 2, limit=10)
+    await store.purge_claims("request", 2, limit=10)
     await store.commit([ShardCommit(0, 1, 0, [new])])
     assert await _standing(store, "request", "r") == new
 
@@ -224,14 +224,14 @@ async def test_old_changes_are_forgotten_by_number_and_the_newest_stays(
     head = await store.acquire(0)
     events = [Event(key, "p", key.encode()) for key in "abacd"]
     await store.commit([ShardCommit(0, head.epoch, 1, events=events)])
-    assert await store.forget_events(0, 3, limit=2) == 2
-    assert await store.forget_events(0, 3, limit=2) == 1
-    assert await store.forget_events(0, 3, limit=2) == 0
-    assert await store.forget_events(7, 3, limit=2) == 0
+    assert await store.purge_events(0, 3, limit=2) == 2
+    assert await store.purge_events(0, 3, limit=2) == 1
+    assert await store.purge_events(0, 3, limit=2) == 0
+    assert await store.purge_events(7, 3, limit=2) == 0
     assert [event.seq for event in await store.events(0, 0, limit=9)] == [4, 5]
     assert [event.seq for event in await store.events(0, 4, limit=9)] == [5]
     assert list(await store.events(0, 0, limit=9, key="a")) == []
-    assert await store.forget_events(0, 99, limit=9) == 1
+    assert await store.purge_events(0, 99, limit=9) == 1
     again = await reopen()
     head = await again.acquire(0)
     assert (head.last_seq, await again.last_seq(0)) == (5, 5)

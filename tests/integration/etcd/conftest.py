@@ -11,7 +11,7 @@ from intertie.etcd.client import EtcdClient
 from tests.support.etcd_server import EtcdServers, etcd_binary, running_etcd
 from tests.support.fault_proxy import FaultProxy
 
-LIMITS = Limits(call_s=3.0, attempt_s=0.5, heartbeat_s=0.2, silence_s=0.8, backoff_max_s=0.2)
+LIMITS = Limits(call_s=3.0, attempt_s=0.5, heartbeat_s=0.2, idle_timeout_s=0.8, backoff_max_s=0.2)
 
 
 def _servers(tmp_path_factory: pytest.TempPathFactory, size: int) -> Iterator[EtcdServers]:

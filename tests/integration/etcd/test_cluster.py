@@ -9,7 +9,7 @@ from intertie.clock import SystemClock
 from intertie.etcd.client import EtcdClient
 from intertie.etcd.errors import EtcdUnavailableError
 from intertie.etcd.port import Write
-from intertie.etcd.registration import Registration, Standing, register
+from intertie.etcd.registration import Registration, RegistrationStatus, register
 from tests.support.etcd_server import EtcdNode, EtcdServers
 from tests.support.etcd_watcher import EtcdWatcher
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually, let_pass
@@ -70,12 +70,12 @@ async def harmed(
     root: str,
     writer: Writer,
     harm: Callable[[EtcdNode], None],
-) -> list[Standing]:
+) -> list[RegistrationStatus]:
     leader = await asyncio.to_thread(three_etcds.leader)
     # The leader first, so that it is the member in use.
     endpoints = sorted(three_etcds.endpoints, key=lambda e: e != leader.endpoint)
     client = connect(*endpoints)
-    standings: list[Standing] = []
+    standings: list[RegistrationStatus] = []
     registration = await register(
         client, CLOCK, root + "s", incarnation="one", ttl_s=4, on_change=standings.append
     )
@@ -96,7 +96,7 @@ async def test_all_goes_on_when_the_leader_is_killed(
     finally:
         three_etcds.start_node(leader)
         await asyncio.to_thread(three_etcds.wait_healthy, leader)
-    assert standings == [Standing.HELD, Standing.CLOSED]
+    assert standings == [RegistrationStatus.HELD, RegistrationStatus.CLOSED]
 
 
 async def test_all_goes_on_when_the_leader_is_frozen(
@@ -108,7 +108,7 @@ async def test_all_goes_on_when_the_leader_is_frozen(
     finally:
         leader.thaw()
         await asyncio.to_thread(three_etcds.wait_healthy, leader)
-    assert standings == [Standing.HELD, Standing.CLOSED]
+    assert standings == [RegistrationStatus.HELD, RegistrationStatus.CLOSED]
 
 
 async def test_none_of_fifty_regions_loses_its_session_with_the_leader(

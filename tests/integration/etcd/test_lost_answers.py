@@ -75,7 +75,7 @@ async def test_a_dead_first_endpoint_costs_nothing(
         await client.txn((), (Write(f"{root}{n}", b"1"),))
     assert clock.now().boot_ns - start_ns < 1_000_000_000
     statuses = await client.status()
-    assert {bool(status.fault) for status in statuses} == {True, False}
+    assert {bool(status.error) for status in statuses} == {True, False}
 
 
 async def test_an_endpoint_that_accepts_and_never_speaks_is_passed_over(
@@ -102,7 +102,7 @@ async def test_reads_and_vouched_writes_wait_out_a_short_freeze(
     assert (await client.txn((), write, repeatable=True)).succeeded
 
     async def healthy() -> bool:
-        return not any(status.fault for status in await client.status())
+        return not any(status.error for status in await client.status())
 
     await eventually(healthy)
 

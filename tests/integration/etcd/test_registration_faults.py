@@ -12,7 +12,7 @@ import pytest
 from intertie.clock import SystemClock
 from intertie.etcd.client import EtcdClient
 from intertie.etcd.errors import SessionTakenError
-from intertie.etcd.registration import Registration, Standing, register
+from intertie.etcd.registration import Registration, RegistrationStatus, register
 from tests.support.etcd_server import EtcdServers
 from tests.support.fault_proxy import FaultProxy
 from tests.support.waiting import eventually
@@ -24,7 +24,10 @@ Connect = Callable[..., EtcdClient]
 
 @asynccontextmanager
 async def held(
-    client: EtcdClient, key: str, incarnation: str, standings: list[Standing] | None = None
+    client: EtcdClient,
+    key: str,
+    incarnation: str,
+    standings: list[RegistrationStatus] | None = None,
 ) -> AsyncIterator[Registration]:
     registration = await register(
         client,
@@ -44,7 +47,7 @@ async def test_a_cut_off_holder_stops_before_the_server_drops_its_key(
     lone_etcd: EtcdServers, proxy: FaultProxy, connect: Connect, root: str
 ) -> None:
     through, direct = connect(proxy.endpoint), connect(*lone_etcd.endpoints)
-    standings: list[Standing] = []
+    standings: list[RegistrationStatus] = []
     async with held(through, root + "s", "one", standings) as registration:
         await proxy.disconnect()
 
@@ -54,7 +57,7 @@ async def test_a_cut_off_holder_stops_before_the_server_drops_its_key(
         # The key is asked for first and the fence second: a dropped key must find it down.
         await eventually(dropped, TTL_S + 4, 0.005)
         assert not registration.is_held(CLOCK.now())
-        assert standings == [Standing.HELD, Standing.SEEKING]
+        assert standings == [RegistrationStatus.HELD, RegistrationStatus.ACQUIRING]
 
         await proxy.open()
         await eventually(lambda: registration.is_held(CLOCK.now()))
@@ -79,7 +82,7 @@ async def test_a_rival_may_come_in_only_after_the_fence_and_then_stays(
         second = await eventually(rival)
         assert second is not None
         await proxy.open()
-        await eventually(lambda: first.standing is Standing.TAKEN)
+        await eventually(lambda: first.status is RegistrationStatus.TAKEN)
         assert second.is_held(CLOCK.now())
         await second.close()
 
@@ -88,7 +91,7 @@ async def test_a_registration_outlives_a_restart_of_the_server(
     lone_etcd: EtcdServers, connect: Connect, root: str
 ) -> None:
     client, node = connect(*lone_etcd.endpoints), lone_etcd.nodes[0]
-    standings: list[Standing] = []
+    standings: list[RegistrationStatus] = []
     async with held(client, root + "s", "one", standings) as registration:
         lease = registration.lease
         node.kill()
@@ -98,7 +101,7 @@ async def test_a_registration_outlives_a_restart_of_the_server(
         entry = await client.get(root + "s")
         assert entry is not None
         assert entry.lease == registration.lease
-        if standings == [Standing.HELD]:
+        if standings == [RegistrationStatus.HELD]:
             assert registration.lease == lease
 
 
@@ -106,14 +109,19 @@ async def test_a_frozen_server_fences_its_clients_and_takes_them_back(
     lone_etcd: EtcdServers, connect: Connect, root: str
 ) -> None:
     client, node = connect(*lone_etcd.endpoints), lone_etcd.nodes[0]
-    standings: list[Standing] = []
+    standings: list[RegistrationStatus] = []
     async with held(client, root + "s", "one", standings) as registration:
         node.freeze()
         await eventually(lambda: not registration.is_held(CLOCK.now()), TTL_S + 1)
         node.thaw()
         await eventually(lambda: registration.is_held(CLOCK.now()))
-        await eventually(lambda: standings[-1] is Standing.HELD)
-    assert standings == [Standing.HELD, Standing.SEEKING, Standing.HELD, Standing.CLOSED]
+        await eventually(lambda: standings[-1] is RegistrationStatus.HELD)
+    assert standings == [
+        RegistrationStatus.HELD,
+        RegistrationStatus.ACQUIRING,
+        RegistrationStatus.HELD,
+        RegistrationStatus.CLOSED,
+    ]
 
 
 HOLDER = """
@@ -184,7 +192,7 @@ async def test_a_loop_that_dies_is_noticed_by_whoever_waits(
 ) -> None:
     faults = [ZeroDivisionError("on purpose")]
 
-    def break_once(_: Standing) -> None:
+    def break_once(_: RegistrationStatus) -> None:
         if faults:
             raise faults.pop()
 
@@ -197,7 +205,7 @@ async def test_a_loop_that_dies_is_noticed_by_whoever_waits(
         on_change=break_once,
     )
     registration.start()
-    await eventually(lambda: registration.standing is Standing.BROKEN)
+    await eventually(lambda: registration.status is RegistrationStatus.BROKEN)
     with pytest.raises(RuntimeError, match="bug"):
         await registration.wait_held()
     await eventually(lambda: not registration.is_held(CLOCK.now()), TTL_S + 1)

@@ -16,7 +16,7 @@ from intertie.api.federation.v1.audit_service_pb2_grpc import AuditServiceStub
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.api.federation.v1.task_service_pb2 import CreateTaskRequest
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
-from intertie.audit.entry import AUDIT, AuditEntry, Kind, Wanted, settled
+from intertie.audit.entry import AUDIT, AuditEntry, AuditFilter, Kind, merge_outcomes
 from intertie.audit.export import ExportHeader
 from intertie.audit.verify import Report, Verifier
 from intertie.errors import IntertieError, Reason
@@ -51,7 +51,7 @@ async def entries(
     harness: FederationHarness, replica: Application, **wanted: Any
 ) -> list[AuditEntry]:
     async with auditor(harness, replica.address) as client:
-        return settled([entry async for entry in client.list_entries(Wanted(**wanted))])
+        return merge_outcomes([entry async for entry in client.list_entries(AuditFilter(**wanted))])
 
 
 async def verified(harness: FederationHarness, replica: Application) -> Report:
@@ -77,11 +77,11 @@ async def test_action_is_recorded_with_actor_reason_and_outcome(
     await regions.CordonRegion(cordon)
 
     async def is_recorded() -> bool:
-        acts = await entries(harness, replica, kinds=frozenset({Kind.ACT, Kind.OUTCOME}))
-        return [(act.act, act.outcome) for act in acts] == [("RegionService/CordonRegion", "OK")]
+        acts = await entries(harness, replica, kinds=frozenset({Kind.ACTION, Kind.OUTCOME}))
+        return [(act.action, act.outcome) for act in acts] == [("RegionService/CordonRegion", "OK")]
 
     await eventually(is_recorded)
-    (act,) = await entries(harness, replica, subject="regions/eu", kinds=frozenset({Kind.ACT}))
+    (act,) = await entries(harness, replica, subject="regions/eu", kinds=frozenset({Kind.ACTION}))
     assert act.actor == "spiffe://intertie.example/admin/root"
     assert (act.subject, act.reason) == ("regions/eu", "new switches")
     assert act.details == '{"until": "3600s"}'
@@ -112,7 +112,7 @@ async def test_rejected_calls_are_aggregated(
 
     async def is_recorded() -> bool:
         found = await entries(harness, replica, kinds=frozenset({Kind.REFUSED}))
-        assert {(e.actor, e.act, e.outcome) for e in found} <= {
+        assert {(e.actor, e.action, e.outcome) for e in found} <= {
             (ANN, "RegionService/CordonRegion", "PERMISSION_DENIED")
         }
         assert len(found) <= 3
@@ -129,7 +129,7 @@ async def test_tampered_event_is_detected_and_located(
     shard = int(created[0].name.rpartition("/")[2][:2], 16)
     await asyncio.to_thread(_alter, harness.state / "store.sqlite", shard)
     (found,) = (await verified(harness, replica)).findings
-    assert (found.shard, found.seq, found.what) == (shard, 1, "is not as it was written")
+    assert (found.shard, found.seq, found.problem) == (shard, 1, "is not as it was written")
 
 
 def _alter(path: Path, shard: int) -> None:
@@ -175,7 +175,7 @@ async def test_region_and_federation_exchange_log_heads(
     stub = AuditServiceStub(harness.channel(replica.address, "eu:scheduler"))
     head = pb.LogHead(shard=AUDIT, seq=7, link="ab" * 32)
     response = await stub.ExchangeHeads(pb.ExchangeHeadsRequest(head=head))
-    (entry,) = await entries(harness, replica, kinds=frozenset({Kind.TOLD}))
+    (entry,) = await entries(harness, replica, kinds=frozenset({Kind.PEER_HEAD}))
     assert (entry.subject, entry.heads[0].seq, entry.heads[0].link) == ("regions/eu", 7, "ab" * 32)
     assert response.head.seq >= entry.seq
 
@@ -185,5 +185,5 @@ async def test_only_admins_can_read_the_audit_log(
 ) -> None:
     async with auditor(harness, replica.address, "project/demo/ann") as client:
         with pytest.raises(IntertieError) as refused:
-            [entry async for entry in client.list_entries(Wanted())]
+            [entry async for entry in client.list_entries(AuditFilter())]
     assert refused.value.reason is Reason.PERMISSION_DENIED

@@ -12,7 +12,7 @@ from intertie.api.federation.v1 import states_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
-from intertie.audit.entry import AuditEntry, settled
+from intertie.audit.entry import AuditEntry, merge_outcomes
 from intertie.audit.log import AuditLog
 from intertie.clock import SystemClock
 from intertie.errors import Reason
@@ -132,12 +132,12 @@ def test_restore_is_audited_with_actor_and_reason(tmp_path: Path) -> None:
 
     async def read() -> list[AuditEntry]:
         store = open_store(f"sqlite:///{tmp_path / 'store.sqlite'}")
-        found = settled([entry async for entry in AuditLog(store).read()])
+        found = merge_outcomes([entry async for entry in AuditLog(store).read()])
         await store.close()
         return found
 
     (act,) = asyncio.run(read())
-    assert (act.actor, act.act) == (getpass.getuser(), "federation restore")
+    assert (act.actor, act.action) == (getpass.getuser(), "federation restore")
     assert (act.subject, act.reason, act.outcome) == ("generations/2", "the disk died", "OK")
 
 

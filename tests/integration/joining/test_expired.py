@@ -4,12 +4,12 @@ import re
 from pathlib import Path
 
 from intertie.clock import SystemClock
-from intertie.enrollment.pending_key import key_at
+from intertie.enrollment.pending_key import load_or_create_key
 from intertie.pki.authority import create_regional
 from intertie.pki.ca_files import load_authority, write_certificates
 from intertie.pki.issue import issue
 from intertie.pki.load import KEY, load, write_identity
-from intertie.pki.profile import REGIONAL_CA_LIFE_MS
+from intertie.pki.profile import REGIONAL_CA_TTL_MS
 from intertie.pki.spiffe import SERVING_ROLES, parse
 from intertie.values import changed
 from tests.support.joining_harness import JoinHarness
@@ -23,7 +23,7 @@ REACHABLE = "REACHABILITY_REACHABLE"
 def expire(identity: Path, ca: Path) -> str:
     """Install a certificate that was issued three days ago, and return its serial."""
     own = load(identity, TD).identity
-    now, (key, _) = SystemClock().now(), key_at(identity / KEY)
+    now, (key, _) = SystemClock().now(), load_or_create_key(identity / KEY)
     then = changed(now, utc_ms=now.utc_ms - OUTAGE_MS)
     hosts = ("localhost",) if own.role in SERVING_ROLES else ()
     issued = issue(
@@ -76,7 +76,7 @@ def test_region_with_an_expired_ca_logs_how_to_rejoin(
     eventually_sync(lambda: harness.reachability("eu") == REACHABLE, every_s=0.2, what="eu")
     harness.stop_region(region)
     ca, now = load_authority(tmp_path / "eu" / "ca", TD, "eu"), SystemClock().now()
-    then = changed(now, utc_ms=now.utc_ms - REGIONAL_CA_LIFE_MS - OUTAGE_MS)
+    then = changed(now, utc_ms=now.utc_ms - REGIONAL_CA_TTL_MS - OUTAGE_MS)
     over = create_regional(harness.pki.root, "eu", then, hosts=("localhost",), key=ca.key)
     write_certificates(tmp_path / "eu" / "ca", over)
     expire(tmp_path / "eu" / "identity", tmp_path / "eu" / "ca")

@@ -9,7 +9,7 @@ import pytest
 from typer.testing import CliRunner
 
 from intertie.cli.app import app
-from intertie.enrollment.pending_key import PENDING
+from intertie.enrollment.pending_key import PENDING_KEY
 from intertie.enrollment.renewal import Renewal
 from intertie.errors import IntertieError, Reason
 from intertie.model.spec import RunSpec, TaskSpec
@@ -59,7 +59,7 @@ def test_user_joins_and_the_client_renews_its_certificate(harness: JoinHarness) 
 
     asyncio.run(scenario())
     assert serial(identity) != before
-    assert not (identity / PENDING).exists()
+    assert not (identity / PENDING_KEY).exists()
     [listed] = harness.json("identity", "list")["identities"]
     assert listed["serial"] == serial(identity)
 
@@ -96,7 +96,7 @@ def test_superseded_certificate_cannot_renew(harness: JoinHarness) -> None:
             return caught.value.reason
 
     assert asyncio.run(scenario()) is Reason.PERMISSION_DENIED
-    assert (identity / PENDING).exists()
+    assert (identity / PENDING_KEY).exists()
 
 
 @pytest.mark.alone

@@ -13,7 +13,7 @@ from cryptography.x509.oid import NameOID
 from intertie.clock import SystemClock, SystemIds
 from intertie.enrollment.join_string import Purpose, new_join_string, parse_join_string
 from intertie.enrollment.pinning import fetch_pinned
-from intertie.enrollment.throttle import MOST
+from intertie.enrollment.throttle import MAX_FAILURES
 from intertie.errors import IntertieError, Reason
 from intertie.pki.authority import create_root, new_key, root_pin
 from intertie.pki.issue import create_csr
@@ -179,7 +179,7 @@ def test_wrong_tokens_are_rate_limited(harness: JoinHarness) -> None:
         token = new_join_string(Purpose.REGION, pin, SystemIds()).reveal()
         found = []
         async with await Joiner.open(harness.endpoint, token) as joiner:
-            for _ in range(MOST + 1):
+            for _ in range(MAX_FAILURES + 1):
                 with pytest.raises(IntertieError) as caught:
                     await joiner.request_join(b"x", **LOCATION)
                 found.append(caught.value.reason)

@@ -12,8 +12,8 @@ from intertie.errors import IntertieError, Reason
 from intertie.latency import echo, probe
 from intertie.model.federation_session import Beacon as Named
 from intertie.model.federation_session import Beacons, RttReport
-from intertie.transport.beacons.echo import Beacon, Rate
-from intertie.transport.beacons.probe import ask
+from intertie.transport.beacons.echo import Beacon, TokenBucket
+from intertie.transport.beacons.probe import measure_rtt_us
 from regional.adapters.beacon.prober import Prober, ProbeSettings
 from tests.support.waiting import eventually
 
@@ -50,7 +50,7 @@ async def prober() -> AsyncIterator[Callable[..., tuple[Prober, list[RttReport]]
 
 
 async def test_probe_measures_the_round_trip(beacon: Beacon) -> None:
-    rtt_us = await ask(f"127.0.0.1:{beacon.port}", NONCE, now_ns, 5.0)
+    rtt_us = await measure_rtt_us(f"127.0.0.1:{beacon.port}", NONCE, now_ns, 5.0)
     assert rtt_us is not None
     assert 0 < rtt_us < 5_000_000
 
@@ -59,16 +59,18 @@ async def test_unanswered_probe_is_lost() -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as mute:
         mute.bind(("127.0.0.1", 0))
         port = mute.getsockname()[1]
-        assert await ask(f"127.0.0.1:{port}", NONCE, now_ns, 0.2) is None
-    assert await ask(f"127.0.0.1:{port}", NONCE, now_ns, 5.0) is None
-    assert await ask("no-such-host.invalid:9", NONCE, now_ns, 5.0) is None
+        assert await measure_rtt_us(f"127.0.0.1:{port}", NONCE, now_ns, 0.2) is None
+    assert await measure_rtt_us(f"127.0.0.1:{port}", NONCE, now_ns, 5.0) is None
+    assert await measure_rtt_us("no-such-host.invalid:9", NONCE, now_ns, 5.0) is None
 
 
 async def test_echo_with_a_wrong_nonce_is_ignored(beacon: Beacon) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as liar:
         liar.bind(("127.0.0.1", 0))
         liar.setblocking(False)
-        asked = asyncio.create_task(ask(f"127.0.0.1:{liar.getsockname()[1]}", NONCE, now_ns, 0.5))
+        asked = asyncio.create_task(
+            measure_rtt_us(f"127.0.0.1:{liar.getsockname()[1]}", NONCE, now_ns, 0.5)
+        )
         loop = asyncio.get_running_loop()
         _, sender = await loop.sock_recvfrom(liar, 100)
         forged = echo(probe(bytes(16)))
@@ -99,7 +101,7 @@ async def test_beacon_limits_its_rate_and_ignores_other_packets() -> None:
 
 
 def test_rate_limiter_allows_a_burst_of_one_second() -> None:
-    rate = Rate(4, 0)
+    rate = TokenBucket(4, 0)
     assert [rate.take(0) for _ in range(5)] == [True] * 4 + [False]
     assert [rate.take(250_000_000) for _ in range(2)] == [True, False]
     assert sum(rate.take(3_600_000_000_000) for _ in range(9)) == 4

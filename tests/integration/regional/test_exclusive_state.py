@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from intertie.clock import SystemClock
-from intertie.enrollment.session import Session, remember_incarnation
+from intertie.enrollment.session import ReplicaSession, remember_incarnation
 from intertie.errors import IntertieError, Reason
 from intertie.etcd.model.memory import MemoryEtcd
 from intertie.etcd.port import Write
@@ -18,9 +18,9 @@ from tests.support.waiting import consistently, eventually
 
 def _session(
     etcd: MemoryEtcd, incarnation: str, earlier: tuple[str, ...] = (), bans: Bans | None = None
-) -> tuple[Session, list[bool]]:
+) -> tuple[ReplicaSession, list[bool]]:
     taken: list[bool] = []
-    session = Session(
+    session = ReplicaSession(
         etcd,
         SystemClock(),
         "replicas/r/session",
@@ -28,7 +28,7 @@ def _session(
         bans=Bans() if bans is None else bans,
         earlier=earlier,
         ttl_s=2,
-        taken=lambda: taken.append(True),
+        on_taken=lambda: taken.append(True),
     )
     session.start()
     return session, taken
@@ -115,12 +115,12 @@ async def test_stale_session_is_waited_out_and_a_live_one_is_a_rival() -> None:
     etcd, key = MemoryEtcd(SystemClock()), "replicas/r/session"
     await etcd.txn((), (Write(key, b"crashed", (await etcd.grant(2)).lease),))
     taken: list[bool] = []
-    same: Any = {"bans": Bans(), "earlier": (), "taken": lambda: taken.append(True)}
-    restored = Session(etcd, SystemClock(), key, "r2", ttl_s=60, **same)
-    rival = Session(etcd, SystemClock(), key, "r3", ttl_s=2, **same)
-    restored.start(patiently=True)
+    same: Any = {"bans": Bans(), "earlier": (), "on_taken": lambda: taken.append(True)}
+    restored = ReplicaSession(etcd, SystemClock(), key, "r2", ttl_s=60, **same)
+    rival = ReplicaSession(etcd, SystemClock(), key, "r3", ttl_s=2, **same)
+    restored.start(wait_for_expiry=True)
     await eventually(lambda: restored.is_held, what="the session")
-    assert await rival.has_rival()
+    assert await rival.has_live_holder()
     assert not taken
     await rival.stop()
     await restored.stop()

@@ -98,7 +98,7 @@ async def test_only_unreferenced_blobs_can_be_deleted(
     await eventually(is_committed, what="the checkpoint is committed")
 
     async def free(sha256: str, before_ms: int = hour_ago_ms) -> bool:
-        async with blobs.hold(sha256):
+        async with blobs.lock(sha256):
             return await BlobReferences(commit_loop_of(region).store, blobs).let_go(
                 sha256, before_ms
             )

@@ -10,7 +10,7 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.model.agent_session import AgentHello, FromAgent, Heartbeat, UsageSample
 from intertie.model.token import Epoch, Token
 from intertie.telemetry.metrics import ALARMS
-from intertie.transport.rpc_errors import error_from_rpc, told_why
+from intertie.transport.rpc_errors import error_from_rpc, preserve_status
 from intertie.values import changed
 from intertie.wire.agent import agent_message_to_pb
 from tests.support.fakes.agent import SMALL
@@ -34,7 +34,7 @@ async def _attach(harness: RegionHarness, identity: str, *messages: FromAgent) -
     """Send messages on a new session, and return the error that ends it."""
     channels = harness.identity_channels(identity)
     stub = AgentSessionServiceStub(channels.get(harness.address, harness.server_name))
-    call = told_why(stub.Attach())
+    call = preserve_status(stub.Attach())
     try:
         await call.write(pb.AttachRequest(messages=[agent_message_to_pb(m) for m in messages]))
         async for _ in call:

@@ -72,12 +72,12 @@ async def test_leader_notices_when_another_replica_acquires_its_expired_key(
 ) -> None:
     await has_won(made["r1"])
     lost = asyncio.ensure_future(made["r1"].wait_lost())
-    etcd.away = True
+    etcd.unavailable = True
     clock.advance(seconds=TTL_S + 1)
     etcd.expire()
     await consistently(lambda: not lost.done(), 0.05, what="silence of etcd is no rival")
     second = asyncio.ensure_future(has_won(made["r2"]))
-    etcd.away = False
+    etcd.unavailable = False
     await asyncio.wait_for(
         asyncio.wait([second, lost], return_when=asyncio.FIRST_COMPLETED), WAIT_TIMEOUT_S
     )
@@ -95,6 +95,6 @@ async def test_last_known_leader_is_kept_during_an_etcd_outage(
     await has_won(made["r1"])
     second = asyncio.ensure_future(has_won(made["r2"]))
     await eventually(lambda: made["r2"].election.leader == "r1:7443")
-    etcd.away = True
+    etcd.unavailable = True
     await consistently(lambda: made["r2"].election.leader == "r1:7443", 0.1)
     second.cancel()

@@ -8,7 +8,7 @@ import grpc.aio
 import pytest
 from cryptography import x509
 
-from intertie.enrollment.pinning import pinned_in
+from intertie.enrollment.pinning import find_pinned_root
 from intertie.errors import IntertieError
 from intertie.pki.authority import create_regional, root_pin
 from intertie.pki.issue import build_leaf
@@ -101,6 +101,6 @@ def test_joining_ignores_the_pinned_key_in_a_certificate_signed_by_another(
     )
     pin = root_pin(pki.root.cert)
     with pytest.raises(IntertieError, match="not the one that the token names"):
-        pinned_in([wrapped], pin, "server")
-    found = pinned_in([wrapped, pki.root.cert], pin, "server")
+        find_pinned_root([wrapped], pin, "server")
+    found = find_pinned_root([wrapped, pki.root.cert], pin, "server")
     assert x509.load_pem_x509_certificate(found.root_pem) == pki.root.cert

@@ -16,7 +16,7 @@ from intertie.clock import SystemClock
 from intertie.errors import IntertieError, Reason
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.profile import DAY_MS
-from intertie.telemetry.metrics import CERTIFICATE_END, CERTIFICATE_ROTATIONS, CHANNELS_REBUILT
+from intertie.telemetry.metrics import CERTIFICATE_EXPIRY, CERTIFICATE_ROTATIONS, CHANNELS_REBUILT
 from intertie.transport.call import Context
 from intertie.transport.channels import Channels
 from intertie.transport.server import ServerOptions
@@ -132,9 +132,9 @@ async def test_channels_are_rebuilt_with_a_new_leaf_and_old_calls_may_end(bench:
     channels = Channels(
         IdentityDirectory(path, bench.pki.trust_domain), SystemClock(), bench.metrics
     )
-    channels.start(look_s=0.02)
+    channels.start(poll_s=0.02)
     try:
-        assert bench.metrics.gauge(CERTIFICATE_END)._value.get() > 0
+        assert bench.metrics.gauge(CERTIFICATE_EXPIRY)._value.get() > 0
         first: Any = channels.get(target, SERVER_NAME)
         assert channels.get(target, SERVER_NAME) is first
         slow = first.unary_unary("/test.Echo/Say")(b"slow")

@@ -8,7 +8,7 @@ import grpc
 import grpc.aio
 import pytest
 
-from intertie.transport.rpc_errors import told_why
+from intertie.transport.rpc_errors import preserve_status
 
 ROUNDS = 50
 
@@ -57,9 +57,11 @@ async def _write_until_it_fails(call: Callable[..., Awaitable[bytes]]) -> BaseEx
         await asyncio.sleep(0)  # a turn for the reader
 
 
-async def test_a_link_that_is_cut_amid_its_writes_is_told_why(channel: grpc.aio.Channel) -> None:
+async def test_a_link_that_is_cut_amid_its_writes_is_preserve_status(
+    channel: grpc.aio.Channel,
+) -> None:
     for _ in range(ROUNDS):
-        call: Any = told_why(channel.stream_stream("/test/Both")())
+        call: Any = preserve_status(channel.stream_stream("/test/Both")())
         writer = asyncio.create_task(_write_until_it_fails(call))
         with pytest.raises(grpc.aio.AioRpcError, match="the reason") as told:
             await call.read()
@@ -68,12 +70,12 @@ async def test_a_link_that_is_cut_amid_its_writes_is_told_why(channel: grpc.aio.
         assert not isinstance(failure, grpc.aio.AioRpcError) or failure.details() == "the reason"
 
 
-async def test_an_upload_that_is_refused_amid_its_writes_is_told_why(
+async def test_an_upload_that_is_refused_amid_its_writes_is_preserve_status(
     channel: grpc.aio.Channel,
 ) -> None:
     upload: Any = channel.stream_unary("/test/Upload")
     for _ in range(ROUNDS):
-        call: Any = told_why(upload(_chunks()))
+        call: Any = preserve_status(upload(_chunks()))
         with pytest.raises(grpc.aio.AioRpcError, match="the reason"):
             await call
 
@@ -83,11 +85,11 @@ async def test_an_upload_of_which_the_server_needs_no_more_succeeds(
 ) -> None:
     upload: Any = channel.stream_unary("/test/Enough")
     for _ in range(ROUNDS):
-        assert await told_why(upload(_chunks())) == b"x"
+        assert await preserve_status(upload(_chunks())) == b"x"
 
 
 async def test_a_cancelled_call_is_cancelled(channel: grpc.aio.Channel) -> None:
-    call: Any = told_why(channel.stream_stream("/test/Both")())
+    call: Any = preserve_status(channel.stream_stream("/test/Both")())
     await call.write(b"x")
     call.cancel()
     with pytest.raises(asyncio.CancelledError):

@@ -23,8 +23,8 @@ MUTANTS = (
         "A fenced leader leaves the shards to its successor",
         ("I5",),
         (
-            Cut(f"{_HOLDING}.is_over", "return self._gives_way", "return False"),
-            Cut(f"{_HOLDING}._held", "if self._gives_way", "if False"),
+            Cut(f"{_HOLDING}.is_over", "return self._yields_to_leader", "return False"),
+            Cut(f"{_HOLDING}._held", "if self._yields_to_leader", "if False"),
         ),
     ),
     Mutant(

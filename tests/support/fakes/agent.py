@@ -39,7 +39,7 @@ from intertie.model.token import Token
 from intertie.ports import Clock
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
-from intertie.transport.rpc_errors import error_from_rpc, told_why
+from intertie.transport.rpc_errors import error_from_rpc, preserve_status
 from intertie.wire.agent import agent_message_to_pb, scheduler_message_from_pb
 from tests.support.fakes.peer import Peer, byte_range, cancel
 
@@ -212,7 +212,7 @@ class FakeAgent(Peer[FromRegionToAgent]):
     async def _attach(self) -> None:
         channel = self._channels.get(self._target(), self._server_name)
         metadata = clock_metadata(self._clock)
-        call: Call = told_why(AgentSessionServiceStub(channel).Attach(metadata=metadata))
+        call: Call = preserve_status(AgentSessionServiceStub(channel).Attach(metadata=metadata))
         writer: asyncio.Task[None] | None = None
         heartbeats: asyncio.Task[None] | None = None
         try:

@@ -48,7 +48,7 @@ from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.task import CheckpointRef, StoredFile
 from intertie.model.token import Token
 from intertie.transport.client import clock_metadata
-from intertie.transport.rpc_errors import told_why
+from intertie.transport.rpc_errors import preserve_status
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
 from intertie.wire.canonical import decode_spec
 from intertie.wire.federation_session import federation_message_from_pb, region_message_to_pb
@@ -128,7 +128,7 @@ class FakeRegion(Peer[FromFederation]):
     async def attach(self) -> None:
         """Connect, send a summary and obtain a lease. Raises the federation's error, if any."""
         metadata = clock_metadata(SystemClock())
-        call = told_why(FederationSessionServiceStub(self.channel).Attach(metadata=metadata))
+        call = preserve_status(FederationSessionServiceStub(self.channel).Attach(metadata=metadata))
         self._call = call
         await self._write(self._hello())
         async with asyncio.timeout(WAIT_TIMEOUT_S):

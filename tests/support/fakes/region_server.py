@@ -279,8 +279,8 @@ class ScriptedRegion(Peer[FromAgent], pb_grpc.AgentSessionServiceServicer):
         finally:
             await cancel(reader)
             session.outbox.close()
-        if session.outbox.fault is not None:
-            raise session.outbox.fault
+        if session.outbox.error is not None:
+            raise session.outbox.error
 
     def _open(self, hello: AgentHello) -> _Session:
         before = self._sessions.get(hello.node)

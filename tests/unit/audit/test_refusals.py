@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from intertie.audit.refusals import AN_HOUR, MOST_KINDS, Refusal, Refusals
+from intertie.audit.refusals import MAX_DISTINCT, MAX_ENTRIES_PER_HOUR, Refusal, RefusalCounter
 
 HOUR_MS = 3_600_000
 SECOND_MS = 1_000
@@ -14,23 +14,23 @@ def refusal(caller: int = 0) -> Refusal:
 
 
 def test_calls_refused_alike_are_one_entry_with_their_number() -> None:
-    refusals = Refusals(0)
+    refusals = RefusalCounter(0)
     for at_ms in (5, 6, 9):
         refusals.add(refusal(), at_ms)
-    (entry,) = refusals.take(10)
+    (entry,) = refusals.flush(10)
     assert (entry.actor, entry.count, entry.at_ms, entry.until_ms) == ("c0", 3, 5, 9)
-    assert refusals.take(20) == []
+    assert refusals.flush(20) == []
 
 
-@given(callers=st.integers(1, 3 * MOST_KINDS), minutes=st.integers(1, 90))
+@given(callers=st.integers(1, 3 * MAX_DISTINCT), minutes=st.integers(1, 90))
 def test_a_flood_is_bounded_by_the_hour_and_fully_counted(callers: int, minutes: int) -> None:
-    refusals, entries, now_ms = Refusals(0), [], 0
+    refusals, entries, now_ms = RefusalCounter(0), [], 0
     for minute in range(minutes):
         now_ms = minute * 60 * SECOND_MS
         for caller in range(callers):
             refusals.add(refusal(caller), now_ms)
-        entries += refusals.take(now_ms)
+        entries += refusals.flush(now_ms)
     assert sum(entry.count for entry in entries) == callers * minutes
     apart = [entry for entry in entries if entry.actor != "others"]
-    assert len(apart) <= AN_HOUR * (1 + now_ms / HOUR_MS)
+    assert len(apart) <= MAX_ENTRIES_PER_HOUR * (1 + now_ms / HOUR_MS)
     assert len(entries) - len(apart) <= minutes

@@ -21,7 +21,7 @@ async def test_logs_as_they_were_written_are_right(past: Past) -> None:
         await past.day()
     report = (await past.export()).verified()
     assert report.findings == []
-    assert (report.logs, report.entries, report.older) == (3, 9 + 9 + 9, 0)
+    assert (report.logs, report.entries, report.unchained) == (3, 9 + 9 + 9, 0)
 
 
 @settings(
@@ -94,7 +94,7 @@ async def test_a_log_that_was_written_anew_as_a_whole_is_found_by_what_was_cited
     )
     (found,) = Export((*kept, *forged), ends).verified().findings
     assert (found.shard, found.seq) == (1, 6)
-    assert "rewritten" in found.what
+    assert "rewritten" in found.problem
 
 
 async def test_an_audit_log_that_was_written_anew_is_found_by_what_others_were_told(
@@ -139,7 +139,7 @@ async def test_entries_from_before_the_chain_are_counted_and_not_found_wrong(pas
         await past.inner.commit([ShardCommit(shard, head.epoch, 1, (), old)])
     await past.day()
     report = (await past.export()).verified()
-    assert (report.findings, report.older) == ([], 4)
+    assert (report.findings, report.unchained) == ([], 4)
 
 
 async def test_what_is_forgotten_in_good_order_leaves_the_rest_right(past: Past) -> None:
@@ -151,7 +151,7 @@ async def test_what_is_forgotten_in_good_order_leaves_the_rest_right(past: Past)
     after = await past.export()
     report = after.verified()
     assert report.findings == []
-    assert report.forgotten == len(before.events) - (len(after.events) - 1)
+    assert report.purged == len(before.events) - (len(after.events) - 1)
     for _ in range(6):
         await past.day()
         await past.forget(keep_days=2, keep_audit_days=4)
@@ -167,8 +167,8 @@ async def test_a_sweep_that_was_interrupted_leaves_logs_that_are_right(
     async def some(shard: int, through: int, *, limit: int) -> int:
         if shard == 1:
             return 0
-        return min(1, await past.inner.forget_events(shard, min(through, 2), limit=1))
+        return min(1, await past.inner.purge_events(shard, min(through, 2), limit=1))
 
-    monkeypatch.setattr(past.store, "forget_events", some)
+    monkeypatch.setattr(past.store, "purge_events", some)
     assert await past.forget(keep_days=2, keep_audit_days=4) > 0
     assert (await past.export()).verified().findings == []

@@ -24,15 +24,15 @@ def etcd(clock: FakeClock) -> MemoryEtcd:
 
 async def test_while_it_is_away_nothing_answers_and_nothing_is_lost(etcd: MemoryEtcd) -> None:
     await etcd.txn((), (Write("a", b"1"),))
-    etcd.away = True
+    etcd.unavailable = True
     with pytest.raises(EtcdUnavailableError):
         await etcd.get("a")
-    etcd.away = False
+    etcd.unavailable = False
     assert await etcd.get("a") is not None
 
 
 async def test_a_lost_answer_leaves_a_write_applied_and_in_doubt(etcd: MemoryEtcd) -> None:
-    etcd.lose_answers = 1
+    etcd.lose_responses = 1
     with pytest.raises(OutcomeUnknownError):
         await etcd.txn((Absent("a"),), (Write("a", b"1"),))
     assert await etcd.get("a") is not None
@@ -40,11 +40,11 @@ async def test_a_lost_answer_leaves_a_write_applied_and_in_doubt(etcd: MemoryEtc
 
 async def test_claims_survive_a_lost_answer(etcd: MemoryEtcd) -> None:
     lease = (await etcd.grant(10)).lease
-    etcd.lose_answers = 1
+    etcd.lose_responses = 1
     assert await claim(etcd, "a", b"me", lease) is None
     old, new = session_value("one"), (await etcd.grant(10)).lease
     await etcd.txn((), (Write("s", old, lease),))
-    etcd.lose_answers = 2
+    etcd.lose_responses = 2
     assert await claim_session(etcd, "s", session_value("two"), new, {"one", "two"}) is None
     entry = await etcd.get("s")
     assert entry is not None

@@ -16,6 +16,7 @@ from intertie.etcd.lease_session import (
     Failed,
     Grant,
     Granted,
+    HeldChanged,
     KeyGone,
     LeaseGone,
     LeaseSession,
@@ -24,7 +25,6 @@ from intertie.etcd.lease_session import (
     Renewed,
     Revoke,
     State,
-    Tell,
     WakeAt,
     Woken,
 )
@@ -44,7 +44,7 @@ def ns(seconds: float) -> int:
 
 def holding(sent_s: float = 10.0) -> LeaseSession:
     tenure = LeaseSession(TTL_S)
-    tenure.begin(at(sent_s))
+    tenure.start(at(sent_s))
     tenure.handle(Granted(lease=7, ttl_s=TTL_S, sent_ns=ns(sent_s)), at(sent_s + 0.1))
     tenure.handle(Claimed(lease=7), at(sent_s + 0.2))
     return tenure
@@ -52,19 +52,19 @@ def holding(sent_s: float = 10.0) -> LeaseSession:
 
 def test_a_tenure_grants_then_claims_then_tells_that_it_holds() -> None:
     tenure = LeaseSession(TTL_S)
-    assert tenure.begin(at(10)) == [Grant(TTL_S)]
+    assert tenure.start(at(10)) == [Grant(TTL_S)]
     assert tenure.handle(Granted(7, TTL_S, ns(10)), at(10.1)) == [
         Claim(7),
         WakeAt(ns(10 + FENCE_S)),
     ]
     assert not tenure.is_held(at(10.1))
-    assert tenure.handle(Claimed(7), at(10.2)) == [WakeAt(ns(12)), Tell(held=True)]
+    assert tenure.handle(Claimed(7), at(10.2)) == [WakeAt(ns(12)), HeldChanged(held=True)]
     assert tenure.is_held(at(10.2))
 
 
 def test_the_fence_counts_from_the_sending_and_not_from_the_answer() -> None:
     tenure = LeaseSession(TTL_S)
-    tenure.begin(at(10))
+    tenure.start(at(10))
     tenure.handle(Granted(7, TTL_S, ns(10)), at(15))
     tenure.handle(Claimed(7), at(15.5))
     assert tenure.is_held(at(10 + FENCE_S - 0.001))
@@ -73,7 +73,7 @@ def test_the_fence_counts_from_the_sending_and_not_from_the_answer() -> None:
 
 def test_a_longer_lease_than_was_asked_for_is_believed() -> None:
     tenure = LeaseSession(1)
-    tenure.begin(at(10))
+    tenure.start(at(10))
     tenure.handle(Granted(7, TTL_S, ns(10)), at(10.1))
     tenure.handle(Claimed(7), at(10.2))
     assert tenure.is_held(at(15))
@@ -107,13 +107,13 @@ def test_a_failed_renewal_is_repeated_soon_and_the_fence_stays() -> None:
 def test_passing_the_fence_is_told_even_while_a_renewal_is_under_way() -> None:
     tenure = holding()
     tenure.handle(Woken(), at(12))
-    assert tenure.handle(Woken(), at(10 + FENCE_S)) == [Tell(held=False)]
+    assert tenure.handle(Woken(), at(10 + FENCE_S)) == [HeldChanged(held=False)]
 
 
 def test_a_lease_that_lived_on_behind_the_fence_is_held_again() -> None:
     tenure = holding()
     tenure.handle(Woken(), at(30))
-    assert Tell(held=True) in tenure.handle(Renewed(7, TTL_S, ns(30)), at(30.1))
+    assert HeldChanged(held=True) in tenure.handle(Renewed(7, TTL_S, ns(30)), at(30.1))
 
 
 def test_a_lease_that_is_gone_is_replaced_by_another() -> None:
@@ -121,22 +121,22 @@ def test_a_lease_that_is_gone_is_replaced_by_another() -> None:
     tenure.handle(Woken(), at(12))
     effects = tenure.handle(LeaseGone(7), at(12.1))
     assert effects[0] == Grant(TTL_S)
-    assert Tell(held=False) in effects
+    assert HeldChanged(held=False) in effects
     assert tenure.handle(Claimed(7), at(12.2)) == []
     tenure.handle(Granted(8, TTL_S, ns(12.2)), at(12.3))
-    assert Tell(held=True) in tenure.handle(Claimed(8), at(12.4))
+    assert HeldChanged(held=True) in tenure.handle(Claimed(8), at(12.4))
 
 
 def test_a_key_that_is_gone_is_claimed_again_under_the_same_lease() -> None:
     tenure = holding()
     effects = tenure.handle(KeyGone(7), at(12.1))
     assert effects[0] == Claim(7)
-    assert Tell(held=False) in effects
+    assert HeldChanged(held=False) in effects
 
 
 def test_a_claim_without_an_answer_is_repeated() -> None:
     tenure = LeaseSession(TTL_S)
-    tenure.begin(at(10))
+    tenure.start(at(10))
     tenure.handle(Granted(7, TTL_S, ns(10)), at(10.1))
     tenure.handle(Failed(7), at(11))
     assert tenure.handle(Woken(), at(11.5))[0] == Claim(7)
@@ -144,14 +144,14 @@ def test_a_claim_without_an_answer_is_repeated() -> None:
 
 def test_a_grant_without_an_answer_is_repeated() -> None:
     tenure = LeaseSession(TTL_S)
-    tenure.begin(at(10))
+    tenure.start(at(10))
     assert tenure.handle(Failed(0), at(11)) == [WakeAt(ns(11.5))]
     assert tenure.handle(Woken(), at(11.5)) == [Grant(TTL_S)]
 
 
 def test_a_rival_ends_it_and_the_lease_is_given_back() -> None:
     tenure = LeaseSession(TTL_S)
-    tenure.begin(at(10))
+    tenure.start(at(10))
     tenure.handle(Granted(7, TTL_S, ns(10)), at(10.1))
     assert tenure.handle(Refused(7), at(10.2)) == [Revoke(7)]
     assert tenure.state is State.REFUSED
@@ -160,13 +160,13 @@ def test_a_rival_ends_it_and_the_lease_is_given_back() -> None:
 
 def test_closing_gives_the_lease_back_and_ends_the_holding() -> None:
     tenure = holding()
-    assert tenure.handle(Close(), at(11)) == [Revoke(7), Tell(held=False)]
+    assert tenure.handle(Close(), at(11)) == [Revoke(7), HeldChanged(held=False)]
     assert not tenure.is_held(at(11))
 
 
 def test_a_grant_that_arrives_after_closing_is_given_back() -> None:
     tenure = LeaseSession(TTL_S)
-    tenure.begin(at(10))
+    tenure.start(at(10))
     assert tenure.handle(Close(), at(10.1)) == []
     assert tenure.handle(Granted(7, TTL_S, ns(10)), at(10.2)) == [Revoke(7)]
 
@@ -212,7 +212,7 @@ def test_a_held_key_is_never_one_that_the_server_dropped(
 ) -> None:
     """Requests arrive late, answers arrive later or never; whatever comes, the fence is in time."""
     server, tenure, now_s, checked_s, lease = Server(), LeaseSession(TTL_S), 10.0, 10.0, 0
-    effects: list[Effect] = tenure.begin(at(now_s))
+    effects: list[Effect] = tenure.start(at(now_s))
 
     def check(until_s: float) -> None:
         """Now, and at the last instant of the fence if that has just gone by."""

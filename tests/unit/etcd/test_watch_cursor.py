@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from intertie.etcd.port import Delete, Entry, Put
 from intertie.etcd.reads import Head
 from intertie.etcd.rpc import prefix_range
-from intertie.etcd.watch import Batch, Verdict, WatchCursor
+from intertie.etcd.watch import Batch, WatchAction, WatchCursor
 
 
 def put(revision: int) -> Put:
@@ -16,37 +16,37 @@ def put(revision: int) -> Put:
 
 def test_changes_up_to_the_cursor_are_not_told_again() -> None:
     cursor = WatchCursor(Head(1, 10))
-    verdict, events = cursor.take(Batch((put(9), put(10), put(11), Delete("k", 12))))
-    assert (verdict, events) == (Verdict.GO_ON, [put(11), Delete("k", 12)])
-    assert cursor.take(Batch((put(12),))) == (Verdict.GO_ON, [])
+    verdict, events = cursor.advance(Batch((put(9), put(10), put(11), Delete("k", 12))))
+    assert (verdict, events) == (WatchAction.CONTINUE, [put(11), Delete("k", 12)])
+    assert cursor.advance(Batch((put(12),))) == (WatchAction.CONTINUE, [])
 
 
 def test_all_changes_of_one_revision_are_told() -> None:
     cursor = WatchCursor(Head(1, 10))
-    assert cursor.take(Batch((put(11), Delete("k", 11))))[1] == [put(11), Delete("k", 11)]
+    assert cursor.advance(Batch((put(11), Delete("k", 11))))[1] == [put(11), Delete("k", 11)]
 
 
 def test_a_response_without_changes_does_not_move_the_cursor() -> None:
     cursor = WatchCursor(Head(1, 10))
-    assert cursor.take(Batch()) == (Verdict.GO_ON, [])
+    assert cursor.advance(Batch()) == (WatchAction.CONTINUE, [])
     assert cursor.head == Head(1, 10)
 
 
 def test_a_cancelled_watch_is_opened_again() -> None:
-    assert WatchCursor(Head(1, 10)).take(Batch(cancelled=True))[0] is Verdict.REOPEN
+    assert WatchCursor(Head(1, 10)).advance(Batch(cancelled=True))[0] is WatchAction.REOPEN
 
 
 def test_a_compacted_watch_is_listed_again() -> None:
     batch = Batch(cancelled=True, compact_revision=20)
-    assert WatchCursor(Head(1, 10)).take(batch)[0] is Verdict.LIST_AGAIN
+    assert WatchCursor(Head(1, 10)).advance(batch)[0] is WatchAction.RELIST
 
 
 @pytest.mark.parametrize(
-    ("head", "fits"),
+    ("head", "is_consistent"),
     [(Head(1, 10), True), (Head(1, 11), True), (Head(1, 9), False), (Head(2, 10), False)],
 )
-def test_another_cluster_or_an_older_one_does_not_fit(head: Head, *, fits: bool) -> None:
-    assert WatchCursor(Head(1, 10)).fits(head) is fits
+def test_another_cluster_or_an_older_one_does_not_fit(head: Head, *, is_consistent: bool) -> None:
+    assert WatchCursor(Head(1, 10)).is_consistent_with(head) is is_consistent
 
 
 @given(st.text(min_size=1), st.text())

@@ -2,9 +2,9 @@
 
 import pytest
 
-from intertie.enrollment.expiry import ended
+from intertie.enrollment.expiry import expiry_error
 from intertie.errors import Reason
-from intertie.pki.profile import DAY_MS, REGIONAL_CA_LIFE_MS
+from intertie.pki.profile import DAY_MS, REGIONAL_CA_TTL_MS
 from intertie.ports import Now
 from intertie.values import changed
 from tests.support.pki import FederationPki
@@ -26,8 +26,8 @@ def test_whose_certificate_has_ended_is_told_the_command_that_gets_another(
     pki: FederationPki, now: Now, who: str, command: str
 ) -> None:
     own = pki.identity(who)
-    assert ended(own, now) is None
-    told = ended(own, changed(now, utc_ms=now.utc_ms + 2 * DAY_MS))
+    assert expiry_error(own, now) is None
+    told = expiry_error(own, changed(now, utc_ms=now.utc_ms + 2 * DAY_MS))
     assert told is not None
     assert told.reason is Reason.CERTIFICATE_EXPIRED
     assert str(own.path) in told.message
@@ -38,8 +38,8 @@ def test_whose_certificate_has_ended_is_told_the_command_that_gets_another(
 def test_the_end_of_a_regions_ca_is_told_before_that_of_what_it_issued(
     pki: FederationPki, now: Now
 ) -> None:
-    later = changed(now, utc_ms=now.utc_ms + REGIONAL_CA_LIFE_MS)
-    told = ended(pki.identity("eu:scheduler"), later)
+    later = changed(now, utc_ms=now.utc_ms + REGIONAL_CA_TTL_MS)
+    told = expiry_error(pki.identity("eu:scheduler"), later)
     assert told is not None
     assert told.message.startswith("The certificate of the CA of eu ended at ")
     assert "intertie rejoin --endpoint HOST:PORT --dir DIR" in told.remedy

@@ -7,7 +7,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from intertie.clock import SystemClock
 from intertie.errors import IntertieError, Reason
-from intertie.pki.bans import LINK
+from intertie.pki.bans import SESSION
 from intertie.pki.profile import BACKDATE_MS, HOUR_MS, MINUTE_MS
 from intertie.pki.spiffe import Role
 from intertie.ports import Now
@@ -110,9 +110,9 @@ def test_a_ban_by_serial_and_by_id_holds_at_once(pki: FederationPki, now: Now) -
 
 def test_what_one_side_says_replaces_nothing_of_another(pki: FederationPki) -> None:
     pki.bans.ban(ids=[NODE])
-    pki.bans.replace([], [NODE + "2"], LINK)
+    pki.bans.replace([], [NODE + "2"], SESSION)
     assert pki.bans.ids == {NODE, NODE + "2"}
-    pki.bans.replace([], [], LINK)
+    pki.bans.replace([], [], SESSION)
     assert pki.bans.ids == {NODE}
 
 
@@ -124,6 +124,6 @@ def test_listeners_hear_of_each_change_until_they_leave(pki: FederationPki) -> N
 
     pki.bans.listen(listener)
     pki.bans.ban(ids=[NODE])
-    pki.bans.forget(listener)
+    pki.bans.unlisten(listener)
     pki.bans.ban(ids=[NODE + "2"])
     assert heard == [1]

@@ -145,8 +145,8 @@ def test_a_wrong_signing_key_is_named(tmp_path: Path) -> None:
         load_signing_key(path)
 
 
-@given(seed=st.integers(), life_ms=st.integers(1000, 10**10))
-def test_renewal_lies_between_half_and_two_thirds_of_the_life(seed: int, life_ms: int) -> None:
+@given(seed=st.integers(), ttl_ms=st.integers(1000, 10**10))
+def test_renewal_lies_between_half_and_two_thirds_of_the_life(seed: int, ttl_ms: int) -> None:
     issued_ms = 1_800_000_000_000
-    at = renew_at_ms(issued_ms - BACKDATE_MS, issued_ms + life_ms, Random(seed))
-    assert life_ms / 2 - 1 <= at - issued_ms <= life_ms * 2 / 3 + 1
+    at = renew_at_ms(issued_ms - BACKDATE_MS, issued_ms + ttl_ms, Random(seed))
+    assert ttl_ms / 2 - 1 <= at - issued_ms <= ttl_ms * 2 / 3 + 1

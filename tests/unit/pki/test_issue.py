@@ -10,7 +10,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from intertie.errors import IntertieError, Reason
 from intertie.pki.authority import create_regional, new_key, root_pin
 from intertie.pki.issue import create_csr, issue, public_key_of_csr
-from intertie.pki.profile import BACKDATE_MS, HOUR_MS, LEAF_LIFE_MS
+from intertie.pki.profile import BACKDATE_MS, HOUR_MS, LEAF_TTL_MS
 from intertie.pki.spiffe import Role
 from intertie.ports import Now
 from tests.support.pki import FederationPki
@@ -72,7 +72,7 @@ def test_a_leaf_lives_as_long_as_its_role_says(
 
 
 def test_every_role_that_has_certificates_has_a_life() -> None:
-    assert set(LEAF_LIFE_MS) == set(Role) - {Role.ANONYMOUS}
+    assert set(LEAF_TTL_MS) == set(Role) - {Role.ANONYMOUS}
 
 
 def test_the_names_in_a_request_are_ignored(pki: FederationPki, now: Now) -> None:
@@ -132,14 +132,12 @@ def test_a_person_gets_no_host_names(pki: FederationPki, now: Now) -> None:
         leaf_of(pki, "admin/ann", now, hosts=("federation.intertie.example",))
 
 
-@pytest.mark.parametrize("life_ms", [0, -1, 25 * HOUR_MS])
+@pytest.mark.parametrize("ttl_ms", [0, -1, 25 * HOUR_MS])
 def test_a_life_longer_than_the_role_s_is_refused(
-    pki: FederationPki, now: Now, life_ms: int
+    pki: FederationPki, now: Now, ttl_ms: int
 ) -> None:
-    with pytest.raises(IntertieError, match="life_ms"):
-        issue(
-            pki.root, pki.spiffe_id("federation/r1"), new_key().public_key(), now, life_ms=life_ms
-        )
+    with pytest.raises(IntertieError, match="ttl"):
+        issue(pki.root, pki.spiffe_id("federation/r1"), new_key().public_key(), now, ttl_ms=ttl_ms)
 
 
 def test_the_constraint_names_the_region_and_excludes_addresses(

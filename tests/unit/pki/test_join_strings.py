@@ -8,9 +8,9 @@ from intertie.enrollment.join_string import (
     JoinString,
     Purpose,
     hash_secret,
-    is_secret,
     new_join_string,
     parse_join_string,
+    secret_matches,
 )
 from intertie.errors import IntertieError
 from tests.support.clock import FakeClock, SeededIds
@@ -39,8 +39,8 @@ def test_the_secret_is_in_the_string_alone() -> None:
     secret = made.reveal().split(".")[2]
     assert secret not in repr(made)
     assert secret not in hash_secret(made.secret)
-    assert is_secret(made.secret, hash_secret(made.secret))
-    assert not is_secret(b"x" * 32, hash_secret(made.secret))
+    assert secret_matches(made.secret, hash_secret(made.secret))
+    assert not secret_matches(b"x" * 32, hash_secret(made.secret))
 
 
 def test_the_same_request_gives_the_same_id_and_another_secret() -> None:

@@ -8,10 +8,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from intertie.enrollment.hosts import check_hosts
-from intertie.enrollment.issuance import LEAST_MS, Issuance, check_free, issued, renewal
+from intertie.enrollment.issuance import (
+    MIN_RENEWAL_INTERVAL_MS,
+    Issuance,
+    check_free,
+    check_renewal,
+    next_issuance,
+)
 from intertie.enrollment.join_string import Purpose, hash_secret
-from intertie.enrollment.requests import JoinRequest, JoinState, decided
-from intertie.enrollment.throttle import MAX_ADDRESSES, MOST, JoinThrottle
+from intertie.enrollment.requests import JoinRequest, JoinState, apply_decision
+from intertie.enrollment.throttle import MAX_ADDRESSES, MAX_FAILURES, JoinThrottle
 from intertie.enrollment.tokens import REPLAY_MS, Redemption, Token, check_new, redeem
 from intertie.errors import IntertieError, Reason
 from intertie.pki.identity import Identity
@@ -146,7 +152,7 @@ def test_no_history_gives_a_token_to_more_keys_than_it_has_uses(
 # --- names and renewals --------------------------------------------------------------------------
 
 
-LATER_MS = NOW_MS + LEAST_MS
+LATER_MS = NOW_MS + MIN_RENEWAL_INTERVAL_MS
 
 
 def issuance(**changes: Any) -> Issuance:
@@ -192,33 +198,37 @@ def test_a_name_is_free_when_its_certificate_ended_or_was_banned() -> None:
 
 def test_only_the_newest_certificate_renews() -> None:
     first = issuance()
-    assert renewal(first, caller("a"), "k2", LATER_MS) is None
-    second = issued(first, issuance(serial="b", key_sha256="k2"))
-    assert renewal(second, caller("b"), "k3", LATER_MS) is None
+    assert check_renewal(first, caller("a"), "k2", LATER_MS) is None
+    second = next_issuance(first, issuance(serial="b", key_sha256="k2"))
+    assert check_renewal(second, caller("b"), "k3", LATER_MS) is None
     with pytest.raises(IntertieError) as caught:
-        renewal(second, caller("a"), "k3", LATER_MS)
+        check_renewal(second, caller("a"), "k3", LATER_MS)
     assert caught.value.reason is Reason.PERMISSION_DENIED
 
 
 def test_a_certificate_that_is_newer_than_its_record_renews() -> None:
     restored = issuance()
     later_ms = restored.expires_ms + 1
-    assert renewal(restored, caller("c", later_ms), "k4", LATER_MS) is None
+    assert check_renewal(restored, caller("c", later_ms), "k4", LATER_MS) is None
 
 
 def test_a_renewal_whose_answer_was_lost_is_answered_again_for_its_key() -> None:
-    second = issued(issuance(), issuance(serial="b", key_sha256="k2"))
-    assert renewal(second, caller("a"), "k2", LATER_MS) == second
+    second = next_issuance(issuance(), issuance(serial="b", key_sha256="k2"))
+    assert check_renewal(second, caller("a"), "k2", LATER_MS) == second
 
 
 def test_a_certificate_that_was_renewed_a_moment_ago_is_not_renewed_again() -> None:
-    second = issued(issuance(), issuance(serial="b", key_sha256="k2"))
+    second = next_issuance(issuance(), issuance(serial="b", key_sha256="k2"))
     with pytest.raises(IntertieError) as caught:
-        renewal(second, caller("b"), "k3", LATER_MS - 1)
+        check_renewal(second, caller("b"), "k3", LATER_MS - 1)
     assert caught.value.reason is Reason.RATE_LIMITED
-    assert renewal(second, caller("b"), "k3", LATER_MS) is None
-    assert renewal(second, caller("b"), "k3", NOW_MS - HOUR_MS) is None, "the clock was set back"
-    assert renewal(issuance(), caller("a"), "k2", NOW_MS) is None, "the first one may come at once"
+    assert check_renewal(second, caller("b"), "k3", LATER_MS) is None
+    assert check_renewal(second, caller("b"), "k3", NOW_MS - HOUR_MS) is None, (
+        "the clock was set back"
+    )
+    assert check_renewal(issuance(), caller("a"), "k2", NOW_MS) is None, (
+        "the first one may come at once"
+    )
 
 
 # --- requests, hosts, guesses --------------------------------------------------------------------
@@ -235,12 +245,12 @@ def test_a_request_is_decided_once() -> None:
         jurisdiction="DE",
     )
     told = {"decider": "root", "reason": "known", "now_ms": NOW_MS}
-    approved = decided(asked, JoinState.APPROVED, **told)  # type: ignore[arg-type]  # as above
+    approved = apply_decision(asked, JoinState.APPROVED, **told)  # type: ignore[arg-type]  # as above
     assert approved is not None
     assert approved.state is JoinState.APPROVED
-    assert decided(approved, JoinState.APPROVED, **told) is None  # type: ignore[arg-type]  # same
+    assert apply_decision(approved, JoinState.APPROVED, **told) is None  # type: ignore[arg-type]  # same
     with pytest.raises(IntertieError) as caught:
-        decided(approved, JoinState.REJECTED, **told)  # type: ignore[arg-type]  # as above
+        apply_decision(approved, JoinState.REJECTED, **told)  # type: ignore[arg-type]  # as above
     assert caught.value.reason is Reason.WRONG_STATE
 
 
@@ -272,9 +282,9 @@ def test_names_and_addresses_of_its_own_are_fine() -> None:
 
 def test_guessing_is_slowed_down_by_address_for_a_minute() -> None:
     guesses, clock = JoinThrottle(), FakeClock()
-    for _ in range(MOST):
+    for _ in range(MAX_FAILURES):
         guesses.check("10.0.0.1", clock.now())
-        guesses.wrong("10.0.0.1", clock.now())
+        guesses.record_failure("10.0.0.1", clock.now())
     guesses.check("10.0.0.2", clock.now())
     with pytest.raises(IntertieError) as caught:
         guesses.check("10.0.0.1", clock.now())
@@ -294,8 +304,8 @@ def test_of_ten_thousand_guesses_in_an_hour_few_are_looked_at_and_little_is_kept
             pass
         else:
             looked_at += 1
-            assert guesses.wrong("10.0.0.1", clock.now()) <= MOST
-        guesses.wrong(f"10.{number >> 8}.{number & 255}.9", clock.now())
+            assert guesses.record_failure("10.0.0.1", clock.now()) <= MAX_FAILURES
+        guesses.record_failure(f"10.{number >> 8}.{number & 255}.9", clock.now())
         clock.advance_ns(360_000_000)
-    assert looked_at <= 61 * MOST
-    assert len(guesses._wrong) <= MAX_ADDRESSES
+    assert looked_at <= 61 * MAX_FAILURES
+    assert len(guesses._failures) <= MAX_ADDRESSES

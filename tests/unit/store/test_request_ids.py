@@ -38,16 +38,16 @@ async def test_a_request_id_is_known_for_a_week_and_then_forgotten() -> None:
 
 
 async def test_many_are_forgotten_in_bounded_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(request_ids, "STEP", 10)
+    monkeypatch.setattr(request_ids, "BATCH_SIZE", 10)
     monkeypatch.setattr(request_ids, "PAUSE_S", 0.0)
     store, clock, limits = MemoryStore(), FakeClock(), []
-    forget = store.forget_claims
+    forget = store.purge_claims
 
     async def noted(space: str, before_utc_ms: int, *, limit: int) -> int:
         limits.append(limit)
         return await forget(space, before_utc_ms, limit=limit)
 
-    monkeypatch.setattr(store, "forget_claims", noted)
+    monkeypatch.setattr(store, "purge_claims", noted)
     await _claim(store, clock, *(f"r{n}" for n in range(25)))
     clock.advance(9 * DAY_S)
     assert await Retention(store, clock, "request").sweep() == 25

@@ -33,7 +33,7 @@ def test_both_dialects_bind_the_same_arguments(dialect: Dialect, mark: str) -> N
     statements = Statements(dialect)
     for name, count in _PLACEHOLDERS.items():
         assert getattr(statements, name).count(mark) == count, name
-    assert statements.forget_claims.count(mark) == 3
+    assert statements.purge_claims.count(mark) == 3
     assert statements.scan(from_start=True).count(mark) == 4
     assert statements.list_rows(bounded=False, descending=True).count(mark) == 4
     assert statements.list_rows(bounded=True, descending=False).count(mark) == 5
@@ -83,7 +83,7 @@ def test_a_commit_walks_through_no_table(connection: sqlite3.Connection) -> None
     """A trigger has no plan to look at, but each row that a walk would step on costs some steps."""
     connection.execute("INSERT INTO shards VALUES (0, 1, 0)")
     puts = [Put("kind", f"{i}", b"x", "scope", f"{i}") for i in range(2_000)]
-    connection.execute(bulk.COMMIT, bulk.written([ShardCommit(0, 1, 0, puts)]))
+    connection.execute(bulk.COMMIT, bulk.commit_arguments([ShardCommit(0, 1, 0, puts)]))
     steps: list[None] = []
     connection.set_progress_handler(lambda: steps.append(None), 100)
     changes: list[Change] = [
@@ -92,7 +92,7 @@ def test_a_commit_walks_through_no_table(connection: sqlite3.Connection) -> None
         Claim("space", "name", "", "", 0),
     ]
     small = ShardCommit(0, 1, 1, changes, [Event("key", "", b"")])
-    connection.execute(bulk.COMMIT, bulk.written([small]))
+    connection.execute(bulk.COMMIT, bulk.commit_arguments([small]))
     assert len(steps) < 10
 
 

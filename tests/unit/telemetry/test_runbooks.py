@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from intertie.telemetry.alarms import ALL, RUNBOOKS
+from intertie.telemetry.alarms import DEFAULT_RUNBOOK, RUNBOOKS
 
 ROOT = Path(__file__).parents[3]
 PAGE = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
@@ -24,7 +24,7 @@ def test_every_alarm_that_the_code_raises_has_a_runbook() -> None:
 
 
 def test_every_runbook_of_an_alarm_names_the_alarm() -> None:
-    assert {*RUNBOOKS.values(), ALL} <= HEADINGS
+    assert {*RUNBOOKS.values(), DEFAULT_RUNBOOK} <= HEADINGS
     sections = dict(re.findall(r"^#+ (.+)\n((?:(?!^#).*\n)*)", PAGE, re.MULTILINE))
     silent = [kind for kind, heading in RUNBOOKS.items() if f"`{kind}`" not in sections[heading]]
     assert silent == [], "whoever searches the page for the alarm finds what to do"

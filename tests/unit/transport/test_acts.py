@@ -6,7 +6,7 @@ import pkgutil
 from google.protobuf.descriptor import MethodDescriptor
 
 import intertie.api
-from intertie.audit.actions import ACTS
+from intertie.audit.actions import AUDIT_RULES
 
 READS = ("Get", "List", "Read", "Stat", "Plan", "Check", "Explain", "Rehearse", "WhoAmI", "Export")
 NO_ACTS = {
@@ -34,12 +34,12 @@ def methods() -> dict[str, MethodDescriptor]:
 def test_every_unary_method_reads_or_is_an_act_or_says_why_not() -> None:
     changing = {name for name, m in methods().items() if not m.name.startswith(READS)}
     apart = {name for name in changing if name.rpartition(".")[2] in NO_ACTS}
-    assert changing - apart == set(ACTS)
+    assert changing - apart == set(AUDIT_RULES)
     assert len(apart) == len(NO_ACTS)
 
 
 def test_acts_keep_fields_that_exist_and_no_secret() -> None:
-    for name, act in ACTS.items():
+    for name, act in AUDIT_RULES.items():
         request, answer = methods()[name].input_type, methods()[name].output_type
         assert set(act.details) <= set(request.fields_by_name), name
         assert not {act.subject, act.reason, *act.details} & set(SECRETS), name

@@ -12,7 +12,7 @@ from intertie.pki.spiffe import parse
 from intertie.ports import Now
 from intertie.transport.call import Call
 from intertie.transport.layers import rate_limit
-from intertie.transport.layers.rate_limit import BoundsLayer, Limits
+from intertie.transport.layers.rate_limit import Limits, RateLimitLayer
 
 MS = 1_000_000
 
@@ -30,7 +30,7 @@ def call(at_ms: int, name: str = "ann", *, streaming: bool = False) -> Call:
     )
 
 
-def admitted(layer: BoundsLayer, at_ms: int) -> bool:
+def admitted(layer: RateLimitLayer, at_ms: int) -> bool:
     try:
         layer.enter(call(at_ms))
     except IntertieError:
@@ -40,7 +40,7 @@ def admitted(layer: BoundsLayer, at_ms: int) -> bool:
 
 @given(gaps=st.lists(st.integers(0, 500), min_size=1, max_size=200))
 def test_no_window_admits_more_than_burst_and_rate_allow(gaps: list[int]) -> None:
-    layer = BoundsLayer(Limits(calls_per_s=10, burst=5))
+    layer = RateLimitLayer(Limits(calls_per_s=10, burst=5))
     at_ms, times = 0, []
     for gap in gaps:
         at_ms += gap
@@ -52,12 +52,12 @@ def test_no_window_admits_more_than_burst_and_rate_allow(gaps: list[int]) -> Non
 
 
 def test_who_keeps_to_the_rate_is_never_refused() -> None:
-    layer = BoundsLayer(Limits(calls_per_s=10, burst=1))
+    layer = RateLimitLayer(Limits(calls_per_s=10, burst=1))
     assert all(admitted(layer, at_ms) for at_ms in range(0, 100_000, 101))
 
 
 def test_the_told_wait_is_enough() -> None:
-    layer = BoundsLayer(Limits(calls_per_s=3, burst=1))
+    layer = RateLimitLayer(Limits(calls_per_s=3, burst=1))
     layer.enter(call(0))
     with pytest.raises(IntertieError) as caught:
         layer.enter(call(0))
@@ -68,7 +68,7 @@ def test_the_told_wait_is_enough() -> None:
 
 
 def test_places_of_streams_come_back() -> None:
-    layer = BoundsLayer(Limits(streams=2))
+    layer = RateLimitLayer(Limits(streams=2))
     first, second = call(0, streaming=True), call(0, streaming=True)
     layer.enter(first)
     layer.enter(second)
@@ -82,7 +82,7 @@ def test_quiet_identities_are_forgotten_and_streaming_ones_kept(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(rate_limit, "MAX_BUCKETS", 3)
-    layer = BoundsLayer(Limits())
+    layer = RateLimitLayer(Limits())
     stream = call(0, "streamer", streaming=True)
     layer.enter(stream)
     for number in range(10):
@@ -99,7 +99,7 @@ def test_unnamed_peers_are_counted_by_address() -> None:
         def peer(self) -> str:
             return self._peer
 
-    layer = BoundsLayer(Limits(calls_per_s=0.1, burst=1))
+    layer = RateLimitLayer(Limits(calls_per_s=0.1, burst=1))
 
     def unnamed(peer: str) -> Call:
         context: Any = Context(peer)

@@ -32,12 +32,12 @@ async def test_a_batch_is_bounded_in_bytes() -> None:
 
 
 async def test_a_full_outbox_closes_with_a_reason_and_drops_what_waits() -> None:
-    outbox: Outbox[BytesValue] = Outbox(most=2)
+    outbox: Outbox[BytesValue] = Outbox(capacity=2)
     for _ in range(3):
         outbox.put(_message())
     assert outbox.is_closed
-    assert outbox.fault is not None
-    assert outbox.fault.reason is Reason.RATE_LIMITED
+    assert outbox.error is not None
+    assert outbox.error.reason is Reason.RATE_LIMITED
     assert [batch async for batch in outbox.batches()] == []
 
 

@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 
 from intertie.api.federation.v1.join_pb2 import Credentials
-from intertie.audit.actions import ACTS
+from intertie.audit.actions import AUDIT_RULES
 from intertie.audit.entry import AuditEntry, Kind
-from intertie.audit.trail import Trail
+from intertie.audit.trail import AuditTrail
 from intertie.clock import SystemClock
 from intertie.ports import StoreUnavailableError
 from intertie.transport.call import Call
@@ -36,9 +36,9 @@ def log() -> Any:
 
 
 async def test_what_could_not_be_written_is_written_when_the_store_is_back(log: Any) -> None:
-    trail = Trail(log, SystemClock())
+    trail = AuditTrail(log, SystemClock())
     outcome = AuditEntry(kind=Kind.OUTCOME, at_ms=1, of=1, outcome="OK")
-    trail.note(outcome)
+    trail.append_later(outcome)
     log.is_away = True
     await trail._flush()
     log.is_away = False
@@ -47,7 +47,7 @@ async def test_what_could_not_be_written_is_written_when_the_store_is_back(log: 
 
 
 async def test_an_answer_that_is_given_again_is_one_act(log: Any) -> None:
-    trail = Trail(log, SystemClock())
+    trail = AuditTrail(log, SystemClock())
     method = "/intertie.api.federation.v1.EnrollmentService/RenewCertificate"
     context: Any = None
     call = Call(method, False, context, None, SystemClock().now())
@@ -57,5 +57,5 @@ async def test_an_answer_that_is_given_again_is_one_act(log: Any) -> None:
         return Credentials(serial=next(answers))
 
     for _ in range(4):
-        await trail.record(call, ACTS[method], renew)
+        await trail.record(call, AUDIT_RULES[method], renew)
     assert [entry.subject for entry in log.entries] == ["a", "b"]

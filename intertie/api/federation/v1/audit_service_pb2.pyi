@@ -13,19 +13,19 @@ DESCRIPTOR: _descriptor.FileDescriptor
 class AuditKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     AUDIT_KIND_UNSPECIFIED: _ClassVar[AuditKind]
-    AUDIT_KIND_ACT: _ClassVar[AuditKind]
+    AUDIT_KIND_ACTION: _ClassVar[AuditKind]
     AUDIT_KIND_OUTCOME: _ClassVar[AuditKind]
     AUDIT_KIND_REFUSED: _ClassVar[AuditKind]
     AUDIT_KIND_HEADS: _ClassVar[AuditKind]
-    AUDIT_KIND_TOLD: _ClassVar[AuditKind]
-    AUDIT_KIND_FORGOTTEN: _ClassVar[AuditKind]
+    AUDIT_KIND_PEER_HEAD: _ClassVar[AuditKind]
+    AUDIT_KIND_PURGED: _ClassVar[AuditKind]
 AUDIT_KIND_UNSPECIFIED: AuditKind
-AUDIT_KIND_ACT: AuditKind
+AUDIT_KIND_ACTION: AuditKind
 AUDIT_KIND_OUTCOME: AuditKind
 AUDIT_KIND_REFUSED: AuditKind
 AUDIT_KIND_HEADS: AuditKind
-AUDIT_KIND_TOLD: AuditKind
-AUDIT_KIND_FORGOTTEN: AuditKind
+AUDIT_KIND_PEER_HEAD: AuditKind
+AUDIT_KIND_PURGED: AuditKind
 
 class LogHead(_message.Message):
     __slots__ = ("shard", "seq", "link")
@@ -38,13 +38,13 @@ class LogHead(_message.Message):
     def __init__(self, shard: _Optional[int] = ..., seq: _Optional[int] = ..., link: _Optional[str] = ...) -> None: ...
 
 class AuditEntry(_message.Message):
-    __slots__ = ("seq", "kind", "event_time", "actor", "via", "act", "subject", "reason", "details", "outcome", "of", "count", "until_time", "heads")
+    __slots__ = ("seq", "kind", "event_time", "actor", "via", "action", "subject", "reason", "details", "outcome", "of", "count", "until_time", "heads")
     SEQ_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     EVENT_TIME_FIELD_NUMBER: _ClassVar[int]
     ACTOR_FIELD_NUMBER: _ClassVar[int]
     VIA_FIELD_NUMBER: _ClassVar[int]
-    ACT_FIELD_NUMBER: _ClassVar[int]
+    ACTION_FIELD_NUMBER: _ClassVar[int]
     SUBJECT_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     DETAILS_FIELD_NUMBER: _ClassVar[int]
@@ -58,7 +58,7 @@ class AuditEntry(_message.Message):
     event_time: _timestamp_pb2.Timestamp
     actor: str
     via: str
-    act: str
+    action: str
     subject: str
     reason: str
     details: str
@@ -67,10 +67,10 @@ class AuditEntry(_message.Message):
     count: int
     until_time: _timestamp_pb2.Timestamp
     heads: _containers.RepeatedCompositeFieldContainer[LogHead]
-    def __init__(self, seq: _Optional[int] = ..., kind: _Optional[_Union[AuditKind, str]] = ..., event_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., actor: _Optional[str] = ..., via: _Optional[str] = ..., act: _Optional[str] = ..., subject: _Optional[str] = ..., reason: _Optional[str] = ..., details: _Optional[str] = ..., outcome: _Optional[str] = ..., of: _Optional[int] = ..., count: _Optional[int] = ..., until_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., heads: _Optional[_Iterable[_Union[LogHead, _Mapping]]] = ...) -> None: ...
+    def __init__(self, seq: _Optional[int] = ..., kind: _Optional[_Union[AuditKind, str]] = ..., event_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., actor: _Optional[str] = ..., via: _Optional[str] = ..., action: _Optional[str] = ..., subject: _Optional[str] = ..., reason: _Optional[str] = ..., details: _Optional[str] = ..., outcome: _Optional[str] = ..., of: _Optional[int] = ..., count: _Optional[int] = ..., until_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., heads: _Optional[_Iterable[_Union[LogHead, _Mapping]]] = ...) -> None: ...
 
 class ListAuditEntriesRequest(_message.Message):
-    __slots__ = ("page_size", "page_token", "start_time", "end_time", "kinds", "actor", "subject", "act")
+    __slots__ = ("page_size", "page_token", "start_time", "end_time", "kinds", "actor", "subject", "action")
     PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     START_TIME_FIELD_NUMBER: _ClassVar[int]
@@ -78,7 +78,7 @@ class ListAuditEntriesRequest(_message.Message):
     KINDS_FIELD_NUMBER: _ClassVar[int]
     ACTOR_FIELD_NUMBER: _ClassVar[int]
     SUBJECT_FIELD_NUMBER: _ClassVar[int]
-    ACT_FIELD_NUMBER: _ClassVar[int]
+    ACTION_FIELD_NUMBER: _ClassVar[int]
     page_size: int
     page_token: str
     start_time: _timestamp_pb2.Timestamp
@@ -86,8 +86,8 @@ class ListAuditEntriesRequest(_message.Message):
     kinds: _containers.RepeatedScalarFieldContainer[AuditKind]
     actor: str
     subject: str
-    act: str
-    def __init__(self, page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., start_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., kinds: _Optional[_Iterable[_Union[AuditKind, str]]] = ..., actor: _Optional[str] = ..., subject: _Optional[str] = ..., act: _Optional[str] = ...) -> None: ...
+    action: str
+    def __init__(self, page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., start_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., kinds: _Optional[_Iterable[_Union[AuditKind, str]]] = ..., actor: _Optional[str] = ..., subject: _Optional[str] = ..., action: _Optional[str] = ...) -> None: ...
 
 class ListAuditEntriesResponse(_message.Message):
     __slots__ = ("entries", "next_page_token")

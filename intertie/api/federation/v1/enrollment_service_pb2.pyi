@@ -88,18 +88,18 @@ class RevokeIdentityRequest(_message.Message):
     def __init__(self, subject: _Optional[str] = ..., serial: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
 
 class Ban(_message.Message):
-    __slots__ = ("subject", "serial", "reason", "banner", "create_time")
+    __slots__ = ("subject", "serial", "reason", "banned_by", "create_time")
     SUBJECT_FIELD_NUMBER: _ClassVar[int]
     SERIAL_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
-    BANNER_FIELD_NUMBER: _ClassVar[int]
+    BANNED_BY_FIELD_NUMBER: _ClassVar[int]
     CREATE_TIME_FIELD_NUMBER: _ClassVar[int]
     subject: str
     serial: str
     reason: str
-    banner: str
+    banned_by: str
     create_time: _timestamp_pb2.Timestamp
-    def __init__(self, subject: _Optional[str] = ..., serial: _Optional[str] = ..., reason: _Optional[str] = ..., banner: _Optional[str] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+    def __init__(self, subject: _Optional[str] = ..., serial: _Optional[str] = ..., reason: _Optional[str] = ..., banned_by: _Optional[str] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class IssuedIdentity(_message.Message):
     __slots__ = ("subject", "key_sha256", "serial", "issue_time", "expire_time", "banned")

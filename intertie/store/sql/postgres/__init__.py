@@ -1,1 +1,1 @@
-"""The SQL store on PostgreSQL, by asyncpg. Imported only when a store's URL asks for it."""
+"""The PostgreSQL store, using asyncpg. Imported only for a PostgreSQL store URL."""

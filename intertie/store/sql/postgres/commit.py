@@ -1,7 +1,7 @@
-"""One commit as statements on an asyncpg connection, inside of a transaction of the caller.
+"""Apply a commit on an asyncpg connection, inside the caller's transaction.
 
-The order is the port's: every fence, then every claim, then the changes. Names are inserted in
-their own order, so that two commits that want the same ones wait for each other in one direction.
+Fences are checked first, then claims. Claims are inserted in sorted order, so that two commits with
+the same claims cannot deadlock.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -23,7 +23,7 @@ Table = Sequence[tuple[Any, ...]]
 async def apply(
     connection: asyncpg.Connection, statements: ArrayStatements, commits: Sequence[ShardCommit]
 ) -> None:
-    """Run everything. Raises FencedError or ClaimTakenError; then the caller must roll back."""
+    """Apply the commits. After FencedError or ClaimTakenError, the caller must roll back."""
     heads = await _fence(connection, statements, commits)
     puts, deletes = _rows(commits)
     claims = sorted(map(_CLAIM, claims_of(commits)))
@@ -41,23 +41,26 @@ async def apply(
 async def _fence(
     connection: asyncpg.Connection, statements: ArrayStatements, commits: Sequence[ShardCommit]
 ) -> Mapping[int, int]:
-    """Lock the shards against their next owner's bump, and only then compare.
+    """Lock the shard rows so that their epochs cannot change, then check the fences.
 
-    Returns the numbers at which the shards with events will be.
+    Returns the new last sequence number of each shard that has events.
     """
-    numbering = {commit.shard for commit in commits if commit.events}
-    holding = {commit.shard for commit in commits} - numbering
+    with_events = {commit.shard for commit in commits if commit.events}
+    others = {commit.shard for commit in commits} - with_events
     found: dict[int, tuple[int, int]] = {}
-    for sql, shards in ((statements.hold_to_number, numbering), (statements.hold_all, holding)):
+    for sql, shards in (
+        (statements.lock_for_append, with_events),
+        (statements.lock_shared, others),
+    ):
         if shards:
             for shard, epoch, last_seq in await connection.fetch(sql, sorted(shards)):
                 found[shard] = (epoch, last_seq)
     last = check_fences(commits, found)
-    return {shard: last[shard] for shard in numbering}
+    return {shard: last[shard] for shard in with_events}
 
 
 def _rows(commits: Sequence[ShardCommit]) -> tuple[Table, Table]:
-    """The rows that are put and those that go, each once, in the order of their keys."""
+    """Return the rows to put and the rows to delete, sorted by key."""
     puts: list[tuple[int, str, str, str, str, bytes]] = []
     deletes: list[tuple[int, str, str]] = []
     for (shard, kind, key), change in sorted(last_changes(commits).items()):
@@ -77,5 +80,5 @@ def _events(commits: Sequence[ShardCommit]) -> Table:
 
 
 def _columns(table: Table, count: int) -> Iterable[Sequence[Any]]:
-    """A table as one array a column, which is how it travels."""
+    """Transpose a table into one array per column."""
     return zip(*table, strict=True) if table else ((),) * count

@@ -1,6 +1,6 @@
-"""The connections of one process: opened when needed, never more than a few, lost ones replaced.
+"""The store's retry and error handling on top of `asyncpg.Pool`.
 
-Whatever goes wrong on a connection ends it, so that nothing half-done or cached outlives a fault.
+A connection is closed after any unexpected error, so that no half-finished transaction is reused.
 """
 
 import asyncio
@@ -14,15 +14,15 @@ from asyncpg.exceptions import InterfaceError
 from intertie.ports import ConflictError, FencedError, StoreUnavailableError
 from intertie.store.sql.postgres.errors import (
     ClaimTakenError,
-    LostError,
+    RetryableError,
     UnknownOutcomeError,
-    translated,
+    translate_errors,
 )
 from intertie.store.sql.postgres.server import COMMAND_S, CONNECT_S, PostgresServer
 
-MOST = 8
-"""Connections of one process. PostgreSQL flushes the log once for all that commit together, so
-commits of several writers share a flush (group commit) without waiting for each other here."""
+MAX_CONNECTIONS = 8
+"""Maximum connections per process. PostgreSQL flushes concurrent commits together (group commit).
+"""
 IDLE_S = 300.0
 
 T = TypeVar("T")
@@ -30,11 +30,11 @@ Job = Callable[[asyncpg.Connection], Awaitable[T]]
 
 
 class Connections:
-    """A pool that refuses work once it is closed; belongs to the event loop that first uses it."""
+    """A connection pool that is created on first use, in the event loop of that caller."""
 
-    def __init__(self, server: PostgresServer, most: int = MOST) -> None:
+    def __init__(self, server: PostgresServer, max_size: int = MAX_CONNECTIONS) -> None:
         self._server = server
-        self._most = most
+        self._max_size = max_size
         self._opening = asyncio.Lock()
         self._pool: asyncpg.Pool | None = None
         self._closed = False
@@ -45,19 +45,19 @@ class Connections:
         return self._closed
 
     async def run(self, job: Job[T]) -> T:
-        """Run `job`; once more if its connection was lost before it could take effect.
+        """Run `job`. Retry once if the connection was lost before the job could take effect.
 
         Raises:
-            UnknownOutcomeError: COMMIT was sent and not answered.
-            StoreUnavailableError: nothing was changed, or nothing was to be.
+            UnknownOutcomeError: COMMIT was sent, but no response arrived.
+            StoreUnavailableError: The job changed nothing.
         """
         try:
             return await self._run(job)
-        except LostError:
+        except RetryableError:
             return await self._run(job)
 
     async def fetch(self, sql: str, *arguments: object) -> list[Any]:
-        """All rows of one query, on a snapshot that has every commit that has returned."""
+        """Return all rows of a query. The query sees every completed commit."""
 
         async def job(connection: asyncpg.Connection) -> list[Any]:
             return list(await connection.fetch(sql, *arguments))
@@ -65,7 +65,7 @@ class Connections:
         return await self.run(job)
 
     async def close(self) -> None:
-        """Close; what was begun gets as long as a connection does to end. Idempotent."""
+        """Close the pool, waiting up to `CONNECT_S` for running jobs. Idempotent."""
         self._closed = True
         async with self._opening:
             pool, self._pool = self._pool, None
@@ -76,16 +76,16 @@ class Connections:
             pool.terminate()
 
     async def _run(self, job: Job[T]) -> T:
-        with translated(self._server.place):
-            pool = await self._opened()
+        with translate_errors(self._server.location):
+            pool = await self._get_pool()
             connection = await pool.acquire(timeout=COMMAND_S)
             try:
                 return await job(connection)
             except (FencedError, ConflictError, ClaimTakenError):
                 raise
             except BaseException:
-                # A connection that the server closed has left the pool by itself. What is raised
-                # must stay what the job raised: it says whether another try is allowed.
+                # `terminate` fails if the server already closed the connection. Keep the job's
+                # exception, because it determines whether a retry is safe.
                 with suppress(InterfaceError):
                     connection.terminate()
                 if not self._closed:
@@ -94,17 +94,17 @@ class Connections:
             finally:
                 await pool.release(connection)
 
-    async def _opened(self) -> asyncpg.Pool:
+    async def _get_pool(self) -> asyncpg.Pool:
         async with self._opening:
             if self._closed:
                 raise StoreUnavailableError("the store is closed")
             if self._pool is None:
                 self._pool = await asyncpg.create_pool(
                     min_size=0,
-                    max_size=self._most,
+                    max_size=self._max_size,
                     max_inactive_connection_lifetime=IDLE_S,
                     connect=self._connect,
-                    reset=_keep,
+                    reset=_skip_reset,
                 )
             return self._pool
 
@@ -113,8 +113,8 @@ class Connections:
 
 
 @asynccontextmanager
-async def transaction(connection: asyncpg.Connection, place: str) -> AsyncIterator[None]:
-    """BEGIN, then COMMIT or, after any error, ROLLBACK."""
+async def transaction(connection: asyncpg.Connection, location: str) -> AsyncIterator[None]:
+    """Run a transaction. After an unexpected error, the pool closes the connection instead."""
     await connection.execute("BEGIN")
     try:
         yield
@@ -122,11 +122,11 @@ async def transaction(connection: asyncpg.Connection, place: str) -> AsyncIterat
         await connection.execute("ROLLBACK")
         raise
     try:
-        with translated(place):
+        with translate_errors(location):
             await connection.execute("COMMIT")
-    except StoreUnavailableError as fault:
-        raise UnknownOutcomeError(str(fault)) from fault
+    except StoreUnavailableError as exc:
+        raise UnknownOutcomeError(str(exc)) from exc
 
 
-async def _keep(_: asyncpg.Connection) -> None:
-    """Our sessions change no setting, so there is nothing to reset: a round trip saved."""
+async def _skip_reset(_: asyncpg.Connection) -> None:
+    """Skip the pool's connection reset. The store changes no session state; this saves a query."""

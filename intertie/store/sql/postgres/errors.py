@@ -1,6 +1,6 @@
-"""What an error of PostgreSQL means: the world's fault (typed) or our own bug (let through).
+"""Translate PostgreSQL errors into store errors. Errors that indicate a bug pass through.
 
-By SQLSTATE (PostgreSQL's appendix A), never by message: messages are translated.
+Errors are classified by SQLSTATE (PostgreSQL manual, appendix A), because messages are localized.
 """
 
 from collections.abc import Iterator
@@ -10,43 +10,42 @@ from asyncpg.exceptions import DataError, InterfaceError, InternalClientError, P
 
 from intertie.ports import StoreUnavailableError
 
-# Lost or refused connections; a standby that was a primary; passwords and rights that changed;
-# rollbacks by the server; no room, no memory, no connection left; locks; shutdown and cancel;
-# errors of its system; corruption.
-_WORLD = ("08", "25006", "28", "3D", "40", "42501", "53", "55", "57", "58", "F0", "XX")
-# Another try may pass at once: the connection had died while it was idle (a restart, a failover),
-# or the server chose our transaction to end a deadlock.
-_PASSING = ("08", "25006", "40", "57P01", "57P02")
+# Connection errors, read-only standby, changed credentials or privileges, rollbacks, exhausted
+# resources, locks, shutdown or cancellation, system errors and corruption.
+_UNAVAILABLE_STATES = ("08", "25006", "28", "3D", "40", "42501", "53", "55", "57", "58", "F0", "XX")
+# An immediate retry may succeed: an idle connection died in a restart or failover, or the server
+# aborted the transaction to resolve a deadlock.
+_RETRYABLE_STATES = ("08", "25006", "40", "57P01", "57P02")
 
 
 class ClaimTakenError(Exception):
-    """Some claim is taken. Roll back, then look which: the transaction is spoilt."""
+    """A claim already exists. Roll back, then query which one it is."""
 
 
-class LostError(StoreUnavailableError):
-    """The connection was lost or the transaction rolled back: another try may pass at once."""
+class RetryableError(StoreUnavailableError):
+    """The connection was lost or the transaction was rolled back. A retry may succeed."""
 
 
 class UnknownOutcomeError(StoreUnavailableError):
-    """COMMIT was sent and not answered: only the store knows whether it holds."""
+    """COMMIT was sent, but no response arrived. It may have been applied."""
 
 
 @contextmanager
-def translated(place: str) -> Iterator[None]:
-    """Turn whatever keeps the server from doing its work into the port's error."""
+def translate_errors(location: str) -> Iterator[None]:
+    """Raise StoreUnavailableError, or a subclass, for server and network failures."""
     try:
         yield
     except DataError:
         raise
     except (InterfaceError, InternalClientError, ConnectionError) as lost:
-        raise LostError(f"{place}: {lost}") from lost
-    except PostgresError as refusal:
-        code = refusal.sqlstate or ""
-        if not code.startswith(_WORLD):
+        raise RetryableError(f"{location}: {lost}") from lost
+    except PostgresError as exc:
+        code = exc.sqlstate or ""
+        if not code.startswith(_UNAVAILABLE_STATES):
             raise
-        kind = LostError if code.startswith(_PASSING) else StoreUnavailableError
-        raise kind(f"{place}: {refusal} ({code})") from refusal
+        kind = RetryableError if code.startswith(_RETRYABLE_STATES) else StoreUnavailableError
+        raise kind(f"{location}: {exc} ({code})") from exc
     except TimeoutError as late:
-        raise StoreUnavailableError(f"{place}: no answer in time") from late
-    except OSError as refusal:
-        raise StoreUnavailableError(f"{place}: {refusal}") from refusal
+        raise StoreUnavailableError(f"{location}: timed out") from late
+    except OSError as exc:
+        raise StoreUnavailableError(f"{location}: {exc}") from exc

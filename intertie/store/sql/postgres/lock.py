@@ -1,8 +1,7 @@
-"""The lock of a database: one owning process, or those that agreed to share it; given back with the
-session that holds it.
+"""An advisory lock on the database: exclusive for one process, or shared by replicas.
 
-Only a courtesy, as the lock of a state directory is: it tells a second process at once, instead of
-letting two fence each other in turns. What keeps data right is the epoch of each shard.
+The lock gives a second process a clear error, instead of letting two processes fence each other
+repeatedly. Correctness does not depend on it; shard epochs protect the data.
 """
 
 import asyncio
@@ -11,13 +10,13 @@ import asyncpg
 
 from intertie.errors import Reason, error
 from intertie.ports import StoreUnavailableError
-from intertie.store.sql.postgres.errors import translated
+from intertie.store.sql.postgres.errors import translate_errors
 from intertie.store.sql.postgres.server import PostgresServer
 
 _KEY = 0x1E771E02
 _LOCK, _LOCK_SHARED = "SELECT pg_advisory_lock($1)", "SELECT pg_advisory_lock_shared($1)"
-_PATIENCE = "1s"
-"""A process that was just killed may hold the lock until the server sees its connection closed."""
+_LOCK_TIMEOUT = "1s"
+"""A killed process holds the lock until the server notices that its connection closed."""
 _HOLDER = """
 SELECT coalesce(max(a.application_name), 'another process')
 FROM pg_locks l JOIN pg_stat_activity a USING (pid)
@@ -26,68 +25,66 @@ WHERE l.locktype = 'advisory' AND l.granted AND l.objid = $1
 """
 
 
-class SoleUse:
-    """Holds an advisory lock on a connection of its own from the first `ensure` to `close`.
-
-    Args:
-        server: where.
-        shared: whether others that share it too may be there.
-    """
+class DatabaseLock:
+    """Holds the lock on a dedicated connection, from the first `ensure` until `close`."""
 
     def __init__(self, server: PostgresServer, *, shared: bool = False) -> None:
         self._server = server
         self._lock = _LOCK_SHARED if shared else _LOCK
-        self._entering = asyncio.Lock()
+        self._mutex = asyncio.Lock()
         self._connection: asyncpg.Connection | None = None
-        self._had = False
+        self._was_held = False
 
     async def ensure(self) -> None:
-        """Hold the lock; take it again if the server closed our session.
+        """Acquire the lock, or reacquire it if the server closed the session.
 
         Raises:
-            IntertieError: STATE_DIR_IN_USE, if another process was there first.
-            StoreUnavailableError: the server is away, or still believes in our last session.
+            IntertieError: STATE_DIR_IN_USE if another process had the lock first.
+            StoreUnavailableError: The server is unreachable, or still has this process's old
+                session.
         """
-        async with self._entering:
-            if not await self._holds():
-                with translated(self._server.place):
-                    await self._enter()
+        async with self._mutex:
+            if not await self._is_held():
+                with translate_errors(self._server.location):
+                    await self._acquire()
 
     async def close(self) -> None:
-        """Let others in; idempotent."""
+        """Release the lock. Idempotent."""
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.terminate()
 
-    async def _holds(self) -> bool:
-        """Whether our session is still there; its end gives the lock back."""
+    async def _is_held(self) -> bool:
+        """Return whether the session that holds the lock is alive."""
         if self._connection is None:
             return False
         try:
-            with translated(self._server.place):
+            with translate_errors(self._server.location):
                 await self._connection.fetchval("SELECT 1")
         except StoreUnavailableError:
             self._connection.terminate()
             return False
         return True
 
-    async def _enter(self) -> None:
+    async def _acquire(self) -> None:
         connection = await self._server.connect()
         try:
-            await connection.execute(f"SET lock_timeout = '{_PATIENCE}'")
+            await connection.execute(f"SET lock_timeout = '{_LOCK_TIMEOUT}'")
             await connection.fetchval(self._lock, _KEY)
         except asyncpg.LockNotAvailableError as taken:
             holder = await connection.fetchval(_HOLDER, _KEY)
             connection.terminate()
-            if self._had:
-                raise StoreUnavailableError(f"{self._server.place} is held by {holder}") from taken
+            if self._was_held:
+                raise StoreUnavailableError(
+                    f"{self._server.location} is held by {holder}"
+                ) from taken
             raise error(
                 Reason.STATE_DIR_IN_USE,
-                f"The database {self._server.place} is used by {holder}.",
+                f"The database {self._server.location} is used by {holder}.",
                 remedy="Stop that process, or use another database.",
-                metadata={"path": self._server.place, "pid": str(holder)},
+                metadata={"path": self._server.location, "pid": str(holder)},
             ) from taken
         except BaseException:
             connection.terminate()
             raise
-        self._connection, self._had = connection, True
+        self._connection, self._was_held = connection, True

@@ -1,7 +1,7 @@
-"""PostgreSQL's side of the SQL store: its URL, its sessions' settings, its schema. Knows no table.
+"""PostgreSQL connection settings and schema migration.
 
-Servers may be several in one URL (`host1,host2`): the one that takes writes is found at each new
-connection, so a failover needs no change here.
+A URL may list several hosts (`host1,host2`). Each new connection finds the primary, so a failover
+needs no configuration change.
 """
 
 import asyncio
@@ -18,24 +18,24 @@ from sqlalchemy.pool import NullPool
 
 from intertie.errors import Reason, error
 from intertie.store.sql.migrations import MIGRATIONS, Migration, migrate
-from intertie.store.sql.postgres.errors import translated
+from intertie.store.sql.postgres.errors import translate_errors
 from intertie.store.sql.postgres.statements import ArrayStatements
 from intertie.telemetry.logs import logger
 
 CONNECT_S = 5.0
 COMMAND_S = 30.0
-"""An answer that takes longer is taken for none: its outcome is unknown."""
+"""Statement timeout. The outcome of a statement that times out is unknown."""
 MIGRATION_LOCK = 0x1E771E01
-"""Key of the advisory lock under which one process at a time changes the schema."""
+"""Key of the advisory lock that serializes migrations."""
 
-# A stronger setting (remote_apply) is the operator's choice; a weaker one would break every ack.
+# Acknowledgements require synchronous commits. Keep stronger settings such as remote_apply.
 _DURABLE = (
     "SELECT set_config('synchronous_commit', 'on', false)"
     " WHERE current_setting('synchronous_commit') IN ('off', 'local')"
 )
 _SETTINGS = {
     "default_transaction_isolation": "read committed",
-    # A frozen process must not hold its shards' rows against their next owner.
+    # A frozen process must not keep row locks that block the next leader.
     "idle_in_transaction_session_timeout": "5s",
     "statement_timeout": f"{int(COMMAND_S)}s",
     "tcp_keepalives_idle": "5",
@@ -53,25 +53,25 @@ log = logger(__name__)
 
 
 class PostgresServer:
-    """Where the tables are. Opens connections; the caller closes them.
+    """Opens connections to one database. The caller closes them.
 
     Raises:
-        IntertieError: CONFIG_INVALID, for a URL without a database, or one that is malformed.
+        IntertieError: CONFIG_INVALID if the URL is malformed or has no database name.
     """
 
     def __init__(self, url: str) -> None:
         parts = urlsplit(url)
         database = parts.path.removeprefix("/")
         if not database:
-            raise _invalid("The store's URL names no database.")
-        self.place = f"{parts.netloc.rpartition('@')[2] or 'local'}/{database}"  # no password
+            raise _invalid("The store URL has no database name.")
+        self.location = f"{parts.netloc.rpartition('@')[2] or 'local'}/{database}"  # no password
         self.statements = ArrayStatements()
         self._url = url
-        self._told = parse_qs(parts.query)
+        self._url_options = parse_qs(parts.query)
 
     async def connect(self) -> asyncpg.Connection:
-        """A connection to the server that takes writes; synchronous commits, whatever is set."""
-        primary = None if "target_session_attrs" in self._told else "primary"
+        """Connect to the primary, with synchronous commits enabled."""
+        primary = None if "target_session_attrs" in self._url_options else "primary"
         connection = await asyncpg.connect(
             self._url,
             timeout=CONNECT_S,
@@ -87,20 +87,22 @@ class PostgresServer:
         return connection
 
     def migrate(self, migrations: tuple[Migration, ...] = MIGRATIONS) -> None:
-        """Bring the tables to this version's schema; of several processes one does it. Blocks."""
-        # In a thread of its own: the caller's may run an event loop.
+        """Migrate to the current schema. Blocks. Safe to call from several processes."""
+        # Use a new thread, because the caller's thread may already run an event loop.
         with ThreadPoolExecutor(1, thread_name_prefix="store-migration") as executor:
             executor.submit(asyncio.run, self._migrate(migrations)).result()
 
     async def _migrate(self, migrations: tuple[Migration, ...]) -> None:
-        with translated(self.place):
+        with translate_errors(self.location):
             await self._check()
             engine = create_async_engine(
                 "postgresql+asyncpg://", async_creator=self.connect, poolclass=NullPool
             )
             try:
                 async with engine.connect() as connection:
-                    await connection.run_sync(lambda sync: _locked(sync, migrations, self.place))
+                    await connection.run_sync(
+                        lambda sync: _migrate_locked(sync, migrations, self.location)
+                    )
             except DBAPIError as wrapped:
                 driver = wrapped.orig
                 raise (driver.__cause__ if driver is not None else None) or wrapped from None
@@ -108,33 +110,35 @@ class PostgresServer:
                 await engine.dispose()
 
     async def _check(self) -> None:
-        """Say what makes the URL unusable, and warn of a server that forgets."""
+        """Check that the URL works, and warn if the server has fsync disabled."""
         try:
             connection = await self.connect()
         except (
             asyncpg.InvalidCatalogNameError,
             asyncpg.InvalidAuthorizationSpecificationError,
         ) as e:
-            raise _invalid(f"{self.place} is refused: {e}") from e
+            raise _invalid(f"{self.location} rejected the connection: {e}") from e
         except (asyncpg.ClientConfigurationError, ValueError) as e:
-            raise _invalid(f"The store's URL is not usable: {type(e).__name__}.") from e
+            raise _invalid(f"The store URL is invalid: {type(e).__name__}.") from e
         try:
             if await connection.fetchval("SHOW fsync") == "off":
-                log.warning("the database runs without fsync: what is acknowledged may be lost")
+                log.warning("the database runs without fsync; acknowledged changes may be lost")
         finally:
             await connection.close()
 
 
 def application_name() -> str:
-    """By which a session is found in pg_stat_activity."""
+    """Return the name of this process's sessions in pg_stat_activity."""
     return f"intertie {os.getpid()} at {socket.gethostname()}"[:63]
 
 
-def _locked(connection: Connection, migrations: tuple[Migration, ...], place: str) -> None:
-    """Migrate under a lock of the session, which the server gives back with the connection."""
+def _migrate_locked(
+    connection: Connection, migrations: tuple[Migration, ...], location: str
+) -> None:
+    """Migrate under an advisory lock, which is released when the connection closes."""
     connection.execute(text("SELECT pg_advisory_lock(:key)"), {"key": MIGRATION_LOCK})
     connection.commit()
-    migrate(connection, migrations, place)
+    migrate(connection, migrations, location)
 
 
 def _invalid(message: str) -> Exception:

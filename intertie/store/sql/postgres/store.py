@@ -1,8 +1,7 @@
-"""The Store port over PostgreSQL: statements are awaited, the loop goes on meanwhile.
+"""The PostgreSQL store.
 
-Statements are in `statements`, a commit's order in `commit`, sessions in `server`. Several
-processes may share one database: what keeps them apart is the epoch of each shard, checked under
-the lock of its row in the transaction that writes.
+Several processes may share one database. Each commit locks the rows of its shards and checks their
+epochs, so only the current owner of a shard can write to it.
 """
 
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -11,11 +10,11 @@ import asyncpg
 
 from intertie.ports import Claim, Row, ShardCommit, ShardHead, StoredEvent
 from intertie.store.sql.archiving import Archiving
-from intertie.store.sql.commit import check_claims, claims_of, fenced
+from intertie.store.sql.commit import check_claims, claims_of, fenced_error
 from intertie.store.sql.postgres.commit import apply
 from intertie.store.sql.postgres.connections import Connections, transaction
 from intertie.store.sql.postgres.errors import ClaimTakenError
-from intertie.store.sql.postgres.lock import SoleUse
+from intertie.store.sql.postgres.lock import DatabaseLock
 from intertie.store.sql.postgres.server import PostgresServer
 
 SCAN_PAGE_ROWS = 1000
@@ -27,33 +26,35 @@ FROM pg_stat_archiver"""
 
 
 class PostgresStore:
-    """`intertie.ports.Store` over one database.
+    """Implements `intertie.ports.Store` on PostgreSQL.
+
+    A `commit` that is cancelled or raises StoreUnavailableError may still be applied. The next
+    `acquire` of its shards waits until the server has finished or aborted it.
 
     Args:
-        server: where; migrated.
-        sole: held from the first `acquire` to `close`; None to look at nobody.
-
-    A cancelled `commit` may still be applied, as may one that raised StoreUnavailableError: the
-    next `acquire` of its shards waits until the server has ended it, one way or the other.
+        server: The database, already migrated.
+        lock: Held from the first `acquire` until `close`. None disables locking.
     """
 
-    def __init__(self, server: PostgresServer, sole: SoleUse | None) -> None:
-        self._place = server.place
+    def __init__(self, server: PostgresServer, lock: DatabaseLock | None) -> None:
+        self._location = server.location
         self._statements = server.statements
         self._connections = Connections(server)
-        self._sole = sole
+        self._lock = lock
 
-    async def acquire(self, shard: int, held: int = 0) -> ShardHead:
+    async def acquire(self, shard: int, expected_epoch: int = 0) -> ShardHead:
         """See `Store.acquire`."""
         fetch, statements = self._connections.fetch, self._statements
-        if self._sole is not None and not self._connections.is_closed:
-            await self._sole.ensure()
-        if not held:
-            return ShardHead(shard, *(await fetch(statements.take, shard))[0])
-        taken = await fetch(statements.take_anew, shard, held)
+        if self._lock is not None and not self._connections.is_closed:
+            await self._lock.ensure()
+        if not expected_epoch:
+            return ShardHead(shard, *(await fetch(statements.acquire, shard))[0])
+        taken = await fetch(statements.reacquire, shard, expected_epoch)
         if not taken:
-            standing = await fetch(statements.read_head, shard)
-            raise fenced(ShardCommit(shard, held, 0), *(standing[0] if standing else (0, 0)))
+            existing = await fetch(statements.read_head, shard)
+            raise fenced_error(
+                ShardCommit(shard, expected_epoch, 0), *(existing[0] if existing else (0, 0))
+            )
         return ShardHead(shard, *taken[0])
 
     async def commit(self, commits: Sequence[ShardCommit]) -> None:
@@ -64,12 +65,12 @@ class PostgresStore:
             except ClaimTakenError:
                 claims = claims_of(commits)
                 check_claims(claims, await self.claims([(c.space, c.name) for c in claims]))
-                # What stood in the way was forgotten between the refusal and the look.
+                # The conflicting claim was purged in the meantime, so retry.
             else:
                 return
 
     async def _commit(self, connection: asyncpg.Connection, commits: Sequence[ShardCommit]) -> None:
-        async with transaction(connection, self._place):
+        async with transaction(connection, self._location):
             await apply(connection, self._statements, commits)
 
     async def get(self, shard: int, kind: str, key: str) -> bytes | None:
@@ -127,8 +128,8 @@ class PostgresStore:
 
     async def claims(self, names: Sequence[tuple[str, str]]) -> Mapping[tuple[str, str], Claim]:
         """See `Store.claims`."""
-        spaces, wanted = [space for space, _ in names], [name for _, name in names]
-        found = await self._connections.fetch(self._statements.claims_of, spaces, wanted)
+        spaces, requested = [space for space, _ in names], [name for _, name in names]
+        found = await self._connections.fetch(self._statements.claims_of, spaces, requested)
         claims = [Claim(*row) for row in found]
         return {(claim.space, claim.name): claim for claim in claims}
 
@@ -136,13 +137,13 @@ class PostgresStore:
         """See `Archived.archiving`."""
         return Archiving(*(await self._connections.fetch(_ARCHIVING))[0])
 
-    async def forget_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
-        """See `Store.forget_claims`: the oldest first."""
-        return await self._delete(self._statements.forget_claims, space, before_utc_ms, limit)
+    async def purge_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
+        """See `Store.purge_claims`: the oldest first."""
+        return await self._delete(self._statements.purge_claims, space, before_utc_ms, limit)
 
-    async def forget_events(self, shard: int, through: int, *, limit: int) -> int:
-        """See `Store.forget_events`."""
-        return await self._delete(self._statements.forget_events, shard, through, limit)
+    async def purge_events(self, shard: int, through: int, *, limit: int) -> int:
+        """See `Store.purge_events`."""
+        return await self._delete(self._statements.purge_events, shard, through, limit)
 
     async def _delete(self, sql: str, *arguments: int | str) -> int:
         """Run a statement that deletes; how many rows there were."""
@@ -154,7 +155,7 @@ class PostgresStore:
         return await self._connections.run(delete)
 
     async def close(self) -> None:
-        """See `Store.close`: waits for what was begun."""
+        """See `Store.close`. Waits for running statements."""
         await self._connections.close()
-        if self._sole is not None:
-            await self._sole.close()
+        if self._lock is not None:
+            await self._lock.close()

@@ -163,7 +163,7 @@ async def test_an_owner_frozen_in_a_transaction_does_not_hold_its_shard_for_ever
     assert await frozen.fetchval(setting) == "5s"
     await frozen.execute("SET idle_in_transaction_session_timeout = '300ms'")
     await frozen.execute("BEGIN")
-    await frozen.fetch(database.statements.hold_all, [0])
+    await frozen.fetch(database.statements.lock_shared, [0])
     assert (await asyncio.wait_for(store.acquire(0), WAIT_TIMEOUT_S)).epoch == 2
     frozen.terminate()
 
@@ -273,7 +273,7 @@ async def test_a_look_while_the_shard_is_held_does_not_wait(
     database = Database(postgres_url)
     holding = await database.connect()
     await holding.execute("BEGIN")
-    await holding.fetch(database.statements.hold_to_number, [0])
+    await holding.fetch(database.statements.lock_for_append, [0])
     assert await store.last_seq(0) == 0
     bump = asyncio.create_task(store.acquire(0))
     await consistently(lambda: not bump.done(), 0.2, what="the bump waits")

@@ -57,7 +57,7 @@ async def test_an_epoch_checked_under_the_lock_of_its_row_loses_nothing(postgres
     try:
         # The very statements of a commit, stopped between its check and its write.
         await session.execute("BEGIN")
-        ((_, epoch, _),) = await session.fetch(database.statements.hold_to_number, [0])
+        ((_, epoch, _),) = await session.fetch(database.statements.lock_for_append, [0])
         assert epoch == mine
         taking = asyncio.create_task(loaded(next_owner))
         await consistently(lambda: not taking.done(), 0.2, what="the next owner waits")

@@ -24,8 +24,8 @@ class Link:
 def test_nothing_is_said_of_bans_before_the_list_was_read() -> None:
     bans, link = Bans(), Link()
     links: Any = [link]
-    news = BanPublisher(bans, links, "intertie.example", is_loaded=lambda: bans.knows(ETCD))
+    news = BanPublisher(bans, links, "intertie.example", is_loaded=lambda: bans.has_source(ETCD))
     news.send(link)  # type: ignore[arg-type]  # what it needs of a link
     assert not link.sent
-    bans.replace(["0ab"], [], side=ETCD)
+    bans.replace(["0ab"], [], source=ETCD)
     assert link.sent == [BanList(ids=(), serials=("ab",))]

@@ -12,7 +12,7 @@ from intertie.model.spec import DataItem, Residency
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import parse
 from intertie.residency import NONE, Policy, TransferRule
-from intertie.transport.call import set_passed_by
+from intertie.transport.call import set_forwarder_jurisdiction
 from tests.support.clock import FakeClock
 from tests.support.federation import CoreHarness, make_spec
 
@@ -40,7 +40,7 @@ def refused(check: Egress, task: Any, passing: str | None) -> str:
 
     def call() -> str:
         if passing is not None:
-            set_passed_by(passing)
+            set_forwarder_jurisdiction(passing)
         try:
             check.check(task, "eu", ANN)
         except IntertieError as fault:
@@ -79,7 +79,7 @@ def test_a_blob_of_classed_data_goes_by_no_replica_that_may_not_have_it(
 
     def may_send(passing: str | None) -> bool:
         if passing is not None:
-            set_passed_by(passing)
+            set_forwarder_jurisdiction(passing)
         return egress(policy=law).may_send(task, A, "eu")
 
     assert copy_context().run(may_send, None)

@@ -41,8 +41,8 @@ class Ears:
     def post(self, event: object) -> None:
         self.told.append(event)
 
-    async def wait_for_backlog(self, most: int) -> None:
-        del most
+    async def wait_for_backlog(self, max_events: int) -> None:
+        del max_events
 
 
 async def stream() -> AsyncIterator[pb.AttachRequest]:
