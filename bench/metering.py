@@ -46,7 +46,7 @@ from intertie.metering.log.trust import Trust
 from intertie.metering.observation import Observation
 from intertie.metering.records import Body, RunKey, Span
 from intertie.metering.sequence import LogState, sequence
-from intertie.metering.verify import check_head, root_pass, verify_log
+from intertie.metering.verify import check_head, verify_hashes, verify_log
 from intertie.model.meters import HOUR_MS
 from intertie.model.money import Money
 from intertie.model.states import Outcome
@@ -226,7 +226,7 @@ def read(out: Report) -> None:
     """Measure hashing and verification of a log in memory."""
     log, start = pulled_log(), Cursor.start(ORIGIN)
     started = time.perf_counter()
-    reached = root_pass(start, log.leaves, check_head(log.signed, log.trust, start))
+    reached = verify_hashes(start, log.leaves, check_head(log.signed, log.trust, start))
     took = time.perf_counter() - started
     size = len(log.leaves)
     assert reached.size == size, "the log was not hashed completely"

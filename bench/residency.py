@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterator, Sequence
 
 from bench.harness import Figure, Report
-from intertie.residency import Source, Want, decide
+from intertie.residency import Constraints, Source, decide
 from intertie.sdk.policy.file import parse_policy
 from tests.support.residency_reference import random_cases, reference_decision
 
@@ -67,7 +67,7 @@ def large_policy(out: Report) -> None:
     rng = random.Random(1)
     places = [f"{rng.choice(COUNTRIES)}/site-{number}" for number in range(2_000)]
     wants = [
-        Want(
+        Constraints(
             within=(f"zone-{rng.randrange(ZONES)}",),
             data_class=f"class-{rng.randrange(ZONES)}",
             sources=(Source("data", (rng.choice(COUNTRIES),), f"class-{rng.randrange(ZONES)}"),),

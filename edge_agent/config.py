@@ -14,7 +14,7 @@ from pydantic_settings import SettingsConfigDict
 from edge_agent.domain.settings import Settings as AgentSettings
 from intertie.config import NESTED, Bytes, Millis, Section, Settings, millis
 from intertie.errors import IntertieError
-from intertie.model.jurisdiction import path_fault
+from intertie.model.jurisdiction import path_error
 from intertie.model.names import NODE, REGION
 from intertie.model.units import parse_milli
 
@@ -36,7 +36,7 @@ def _region_id(text: str) -> str:
 
 
 def _site(text: str) -> str:
-    problem = path_fault(text) if text else ""
+    problem = path_error(text) if text else ""
     if problem:
         raise ValueError(problem)
     return text

@@ -72,7 +72,7 @@ from intertie.model.task import FIRST_EPOCH
 from intertie.pki.bans import ETCD, Bans
 from intertie.pki.load import IdentityDirectory
 from intertie.ports import Clock, IdSource, Now, Store
-from intertie.residency import NONE, Policy
+from intertie.residency import EMPTY_POLICY, Policy
 from intertie.runtime.application import BaseApplication
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.runtime.runtime import LoadedRow, LogEntry, Runtime, commit_unconfirmed_error
@@ -423,7 +423,7 @@ class Application(BaseApplication):
             prices=self._prices,
             latencies=self._latencies,
             spec_digest=self._specs.digest,
-            policy=self._policies.policy if self._policies is not None else NONE,
+            policy=self._policies.policy if self._policies is not None else EMPTY_POLICY,
             max_open=self.config.limits.open_tasks_per_project,
             replica=self.config.replica,
             shard_epochs={head.shard: head.epoch for head in self._commit_loop.heads.values()},

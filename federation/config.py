@@ -19,7 +19,7 @@ from intertie.config import (
     ServiceSettings,
     millis,
 )
-from intertie.model.jurisdiction import path_fault
+from intertie.model.jurisdiction import path_error
 from intertie.model.names import REGION
 from intertie.store.request_ids import KEEP_MS
 
@@ -320,7 +320,7 @@ class Config(ServiceSettings):
         paths = {"jurisdiction": self.jurisdiction}
         paths |= {f"readers.{name}": path for name, path in self.readers.items()}
         for name, path in paths.items():
-            if path and (problem := path_fault(path)):
+            if path and (problem := path_error(path)):
                 raise ValueError(f"{name}: {problem}")
         return self
 

@@ -20,10 +20,10 @@ from intertie.config import (
 from intertie.errors import IntertieError
 from intertie.metering.dsse import StatementKey
 from intertie.metering.log.note import ED25519_COSIGNATURE, Key
-from intertie.model.jurisdiction import path_fault
+from intertie.model.jurisdiction import path_error
 from intertie.model.names import REGION
-from intertie.model.position import position
-from intertie.model.requires import requirement_fault
+from intertie.model.position import parse_position
+from intertie.model.requires import requirement_error
 from intertie.model.tags import TAGS
 from regional.domain.settings import Site, Timing
 
@@ -38,14 +38,14 @@ def _region_id(text: str) -> str:
 
 
 def _coordinates(text: str) -> str:
-    if text and position(text) is None:
+    if text and parse_position(text) is None:
         message = f"{text[:60]!r} is not latitude,longitude in degrees"
         raise ValueError(message)
     return text
 
 
 def _jurisdiction(text: str) -> str:
-    problem = path_fault(text)
+    problem = path_error(text)
     if problem:
         raise ValueError(problem)
     return text
@@ -58,7 +58,7 @@ def _declared(tags: dict[str, str]) -> dict[str, str]:
             how = "it is derived from other tags" if name in TAGS else "there is no such tag"
             message = f"{name} cannot be declared ({how}); allowed tags: {', '.join(sorted(known))}"
             raise ValueError(message)
-        problem = requirement_fault(f"{name}=={value}")
+        problem = requirement_error(f"{name}=={value}")
         if problem:
             raise ValueError(problem)
     return tags

@@ -17,7 +17,7 @@ from edge_agent.domain.slots import Slots
 from edge_agent.domain.state import RunStore
 from intertie.model.agent_session import StartRun, StopRun
 from intertie.model.states import Outcome
-from intertie.residency.paths import allowed
+from intertie.residency.paths import check_path_bounds
 
 _SUPERSEDED = Stop(outcome=Outcome.SUPERSEDED, reason="a newer run replaced it", notice_ms=0)
 
@@ -77,7 +77,7 @@ class CommandHandler:
             self._processes.on_process(orphan)
             return
         site = self._site or self.region_jurisdiction
-        decision = allowed(site, command.within, command.not_within)
+        decision = check_path_bounds(site, command.within, command.not_within)
         if not decision.allowed:
             message = f"the node's site: {decision.reason}"
             self._lifecycle.end_unstarted(run, {"residency": message, "staging": message})

@@ -57,7 +57,7 @@ from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, TaskState, WaitReason
 from intertie.model.task import Task, TaskEvent, Wait
 from intertie.ports import Now
-from intertie.residency import NONE, Policy
+from intertie.residency import EMPTY_POLICY, Policy
 from intertie.runtime.effects import Erase, Fail, Record, Reply, Reserve, Tick, Write
 from intertie.runtime.runtime import LoadedRow
 from intertie.runtime.timers import earliest
@@ -113,7 +113,7 @@ class FederationCore:
         shard_epochs: Mapping[int, int],
         prices: Prices | None = None,
         latencies: Latencies = UNMEASURED,
-        policy: Policy = NONE,
+        policy: Policy = EMPTY_POLICY,
         place: str = "",
         is_shared: bool = False,
         mark_key: bytes = b"",

@@ -1,5 +1,5 @@
-"""From verified usage to money: price lists, exact rating, statements.
+"""Converts verified usage into money: price lists, exact rating and statements.
 
-Pure, and apart from metering: it takes records as plain mappings by their field names, and never
-asks whether they are true.
+This package does not import `metering`. It takes records as plain mappings and assumes that they
+were verified.
 """

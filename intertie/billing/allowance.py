@@ -1,9 +1,9 @@
-"""No more is billed under a grant than it allows, however a region's records add up.
+"""Limits the billed quantity of each grant, regardless of what a region recorded.
 
-Of each grant and meter the net quantity before the billed span and in it is kept, over the whole
-log. What is billed up to an instant is the net quantity of all usage that started before it, but
-not less than 0 and not more than the cap. So the order of records in the log does not matter, a
-correction that came later counts, and the statements of single months add up to the whole.
+For each grant and meter, this module sums the net quantity before and within the billing period.
+The quantity billed up to any time is the net usage that started before it, clamped between 0 and
+the grant's limit. As a result, the order of records does not matter, later corrections are
+included, and monthly statements add up to the total.
 """
 
 from collections.abc import Hashable, Iterator
@@ -14,8 +14,8 @@ L = TypeVar("L", bound=Hashable)
 
 
 @dataclass(frozen=True, slots=True)
-class Cut(Generic[L]):
-    """What is taken off a line (or, below zero, added to it), so that the grant holds."""
+class Reduction(Generic[L]):
+    """A quantity to subtract from a statement line to respect a grant. Negative values add."""
 
     line: L
     meter: str
@@ -31,7 +31,7 @@ class _Used(Generic[L]):
 
 
 class Allowances(Generic[L]):
-    """What was used of each grant by meter; `L` names the line of a bill that it belongs to."""
+    """Usage by grant and meter. `L` is the key type of statement lines."""
 
     def __init__(self) -> None:
         self._used: dict[tuple[bytes, str], _Used[L]] = {}
@@ -39,9 +39,9 @@ class Allowances(Generic[L]):
     def add(
         self, grant: str, meter: str, cap: int, line: L, quantity: int, *, before: bool
     ) -> None:
-        """Count usage or a correction. `before`: it started before the billed span."""
+        """Add usage or a correction. Set `before` if it started before the billing period."""
         assert cap >= 0, f"a cap of {cap}"
-        key = (bytes.fromhex(grant), meter)  # half the size of the text
+        key = (bytes.fromhex(grant), meter)  # bytes need half the memory of hex
         used = self._used.get(key)
         if used is None:
             used = self._used[key] = _Used(line, cap)
@@ -50,11 +50,11 @@ class Allowances(Generic[L]):
         else:
             used.within += quantity
 
-    def cuts(self) -> Iterator[Cut[L]]:
-        """What must be taken off the lines."""
+    def reductions(self) -> Iterator[Reduction[L]]:
+        """Yield the reductions to apply to the statement lines."""
         for (_, meter), used in self._used.items():
             before = min(max(used.before, 0), used.cap)
             until = min(max(used.before + used.within, 0), used.cap)
-            off = used.within - (until - before)
-            if off:
-                yield Cut(used.line, meter, off)
+            excess = used.within - (until - before)
+            if excess:
+                yield Reduction(used.line, meter, excess)

@@ -1,6 +1,6 @@
-"""Price lists: versioned, one rate a meter. A grant cites the version; the bill uses that one.
+"""Versioned price lists with one rate per meter. Each grant selects the version to use.
 
-A list is signed as a DSSE payload of its canonical JSON; who signed it is the caller's check.
+A list is signed as a DSSE payload in canonical JSON. The caller verifies the signature.
 """
 
 import re
@@ -24,11 +24,11 @@ _VERSION = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 class PriceList:
     """Prices in one currency.
 
-    Args:
-        version: never used for other prices again.
-        currency: three letters.
-        minor_digits: decimal places of an amount that can be paid (2 for EUR, 0 for JPY).
-        rates: price of one pricing unit (`Meter.pricing_unit`) by meter; others cost nothing.
+    Attributes:
+        version: Unique version. It must never be reused for different prices.
+        currency: ISO 4217 code.
+        minor_digits: Decimal places of a payable amount (2 for EUR, 0 for JPY).
+        rates: Price per `Meter.pricing_unit`, by meter. Other meters are free.
     """
 
     version: str
@@ -43,17 +43,17 @@ class PriceList:
             raise invalid("minor_digits", f"expected 0 to {MAX_MINOR_DIGITS}")
         for meter, rate in self.rates.items():
             if meter not in METERS or not METERS[meter].billable:
-                raise invalid(f"rates.{meter}", "is no billable meter")
+                raise invalid(f"rates.{meter}", "is not a billable meter")
             if rate.currency != self.currency or rate.total_nanos < 0:
                 raise invalid(f"rates.{meter}", f"expected a price in {self.currency}, got {rate}")
 
     def price(self, meter: str) -> Decimal:
-        """Price of one pricing unit of a meter."""
+        """Return the price of one pricing unit of a meter."""
         rate = self.rates.get(meter)
         return Decimal(0) if rate is None else rate.to_decimal()
 
     def hourly_nanos(self, resources: Mapping[str, int]) -> int:
-        """Price of holding a grant's resources for an hour, in nanos, rounded up."""
+        """Return the hourly price of a grant's resources in nanos, rounded up."""
         return sum(
             -(-rate.total_nanos * resources[meter] * 3600 // METERS[meter].per_pricing_unit)
             for meter, rate in self.rates.items()
@@ -61,7 +61,7 @@ class PriceList:
         )
 
     def to_fields(self) -> dict[str, Any]:
-        """The list as a canonical object, to be encoded and signed."""
+        """Return the list as an object for canonical encoding and signing."""
         meters = sorted(self.rates)
         return {
             "type": TYPE,
@@ -75,19 +75,19 @@ class PriceList:
 
     @classmethod
     def from_fields(cls, fields: Mapping[str, Any]) -> Self:
-        """Read the object of a verified payload."""
+        """Parse the result of `to_fields`. Raises INVALID_FIELD if it is malformed."""
         try:
             currency, meters = fields["currency"], fields["meters"]
             amounts = zip(meters, fields["units"], fields["nanos"], strict=True)
             rates = {m: Money(currency, units, nanos) for m, units, nanos in amounts}
             if fields["type"] != TYPE or len(rates) != len(meters):
-                raise ValueError(f"expected type {TYPE} and one rate a meter")
-            found = cls(fields["version"], currency, fields["minor_digits"], rates)
-            if found.to_fields() != dict(fields):
+                raise ValueError(f"expected type {TYPE} and one rate per meter")
+            prices = cls(fields["version"], currency, fields["minor_digits"], rates)
+            if prices.to_fields() != dict(fields):
                 raise ValueError("unknown fields, or meters that are not sorted")
-        except (KeyError, TypeError, ValueError, IntertieError) as fault:
-            raise invalid("prices", f"not a price list: {fault}") from None
-        return found
+        except (KeyError, TypeError, ValueError, IntertieError) as exc:
+            raise invalid("prices", f"not a price list: {exc}") from None
+        return prices
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +99,7 @@ class SignedPrices:
 
 
 def prices_schema() -> dict[str, Any]:
-    """JSON Schema of a price list's object; `intertie schema prices` prints it."""
+    """Return the JSON Schema of a price list, as printed by `intertie schema prices`."""
     billable = sorted(name for name, meter in METERS.items() if meter.billable)
     whole = {"type": "integer", "minimum": 0}
     properties = {
@@ -108,14 +108,14 @@ def prices_schema() -> dict[str, Any]:
         "currency": {"type": "string", "pattern": "^[A-Z]{3}$"},
         "minor_digits": whole | {"maximum": MAX_MINOR_DIGITS},
         "meters": {
-            "description": "Meters that cost something, sorted; one price each, in this order.",
+            "description": "Priced meters, sorted. units and nanos use the same order.",
             "type": "array",
             "items": {"enum": billable},
             "uniqueItems": True,
         },
         "units": {"description": "Whole units of a price.", "type": "array", "items": whole},
         "nanos": {
-            "description": "10^-9 of a unit of a price.",
+            "description": "Fractional part of a price, in billionths.",
             "type": "array",
             "items": whole | {"maximum": 999_999_999},
         },

@@ -1,10 +1,9 @@
-"""Statements: what one payer owes for one span of time, and where the time of its runs went.
+"""Statements: what a payer owes for a period, with a breakdown of run time.
 
-An `Account` is fed records that were verified (`intertie.metering.verify`), as plain mappings, one
-after the other; it keeps sums only. Corrections are netted into the line of what they correct, and
-no grant is billed above its cap (`allowance`). Each currency has its own total, rounded by itself.
-Time that was useful, lost and reclaimed is told apart from the runs' ends; who pays for lost time
-is a rule of the price list, and the lists of this version have none: what is held is billed.
+An `Account` receives verified records (`intertie.metering.verify`) one at a time and keeps only
+sums. Corrections are applied to the line of the corrected record, and no grant is billed above its
+limit (`allowance`). Each currency has its own rounded total. Useful, lost and reclaimed time is
+reported from the run_end records, but this version bills all allocated time at the same price.
 """
 
 from collections.abc import Mapping
@@ -22,7 +21,7 @@ from intertie.model.money import NANOS, Money
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One meter of one project at one region, at one version of the prices."""
+    """Charges for one combination of project, region, meter and price version."""
 
     project: str
     region: str
@@ -33,7 +32,7 @@ class Line:
     pricing_unit: str
     price: Decimal
     cost: Decimal
-    """Exact."""
+    """Exact cost, before rounding."""
     amount: Money
     """Rounded, so that the lines of a currency add up to its total."""
     records: int
@@ -43,7 +42,7 @@ class Line:
 
 @dataclass(frozen=True, slots=True)
 class Total:
-    """What is owed in one currency, in amounts of `minor_digits` decimal places."""
+    """The amount owed in one currency, rounded to `minor_digits` decimal places."""
 
     amount: Money
     exact: Decimal
@@ -52,7 +51,7 @@ class Total:
 
 @dataclass(frozen=True, slots=True)
 class Times:
-    """Where the run time of a project went. `reclaimed_ms` is a part of `lost_ms`."""
+    """Breakdown of a project's run time. `reclaimed_ms` is part of `lost_ms`."""
 
     project: str
     ranks: int = 0
@@ -77,9 +76,9 @@ class Increase:
 class Statement:
     """What a payer owes for [start_ms, end_ms).
 
-    `totals` are by currency, none where nothing is billed. `over_grant` is what was recorded above
-    the caps of grants, by meter, and `below_zero` what corrections took back too much: neither is
-    in the lines. `upward_adjustments` are in the lines as far as the caps allow.
+    `totals` has one entry per billed currency. By meter, `over_grant` is usage recorded above the
+    grants' limits and `below_zero` is the excess of negative corrections. The lines include
+    neither. They include `upward_adjustments` up to the limits.
     """
 
     payer: str
@@ -108,16 +107,16 @@ class _Sum:
 
 
 _Key = tuple[str, str, str, str]
-"""Project, region, meter, version of the prices."""
+"""Project, region, meter and price version."""
 
 
 class Account:
-    """Adds up what one payer owes for one span of time.
+    """Accumulates the charges of one payer for one period.
 
     Args:
-        payer: who is billed.
-        start_ms: first instant (UTC) billed; usage belongs to where it starts.
-        end_ms: first instant not billed.
+        payer: The account that is billed.
+        start_ms: UTC start of the period, inclusive. Usage belongs to the period it starts in.
+        end_ms: UTC end of the period, exclusive.
     """
 
     def __init__(self, payer: str, start_ms: int, end_ms: int) -> None:
@@ -128,13 +127,13 @@ class Account:
         self._increases: list[Increase] = []
         self._allowances = Allowances[_Key]()
 
-    def book(self, record: Mapping[str, Any], price_version: str, cap: int) -> None:
-        """Count usage or a correction, each record of a log once, and those before the span too.
+    def add_usage(self, record: Mapping[str, Any], price_version: str, cap: int) -> None:
+        """Add a usage record or correction. Pass each record once, including earlier periods.
 
         Args:
-            record: of a billable meter, under a grant of the payer's.
-            price_version: the price list that the grant cites.
-            cap: what the grant allows of this meter.
+            record: A record of a billable meter under one of the payer's grants.
+            price_version: The price list that the grant cites.
+            cap: The grant's limit for this meter.
         """
         assert record["payer"] == self._payer, "a record of another payer"
         if record["start_ms"] >= self._end_ms:
@@ -150,8 +149,8 @@ class Account:
             if record["kind"] != "usage" and record["quantity"] > 0:
                 self._increases.append(Increase(*(record[f.name] for f in fields(Increase))))
 
-    def end(self, record: Mapping[str, Any]) -> None:
-        """Count the end of a run."""
+    def add_run_end(self, record: Mapping[str, Any]) -> None:
+        """Add a run_end record."""
         assert record["payer"] == self._payer, "a record of another payer"
         if not self._start_ms <= record["end_ms"] < self._end_ms:
             return
@@ -166,8 +165,8 @@ class Account:
         )
 
     def statement(self, prices: Mapping[str, PriceList]) -> Statement:
-        """Rate what was booked, once. `prices`: lists by version."""
-        over, below = self._cut()
+        """Price the added records. Call this only once. `prices` maps versions to price lists."""
+        over, below = self._apply_limits()
         for version in sorted({key[3] for key in self._sums} - prices.keys()):
             raise invalid("prices", f"no price list of version {version!r} was given")
         by_currency: dict[str, list[_Key]] = {}
@@ -191,13 +190,13 @@ class Account:
             tuple(self._increases),
         )
 
-    def _cut(self) -> tuple[dict[str, int], dict[str, int]]:
+    def _apply_limits(self) -> tuple[dict[str, int], dict[str, int]]:
         over: dict[str, int] = {}
         below: dict[str, int] = {}
-        for cut in self._allowances.cuts():
-            self._sums[cut.line].quantity -= cut.quantity
-            told = over if cut.quantity > 0 else below
-            told[cut.meter] = told.get(cut.meter, 0) + abs(cut.quantity)
+        for reduction in self._allowances.reductions():
+            self._sums[reduction.line].quantity -= reduction.quantity
+            totals = over if reduction.quantity > 0 else below
+            totals[reduction.meter] = totals.get(reduction.meter, 0) + abs(reduction.quantity)
         self._allowances = Allowances[_Key]()
         return over, below
 
@@ -205,7 +204,7 @@ class Account:
 def _rate(
     currency: str, keys: list[_Key], sums: Mapping[_Key, _Sum], prices: Mapping[str, PriceList]
 ) -> tuple[list[Line], Total]:
-    """The lines of one currency and their total; of several lists the finest digits count."""
+    """Return the lines and total of one currency, using the largest `minor_digits` of its lists."""
     digits = max(prices[key[3]].minor_digits for key in keys)
     pricing = [rating.pricing_quantity(key[2], sums[key].quantity) for key in keys]
     price = [prices[key[3]].price(key[2]) for key in keys]

@@ -1,1 +1,1 @@
-"""What a node can do and what a task asks for: pure rules shared by the services."""
+"""Rules for node capabilities and software requirements, shared by the services."""

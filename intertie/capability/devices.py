@@ -1,7 +1,7 @@
-"""What a device model can do, from its vendor's data sheet: the nominal half of its capability.
+"""Performance of device models according to their vendors' data sheets.
 
-Used where nothing was measured, and marked `nominal` wherever it is shown. A model that is not in
-the table is unknown, never guessed. BF16 dense; FP16 where a device has no BF16.
+These values are used when there is no measurement and are shown as `data_sheet`. Unlisted models
+are treated as unknown. Throughput is dense BF16, or FP16 for devices without BF16.
 """
 
 import re
@@ -11,7 +11,7 @@ from functools import lru_cache
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Nominal:
+class DataSheet:
     """One model. `bf16` in TFLOPS; `memory_bandwidth` and `link` (both directions) in GB/s."""
 
     name: str
@@ -21,13 +21,13 @@ class Nominal:
     link: float
 
 
-def _nvidia(name: str, bf16: float, memory_bandwidth: float, link: float) -> Nominal:
-    return Nominal(
+def _nvidia(name: str, bf16: float, memory_bandwidth: float, link: float) -> DataSheet:
+    return DataSheet(
         name=name, vendor="nvidia", bf16=bf16, memory_bandwidth=memory_bandwidth, link=link
     )
 
 
-_TABLE: Sequence[tuple[str, Nominal]] = (
+_TABLE: Sequence[tuple[str, DataSheet]] = (
     (r"\bB200\b", _nvidia("B200-SXM", 2250, 8000, 1800)),
     (r"\bH200\b", _nvidia("H200-SXM", 989, 4800, 900)),
     (r"\bH20\b", _nvidia("H20", 148, 4000, 900)),
@@ -50,19 +50,19 @@ _TABLE: Sequence[tuple[str, Nominal]] = (
     (r"\bRTX 4090\b", _nvidia("RTX 4090", 165.2, 1008, 64)),
     (
         r"\bMI300X\b",
-        Nominal(name="MI300X", vendor="amd", bf16=1307, memory_bandwidth=5300, link=896),
+        DataSheet(name="MI300X", vendor="amd", bf16=1307, memory_bandwidth=5300, link=896),
     ),
     (
         r"\bMI210\b",
-        Nominal(name="MI210", vendor="amd", bf16=181, memory_bandwidth=1638, link=300),
+        DataSheet(name="MI210", vendor="amd", bf16=181, memory_bandwidth=1638, link=300),
     ),
 )
-"""Searched in this order in the name that a driver gives."""
+"""Patterns for the model name that the driver reports. The first match wins."""
 
 
 @lru_cache(maxsize=256)
-def nominal(vendor: str, model: str) -> Nominal | None:
-    """The data sheet of a model as its driver names it; None if it is not known."""
+def data_sheet(vendor: str, model: str) -> DataSheet | None:
+    """Return the data sheet for a model name reported by the driver, or None if it is unknown."""
     return next(
         (
             known

@@ -1,7 +1,7 @@
-"""Does a node have the software that a variant needs? `cuda` or `cuda>=12.4` over name -> version.
+"""Matches software requirements such as `cuda` or `cuda>=12.4` against installed versions.
 
-One rule for the router, which asks it of a region's summary, and the region, which asks it of a
-node. A version that is not numbers and dots satisfies only a condition without one.
+The router applies this to region summaries, and regions apply it to nodes. A version that does not
+start with a number satisfies only requirements without a version.
 """
 
 import re
@@ -12,21 +12,21 @@ _CONDITION = re.compile(r"([a-z][a-z0-9_.-]*)(?: ?(>=|<=|==|>|<) ?([0-9][0-9A-Za
 _LEADING = re.compile(r"[0-9]+(?:\.[0-9]+)*")
 
 
-def holds(conditions: Sequence[str], software: Mapping[str, str]) -> bool:
-    """Whether every condition holds; one that is malformed holds nowhere."""
-    return all(_holds(condition, software) for condition in conditions)
+def satisfies_software(conditions: Sequence[str], software: Mapping[str, str]) -> bool:
+    """Return whether all requirements are satisfied. A malformed requirement never is."""
+    return all(_satisfies(condition, software) for condition in conditions)
 
 
-def _holds(condition: str, software: Mapping[str, str]) -> bool:
+def _satisfies(condition: str, software: Mapping[str, str]) -> bool:
     match = _CONDITION.fullmatch(condition)
     if match is None:
         return False
-    name, op, wanted = match.groups()
-    found = software.get(name)
-    if found is None or op is None:
-        return found is not None
-    have, need = _LEADING.match(found), _LEADING.match(wanted)
-    assert need is not None, "the form begins with a digit"
+    name, op, required = match.groups()
+    installed = software.get(name)
+    if installed is None or op is None:
+        return installed is not None
+    have, need = _LEADING.match(installed), _LEADING.match(required)
+    assert need is not None, "_CONDITION requires a leading digit"
     return have is not None and _compare(have[0], op, need[0])
 
 

@@ -38,7 +38,7 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationErr
 
 from intertie.billing.prices import PriceList
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.jurisdiction import covers, path_fault
+from intertie.model.jurisdiction import covers, path_error
 from intertie.model.money import Money
 from intertie.model.names import REGION
 from intertie.sdk.policy.file import load_policy
@@ -63,7 +63,7 @@ def _region_id(text: str) -> str:
 
 
 def _path(text: str) -> str:
-    if fault := path_fault(text):
+    if fault := path_error(text):
         raise ValueError(fault)
     return text
 

@@ -1,1 +1,1 @@
-"""Rules about failures that services share: signatures, blame, remedies, the guard. Pure."""
+"""Failure handling shared by the services: signatures, blame, remedies, circuit breaker."""

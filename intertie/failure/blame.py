@@ -1,8 +1,8 @@
-"""Whose fault failures are: the same signature on disjoint nodes = the task; different tasks on one
-node = the node (tasks.md).
+"""Attributes failures to a task or to a node (docs/failures.md).
 
-A node that was lost, or stopped by somebody, says nothing about its tasks: such failures have no
-signature. What a task does wrong by itself (USER, OOM_HOST, TIME_LIMIT) says nothing about a node.
+The same signature on different nodes points to the task. Failures of different tasks on one node
+point to the node. Runs that were lost or stopped externally have no signature and do not count
+against the task. USER, OOM_HOST and TIME_LIMIT failures do not count against the node.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -12,12 +12,12 @@ from intertie.model.states import FailureClass
 from intertie.values import Value
 
 NODES_FOR_BLAME = 2
-"""Disjoint nodes on which one signature makes the task the culprit."""
+"""Number of distinct nodes with the same signature needed to blame the task."""
 TASKS_FOR_BLAME = 3
-"""Different tasks whose failures in a row make a node the culprit."""
+"""Number of distinct tasks that must fail consecutively to blame the node."""
 WINDOW_MS = 3_600_000
-"""Failures of a node that are older count no more."""
-OF_NODES = frozenset(
+"""Node failures older than this are ignored."""
+NODE_FAILURE_CLASSES = frozenset(
     {
         FailureClass.HARDWARE,
         FailureClass.COMMUNICATION,
@@ -28,25 +28,25 @@ OF_NODES = frozenset(
         FailureClass.UNKNOWN,
     }
 )
-"""Classes that a node may be at fault for."""
+"""Failure classes that a node can cause."""
 
 
-def repeated(failures: Iterable[Failure]) -> str:
-    """The signature that was seen on disjoint nodes: the task's fault. Empty if there is none."""
+def repeated_signature(failures: Iterable[Failure]) -> str:
+    """Return a signature that occurred on enough nodes to blame the task, or ""."""
     places: dict[str, set[tuple[str, str]]] = {}
     for failure in failures:
         if failure.signature:
             seen = places.setdefault(failure.signature, set())
             seen.add((failure.region, failure.node))
-    blamed = [told for told, where in places.items() if len(where) >= NODES_FOR_BLAME]
+    blamed = [signature for signature, nodes in places.items() if len(nodes) >= NODES_FOR_BLAME]
     return min(blamed, default="")
 
 
 class NodeFailure(Value, frozen=True, kw_only=True):
-    """A failure as a node remembers it.
+    """An entry in a node's failure history.
 
-    `kind` is what tasks of one making have in common (project, name, program): the tasks of an
-    array count as one, for they fail alike wherever they are.
+    `kind` groups similar tasks by project, name and program. The tasks of an array count as one,
+    because they tend to fail in the same way on every node.
     """
 
     kind: str
@@ -54,15 +54,15 @@ class NodeFailure(Value, frozen=True, kw_only=True):
     at_ms: int
 
 
-def culprit(
+def failures_blamed_on_node(
     node: str, histories: Mapping[str, Sequence[NodeFailure]], now_ms: int
 ) -> tuple[NodeFailure, ...]:
-    """The failures that make a node the culprit; none if it is not.
+    """Return the failures that justify blaming a node, or an empty tuple.
 
     Args:
-        node: of which it is asked.
-        histories: by node, the failures since its last success, oldest first.
-        now_ms: the time.
+        node: ID of the node to evaluate.
+        histories: For each node, the failures since its last success, oldest first.
+        now_ms: Current UTC time.
     """
     elsewhere = {
         (failure.kind, failure.signature)

@@ -7,7 +7,7 @@ because a restarted service waits for a whole lease before it reschedules anythi
 from collections.abc import Callable, Mapping
 
 from intertie.errors import IntertieError, Reason, error
-from intertie.failure.guard import Guard
+from intertie.failure.circuit_breaker import CircuitBreaker
 from intertie.model.circuit_breaker import CircuitBreakerChanged, CircuitBreakerStatus
 from intertie.ports import Now
 
@@ -27,7 +27,7 @@ class BreakerMonitor:
 
     def __init__(
         self,
-        breaker: Guard,
+        breaker: CircuitBreaker,
         *,
         lease_expiries: Callable[[], Mapping[str, int]],
         count_connected: Callable[[], int],
@@ -47,16 +47,16 @@ class BreakerMonitor:
             now: The current time.
             local_error: Evidence that this process is at fault rather than its members, if any.
         """
-        was_open = self._breaker.frozen is not None
+        was_open = self._breaker.trip is not None
         unreachable = self._lease_expiries()
         if not was_open and not unreachable:
             return None
         if local_error:
-            self._breaker.fault(local_error, now.boot_ns)
-        self._breaker.look(unreachable, self._count_connected() + len(unreachable), now.boot_ns)
-        if self._breaker.frozen is not None:
-            self._breaker.holds(self._count_held(), now.boot_ns)
-        trip = self._breaker.frozen
+            self._breaker.record_local_error(local_error, now.boot_ns)
+        self._breaker.update(unreachable, self._count_connected() + len(unreachable), now.boot_ns)
+        if self._breaker.trip is not None:
+            self._breaker.set_held_runs(self._count_held(), now.boot_ns)
+        trip = self._breaker.trip
         if trip is None:
             self.deadline = None
             reason = "enough members are back, or no runs are held any longer"
@@ -73,7 +73,7 @@ class BreakerMonitor:
 
     def status(self, now: Now) -> CircuitBreakerStatus:
         """Return the state of the breaker for operators."""
-        trip = self._breaker.frozen
+        trip = self._breaker.trip
         if trip is None:
             return CircuitBreakerStatus()
         release_ns = self._breaker.deadline

@@ -1,7 +1,7 @@
-"""The signature of a failure: its class, its exit status, and its last words without what varies.
+"""Failure signatures: the class, the exit status and a digest of the normalized error output.
 
-Two failures with one signature are taken for the same failure. Only the digest of the words leaves
-the node: what a task prints may be data that must not (tasks.md, residency).
+Failures with the same signature are treated as having the same cause. Only a digest of the output
+leaves the node, because a task may print data that residency rules protect.
 """
 
 import hashlib
@@ -11,9 +11,9 @@ from intertie.model.states import FailureClass
 
 LAST_LINES = 5
 TAIL_BYTES = 4_096
-"""How much of the end of a log is looked at."""
+"""Number of bytes read from the end of a log."""
 _DIGITS = 12
-_VARYING = re.compile(
+_VOLATILE = re.compile(
     r"""
     0x[0-9a-f]+                                # addresses
     | \b(?=[0-9a-f-]*[0-9])[0-9a-f]{8,}\b      # digests and ids
@@ -24,34 +24,34 @@ _VARYING = re.compile(
 )
 
 
-def normalised(text: str) -> str:
-    """The last lines of a text with everything taken out that differs from run to run."""
+def normalize(text: str) -> str:
+    """Return the last lines of a text, with the parts that vary between runs masked."""
     lines = [" ".join(line.split()) for line in text.splitlines()]
-    kept = [line for line in lines if line][-LAST_LINES:]
-    return "\n".join(_VARYING.sub("#", line) for line in kept).lower()
+    last_lines = [line for line in lines if line][-LAST_LINES:]
+    return "\n".join(_VOLATILE.sub("#", line) for line in last_lines).lower()
 
 
 def digest_of_tail(tail: bytes) -> str:
-    """What may be told of the last words of a log; empty if there are none."""
-    words = normalised(tail[-TAIL_BYTES:].decode("utf-8", "replace"))
-    return _digest(words) if words else ""
+    """Return the digest of the normalized end of a log, or "" if the log is blank."""
+    text = normalize(tail[-TAIL_BYTES:].decode("utf-8", "replace"))
+    return _digest(text) if text else ""
 
 
 def signature(
     failure: FailureClass | None, exit_code: int | None, signal: int, message: str, tail: str
 ) -> str:
-    """The signature of one failure.
+    """Return the signature of a failure.
 
     Args:
-        failure: its class.
-        exit_code: of the main process, if it exited by itself.
-        signal: that ended it, 0 if none.
-        message: the words for people.
-        tail: the digest of the last words of the task.
+        failure: The failure class, or None for a lost run.
+        exit_code: Exit code of the main process, if it exited on its own.
+        signal: The signal that terminated it, or 0.
+        message: Human-readable failure message.
+        tail: Result of `digest_of_tail`.
     """
     status = f"signal {signal}" if signal else f"exit {exit_code}" if exit_code is not None else ""
-    words = _digest(f"{normalised(message)}\n{tail}")
-    return " ".join(part for part in (failure or "LOST", status, words) if part)
+    text_digest = _digest(f"{normalize(message)}\n{tail}")
+    return " ".join(part for part in (failure or "LOST", status, text_digest) if part)
 
 
 def _digest(text: str) -> str:

@@ -1,13 +1,12 @@
-"""Round trips and bandwidths: what one region measured, and what the federation knows of all.
+"""Round-trip and bandwidth statistics (docs/latency.md). The services send the probes.
 
-Pure values and rules; probes and messages are the services' business. `coordinates`, which need
-numpy, are imported by name: a region has no use for them, nor 10 MiB to spare.
+`coordinates` is not re-exported because it needs numpy, which would cost regions 10 MiB.
 """
 
 from intertie.latency.distance import estimated_ms
 from intertie.latency.matrix import Matrix, Measurement
 from intertie.latency.probe import SIZE, echo, is_echo, probe
-from intertie.latency.stats import MAX_RTT_US, Stats, rank
+from intertie.latency.stats import MAX_RTT_US, Stats, percentile
 from intertie.latency.transfers import Transfers
 from intertie.latency.window import Window
 
@@ -22,6 +21,6 @@ __all__ = [
     "echo",
     "estimated_ms",
     "is_echo",
+    "percentile",
     "probe",
-    "rank",
 ]

@@ -1,8 +1,8 @@
-"""What the federation knows of all pairs: a value with a revision that grows with what it shows.
+"""The federation's matrix of round-trip times between regions.
 
-A row is what one region measured towards others; only the region itself may write it, so nobody can
-make itself look near. Both directions of a pair are kept apart, for they may differ. A pair that
-nobody measured is missing, and never read as near.
+Each row holds one region's measurements and only that region can update it, so a region cannot make
+itself look close to others. The two directions of a pair are stored separately. Unmeasured pairs
+are absent and never count as close.
 """
 
 from collections.abc import Iterable, Mapping
@@ -15,13 +15,13 @@ MS = 1_000_000
 
 @dataclass(frozen=True, slots=True)
 class Measurement:
-    """Statistics of a pair, and when the newest answer in them came, on our own clock."""
+    """Statistics of a pair, and the time of the last answered probe on the local boot clock."""
 
     stats: Stats
     at_ns: int
 
     def age_ms(self, now_ns: int) -> int:
-        """Since the newest answer."""
+        """Return the time since the last answered probe."""
         return max(0, (now_ns - self.at_ns) // MS)
 
 
@@ -30,43 +30,43 @@ Row = Mapping[str, Measurement]
 
 @dataclass(frozen=True, slots=True)
 class Matrix:
-    """See the module's text. `rows` is by who measured, then by whom it measured."""
+    """Measurements by origin, then by destination. `revision` increases when a p95 changes."""
 
     revision: int = 0
     rows: Mapping[str, Row] = field(default_factory=dict)
 
     def get(self, origin: str, region: str) -> Measurement | None:
-        """What `origin` measured towards `region`; None if nothing."""
+        """Return the measurement from `origin` to `region`, or None."""
         return self.rows.get(origin, {}).get(region)
 
-    def heard(self, origin: str, stats: Mapping[str, Stats], now_ns: int) -> "Matrix":
-        """With a new row of `origin`: whom it does not name it no longer reaches."""
+    def with_row(self, origin: str, stats: Mapping[str, Stats], now_ns: int) -> "Matrix":
+        """Return the matrix with the row of `origin` replaced."""
         row = {region: Measurement(s, now_ns - s.age_ms * MS) for region, s in stats.items()}
-        return _with(self, origin, row)
+        return _replace_row(self, origin, row)
 
-    def fresh(self, now_ns: int, keep_ms: int) -> "Matrix":
-        """Without what is older than `keep_ms`."""
-        found = self
+    def without_stale(self, now_ns: int, keep_ms: int) -> "Matrix":
+        """Return the matrix without measurements older than `keep_ms`."""
+        matrix = self
         for origin, row in self.rows.items():
             left = {region: m for region, m in row.items() if m.age_ms(now_ns) <= keep_ms}
             if len(left) < len(row):
-                found = _with(found, origin, left)
-        return found
+                matrix = _replace_row(matrix, origin, left)
+        return matrix
 
     def pairs(self, regions: Iterable[str]) -> list[tuple[str, str, Measurement | None]]:
-        """Every ordered pair of these regions, measured or not."""
+        """Return every ordered pair of the regions, with its measurement or None."""
         ids = sorted(regions)
         return [(origin, region, self.get(origin, region)) for origin in ids for region in ids]
 
 
-def _with(matrix: Matrix, origin: str, row: Row) -> Matrix:
+def _replace_row(matrix: Matrix, origin: str, row: Row) -> Matrix:
     before = matrix.rows.get(origin, {})
     rows = {other: old for other, old in matrix.rows.items() if other != origin}
     if row:
         rows[origin] = row
-    grows = _shown(before) != _shown(row)
-    return replace(matrix, revision=matrix.revision + grows, rows=rows)
+    has_changed = _p95_by_region(before) != _p95_by_region(row)
+    return replace(matrix, revision=matrix.revision + has_changed, rows=rows)
 
 
-def _shown(row: Row) -> dict[str, int]:
+def _p95_by_region(row: Row) -> dict[str, int]:
     return {region: m.stats.p95_us for region, m in row.items()}

@@ -1,7 +1,8 @@
-"""A probe and its echo as bytes: both 24, so that a beacon never sends more than it was sent.
+"""Wire format of latency probes and their echoes.
 
-An echo repeats the nonce, which nobody can know before the probe has come: an echo may be late, but
-never early. An echo is no probe, so that two beacons cannot keep each other busy.
+Both are 24 bytes long, so a beacon cannot amplify traffic. The echo repeats an unpredictable nonce,
+so a beacon can delay its answer but cannot send it early. An echo is not a valid probe, which
+prevents loops between beacons.
 """
 
 _PROBE, _ECHO = b"ITprobe1", b"ITecho_1"
@@ -10,18 +11,18 @@ SIZE = len(_PROBE) + NONCE
 
 
 def probe(nonce: bytes) -> bytes:
-    """What is sent to a beacon."""
-    assert len(nonce) == NONCE, "a nonce of 16 bytes"
+    """Return the probe datagram for a nonce."""
+    assert len(nonce) == NONCE, "the nonce must have 16 bytes"
     return _PROBE + nonce
 
 
 def echo(datagram: bytes) -> bytes | None:
-    """What a beacon answers; None if it is no probe."""
+    """Return the echo for a probe, or None if the datagram is not a probe."""
     if len(datagram) != SIZE or not datagram.startswith(_PROBE):
         return None
     return _ECHO + datagram[len(_PROBE) :]
 
 
 def is_echo(datagram: bytes, nonce: bytes) -> bool:
-    """Whether this answers the probe with this nonce."""
+    """Return whether the datagram is the echo of the probe with this nonce."""
     return datagram == _ECHO + nonce

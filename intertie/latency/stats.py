@@ -1,22 +1,22 @@
-"""Percentiles of round trips, by nearest rank: always a value that was measured, never between."""
+"""Round-trip statistics. Percentiles use the nearest-rank method, without interpolation."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 MAX_RTT_US = 60_000_000
-"""A minute. Light goes once around the earth in 134 ms; what is longer is no round trip."""
+"""Largest plausible round-trip time: one minute."""
 
 
 @dataclass(frozen=True, slots=True)
 class Stats:
-    """The newest probes of one beacon.
+    """Statistics of the recent probes to one beacon.
 
-    Args:
-        p50_us: median round trip.
-        p95_us: round trip that 95 of 100 probes do not exceed.
-        samples: probes that were answered.
-        lost: probes that were not.
-        age_ms: since the newest answer.
+    Attributes:
+        p50_us: Median round-trip time.
+        p95_us: 95th percentile of the round-trip time.
+        samples: Number of answered probes.
+        lost: Number of unanswered probes.
+        age_ms: Time since the last answered probe.
     """
 
     p50_us: int
@@ -26,8 +26,8 @@ class Stats:
     age_ms: int = 0
 
 
-def rank(ordered: Sequence[int], percent: int) -> int:
-    """The smallest value that `percent` of 100 do not exceed."""
-    assert ordered, "a percentile of nothing"
-    assert 0 < percent <= 100, "a percentile above 0"
+def percentile(ordered: Sequence[int], percent: int) -> int:
+    """Return the nearest-rank percentile of a sorted sequence."""
+    assert ordered, "the sequence must not be empty"
+    assert 0 < percent <= 100, "percent must be in (0, 100]"
     return ordered[-(-len(ordered) * percent // 100) - 1]

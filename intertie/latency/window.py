@@ -1,37 +1,38 @@
-"""The newest probes of one beacon: so many at most, and none older than a bound.
+"""Sliding window over the probes to one beacon.
 
-A probe that was not answered counts as lost and has no round trip: a percentile over answers alone
-says how far a place is, and `lost` how well it is reached.
+Percentiles cover only answered probes. Unanswered probes are counted separately as `lost`.
 """
 
 from collections import deque
 
-from intertie.latency.stats import MAX_RTT_US, Stats, rank
+from intertie.latency.stats import MAX_RTT_US, Stats, percentile
 
 MS = 1_000_000
 
 
 class Window:
-    """See the module's text.
+    """Keeps the most recent probes, limited by count and age.
 
     Args:
-        most: probes kept.
-        keep_ms: age at which a probe is forgotten.
+        most: Maximum number of probes.
+        keep_ms: Maximum age of a probe.
     """
 
-    def __init__(self, most: int, keep_ms: int) -> None:
-        assert most > 0, "a window of nothing"
-        self._probes: deque[tuple[int, int | None]] = deque(maxlen=most)
+    def __init__(self, max_probes: int, keep_ms: int) -> None:
+        assert max_probes > 0, "the window must hold at least one probe"
+        self._probes: deque[tuple[int, int | None]] = deque(maxlen=max_probes)
         self._keep_ns = keep_ms * MS
 
     def add(self, at_ns: int, rtt_us: int | None) -> None:
-        """Keep a probe that was answered or given up at `at_ns`; None = it was lost."""
-        assert not self._probes or at_ns >= self._probes[-1][0], "probes come in their order"
-        assert rtt_us is None or 0 <= rtt_us <= MAX_RTT_US, "a round trip that is none"
+        """Record a probe that finished at `at_ns`. `rtt_us` is None if it was lost."""
+        assert not self._probes or at_ns >= self._probes[-1][0], (
+            "probes must be added in time order"
+        )
+        assert rtt_us is None or 0 <= rtt_us <= MAX_RTT_US, "round-trip time out of range"
         self._probes.append((at_ns, rtt_us))
 
     def stats(self, now_ns: int) -> Stats | None:
-        """What is known now; None if no probe of late was answered."""
+        """Return the current statistics, or None if no recent probe was answered."""
         while self._probes and now_ns - self._probes[0][0] > self._keep_ns:
             self._probes.popleft()
         answered = [(at_ns, rtt) for at_ns, rtt in self._probes if rtt is not None]
@@ -39,8 +40,8 @@ class Window:
             return None
         ordered = sorted(rtt for _, rtt in answered)
         return Stats(
-            p50_us=rank(ordered, 50),
-            p95_us=rank(ordered, 95),
+            p50_us=percentile(ordered, 50),
+            p95_us=percentile(ordered, 95),
             samples=len(ordered),
             lost=len(self._probes) - len(ordered),
             age_ms=(now_ns - answered[-1][0]) // MS,

@@ -1,5 +1,5 @@
-"""Usage that can be checked without trusting whoever wrote it: records, the log, its verification.
+"""Verifiable usage records: their format, the transparency log, and its verification.
 
-Pure: no I/O, no clock, no threads. Leaves are opaque to the tree, note and receipt modules; only
-`records` and `verify` know what a record says. Modules are imported by name, none re-exports.
+No I/O, clock or threads. The `log` package treats leaves as opaque bytes; only `records`,
+`sequence`, `audit` and `verify` interpret them. See docs/billing.md.
 """

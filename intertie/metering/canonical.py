@@ -1,11 +1,12 @@
-"""Canonical JSON of a record: a narrow profile of RFC 8785 (JCS).
+"""Canonical JSON for records: a restricted profile of RFC 8785 (JCS).
 
-One object; ASCII snake_case keys; values are strings (NFC, no control characters), integers within
-2^53-1, booleans, flat arrays of those, or one nested object of those. No floats, no null. In this
-profile the sorted, tightly packed output of `msgspec` *is* the RFC 8785 form, because keys are
-ASCII (section 3.2.3) and no number needs ECMAScript's float rules (section 3.2.2.3).
+A document is one object with ASCII snake_case keys. Values are strings (NFC, no control
+characters), integers up to 2^53-1, booleans, flat arrays of those, or one nested object of those.
+Floats and null are not allowed. In this profile, the sorted compact output of `msgspec` equals the
+RFC 8785 form, because keys are ASCII (section 3.2.3) and no number needs float formatting (section
+3.2.2.3).
 
-Must not know what a record means; it must be fast: every verified record passes through `parse`.
+`parse` runs for every verified record, so it must be fast.
 """
 
 import re
@@ -16,7 +17,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from intertie.metering.faults import Fault, MeteringError
+from intertie.metering.errors import ErrorCode, MeteringError
 
 MAX_BYTES = 32 * 1024
 MAX_INT = 2**53 - 1
@@ -32,58 +33,62 @@ _ENCODE = msgspec.json.Encoder(order="sorted").encode
 _DECODER: msgspec.json.Decoder[Object] = msgspec.json.Decoder(Object)
 
 
-def _refuse(what: str) -> MeteringError:
-    return MeteringError(Fault.NON_CANONICAL, what)
+def _reject(detail: str) -> MeteringError:
+    return MeteringError(ErrorCode.NON_CANONICAL, detail)
 
 
 def encode(obj: Mapping[str, Any]) -> bytes:
-    """Return the canonical bytes of an object of the profile; refuse any other object.
+    """Encode an object as canonical JSON. Enums are encoded as their values.
 
-    An enumeration stands for its value.
+    Raises:
+        MeteringError: non_canonical, if the object is outside the profile.
     """
     try:
         data = _ENCODE(obj)
-    except (TypeError, ValueError, RecursionError) as fault:
-        raise _refuse(f"no JSON: {fault}") from None
-    if _read(data) != obj:
-        raise _refuse("a value is of a type that JSON does not have")
+    except (TypeError, ValueError, RecursionError) as exc:
+        raise _reject(f"cannot be encoded as JSON: {exc}") from None
+    if _decode(data) != obj:
+        raise _reject("a value has a type that JSON does not support")
     return data
 
 
-def written(obj: Object) -> bytes:
-    """As `encode`, for an object whose parts were all looked at already."""
+def encode_unchecked(obj: Object) -> bytes:
+    """Like `encode`, but check only the size. The caller must have validated the values."""
     data = _ENCODE(obj)
     if len(data) > MAX_BYTES:
-        raise _refuse(f"more than {MAX_BYTES} bytes")
+        raise _reject(f"more than {MAX_BYTES} bytes")
     return data
 
 
 def parse(data: bytes) -> Object:
-    """Return the object that these canonical bytes say; refuse every other spelling of it.
+    """Parse canonical JSON, rejecting any other encoding of the same object.
 
-    Duplicate keys, spaces, other orders, other escapes, `-0` and leading zeros are all caught by
-    the same test: encoding the result must give back the bytes received.
+    Re-encoding the result must reproduce the input. This one check catches duplicate keys, spaces,
+    key order, alternative escapes, `-0` and leading zeros.
+
+    Raises:
+        MeteringError: non_canonical.
     """
-    obj = _read(data)
+    obj = _decode(data)
     if _ENCODE(obj) != data:
-        raise _refuse("bytes are not the canonical form of what they say")
+        raise _reject("the JSON is not in canonical form")
     return obj
 
 
-def _read(data: bytes) -> Object:
-    """The object, if its types, keys and texts are of the profile."""
+def _decode(data: bytes) -> Object:
+    """Decode JSON and check its types, keys and strings against the profile."""
     if len(data) > MAX_BYTES:
-        raise _refuse(f"{len(data)} bytes: at most {MAX_BYTES} are allowed")
+        raise _reject(f"{len(data)} bytes: at most {MAX_BYTES} are allowed")
     try:
         obj = _DECODER.decode(data)
-    except (msgspec.MsgspecError, ValueError, RecursionError) as fault:
-        raise _refuse(f"not of the profile: {fault}") from None
+    except (msgspec.MsgspecError, ValueError, RecursionError) as exc:
+        raise _reject(f"not allowed in canonical JSON: {exc}") from None
     _check_keys(tuple(obj))
     if data.count(b"{") > 1:
         for value in obj.values():
             if type(value) is dict:
                 _check_keys(tuple(value))
-    # Without an escape, a control character could only be DEL: JSON has no other as it is.
+    # DEL is the only control character that JSON allows without an escape.
     if not data.isascii() or b"\\" in data or b"\x7f" in data:
         _check_strings(_strings(obj))
     return obj
@@ -91,10 +96,10 @@ def _read(data: bytes) -> Object:
 
 @lru_cache(maxsize=1024)
 def _check_keys(keys: tuple[object, ...]) -> None:
-    """Check the key set once per shape; logs repeat a handful of shapes."""
+    """Cached because logs use only a few distinct key sets."""
     for key in keys:
         if type(key) is not str or not _KEY.fullmatch(key):
-            raise _refuse(f"key {key!r}: only ASCII snake_case is allowed")
+            raise _reject(f"key {key!r}: only ASCII snake_case is allowed")
 
 
 def _strings(obj: Mapping[str, Any]) -> Iterable[str]:
@@ -112,6 +117,6 @@ def _check_strings(strings: Iterable[str]) -> None:
         if text.isascii() and text.isprintable():
             continue
         if any(unicodedata.category(char) in ("Cc", "Cs") for char in text):
-            raise _refuse(f"string {text[:40]!r}: control characters are not allowed")
+            raise _reject(f"string {text[:40]!r}: control characters are not allowed")
         if not unicodedata.is_normalized("NFC", text):
-            raise _refuse(f"string {text[:40]!r}: not in Unicode NFC")
+            raise _reject(f"string {text[:40]!r}: not in Unicode NFC")

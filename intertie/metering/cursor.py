@@ -1,4 +1,4 @@
-"""Where a reader of a log stands: all that it must keep between two pulls."""
+"""The position that a log reader stores between pulls."""
 
 import json
 from dataclasses import dataclass
@@ -12,7 +12,7 @@ from intertie.metering.log.note import Note
 
 @dataclass(frozen=True, slots=True)
 class Cursor:
-    """Origin, size and compact range of what was verified, and the checkpoint that covered it."""
+    """The verified prefix of a log as a compact range, and the signed checkpoint that covers it."""
 
     origin: str
     range: CompactRange
@@ -20,17 +20,17 @@ class Cursor:
 
     @classmethod
     def start(cls, origin: str) -> Self:
-        """The cursor of a reader that has read nothing."""
+        """Return a cursor at the start of a log."""
         return cls(origin, CompactRange())
 
     @property
     def size(self) -> int:
-        """How many leaves were read, and the seq of the next one."""
+        """Number of leaves read, which is also the seq of the next leaf."""
         return self.range.size
 
     def to_json(self) -> str:
-        """Write the cursor."""
-        assert self.signed or self.size == 0, "what was read is covered by a checkpoint"
+        """Serialize the cursor."""
+        assert self.signed or self.size == 0, "a non-empty cursor needs a checkpoint"
         state = {
             "origin": self.origin,
             "size": self.size,
@@ -41,23 +41,23 @@ class Cursor:
 
     @classmethod
     def from_json(cls, text: str) -> Self:
-        """Read a cursor; it must agree with the checkpoint that it holds."""
+        """Parse a cursor. Raises INVALID_FIELD if it is malformed or contradicts its checkpoint."""
         try:
             state: Any = json.loads(text)
             hashes = tuple(bytes.fromhex(digest) for digest in state["hashes"])
             size, origin, signed = state["size"], state["origin"], state["checkpoint"].encode()
             if type(size) is not int or type(origin) is not str:
-                raise TypeError("size must be a number and origin a text")
+                raise TypeError("size must be a number and origin a string")
             cursor = cls(origin, CompactRange(size, hashes), signed)
             head = Checkpoint.parse(Note.parse(signed).text) if signed else None
-        except (ValueError, KeyError, TypeError, AttributeError, IntertieError) as fault:
-            raise invalid("cursor", f"not a cursor: {fault}") from None
+        except (ValueError, KeyError, TypeError, AttributeError, IntertieError) as exc:
+            raise invalid("cursor", f"not a cursor: {exc}") from None
         if (head is None and size != 0) or (
             head is not None and head != Checkpoint(origin, size, cursor.range.root())
         ):
             raise invalid(
                 "cursor",
-                "its hashes do not give the root of its checkpoint",
+                "its hashes do not match the root of its checkpoint",
                 remedy="Restore the cursor, or verify the log from its start.",
             )
         return cursor

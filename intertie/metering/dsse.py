@@ -1,8 +1,8 @@
 """DSSE envelopes (Dead Simple Signing Envelope, v1) with Ed25519.
 
-Statements outside the log - grants, orders, price lists, completions - are signed this way: the
-signature covers the payload's bytes and its type, so no statement passes for one of another kind.
-Must not read the payload.
+The federation uses them for signed documents outside the log, such as grants, observations and
+price lists. The signature covers both the payload and its type, so a document cannot be passed off
+as another kind. The payload is opaque to this module.
 """
 
 import json
@@ -23,33 +23,33 @@ MAX_SIGNATURES = 16
 
 @dataclass(frozen=True, slots=True)
 class StatementKey:
-    """A public key that statements are verified with."""
+    """An Ed25519 public key for verifying envelopes."""
 
     public: bytes
 
     @property
     def id(self) -> str:
-        """SHA-256 of the key, in hex: a hint in the envelope, and what people compare."""
+        """SHA-256 of the key in hex. Serves as the envelope's key ID and as a fingerprint."""
         return sha256(self.public).hexdigest()
 
 
 @dataclass(frozen=True, slots=True)
 class StatementSigner:
-    """A private key that statements are signed with. Its secret never shows in a repr."""
+    """An Ed25519 private key for signing envelopes. `repr` omits the secret."""
 
     key: StatementKey
     _private: Ed25519PrivateKey = field(repr=False)
 
     @classmethod
     def from_seed(cls, seed: bytes) -> Self:
-        """Make a signer from the 32 secret bytes of an Ed25519 key (RFC 8032)."""
+        """Create a signer from a 32-byte Ed25519 seed (RFC 8032)."""
         assert len(seed) == 32, f"a seed has 32 bytes, got {len(seed)}"
         private = Ed25519PrivateKey.from_private_bytes(seed)
         return cls(StatementKey(private.public_key().public_bytes_raw()), private)
 
     def sign(self, payload_type: str, payload: bytes) -> bytes:
-        """Return the envelope of a payload."""
-        assert payload_type, "a statement has a type"
+        """Sign a payload and return the envelope as JSON."""
+        assert payload_type, "payload_type must not be empty"
         signed = self._private.sign(pae(payload_type, payload))
         envelope = {
             "payload": strict.base64_text(payload),
@@ -60,30 +60,31 @@ class StatementSigner:
 
 
 def pae(payload_type: str, payload: bytes) -> bytes:
-    """The pre-authentication encoding: what is signed."""
+    """Return the pre-authentication encoding, which is the message that gets signed."""
     kind = payload_type.encode()
     return b"DSSEv1 %d %b %d %b" % (len(kind), kind, len(payload), payload)
 
 
 def open_envelope(envelope: bytes, payload_type: str, keys: Iterable[StatementKey]) -> bytes:
-    """Return the payload of an envelope that one of these keys signed as this type.
+    """Verify an envelope and return its payload.
 
     Raises:
-        PeerError: GRANT_INVALID; malformed, of another type, or not signed by a known key.
+        PeerError: GRANT_INVALID if the envelope is malformed, has another payload type, or is not
+            signed by one of `keys`.
     """
     payload, kind, signatures = _parse(envelope)
     if kind != payload_type:
-        raise _bad(f"envelope: expected a {payload_type}, got {kind[:80]!r}")
+        raise _invalid(f"envelope: expected a {payload_type}, got {kind[:80]!r}")
     known = {key.id: key for key in keys}
     message = pae(kind, payload)
     for key_id, signed in signatures:
         key = known.get(key_id)
-        if key is not None and _holds(key, signed, message):
+        if key is not None and _verify_signature(key, signed, message):
             return payload
-    raise _bad(f"envelope: no valid signature by any of {len(known)} known keys")
+    raise _invalid(f"envelope: no valid signature by any of {len(known)} known keys")
 
 
-def _holds(key: StatementKey, signed: bytes, message: bytes) -> bool:
+def _verify_signature(key: StatementKey, signed: bytes, message: bytes) -> bool:
     try:
         Ed25519PublicKey.from_public_bytes(key.public).verify(signed, message)
     except InvalidSignature:
@@ -93,16 +94,16 @@ def _holds(key: StatementKey, signed: bytes, message: bytes) -> bool:
 
 def _parse(envelope: bytes) -> tuple[bytes, str, list[tuple[str, bytes]]]:
     if len(envelope) > MAX_BYTES:
-        raise _bad(f"envelope: {len(envelope)} bytes, at most {MAX_BYTES} are allowed")
+        raise _invalid(f"envelope: {len(envelope)} bytes, at most {MAX_BYTES} are allowed")
     try:
         obj: Any = json.loads(envelope)
         signatures = obj["signatures"][:MAX_SIGNATURES]
         payload = strict.base64_bytes(obj["payload"], "envelope payload")
-        found = [(str(s["keyid"]), strict.base64_bytes(s["sig"], "envelope")) for s in signatures]
-        return payload, str(obj["payloadType"]), found
+        decoded = [(str(s["keyid"]), strict.base64_bytes(s["sig"], "envelope")) for s in signatures]
+        return payload, str(obj["payloadType"]), decoded
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError, IntertieError):
-        raise _bad("envelope: no DSSE envelope") from None
+        raise _invalid("envelope: not a valid DSSE envelope") from None
 
 
-def _bad(what: str) -> PeerError:
-    return PeerError(Reason.GRANT_INVALID, what)
+def _invalid(detail: str) -> PeerError:
+    return PeerError(Reason.GRANT_INVALID, detail)

@@ -1,8 +1,8 @@
-"""Grants: which resources a region may bill for one epoch of a task; `observation` says how long.
+"""Grants: the resources that a region may bill for one epoch of a task.
 
-The federation signs once per assign tick, over the Merkle root of all grants of the tick; each
-assignment carries its grant, its place in that tree and the envelope. A usage record cites the
-SHA-256 of the grant's bytes. Must not judge usage (`audit`) nor know a price.
+The federation signs grants in batches, with one signature over the Merkle root of the batch. Each
+assignment carries its grant, the inclusion proof and the envelope. Usage records cite the SHA-256
+of the grant. `intertie.metering.observation` limits the billable time.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -22,7 +22,7 @@ TYPE = "intertie.grant/v2"
 PAYLOAD_TYPE = "application/vnd.intertie.grants+json"
 ROOT_TYPE = "intertie.grants/v1"
 
-_TEXTS = (
+_STRING_FIELDS = (
     "task",
     "epoch",
     "region",
@@ -32,7 +32,7 @@ _TEXTS = (
     "price_version",
     "policy_sha256",
 )
-_TYPES: Mapping[str, type] = dict.fromkeys(_TEXTS, str) | {
+_TYPES: Mapping[str, type] = dict.fromkeys(_STRING_FIELDS, str) | {
     "not_after_ms": int,
     "assigned_ms": int,
     "budget_ms": int,
@@ -41,23 +41,23 @@ _TYPES: Mapping[str, type] = dict.fromkeys(_TEXTS, str) | {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Grant:
-    """What the federation lets a region bill.
+    """The federation's authorization for a region to bill a run.
 
-    Args:
-        task: task id.
+    Attributes:
+        task: Task ID.
         epoch: `<generation>-<n>`, the federation's part of the run's token.
-        region: who may bill.
-        project: the tenant.
-        payer: who is billed.
-        spec_sha256: digest of the canonical bytes of the spec that is to run, and of no other.
-        resources: what all ranks hold together, by meter, in base units per second. Other meters
-            may not be billed.
-        price_version: the price list that the bill uses.
-        policy_sha256: the residency policy under which the region was chosen.
-        assigned_ms: UTC time of the assignment.
+        region: The region that may bill.
+        project: The task's project.
+        payer: The account that is billed.
+        spec_sha256: Digest of the canonical spec. The grant is valid only for that spec.
+        resources: Resources of all ranks together, by meter, in base units per second. Other meters
+            must not be billed.
+        price_version: Version of the price list to use.
+        policy_sha256: Digest of the residency policy under which the region was chosen.
         not_after_ms: UTC time after which a region must not accept the assignment.
-        budget_ms: run time after which the run must have stopped, unless the grant is renewed;
-            0 if no budget limits it.
+        assigned_ms: UTC time of the assignment.
+        budget_ms: Run time after which the run must have stopped unless the grant is renewed. 0
+            means no limit.
     """
 
     task: str
@@ -74,7 +74,7 @@ class Grant:
     budget_ms: int = 0
 
     def encode(self) -> bytes:
-        """The canonical bytes, whose SHA-256 records cite."""
+        """Encode the grant as canonical JSON."""
         meters = sorted(self.resources)
         return canonical.encode(
             {
@@ -97,13 +97,13 @@ class Grant:
 
     @property
     def sha256(self) -> str:
-        """What records cite."""
+        """The digest that usage records cite."""
         return grant_sha256(self.encode())
 
 
 @dataclass(frozen=True, slots=True)
 class SignedGrant:
-    """A grant as it travels: its bytes, and their proof under one signature."""
+    """An encoded grant with its inclusion proof and the envelope that signs its batch."""
 
     grant: bytes
     index: int
@@ -111,14 +111,14 @@ class SignedGrant:
     envelope: bytes
 
 
-def resources_of(shape: ResourceRequest) -> dict[str, int]:
-    """Return what all ranks of a run hold, by billable meter, in base units per second."""
+def resources_of(request: ResourceRequest) -> dict[str, int]:
+    """Return the resources of all ranks together, by billable meter, in base units per second."""
     per_node = {
-        "cpu.held_core_ms": shape.cpu,
-        "mem.held_mib_ms": 1000 * -(-shape.memory // (1 << 20)),
-        "accelerator.held_device_ms": 1000 * shape.devices,
+        "cpu.held_core_ms": request.cpu,
+        "mem.held_mib_ms": 1000 * -(-request.memory // (1 << 20)),
+        "accelerator.held_device_ms": 1000 * request.devices,
     }
-    return {meter: amount * shape.nodes for meter, amount in per_node.items() if amount}
+    return {meter: amount * request.nodes for meter, amount in per_node.items() if amount}
 
 
 def grant_sha256(grant: bytes) -> str:
@@ -127,13 +127,13 @@ def grant_sha256(grant: bytes) -> str:
 
 
 def sign_grants(grants: Sequence[bytes], signer: StatementSigner) -> list[SignedGrant]:
-    """Sign all grants of one tick with one signature."""
+    """Sign a batch of encoded grants with a single signature."""
     if not grants:
         return []
     root, paths = inclusion_proofs([leaf_hash(grant) for grant in grants])
     statement = {"type": ROOT_TYPE, "root": root.hex(), "size": len(grants)}
     envelope = signer.sign(PAYLOAD_TYPE, canonical.encode(statement))
-    assert len(root) == 32, "a root is a SHA-256"
+    assert len(root) == 32, "a root must have 32 bytes"
     return [
         SignedGrant(grant, index, tuple(path), envelope)
         for index, (grant, path) in enumerate(zip(grants, paths, strict=True))
@@ -141,7 +141,7 @@ def sign_grants(grants: Sequence[bytes], signer: StatementSigner) -> list[Signed
 
 
 def verify_grant(signed: SignedGrant, keys: Iterable[StatementKey]) -> Grant:
-    """Return the grant if the federation signed it.
+    """Verify the federation's signature and return the parsed grant.
 
     Raises:
         PeerError: GRANT_INVALID.
@@ -149,26 +149,26 @@ def verify_grant(signed: SignedGrant, keys: Iterable[StatementKey]) -> Grant:
     root, size = _open_root(signed.envelope, tuple(keys))
     try:
         verify_inclusion(leaf_hash(signed.grant), signed.index, size, root, signed.proof)
-    except IntertieError as fault:
-        raise _bad(fault.message) from None
+    except IntertieError as exc:
+        raise _invalid(exc.message) from None
     return parse_grant(signed.grant)
 
 
 def parse_grant(data: bytes) -> Grant:
-    """Read a grant's bytes; who signed them is another question."""
+    """Parse a grant without verifying its signature. Raises GRANT_INVALID if it is malformed."""
     try:
         fields: dict[str, Any] = dict(canonical.parse(data))
         if fields.pop("type") != TYPE:
-            raise _bad(f"grant: expected type {TYPE}")
+            raise _invalid(f"grant: expected type {TYPE}")
         fields["resources"] = _by_meter(fields.pop("meters"), fields["resources"])
         for name, kind in _TYPES.items():
             if type(fields[name]) is not kind:
-                raise _bad(f"grant: {name}: expected {kind.__name__}, got {fields[name]!r}")
+                raise _invalid(f"grant: {name}: expected {kind.__name__}, got {fields[name]!r}")
         grant = Grant(**fields)
         if grant.encode() != data:
-            raise _bad("grant: meters are not sorted")
-    except (IntertieError, KeyError, TypeError, ValueError) as fault:
-        raise _bad(f"grant: {fault}") from None
+            raise _invalid("grant: meters are not sorted")
+    except (IntertieError, KeyError, TypeError, ValueError) as exc:
+        raise _invalid(f"grant: {exc}") from None
     return grant
 
 
@@ -176,7 +176,7 @@ def _by_meter(meters: Any, amounts: Any) -> dict[str, int]:  # noqa: ANN401 - ch
     pairs = dict(zip(meters, amounts, strict=True))
     for meter, amount in pairs.items():
         if meter not in METERS or not METERS[meter].billable:
-            raise ValueError(f"{meter!r} is no billable meter")
+            raise ValueError(f"{meter!r} is not a billable meter")
         if type(amount) is not int or amount < 0:
             raise ValueError(f"{meter}: expected a count, got {amount!r}")
     return pairs
@@ -184,16 +184,16 @@ def _by_meter(meters: Any, amounts: Any) -> dict[str, int]:  # noqa: ANN401 - ch
 
 @lru_cache(maxsize=64)
 def _open_root(envelope: bytes, keys: tuple[StatementKey, ...]) -> tuple[bytes, int]:
-    """Verify the signature of a tick once, though each of its grants comes with it."""
+    """Verify a batch envelope. Cached because every grant of the batch carries it."""
     statement = canonical.parse(open_envelope(envelope, PAYLOAD_TYPE, keys))
     root, size = statement.get("root"), statement.get("size")
     if statement.get("type") != ROOT_TYPE or type(root) is not str or type(size) is not int:
-        raise _bad(f"envelope: expected a statement of type {ROOT_TYPE}")
+        raise _invalid(f"envelope: expected a statement of type {ROOT_TYPE}")
     try:
         return bytes.fromhex(root), size
     except ValueError:
-        raise _bad("envelope: the root is not hex") from None
+        raise _invalid("envelope: the root is not hex") from None
 
 
-def _bad(what: str) -> PeerError:
-    return PeerError(Reason.GRANT_INVALID, what)
+def _invalid(detail: str) -> PeerError:
+    return PeerError(Reason.GRANT_INVALID, detail)

@@ -28,13 +28,13 @@ def timeout_limit_ms(timeout_ms: int, placements: int) -> int:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Observation:
-    """How long the federation saw a run exist.
+    """How long the federation observed a run.
 
-    Args:
-        grant: the run's grant, with its resources and its time of assignment.
+    Attributes:
+        grant: The run's grant.
         until_ms: UTC time at which the federation learned of the end, or made this observation.
-        ended: whether the run has ended. If not, a later observation replaces this one.
-        billable_ms: the longest time for which the resources may be billed.
+        ended: Whether the run has ended. If not, a later observation replaces this one.
+        billable_ms: The longest time for which the resources may be billed.
     """
 
     grant: Grant

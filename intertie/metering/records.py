@@ -1,9 +1,8 @@
-"""Records of `intertie.usage/v1`: built as pending bodies, sealed into leaves, read back.
+"""Builds, seals and parses `intertie.usage/v1` records (docs/billing.md).
 
-A *pending body* is all that a region knows when a run changes state; it is committed with that
-change. The sequencer seals it: seq, recorded_ms and salt are added and the bytes become a leaf.
-Builders check what they build, so that no malformed body is ever committed. No clock and no
-randomness here: instants and salts are arguments.
+When a run changes state, the region commits a *pending body* together with that change. The
+sequencer later seals the body by adding seq, recorded_ms and salt, which makes it a leaf. The
+builders validate their result and raise MeteringError, so a malformed body is never committed.
 """
 
 from collections.abc import Mapping
@@ -19,12 +18,12 @@ from intertie.model.states import FailureClass, Outcome
 Body = dict[str, Any]
 """A pending body: a canonical object without the fields of `schema.SEALED`."""
 
-_SEAL_OF_A_PENDING = {"seq": 0, "recorded_ms": 0, "salt": "0" * 32}
+_PLACEHOLDER_SEAL = {"seq": 0, "recorded_ms": 0, "salt": "0" * 32}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunKey:
-    """Who and where: what every record of one rank of a run carries."""
+    """The identifying fields that all records of one rank of a run share."""
 
     region: str
     project: str
@@ -38,7 +37,7 @@ class RunKey:
 
     @property
     def native(self) -> bool:
-        """The owner's own work: payer is the region, no grant, never priced."""
+        """Whether this is a native run. Its payer is the region, and it has no grant or price."""
         return self.payer == self.region
 
 
@@ -63,7 +62,7 @@ def usage(
     isolation: str = "",
     class_: str = "",
 ) -> Body:
-    """A quantity of one meter over one interval."""
+    """Build a usage record: the quantity of one meter in one interval."""
     rid = usage_rid(key.task, key.run, key.rank, interval, meter)
     extra = {
         "evidence_sha256": evidence_sha256,
@@ -71,11 +70,11 @@ def usage(
         "isolation": isolation,
         "class": class_,
     }
-    return _checked(
-        _head("usage", key, rid)
+    return _validated(
+        _run_fields("usage", key, rid)
         | _span(span)
         | {"meter": meter, "quantity": quantity}
-        | _present(extra)
+        | _non_empty(extra)
     )
 
 
@@ -91,9 +90,9 @@ def run_end(
     checkpoint: str = "",
     evidence_sha256: str = "",
 ) -> Body:
-    """How a rank of a run ended. `complete`: all its usage up to the end has been committed."""
+    """Build the end record of a rank. `complete` means that all its usage was committed."""
     rid = run_rid(key.task, key.run, key.rank, "run_end")
-    facts = {
+    fields = {
         "outcome": outcome.value,
         "useful_ms": time.useful_ms,
         "reclaimed_ms": time.reclaimed_ms,
@@ -106,7 +105,7 @@ def run_end(
         "checkpoint": checkpoint,
         "evidence_sha256": evidence_sha256,
     }
-    return _checked(_head("run_end", key, rid) | _span(span) | facts | _present(extra))
+    return _validated(_run_fields("run_end", key, rid) | _span(span) | fields | _non_empty(extra))
 
 
 def placement(
@@ -118,28 +117,28 @@ def placement(
     verdict: str,
     relay: str = "",
 ) -> Body:
-    """Where a rank was placed, under which policy, with which verdict.
+    """Build a placement record: where a rank ran, and the residency policy's decision.
 
     `relay` lists the jurisdictions outside the task's residency that its payload passed through.
     """
     rid = run_rid(key.task, key.run, key.rank, "placement")
-    facts = {
+    fields = {
         "start_ms": start_ms,
         "jurisdiction": jurisdiction,
         "policy_sha256": policy_sha256,
         "verdict": verdict,
     }
-    return _checked(_head("placement", key, rid) | facts | _present({"relay": relay}))
+    return _validated(_run_fields("placement", key, rid) | fields | _non_empty({"relay": relay}))
 
 
 def adjustment(original: bytes, *, n: int, quantity: int, reason: str) -> Body:
-    """Correct a usage leaf by a signed quantity; `n` counts the corrections of that leaf."""
+    """Build correction number `n` of a usage leaf. `quantity` is the change and may be negative."""
     assert n > 0, "corrections are numbered from 1"
     return _correction(original, "adjustment", f"adj/{n}", quantity, reason)
 
 
 def void(original: bytes, *, n: int, reason: str) -> Body:
-    """Take a usage leaf back as a whole."""
+    """Build correction number `n` of a usage leaf, cancelling its whole quantity."""
     assert n > 0, "corrections are numbered from 1"
     quantity = canonical.parse(original)["quantity"]
     assert type(quantity) is int, "the quantity of a usage record is an integer"
@@ -147,44 +146,44 @@ def void(original: bytes, *, n: int, reason: str) -> Body:
 
 
 def heartbeat(region: str, n: int) -> Body:
-    """Say that the log lives though nothing is metered."""
+    """Build a heartbeat record, which shows that an idle log is still active."""
     assert n > 0, "heartbeats are numbered from 1"
-    return _checked(_plain("heartbeat", region, f"heartbeat/{n}"))
+    return _validated(_base_fields("heartbeat", region, f"heartbeat/{n}"))
 
 
 def key_rotation(region: str, n: int, *, old_vkey: str, new_vkey: str) -> Body:
-    """Announce the next log key under the old one."""
+    """Build a record that announces the next log key while the old key still signs."""
     assert n > 0, "rotations are numbered from 1"
     assert old_vkey != new_vkey, "a rotation changes the key"
     keys = {"old_vkey": old_vkey, "new_vkey": new_vkey}
-    return _checked(_plain("key_rotation", region, f"key_rotation/{n}") | keys)
+    return _validated(_base_fields("key_rotation", region, f"key_rotation/{n}") | keys)
 
 
 def period_close(
     region: str, *, payer: str, month: str, sums: Mapping[str, int], record_count: int
 ) -> Body:
-    """Close a payer's month (`YYYY-MM`): what comes later for it is late."""
+    """Build a record that closes a payer's month (`YYYY-MM`). Later usage for it counts as late."""
     assert record_count >= 0, f"{record_count} records"
     meters = sorted(sums)
-    facts = {
+    fields = {
         "payer": payer,
         "month": month,
         "meters": meters,
-        "sums": [str(sums[meter]) for meter in meters],  # may pass 2^53
+        "sums": [str(sums[meter]) for meter in meters],  # strings, since sums may exceed 2^53
         "record_count": record_count,
     }
-    return _checked(_plain("period_close", region, f"{payer}/{month}") | facts)
+    return _validated(_base_fields("period_close", region, f"{payer}/{month}") | fields)
 
 
 def pending_bytes(body: Body) -> bytes:
-    """The bytes of a pending body, as they are committed with a run's transition."""
+    """Encode a pending body for storage."""
     return canonical.encode(body)
 
 
 def body_digest(body: Mapping[str, Any]) -> str:
-    """SHA-256 of what a record says, by which a replay is told from a conflict.
+    """Return the SHA-256 of a record's content, used to distinguish a replay from a conflict.
 
-    Leaves out what sequencing adds, so that a pending body and the leaf made of it agree.
+    Fields added by sequencing are excluded, so a pending body and its leaf have the same digest.
     """
     return sha256(canonical.encode(unsealed(body))).hexdigest()
 
@@ -196,21 +195,23 @@ def unsealed(record: Mapping[str, Any]) -> Body:
 
 
 def check_pending(body: Mapping[str, Any]) -> None:
-    """Refuse a body that could not be sealed into a record of the schema."""
-    schema.check({**body, **_SEAL_OF_A_PENDING})
+    """Raise MeteringError unless the body would be a valid record once sealed."""
+    schema.check({**body, **_PLACEHOLDER_SEAL})
 
 
 def seal(body: Body, *, seq: int, recorded_ms: int, salt: str) -> bytes:
-    """Return the leaf: a parsed body with what sequencing adds. `salt`: 16 random bytes in hex."""
-    assert body.keys().isdisjoint(schema.SEALED), "a body is sealed once"
+    """Add the sequencing fields to a body and return the leaf. `salt` is 16 random bytes in hex."""
+    assert body.keys().isdisjoint(schema.SEALED), "the body is already sealed"
     assert len(salt) == 32, "a salt is 16 bytes in hex"
-    assert min(seq, recorded_ms) >= 0, "a leaf has a place and an instant"
-    assert max(seq, recorded_ms) <= canonical.MAX_INT, "a place and an instant are exact"
-    return canonical.written({**body, "seq": seq, "recorded_ms": recorded_ms, "salt": salt})
+    assert min(seq, recorded_ms) >= 0, "seq and recorded_ms must not be negative"
+    assert max(seq, recorded_ms) <= canonical.MAX_INT, "seq and recorded_ms must be below 2^53"
+    return canonical.encode_unchecked(
+        {**body, "seq": seq, "recorded_ms": recorded_ms, "salt": salt}
+    )
 
 
 def parse_record(leaf: bytes) -> canonical.Object:
-    """Read a leaf as a record; refuse what is not canonical or not of the schema."""
+    """Parse a leaf. Raises MeteringError if it is not canonical or violates the schema."""
     record = canonical.parse(leaf)
     schema.check(record)
     return record
@@ -227,15 +228,15 @@ def _correction(original: bytes, kind: str, suffix: str, quantity: int, reason: 
         "adjusts": {"seq": target["seq"], "leaf_hash": leaf},
         "reason": reason,
     }
-    return _checked(body)
+    return _validated(body)
 
 
-def _plain(kind: str, region: str, rid: str) -> Body:
+def _base_fields(kind: str, region: str, rid: str) -> Body:
     return {"type": schema.TYPE, "kind": kind, "region": region, "rid": rid}
 
 
-def _head(kind: str, key: RunKey, rid: str) -> Body:
-    who = {
+def _run_fields(kind: str, key: RunKey, rid: str) -> Body:
+    identity = {
         "project": key.project,
         "payer": key.payer,
         "principal": key.principal,
@@ -244,17 +245,21 @@ def _head(kind: str, key: RunKey, rid: str) -> Body:
         "rank": key.rank,
         "node": key.node,
     }
-    return _plain(kind, key.region, rid) | who | _present({"grant_sha256": key.grant_sha256})
+    return (
+        _base_fields(kind, key.region, rid)
+        | identity
+        | _non_empty({"grant_sha256": key.grant_sha256})
+    )
 
 
 def _span(span: Span) -> Body:
     return {"start_ms": span.start_ms, "end_ms": span.end_ms, "boot_ms": span.boot_ms}
 
 
-def _present(fields: Mapping[str, str]) -> Body:
+def _non_empty(fields: Mapping[str, str]) -> Body:
     return {name: value for name, value in fields.items() if value}
 
 
-def _checked(body: Body) -> Body:
+def _validated(body: Body) -> Body:
     check_pending(body)
     return body

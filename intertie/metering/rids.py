@@ -1,4 +1,4 @@
-"""Record ids: the natural key of a record, by which a replay is told from a new fact.
+"""Record IDs (rids): the natural keys that make appending a record idempotent.
 
     usage                 <task>/<epoch>.<sub>/<rank>/<interval>/<meter>
     run_end, placement    <task>/<epoch>.<sub>/<rank>/<kind>
@@ -7,13 +7,13 @@
     heartbeat             heartbeat/<n>          key_rotation   key_rotation/<n>
     period_close          <payer>/<YYYY-MM>
 
-`<epoch>` is `<generation>-<n>`. Ids are text and compared as text: each number has one spelling.
+`<epoch>` is `<generation>-<n>`. IDs are compared as strings, so numbers have no leading zeros.
 """
 
 import re
 from dataclasses import dataclass
 
-from intertie.metering.faults import Fault, MeteringError
+from intertie.metering.errors import ErrorCode, MeteringError
 
 MAX_RID = 512
 
@@ -22,7 +22,7 @@ _ID = r"[A-Za-z0-9][A-Za-z0-9._:@-]{0,127}"
 _TOKEN = rf"{_N}-{_N}\.{_N}"
 
 ID = re.compile(_ID)
-"""Projects, payers, tasks and regions inside records: no slash, because rids are cut at slashes."""
+"""Syntax of project, payer, task and region IDs in records. A slash would make rids ambiguous."""
 TOKEN = re.compile(_TOKEN)
 MONTH = re.compile(r"[0-9]{4}-(?:0[1-9]|1[0-2])")
 
@@ -42,7 +42,7 @@ _FORMS = (
 
 @dataclass(frozen=True, slots=True)
 class Rid:
-    """A record id taken apart; fields that its kind does not have are empty or -1."""
+    """A parsed record ID. Fields that do not apply to its kind are empty or -1."""
 
     kind: str
     task: str = ""
@@ -57,23 +57,24 @@ class Rid:
 
 
 def usage_rid(task: str, run: str, rank: int, interval: int, meter: str) -> str:
-    """Id of one meter over one interval of one rank of a run."""
-    assert rank >= 0, f"no rank is {rank}"
-    assert interval >= 0, f"no interval is {interval}"
+    """Return the ID of a usage record."""
+    assert rank >= 0, f"negative rank {rank}"
+    assert interval >= 0, f"negative interval {interval}"
     return f"{task}/{run}/{rank}/{interval}/{meter}"
 
 
 def run_rid(task: str, run: str, rank: int, kind: str) -> str:
-    """Id of a run_end or placement."""
-    assert kind in ("run_end", "placement"), f"{kind} is not of a run as a whole"
-    assert rank >= 0, f"no rank is {rank}"
+    """Return the ID of a run_end or placement record."""
+    assert kind in ("run_end", "placement"), f"unexpected kind {kind}"
+    assert rank >= 0, f"negative rank {rank}"
     return f"{task}/{run}/{rank}/{kind}"
 
 
-def stands_once(rid: str) -> str:
-    """The name under which a log holds a record once: its rid, but a run has one end.
+def unique_key(rid: str) -> str:
+    """Return the key that must be unique within a log.
 
-    Whatever placement it ended in: `<task>/<epoch>/<rank>/run_end`.
+    This is the rid, except for a run_end: a run ends only once, so its key omits the sub-epoch
+    (`<task>/<epoch>/<rank>/run_end`).
     """
     if not rid.endswith("/run_end"):
         return rid
@@ -83,13 +84,13 @@ def stands_once(rid: str) -> str:
 
 
 def parse_rid(text: str) -> Rid:
-    """Take a record id apart; refuse text that is none."""
+    """Parse a record ID. Raises MeteringError if it is malformed."""
     if len(text) <= MAX_RID:
         for kind, form in _FORMS:
             match = form.fullmatch(text)
             if match is not None:
                 return _rid(kind, match.groupdict())
-    raise MeteringError(Fault.NON_CANONICAL, f"rid: {text[:120]!r} has no known form")
+    raise MeteringError(ErrorCode.NON_CANONICAL, f"rid: {text[:120]!r} is not a valid record ID")
 
 
 def _rid(kind: str, parts: dict[str, str]) -> Rid:

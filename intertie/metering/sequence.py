@@ -1,8 +1,8 @@
-"""The sequencer's decision: pending bodies in, leaves and tiles out, as values.
+"""Sequencer logic: turns pending bodies into leaves and tiles, without I/O.
 
-The shell reads pending usage, looks up which rids are in the log already, calls `sequence`, commits
-everything in the returned `Batch` in one transaction, reads the leaves back and only then asks
-`sign_durable` for a checkpoint. One writer per origin. Must not read a clock, a store or salts.
+The caller reads the pending bodies, looks up which rids are already in the log, and calls
+`sequence`. It commits the returned `Batch` in one transaction, reads the leaves back, and only then
+calls `sign_durable`. Each log must have a single writer.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -10,21 +10,21 @@ from hashlib import sha256
 
 from intertie.errors import InfrastructureError, Reason
 from intertie.metering import canonical, records, schema
-from intertie.metering.faults import Fault, MeteringError
+from intertie.metering.errors import ErrorCode, MeteringError
 from intertie.metering.log import checkpoint
 from intertie.metering.log.checkpoint import Checkpoint
 from intertie.metering.log.merkle import CompactRange, leaf_hash
 from intertie.metering.log.note import Signer
 from intertie.metering.log.tiles import TileWrite, TreeEdge, tiles_after_append
-from intertie.metering.rids import parse_rid, stands_once
+from intertie.metering.rids import parse_rid, unique_key
 from intertie.values import Value, changed
 
 Spans = Mapping[str, tuple[int, int]]
-"""`<task>/<run>/<rank>` -> first and last seq of its usage."""
+"""Maps `<task>/<run>/<rank>` to the first and last seq of its usage records."""
 
 
 class LogState(Value, frozen=True, kw_only=True):
-    """All that the one writer of a log must remember between batches."""
+    """State that the writer of a log keeps between batches."""
 
     origin: str
     region: str
@@ -38,12 +38,12 @@ class LogState(Value, frozen=True, kw_only=True):
         return self.edge.size
 
     def head(self) -> Checkpoint:
-        """The checkpoint of this state, unsigned."""
+        """Return the unsigned checkpoint for this state."""
         return Checkpoint(self.origin, self.size, self.edge.range.root())
 
 
 class Leaf(Value, frozen=True):
-    """A sequenced record: to be stored with `digest`, never changed; `rid` is unique."""
+    """A sequenced record. `position` is its index in the input, and `digest` detects replays."""
 
     position: int
     seq: int
@@ -53,8 +53,8 @@ class Leaf(Value, frozen=True):
     hash: bytes
 
 
-class Refusal(Value, frozen=True):
-    """A pending body that did not become a leaf, by its position in the input."""
+class Rejection(Value, frozen=True):
+    """A pending body that was rejected. `position` is its index in the input."""
 
     position: int
     rid: str
@@ -62,18 +62,18 @@ class Refusal(Value, frozen=True):
 
 
 class Batch(Value, frozen=True):
-    """What one call decided. Commit leaves, tiles, spans and state together."""
+    """Result of `sequence`. Commit its leaves, tiles, spans and state atomically."""
 
     state: LogState
     leaves: tuple[Leaf, ...]
     tiles: tuple[TileWrite, ...]
     spans: Spans
     replays: tuple[int, ...]
-    """Positions of bodies that are in the log already: done, nothing to store."""
-    conflicts: tuple[Refusal, ...]
-    """Another body is in the log under the same rid: alarm, keep apart."""
-    poison: tuple[Refusal, ...]
-    """No records at all: alarm, keep apart. They must not stop the others."""
+    """Positions of bodies that are already in the log and need no action."""
+    conflicts: tuple[Rejection, ...]
+    """Bodies whose rid is in the log with different content. Quarantine them and raise an alarm."""
+    poison: tuple[Rejection, ...]
+    """Invalid bodies. Quarantine them and raise an alarm. They do not block other bodies."""
 
 
 def sequence(
@@ -85,52 +85,52 @@ def sequence(
     known: Mapping[str, str],
     spans: Spans,
 ) -> Batch:
-    """Turn pending bodies into leaves, in their order.
+    """Turn pending bodies into leaves, preserving their order.
 
     Args:
-        state: the log as committed.
-        pending: canonical bytes of pending bodies (`records.pending_bytes`).
-        recorded_ms: the instant to record, UTC.
-        salts: one fresh salt for each body, 16 random bytes in hex.
-        known: digest by `rids.stands_once`, for those of `pending` that are in the log.
-        spans: where usage stands, for those runs of which `pending` holds usage or a run_end.
+        state: The committed state of the log.
+        pending: Encoded pending bodies (`records.pending_bytes`).
+        recorded_ms: UTC time to record.
+        salts: A new salt for each body, 16 random bytes in hex.
+        known: Digests by `rids.unique_key`, for the bodies in `pending` that are in the log.
+        spans: Usage positions of the runs that have a usage or run_end body in `pending`.
     """
     assert len(salts) == len(pending), "each body needs a salt of its own"
-    assert recorded_ms >= 0, "instants are UTC ms since 1970"
-    run = _Sequencing(state, dict(known), dict(spans), recorded_ms)
+    assert recorded_ms >= 0, "recorded_ms must not be negative"
+    builder = _BatchBuilder(state, dict(known), dict(spans), recorded_ms)
     for position, (body, salt) in enumerate(zip(pending, salts, strict=True)):
         try:
-            run.take(position, body, salt)
-        except MeteringError as fault:
-            run.poison.append(Refusal(position, _rid_of(body), fault.message))
-    batch = run.batch()
-    refused = len(batch.replays) + len(batch.conflicts) + len(batch.poison)
-    assert len(batch.leaves) + refused == len(pending), "each body has one outcome"
-    assert batch.state.size == state.size + len(batch.leaves), "each leaf has one place"
+            builder.add(position, body, salt)
+        except MeteringError as exc:
+            builder.poison.append(Rejection(position, _rid_of(body), exc.message))
+    batch = builder.batch()
+    skipped = len(batch.replays) + len(batch.conflicts) + len(batch.poison)
+    assert len(batch.leaves) + skipped == len(pending), "each body has one outcome"
+    assert batch.state.size == state.size + len(batch.leaves), "the log must grow by the new leaves"
     return batch
 
 
 def sign_durable(
     before: CompactRange, reread: Iterable[bytes], state: LogState, log: Signer
 ) -> bytes:
-    """Sign the head of a state, after proving that its leaves are the ones on disk.
+    """Sign a checkpoint after verifying that the stored leaves match the state.
 
     Args:
-        before: the compact range at the last signed checkpoint (empty for a new log).
-        reread: the bytes of all leaves since then, read back from the store after the commit.
-        state: the state to sign.
-        log: the log key.
+        before: The compact range at the last signed checkpoint. Empty for a new log.
+        reread: All later leaves, read back from the store after the commit.
+        state: The state to sign.
+        log: The log key.
 
     Raises:
-        InfrastructureError: DIGEST_MISMATCH, the store gave back other bytes than were sequenced.
+        InfrastructureError: DIGEST_MISMATCH if the stored leaves differ from the sequenced ones.
     """
-    assert before.size <= state.size, "a log is never signed backwards"
-    found = before.absorb(reread)
+    assert before.size <= state.size, "the log must not shrink"
+    stored = before.absorb(reread)
     head = state.head()
-    if (found.size, found.root()) != (head.size, head.root):
+    if (stored.size, stored.root()) != (head.size, head.root):
         raise InfrastructureError(
             Reason.DIGEST_MISMATCH,
-            f"{head.origin}: leaves read back give size {found.size} root {found.root().hex()}, "
+            f"{head.origin}: leaves read back give size {stored.size} root {stored.root().hex()}, "
             f"expected size {head.size} root {head.root.hex()}.",
             remedy="Do not sign. Check the disk, and restore the log from the federation's mirror.",
             metadata={"origin": head.origin},
@@ -139,12 +139,12 @@ def sign_durable(
 
 
 def next_heartbeat(state: LogState) -> bytes:
-    """The pending body of the next heartbeat."""
+    """Return the pending body of the next heartbeat."""
     return records.pending_bytes(records.heartbeat(state.region, state.heartbeats + 1))
 
 
 def next_key_rotation(state: LogState, *, old_vkey: str, new_vkey: str) -> bytes:
-    """The pending body of the next key rotation."""
+    """Return the pending body of the next key rotation."""
     body = records.key_rotation(
         state.region, state.key_rotations + 1, old_vkey=old_vkey, new_vkey=new_vkey
     )
@@ -152,11 +152,11 @@ def next_key_rotation(state: LogState, *, old_vkey: str, new_vkey: str) -> bytes
 
 
 def run_key(record: Mapping[str, object]) -> str:
-    """The key of `Spans` for a usage or run_end."""
+    """Return the `Spans` key of a usage or run_end record."""
     return f"{record['task']}/{record['run']}/{record['rank']}"
 
 
-class _Sequencing:
+class _BatchBuilder:
     """The working state of one call of `sequence`."""
 
     def __init__(
@@ -166,27 +166,27 @@ class _Sequencing:
         self.numbered = {"heartbeat": state.heartbeats, "key_rotation": state.key_rotations}
         self.leaves: list[Leaf] = []
         self.replays: list[int] = []
-        self.conflicts: list[Refusal] = []
-        self.poison: list[Refusal] = []
+        self.conflicts: list[Rejection] = []
+        self.poison: list[Rejection] = []
 
-    def take(self, position: int, data: bytes, salt: str) -> None:
+    def add(self, position: int, data: bytes, salt: str) -> None:
         body: records.Body = canonical.parse(data)
         if not body.keys().isdisjoint(schema.SEALED):
-            raise _poison("seq, recorded_ms and salt are set by the sequencer only")
+            raise _invalid_body("seq, recorded_ms and salt are set by the sequencer only")
         records.check_pending(body)
         rid, digest = body["rid"], sha256(data).hexdigest()
-        name = stands_once(rid)
+        name = unique_key(rid)
         if name in self.known:
             if self.known[name] == digest:
                 self.replays.append(position)
             else:
-                what = f"the log holds {self.known[name]} as {name}, got {digest}"
-                self.conflicts.append(Refusal(position, rid, what))
+                detail = f"the log already has {name} with digest {self.known[name]}, got {digest}"
+                self.conflicts.append(Rejection(position, rid, detail))
             return
         self._check(body)
         seq = self.state.size + len(self.leaves)
-        assert name not in self.known, "a rid stands in a log once"
-        self._place(body, seq)
+        assert name not in self.known, "duplicate rid"
+        self._track_span(body, seq)
         leaf = records.seal(body, seq=seq, recorded_ms=self.recorded_ms, salt=salt)
         self.known[name] = digest
         self.leaves.append(Leaf(position, seq, rid, digest, leaf, leaf_hash(leaf)))
@@ -211,30 +211,30 @@ class _Sequencing:
 
     def _check(self, body: records.Body) -> None:
         if body["region"] != self.state.region:
-            raise _poison(f"region: expected {self.state.region}, got {body['region']}")
+            raise _invalid_body(f"region: expected {self.state.region}, got {body['region']}")
         kind = body["kind"]
         if kind in self.numbered:
-            number, due = parse_rid(body["rid"]).n, self.numbered[kind] + 1
-            if number != due:
-                raise _poison(f"rid: expected {kind}/{due}, got {body['rid']}")
-            self.numbered[kind] = due
+            number, expected = parse_rid(body["rid"]).n, self.numbered[kind] + 1
+            if number != expected:
+                raise _invalid_body(f"rid: expected {kind}/{expected}, got {body['rid']}")
+            self.numbered[kind] = expected
         if kind == "run_end" and any(name in body for name in schema.SPAN):
-            raise _poison("first_seq and last_seq are set by the sequencer only")
+            raise _invalid_body("first_seq and last_seq are set by the sequencer only")
 
-    def _place(self, body: records.Body, seq: int) -> None:
-        """Keep where a run's usage stands, and write it into its run_end."""
+    def _track_span(self, body: records.Body, seq: int) -> None:
+        """Track the position of a run's usage records, and add it to the run_end."""
         if body["kind"] == "usage":
             key = run_key(body)
             self.spans[key] = (self.spans.get(key, (seq, seq))[0], seq)
         elif body["kind"] == "run_end":
             span = self.spans.get(run_key(body))
             if span is not None:
-                assert span[0] <= span[1] < seq, "usage stands before its run's end"
+                assert span[0] <= span[1] < seq, "usage must precede the run_end"
                 body["first_seq"], body["last_seq"] = span
 
 
 def _rid_of(data: bytes) -> str:
-    """The rid of a poisonous body where it can be read, for the alarm."""
+    """Return the rid of an invalid body for the alarm, or "" if it is unreadable."""
     try:
         rid = canonical.parse(data).get("rid", "")
     except MeteringError:
@@ -242,5 +242,5 @@ def _rid_of(data: bytes) -> str:
     return rid if isinstance(rid, str) else ""
 
 
-def _poison(what: str) -> MeteringError:
-    return MeteringError(Fault.NON_CANONICAL, what)
+def _invalid_body(detail: str) -> MeteringError:
+    return MeteringError(ErrorCode.NON_CANONICAL, detail)

@@ -1,8 +1,8 @@
-"""Verification of a pulled log: one pass over the leaves, against a cosigned checkpoint.
+"""Verifies a downloaded log against a cosigned checkpoint, in one pass over the leaves.
 
-The reader hashes every leaf into its compact range; at the checkpoint's size the root must be the
-cosigned one. That proves inclusion, consistency, order and completeness at once: no leaf can be
-changed, left out, added or moved. Then the records are judged (`audit`). Must not fetch anything.
+The verifier appends every leaf to its compact range. At the checkpoint's size, the root must equal
+the cosigned root, which proves that no leaf was changed, omitted, added or moved. The same pass
+checks the content of the records (`intertie.metering.audit`).
 """
 
 import re
@@ -14,9 +14,9 @@ from intertie.metering.audit.auditor import LATE_MS, Auditor
 from intertie.metering.audit.corrections import LeafAt
 from intertie.metering.audit.findings import Finding
 from intertie.metering.cursor import Cursor
-from intertie.metering.faults import Fault, MeteringError
+from intertie.metering.errors import ErrorCode, MeteringError
 from intertie.metering.log.merkle import leaf_hash
-from intertie.metering.log.trust import Opened, Trust, open_checkpoint
+from intertie.metering.log.trust import Trust, VerifiedCheckpoint, open_checkpoint
 from intertie.metering.observation import Observation
 
 _ORIGIN = re.compile(r".+/region/([a-z][a-z0-9-]{1,30})/metering")
@@ -24,32 +24,32 @@ _ORIGIN = re.compile(r".+/region/([a-z][a-z0-9-]{1,30})/metering")
 
 @dataclass(frozen=True, slots=True)
 class Freshness:
-    """How old the newest cosignature may be at an instant (UTC ms)."""
+    """Maximum age of the newest cosignature at the UTC time `now_ms`."""
 
     now_ms: int
     max_age_ms: int
 
     def __post_init__(self) -> None:
-        assert self.max_age_ms >= 0, "an age is not negative"
+        assert self.max_age_ms >= 0, "max_age_ms must not be negative"
 
 
 @dataclass(frozen=True, slots=True)
-class Hidden:
-    """A leaf of another payer: its hash stands in the tree, its record is not to be seen."""
+class HiddenLeaf:
+    """Another payer's leaf, for which only the hash is available."""
 
     digest: bytes
 
 
-Leaf = bytes | Hidden
-"""A leaf as a reader has it."""
+Leaf = bytes | HiddenLeaf
+"""The bytes of a leaf, or only its hash."""
 
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What a verification found. `cursor` is where to go on; it moves only if the root held."""
+    """Result of a verification. `cursor` advances only if the root matched."""
 
     cursor: Cursor
-    opened: Opened | None
+    opened: VerifiedCheckpoint | None
     findings: tuple[Finding, ...]
     total: int
     records: int
@@ -58,20 +58,20 @@ class Report:
 
     @property
     def ok(self) -> bool:
-        """Whether nothing is wrong."""
+        """Whether there are no findings."""
         return self.total == 0
 
 
 def region_of(origin: str) -> str | None:
-    """The region that an origin `<trust domain>/region/<id>/metering` names."""
+    """Return the region ID in `<trust domain>/region/<id>/metering`, or None for other origins."""
     match = _ORIGIN.fullmatch(origin)
     return match[1] if match else None
 
 
 def check_head(
     signed: bytes, trust: Trust, cursor: Cursor, freshness: Freshness | None = None
-) -> Opened:
-    """Verify a checkpoint, and that it does not go back behind what was read.
+) -> VerifiedCheckpoint:
+    """Verify a checkpoint and check that it is not older than the cursor.
 
     Raises:
         MeteringError: bad_note, unknown_origin, bad_log_sig, quorum_not_met, stale_checkpoint,
@@ -81,13 +81,15 @@ def check_head(
     head = opened.checkpoint
     if head.origin != cursor.origin:
         raise MeteringError(
-            Fault.UNKNOWN_ORIGIN, f"expected origin {cursor.origin!r}, got {head.origin!r}"
+            ErrorCode.UNKNOWN_ORIGIN, f"expected origin {cursor.origin!r}, got {head.origin!r}"
         )
     if head.size < cursor.size:
-        raise MeteringError(Fault.ROLLBACK, f"expected size {cursor.size} or more, got {head.size}")
+        raise MeteringError(
+            ErrorCode.ROLLBACK, f"expected size {cursor.size} or more, got {head.size}"
+        )
     if head.size == cursor.size and head.root != cursor.range.root():
         raise MeteringError(
-            Fault.FORK,
+            ErrorCode.FORK,
             f"size {head.size}: expected root {cursor.range.root().hex()}, got {head.root.hex()}",
             remedy="Keep both checkpoints: together they prove that the log shows two histories.",
         )
@@ -95,23 +97,23 @@ def check_head(
         newest_ms = max((time_s * 1000 for _, time_s in opened.cosignatures), default=0)
         if freshness.now_ms - newest_ms > freshness.max_age_ms:
             raise MeteringError(
-                Fault.STALE_CHECKPOINT,
+                ErrorCode.STALE_CHECKPOINT,
                 f"expected a cosignature in the last {freshness.max_age_ms} ms, newest is at "
                 f"{newest_ms}, now {freshness.now_ms}",
             )
     return opened
 
 
-def root_pass(cursor: Cursor, leaves: Iterable[bytes], opened: Opened) -> Cursor:
-    """Hash the leaves after the cursor up to a checked head; return the cursor there.
+def verify_hashes(cursor: Cursor, leaves: Iterable[bytes], opened: VerifiedCheckpoint) -> Cursor:
+    """Hash the leaves from the cursor up to a verified checkpoint and return the new cursor.
 
     Raises:
-        MeteringError: seq_gap if leaves are missing, root_mismatch if they are not the log's.
+        MeteringError: seq_gap if leaves are missing, or root_mismatch if they differ.
     """
-    wanted = opened.checkpoint.size - cursor.size
-    assert wanted >= 0, "a checked head does not go back"
-    extended = cursor.range.absorb(islice(leaves, wanted))
-    return arrive(Cursor(cursor.origin, extended, opened.signed), opened)
+    expected_count = opened.checkpoint.size - cursor.size
+    assert expected_count >= 0, "the checkpoint is behind the cursor"
+    extended = cursor.range.absorb(islice(leaves, expected_count))
+    return check_root(Cursor(cursor.origin, extended, opened.signed), opened)
 
 
 def verify_log(
@@ -125,34 +127,36 @@ def verify_log(
     freshness: Freshness | None = None,
     late_ms: int = LATE_MS,
 ) -> Report:
-    """Verify a pulled log in full.
+    """Verify the checkpoint, hashes and records of a log. Errors are returned as findings.
 
     Args:
-        leaves: the leaves after the cursor, in order; those beyond the checkpoint are not read.
-        signed: the cosigned checkpoint, as received.
-        trust: whom the reader believes.
-        cursor: where the reader stands (`Cursor.start` for a whole log). Rules that look back
-            (overlap, caps, duplicates) see what this call reads: use the start for a full audit.
-        grants: verified observations, by the SHA-256 of their grants.
-        leaf_at: reads a leaf of this log by seq, for corrections.
-        freshness: how old the checkpoint may be; None = any age.
-        late_ms: how old usage may be when recorded.
+        leaves: The leaves after the cursor, in order. Leaves beyond the checkpoint are not read.
+        signed: The cosigned checkpoint as received.
+        trust: Trusted log keys and witnesses.
+        cursor: Where to start. Checks across records (overlaps, limits, duplicates) see only the
+            leaves of this call, so use `Cursor.start` for a full audit.
+        grants: Verified observations by grant digest.
+        leaf_at: Reads a leaf of this log by seq, for checking corrections.
+        freshness: Maximum age of the checkpoint. None accepts any age.
+        late_ms: Maximum delay between the end of usage and its recording.
     """
     try:
         opened = check_head(signed, trust, cursor, freshness)
-    except MeteringError as fault:
-        finding = Finding(fault.fault, None, fault.message)
+    except MeteringError as exc:
+        finding = Finding(exc.code, None, exc.message)
         return Report(cursor, None, (finding,), 1, 0)
     auditor = Auditor(region_of(cursor.origin), grants=grants, leaf_at=leaf_at, late_ms=late_ms)
-    wanted = opened.checkpoint.size - cursor.size
-    extended = cursor.range.extend(_audited(auditor, cursor.size, islice(leaves, wanted)))
+    expected_count = opened.checkpoint.size - cursor.size
+    extended = cursor.range.extend(
+        _audit_and_hash(auditor, cursor.size, islice(leaves, expected_count))
+    )
     reached = cursor
     findings = auditor.finish()
-    assert findings.total >= len(findings.listed), "what is listed is counted"
+    assert findings.total >= len(findings.listed), "the total must include the listed findings"
     try:
-        reached = arrive(Cursor(cursor.origin, extended, signed), opened)
-    except MeteringError as fault:
-        findings.listed.insert(0, Finding(fault.fault, None, fault.message))
+        reached = check_root(Cursor(cursor.origin, extended, signed), opened)
+    except MeteringError as exc:
+        findings.listed.insert(0, Finding(exc.code, None, exc.message))
         findings.total += 1
     return Report(
         reached,
@@ -165,7 +169,7 @@ def verify_log(
     )
 
 
-def _audited(auditor: Auditor, first: int, leaves: Iterable[Leaf]) -> Iterator[bytes]:
+def _audit_and_hash(auditor: Auditor, first: int, leaves: Iterable[Leaf]) -> Iterator[bytes]:
     feed = auditor.feed
     for seq, leaf in enumerate(leaves, start=first):
         if isinstance(leaf, bytes):
@@ -176,23 +180,26 @@ def _audited(auditor: Auditor, first: int, leaves: Iterable[Leaf]) -> Iterator[b
             yield leaf.digest
 
 
-def arrive(reached: Cursor, opened: Opened) -> Cursor:
-    """Return the cursor of a reader that hashed all leaves of a checked head, if the root holds.
+def check_root(reached: Cursor, opened: VerifiedCheckpoint) -> Cursor:
+    """Check that the cursor has the size and root of a verified checkpoint, and return it.
 
     Raises:
         MeteringError: seq_gap or root_mismatch.
     """
     head = opened.checkpoint
-    assert reached.origin == head.origin, "a cursor stays in its log"
+    assert reached.origin == head.origin, "the cursor is for another log"
     assert reached.size <= head.size, "no leaf is read beyond the checkpoint"
     if reached.size < head.size:
         raise MeteringError(
-            Fault.SEQ_GAP, f"expected leaves up to seq {head.size - 1}, they end at {reached.size}"
+            ErrorCode.SEQ_GAP,
+            f"expected leaves up to seq {head.size - 1}, they end at {reached.size}",
         )
     if reached.range.root() != head.root:
         raise MeteringError(
-            Fault.ROOT_MISMATCH,
+            ErrorCode.ROOT_MISMATCH,
             f"size {head.size}: expected root {head.root.hex()}, got {reached.range.root().hex()}",
-            remedy="A leaf was changed, left out or moved; ask for receipts, and for a new copy.",
+            remedy=(
+                "A leaf was changed, omitted or moved. Request receipts and a new copy of the log."
+            ),
         )
     return reached

@@ -1,1 +1,1 @@
-"""Frozen values, names, states and units shared by all services. Pure: no I/O, no clock."""
+"""Immutable values, names, states and units shared by all services. No I/O and no clock."""

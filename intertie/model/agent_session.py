@@ -1,4 +1,7 @@
-"""Messages between an agent and its region (AgentSessionService.Attach). Durations in ms."""
+"""Messages between an agent and its region (AgentSessionService.Attach).
+
+proto/intertie/api/agent/v1/session.proto documents every field.
+"""
 
 from collections.abc import Mapping, Sequence
 
@@ -14,12 +17,12 @@ MAX_OUTPUT_PATH_BYTES = 1_000_000
 
 
 def output_list_error(paths: Sequence[str]) -> str:
-    """Why the end of a run cannot name these files, empty if it can: it is one message."""
+    """Return why the paths do not fit into one run update, or "" if they fit."""
     if len(paths) > MAX_OUTPUT_FILES:
         return f"{len(paths)} files; the limit is {MAX_OUTPUT_FILES}"
     size = sum(len(path.encode()) for path in paths)
     if size > MAX_OUTPUT_PATH_BYTES:
-        return f"their paths have {size} bytes; the limit is {MAX_OUTPUT_PATH_BYTES}"
+        return f"the paths total {size} bytes; the limit is {MAX_OUTPUT_PATH_BYTES}"
     return ""
 
 
@@ -27,7 +30,7 @@ def output_list_error(paths: Sequence[str]) -> str:
 
 
 class AgentRun(Value, frozen=True, kw_only=True):
-    """One run that the agent still has, live or ended and not yet acknowledged."""
+    """A run that is active on the node, or that has ended and is not acknowledged yet."""
 
     task: str
     token: Token
@@ -36,10 +39,10 @@ class AgentRun(Value, frozen=True, kw_only=True):
 
 
 class AgentHello(Value, frozen=True, kw_only=True):
-    """First message: which node, since when, what it has, which runs it holds.
+    """First message of a session. Identifies the node and lists its resources and runs.
 
-    `address` is a host name or IP address by which the other nodes of the region reach it.
-    `machine` is the same over all boots of one machine, and another on another one.
+    `address` is the host name or IP address at which other nodes of the region reach this one.
+    `machine` identifies the machine across reboots.
     """
 
     node: str
@@ -58,7 +61,7 @@ class AgentHello(Value, frozen=True, kw_only=True):
 
 
 class Heartbeat(Value, frozen=True, kw_only=True):
-    """The node lives and asks for its lease; `seq` comes back in the AgentLease."""
+    """Reports that the node is alive and requests a lease. AgentLease echoes `seq`."""
 
     seq: int
     free_disk: int = 0
@@ -66,11 +69,11 @@ class Heartbeat(Value, frozen=True, kw_only=True):
 
 
 class AgentRunUpdate(Value, frozen=True, kw_only=True):
-    """The state of a run on the node; sent again until AckRun (for ENDED) answers.
+    """State of a run on the node. The agent resends an ENDED update until it receives AckRun.
 
-    `started_ms`/`ended_ms` are UTC; `boot_ms` is the run time by the boot clock. `evidence` holds
-    what the supervisor saw (oom, timeout, deadline, disk, stop reason, errno), for classification
-    by the region.
+    `started_ms` and `ended_ms` are UTC. `boot_ms` is the run time measured with the boot clock.
+    `evidence` holds the supervisor's observations (out of memory, timeout, deadline, disk, stop
+    reason, errno), for classifying the failure.
     """
 
     task: str
@@ -94,10 +97,10 @@ class AgentRunUpdate(Value, frozen=True, kw_only=True):
 
 
 class UsageSample(Value, frozen=True, kw_only=True):
-    """What a run used in one interval. Numbered from 1 without gaps per (task, token).
+    """Resource usage of a run in one interval, numbered from 1 without gaps per task and token.
 
-    [start_ms, end_ms) is UTC, `boot_ms` the same duration by the boot clock. `final` = the run's
-    last.
+    The interval is [start_ms, end_ms) in UTC, and `boot_ms` is its length measured with the boot
+    clock. `final` marks the last sample of the run.
     """
 
     task: str
@@ -112,7 +115,7 @@ class UsageSample(Value, frozen=True, kw_only=True):
 
 
 class CheckpointOffer(Value, frozen=True, kw_only=True):
-    """A complete checkpoint is in the region's blob root; commit it if the token still holds."""
+    """Asks the region to commit a fully uploaded snapshot, if the token is still current."""
 
     task: str
     token: Token
@@ -123,11 +126,11 @@ class CheckpointOffer(Value, frozen=True, kw_only=True):
     final: bool = False
     """Whether the snapshot was taken after the processes ended."""
     logs_only: bool = False
-    """Only log files differ from the snapshot before, so the fallback stays as it is."""
+    """Whether only log files changed since the previous snapshot. The fallback is then kept."""
 
 
 class AgentByteChunk(Value, frozen=True, kw_only=True):
-    """A chunk of a live log; see `intertie.model.federation_session.Bytes`."""
+    """Response to AgentRead: a chunk of the log of an active run."""
 
     id: int
     data: bytes
@@ -142,10 +145,10 @@ class AgentByteChunk(Value, frozen=True, kw_only=True):
 
 
 class AgentWelcome(Value, frozen=True, kw_only=True):
-    """Answer to AgentHello: the session, and the intervals to keep.
+    """Response to AgentHello, with the timing settings of the session.
 
-    `kill_ms` is within which the region counts on a kill being verified (0 = it does not say),
-    `delta_ms` the margin of every lease.
+    `kill_ms` is the time within which the region expects a kill to be verified (0 if not
+    specified). `delta_ms` is the safety margin of every lease.
     """
 
     region: str
@@ -160,10 +163,10 @@ class AgentWelcome(Value, frozen=True, kw_only=True):
 
 
 class AgentLease(Value, frozen=True, kw_only=True):
-    """Answer to a Heartbeat: from when heartbeat `seq` was sent, `move` runs may go on for
-    `lease_ms`.
+    """Response to Heartbeat: `move` runs may continue for `lease_ms` after heartbeat `seq` was
+    sent.
 
-    It is min(agent lease, what remains of the federation's), see safety.md; 0 = no lease now.
+    The lease never exceeds the rest of the region's own lease (docs/safety.md). 0 means no lease.
     """
 
     seq: int
@@ -205,7 +208,7 @@ class StartRun(Value, frozen=True, kw_only=True):
 
 
 class StopRun(Value, frozen=True, kw_only=True):
-    """Stop a run: notice, then kill. `outcome` is what the end will count as."""
+    """Stops a run, with a grace period of `notice_ms`. The run then ends with `outcome`."""
 
     task: str
     token: Token
@@ -215,14 +218,14 @@ class StopRun(Value, frozen=True, kw_only=True):
 
 
 class AckRun(Value, frozen=True, kw_only=True):
-    """The end of a run and all of its samples are durable at the region: forget it."""
+    """Confirms that the region stored the end of a run and its samples. The agent may purge it."""
 
     task: str
     token: Token
 
 
 class AckUsage(Value, frozen=True, kw_only=True):
-    """Samples up to `interval` are durable as pending usage."""
+    """Confirms that the region stored all samples up to and including `interval`."""
 
     task: str
     token: Token
@@ -230,7 +233,7 @@ class AckUsage(Value, frozen=True, kw_only=True):
 
 
 class CheckpointVerdict(Value, frozen=True, kw_only=True):
-    """Whether a checkpoint was committed, or refused (an older token or step)."""
+    """Response to CheckpointOffer. A stale token or step is rejected."""
 
     task: str
     token: Token
@@ -240,7 +243,7 @@ class CheckpointVerdict(Value, frozen=True, kw_only=True):
 
 
 class AgentRead(Value, frozen=True, kw_only=True):
-    """Ask for a chunk of a live log. A negative offset counts from the end."""
+    """Requests a chunk of the log of an active run. A negative offset counts from the end."""
 
     id: int
     task: str

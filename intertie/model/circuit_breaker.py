@@ -1,13 +1,14 @@
-"""The guard against mass expiry as people see it (rules: `intertie.failure.guard`)."""
+"""Status of the circuit breaker that pauses rescheduling (see `intertie.failure`)."""
 
 from intertie.values import Value
 
 
 class CircuitBreakerStatus(Value, frozen=True, kw_only=True):
-    """Whether reassignments are frozen, why, and since when (UTC ms).
+    """Whether rescheduling is paused (`frozen`), why, and since when. Times are UTC.
 
-    `unreachable`: who is unreachable; `held`: runs that are due and wait; `next_ms`: when they
-    begin to move by one hundredth a second, 0 = they do already, or nothing is frozen.
+    `unreachable` lists the unreachable regions or nodes, and `held` counts the runs that wait to be
+    rescheduled. At `next_ms`, rescheduling resumes at 1% of the runs per second. It is 0 if that
+    has already begun or the breaker has not tripped.
     """
 
     frozen: bool = False
@@ -19,7 +20,7 @@ class CircuitBreakerStatus(Value, frozen=True, kw_only=True):
 
 
 class CircuitBreakerChanged(Value, frozen=True, kw_only=True):
-    """Outward: the guard froze reassignments (an alarm), or let them go on."""
+    """External effect: the breaker tripped (an alarm) or was reset."""
 
     frozen: bool
     reason: str

@@ -1,13 +1,13 @@
-"""How a service is: conditions that hold or not, each with what it needs and what there is."""
+"""Health conditions that a service reports."""
 
 from intertie.values import Value
 
 
 class Condition(Value, frozen=True, kw_only=True):
-    """One thing that is well or not.
+    """Result of one health check, with the expected (`need`) and observed (`have`) value.
 
-    `subject`: the process's own id, or `regions/ID`, `nodes/ID`. `runbook`: heading in
-    docs/operations.md that says what to do if it does not hold.
+    `subject` is the ID of the process, `regions/ID` or `nodes/ID`. `runbook` is the heading in
+    docs/operations.md that explains how to fix a failed check.
     """
 
     subject: str
@@ -19,7 +19,7 @@ class Condition(Value, frozen=True, kw_only=True):
 
 
 class ServiceStatus(Value, frozen=True, kw_only=True):
-    """A process and its conditions. `started_ms`: UTC, when it began to serve."""
+    """Health of one process. `started_ms` is the UTC time at which it started serving."""
 
     service: str
     id: str
@@ -29,5 +29,5 @@ class ServiceStatus(Value, frozen=True, kw_only=True):
 
     @property
     def is_healthy(self) -> bool:
-        """Whether everything holds."""
+        """Whether all checks passed."""
         return all(condition.passed for condition in self.conditions)

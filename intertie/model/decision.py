@@ -1,17 +1,17 @@
-"""A decision of the router as it is kept, so that anybody can make it again and compare.
+"""Record of a routing decision, complete enough to replay it.
 
-What was drawn follows from the weights and the seed; what was chosen follows from the lots. Neither
-needs the state of the world at that time, which is gone.
+The weights and the seed determine the sampled regions, and the offer parts determine the choice. A
+replay therefore does not need the federation's state at the time of the decision.
 """
 
 from intertie.values import Value
 
 
 class Candidate(Value, frozen=True, kw_only=True):
-    """A region that could be drawn: its weight, and the revision of the summary behind it.
+    """A region eligible for sampling, with its weight and the summary that the weight is based on.
 
-    Of a large federation only the drawn ones are kept apart; a candidate without a region stands
-    for all between two of them.
+    In a large federation only sampled regions are recorded individually. A candidate without a
+    region stands for all regions between two sampled ones.
     """
 
     region: str
@@ -21,12 +21,11 @@ class Candidate(Value, frozen=True, kw_only=True):
 
 
 class OfferPart(Value, frozen=True, kw_only=True):
-    """A part of an offer: units that start now, or units that would wait there first.
+    """The units of an offer that start immediately, or the units that would be queued.
 
-    `expected_ms` is the expected time to success, `deadline_miss_probability` the probability that
-    a deadline is missed, `failure_probability` that the task uses up its attempts there, `success`
-    the share of runs that is expected to succeed, `cost_nanos` the quote. `assigned_units` units
-    were assigned.
+    `expected_ms` is the expected time until the task succeeds, and `success` is the expected
+    fraction of runs that succeed. `failure_probability` is the probability that all remaining
+    attempts fail in this region. `cost_nanos` is the quote.
     """
 
     region: str
@@ -42,9 +41,9 @@ class OfferPart(Value, frozen=True, kw_only=True):
 
 
 class Decision(Value, frozen=True, kw_only=True):
-    """One round of offers: who could be drawn, who was, what they offered in the order of choice.
+    """One routing round: the candidate regions, the sampled regions and their ranked offers.
 
-    `inputs` names the revisions of prices, latencies, history and policy that it rested on.
+    `inputs` lists the revisions of the prices, latencies, history and policy that were used.
     """
 
     id: str

@@ -1,7 +1,6 @@
-"""What failed where, why a task is held, and who vouched that a run is dead.
+"""Failure details that regions, the federation and clients exchange.
 
-Plain values that travel between region, federation and clients; the rules over them are in
-`intertie.failure`.
+The rules that interpret them are in `intertie.failure`.
 """
 
 from intertie.model.states import FailureClass, Outcome
@@ -9,10 +8,10 @@ from intertie.values import Value
 
 
 class Failure(Value, frozen=True, kw_only=True):
-    """One placement that failed or was lost.
+    """A placement that failed or was lost.
 
-    `signature` tells alike failures from others (`intertie.failure.signature`): empty if the
-    placement left nothing to tell by. `region` and `run` are filled in by the federation.
+    `signature` is equal for failures with the same cause (`intertie.failure.signature`), and empty
+    if there was no evidence. The federation sets `region` and `run`.
     """
 
     node: str
@@ -25,7 +24,7 @@ class Failure(Value, frozen=True, kw_only=True):
 
 
 class Held(Value, frozen=True, kw_only=True):
-    """Why a task waits for a person, what failed where, and the change that would help."""
+    """Explains why a task is HELD and how to fix it."""
 
     reason: str
     remedy: str
@@ -34,7 +33,7 @@ class Held(Value, frozen=True, kw_only=True):
 
 
 class Attestation(Value, frozen=True, kw_only=True):
-    """Somebody vouched that no process of a run lives: who, when, and how they know."""
+    """An operator's statement that all processes of a run are dead, and how that was verified."""
 
     by: str
     at_ms: int

@@ -1,8 +1,7 @@
-"""Messages between a region and the federation (FederationSessionService.Attach), as both domains
-see them.
+"""Messages between a region and the federation (FederationSessionService.Attach).
 
-`federation` and `regional` never import each other; these values are their common language, and
-`intertie.wire` maps each to its protobuf message field by field. Durations in ms.
+`federation` and `regional` never import each other and share these values instead. `intertie.wire`
+maps them to protobuf, and proto/intertie/api/federation/v1/session.proto documents every field.
 """
 
 from collections.abc import Mapping
@@ -15,16 +14,16 @@ from intertie.model.token import Epoch, Token
 from intertie.values import Value, field
 
 RESTORES = "restores"
-"""The feature by which each side tells the other what its restored store lacks (ADR 10)."""
+"""Protocol feature: either side can resync the other after its store was restored (ADR 10)."""
 
 # --- region -> federation ------------------------------------------------------------------------
 
 
 class HighWater(Value, frozen=True, kw_only=True):
-    """How far the federation's store is: a store behind a mark that it gave was restored.
+    """Position of the federation's store. A store that is behind a mark it issued was restored.
 
-    `generation` grows when an operator restores the store, `mark_ms` within one; `proof` is the
-    federation's own, so that no region can claim a mark that it was never given.
+    `generation` increases with each restore, and `mark_ms` increases within a generation. Only the
+    federation can compute `proof`, so a region cannot forge a mark.
     """
 
     generation: int
@@ -32,15 +31,15 @@ class HighWater(Value, frozen=True, kw_only=True):
     proof: str = ""
 
     def is_newer_than(self, other: "HighWater") -> bool:
-        """Whether it is newer than another."""
+        """Return whether this mark is later than `other`."""
         return (self.generation, self.mark_ms) > (other.generation, other.mark_ms)
 
 
 class RegionHello(Value, frozen=True, kw_only=True):
-    """First message of a link: who speaks, since when, and which software.
+    """First message of a session. Identifies the region and its software.
 
-    `high_water` is the newest mark of the federation that the region has heard, as it came;
-    `coordinates` are `latitude,longitude`.
+    `high_water` is the latest mark received from the federation, unmodified. `coordinates` is
+    `latitude,longitude`.
     """
 
     region: str
@@ -57,16 +56,16 @@ class RegionHello(Value, frozen=True, kw_only=True):
 
 
 class LeaseRenew(Value, frozen=True, kw_only=True):
-    """Ask for a lease; `seq` comes back in the grant: the holder knows when it sent this."""
+    """Requests a lease. LeaseGrant echoes `seq`, so the lease can count from the time of sending."""
 
     seq: int
 
 
 class Offer(Value, frozen=True, kw_only=True):
-    """Answer to an OfferRequest: how many units can start, and how soon.
+    """Response to OfferRequest: how many units the region can run, and how soon.
 
-    A `refusal` that names a variant is for now: the region could run that one, and has no room or
-    lends no more. One with -1 stands until something else changes than its load.
+    A `refusal` with a variant is temporary: the region supports that variant but is full or at its
+    lending limit. A refusal with variant -1 does not depend on load.
     """
 
     id: str
@@ -80,7 +79,7 @@ class Offer(Value, frozen=True, kw_only=True):
 
 
 class AssignAck(Value, frozen=True, kw_only=True):
-    """The region has durably accepted, or refuses. `excluded` are nodes not to be tried again."""
+    """Response to Assign. An acceptance is sent only after the region has stored the run."""
 
     task: str
     epoch: Epoch
@@ -90,12 +89,12 @@ class AssignAck(Value, frozen=True, kw_only=True):
 
 
 class RunUpdate(Value, frozen=True, kw_only=True):
-    """The whole state of a run at its region; the newest replaces all earlier ones.
+    """Complete state of a run in its region. Replaces all earlier updates.
 
-    `revision` grows with each change of the run in the region's store, so that late ones are
-    dropped. An ENDED update is sent again until RunClosed answers it. `wait`: what it waits for
-    while its node is unreachable, or a gang for its nodes; `nodes` are those of a gang, by rank.
-    `run_ms` is the metered run time of the longest rank over all placements.
+    `revision` increases with every change, so the federation can drop stale updates. The region
+    resends an ENDED update until it receives RunClosed. `wait` is set while the node is unreachable
+    or a gang waits for nodes. `nodes` lists a gang's nodes in rank order. `run_ms` is the metered
+    run time of the longest rank over all placements.
     """
 
     task: str
@@ -128,7 +127,7 @@ class RunUpdate(Value, frozen=True, kw_only=True):
 
 
 class GrantRequest(Value, frozen=True, kw_only=True):
-    """Ask for more run time. `needed_ms` is the run time used so far plus the grace period."""
+    """Requests more run time. `needed_ms` is the run time used so far plus the grace period."""
 
     task: str
     epoch: Epoch
@@ -136,7 +135,7 @@ class GrantRequest(Value, frozen=True, kw_only=True):
 
 
 class InventoryEntry(Value, frozen=True, kw_only=True):
-    """One run in a digest."""
+    """One run in a RunInventory."""
 
     task: str
     token: Token
@@ -145,9 +144,10 @@ class InventoryEntry(Value, frozen=True, kw_only=True):
 
 
 class RunInventory(Value, frozen=True, kw_only=True):
-    """All guest runs that the region has not closed, in parts: `last` ends the digest `id`.
+    """Lists the guest runs that the region has not closed. Spans messages until `last` is set.
 
-    `restored`: its store is an older copy; it wants the runs that it lacks, and then `ResyncDone`.
+    `restored` means that the region's store was restored from a backup. The federation then resends
+    the missing runs, followed by ResyncDone.
     """
 
     id: int
@@ -157,7 +157,7 @@ class RunInventory(Value, frozen=True, kw_only=True):
 
 
 class ResyncRun(Value, frozen=True, kw_only=True):
-    """A run, with its grant as it came in `Assign`; that is empty if the region did not keep it."""
+    """A run and the grant that it received in Assign. `grant` is empty if it was not kept."""
 
     update: RunUpdate
     variant: int = -1
@@ -168,7 +168,7 @@ class ResyncRun(Value, frozen=True, kw_only=True):
 
 
 class ResyncPage(Value, frozen=True, kw_only=True):
-    """Answer to Recall: a page of all guest runs that are kept; the last one has no `next`."""
+    """Response to ResyncRequest: a page of stored guest runs. `next` is empty on the last page."""
 
     page: str = ""
     runs: tuple[ResyncRun, ...] = ()
@@ -176,7 +176,7 @@ class ResyncPage(Value, frozen=True, kw_only=True):
 
 
 class ByteChunk(Value, frozen=True, kw_only=True):
-    """A chunk of a log or output. `next_offset` is where to go on; `final` = nothing follows."""
+    """Response to ReadBytes. Continue at `next_offset` unless `final` is set."""
 
     id: int
     data: bytes
@@ -188,7 +188,7 @@ class ByteChunk(Value, frozen=True, kw_only=True):
 
 
 class RoundTrip(Value, frozen=True, kw_only=True):
-    """Round trips to the beacon of one region; as `intertie.latency.Stats`."""
+    """Round-trip statistics for the beacon of one region (see `intertie.latency.Stats`)."""
 
     region: str
     p50_us: int
@@ -199,13 +199,13 @@ class RoundTrip(Value, frozen=True, kw_only=True):
 
 
 class RttReport(Value, frozen=True, kw_only=True):
-    """Round trips as the region measured them; replaces what it said before."""
+    """Round-trip times that the region measured. Replaces the previous report."""
 
     round_trips: tuple[RoundTrip, ...]
 
 
 class BandwidthReport(Value, frozen=True, kw_only=True):
-    """How fast files came from the federation: the median of its newest transfers."""
+    """Median rate of the region's recent downloads from the federation."""
 
     bytes_per_s: int
     transfers: int
@@ -216,10 +216,10 @@ class BandwidthReport(Value, frozen=True, kw_only=True):
 
 
 class FederationHello(Value, frozen=True, kw_only=True):
-    """Answer to RegionHello.
+    """Response to RegionHello.
 
-    `shard_epoch`: under which the replica owns the shards while this link stands; 0 = not said. A
-    region refuses a lower one than it has seen in the same generation.
+    `shard_epoch` is the replica's leader epoch, or 0 if not reported. A region rejects an epoch
+    lower than one it has seen in the same generation.
     """
 
     replica: str
@@ -231,9 +231,9 @@ class FederationHello(Value, frozen=True, kw_only=True):
 
 
 class LeaseGrant(Value, frozen=True, kw_only=True):
-    """A lease of `lease_ms` from when renewal `seq` was sent, for all `move` runs of the region.
+    """A lease for all `move` runs of the region, for `lease_ms` after renewal `seq` was sent.
 
-    Runs of a generation before `min_generation` are given to no node under it (ADR 10).
+    Runs from a generation before `min_generation` must not start under this lease (ADR 10).
     """
 
     seq: int
@@ -243,9 +243,9 @@ class LeaseGrant(Value, frozen=True, kw_only=True):
 
 
 class OfferRequest(Value, frozen=True, kw_only=True):
-    """Ask what the region can do now for `count` units. `hold_ms` 0 = do not hold (plan).
+    """Asks how many of `count` units the region can run, and to reserve them for `hold_ms`.
 
-    `resource_requests` are the variants in order of preference.
+    `resource_requests` has one entry per variant, in order of preference. Plans set `hold_ms` to 0.
     """
 
     id: str
@@ -258,16 +258,16 @@ class OfferRequest(Value, frozen=True, kw_only=True):
 
 
 class OfferRelease(Value, frozen=True, kw_only=True):
-    """Let a hold go."""
+    """Releases the resources reserved for an offer."""
 
     id: str
 
 
 class LastSeenRun(Value, frozen=True, kw_only=True):
-    """What the federation last heard of a run, for a region that has forgotten it.
+    """The federation's last known state of a run, for a region that lost the run in a restore.
 
-    `accepted`: the region has told of it. `nodes` had it last, by rank; `since_ms` is when it
-    started there, or else was assigned (UTC).
+    `accepted` means that the region has reported the run before. `nodes` is the latest placement in
+    rank order. `since_ms` is the UTC start time on those nodes, or else the assignment time.
     """
 
     token: Token
@@ -277,10 +277,10 @@ class LastSeenRun(Value, frozen=True, kw_only=True):
 
 
 class Assignment(Value, frozen=True, kw_only=True):
-    """What is assigned: becomes `Assign` when the shell has signed its grant.
+    """A run assigned to a region. An adapter signs its grant and sends it as Assign.
 
-    `places`: jurisdiction paths of the copies of its data, by what the spec calls them; the
-    region judges transfers by them. `deadline_ms`: what is left of the task's, 0 = it has none.
+    `places` maps each source of the task's data to its jurisdiction path, for checking transfer
+    rules. `deadline_ms` is the time left until the task's deadline, or 0 if it has none.
     """
 
     task: str
@@ -304,9 +304,10 @@ class Assignment(Value, frozen=True, kw_only=True):
 
 
 class Assign(Value, frozen=True, kw_only=True):
-    """An assignment with its federation-signed grant (`intertie.metering.grant`).
+    """An assignment with a grant signed by the federation (`intertie.metering.grant`).
 
-    `grant` are the canonical bytes; `index`, `proof` and `envelope` prove them under one signature.
+    `grant` is canonical JSON. `grant_index` and `proof` locate it in the batch that `envelope`
+    signs.
     """
 
     assignment: Assignment
@@ -317,7 +318,7 @@ class Assign(Value, frozen=True, kw_only=True):
 
 
 class GrantRenewal(Value, frozen=True, kw_only=True):
-    """Answer to GrantRequest: the total run time that is paid for. The largest value counts."""
+    """Response to GrantRequest: the total funded run time. The region keeps the largest value."""
 
     task: str
     epoch: Epoch
@@ -325,8 +326,10 @@ class GrantRenewal(Value, frozen=True, kw_only=True):
 
 
 class CancelRun(Value, frozen=True, kw_only=True):
-    """Stop a run. `superseded` = a newer run exists; `evict` = the task is to run elsewhere, for
-    the region is being drained; else the task was cancelled.
+    """Stops a run.
+
+    `superseded` means that a newer run exists, and `evict` that the region is being drained. If
+    neither is set, the task was cancelled.
     """
 
     task: str
@@ -337,35 +340,35 @@ class CancelRun(Value, frozen=True, kw_only=True):
 
 
 class RunClosed(Value, frozen=True, kw_only=True):
-    """The final update of a run is durable at the federation: no need to resend it."""
+    """Confirms that the federation stored the final update of a run."""
 
     task: str
     token: Token
 
 
 class InventoryRequest(Value, frozen=True, kw_only=True):
-    """Ask for a digest now."""
+    """Requests a RunInventory."""
 
     id: int
 
 
 class ResyncDone(Value, frozen=True, kw_only=True):
-    """By this digest a restored region lacks no run, and was told which are not its any more."""
+    """Completes the resync of a restored region: its inventory now matches the federation's."""
 
     inventory_id: int
 
 
 class ResyncRequest(Value, frozen=True, kw_only=True):
-    """Our store was restored: ask for a page of all that a region was assigned, "" = the first."""
+    """Requests a page of a region's runs after the federation's store was restored."""
 
     page: str = ""
 
 
 class ReadBytes(Value, frozen=True, kw_only=True):
-    """Ask for a chunk of a log (`stdout`, `stderr`) or output (`path`). Waits up to `wait_ms`.
+    """Requests a chunk of a log (`stream`) or output (`path`), waiting up to `wait_ms` for data.
 
     A negative offset counts from the end. `relay` and `reader` are the jurisdiction paths of the
-    places that the bytes pass and come to, empty where none is declared.
+    relaying replica and of the reader, or empty if undeclared.
     """
 
     id: int
@@ -384,7 +387,7 @@ class ReadBytes(Value, frozen=True, kw_only=True):
 
 
 class PolicyUpdate(Value, frozen=True, kw_only=True):
-    """The residency policy that holds: `body` is its canonical bytes; the newest counts."""
+    """The current residency policy as canonical JSON. The region keeps the highest revision."""
 
     revision: int
     sha256: str
@@ -392,20 +395,20 @@ class PolicyUpdate(Value, frozen=True, kw_only=True):
 
 
 class Beacon(Value, frozen=True, kw_only=True):
-    """Where a region echoes probes: host:port over UDP."""
+    """The UDP `host:port` at which a region echoes latency probes."""
 
     region: str
     address: str
 
 
 class Beacons(Value, frozen=True, kw_only=True):
-    """Where beacons are, the receiver's own among them; replaces what was said before."""
+    """All latency beacons, including the receiver's. Replaces the previous list."""
 
     beacons: tuple[Beacon, ...]
 
 
 class BanList(Value, frozen=True, kw_only=True):
-    """Who of the region's own may not act any more; replaces what was said before."""
+    """Banned identities and certificates that the region must reject. Replaces the previous list."""
 
     ids: tuple[str, ...] = ()
     serials: tuple[str, ...] = ()

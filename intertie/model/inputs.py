@@ -1,7 +1,7 @@
-"""The data of a task: `data` and `model_weights`, as files below its work directory.
+"""Maps a task's `data` and `model_weights` to files in its working directory.
 
-A copy is a blob of the federation, named by digest in `uri`; a region fetches it from there unless
-it has it. Whether a spec is right is for `intertie.model.validate` to say.
+Each input is a blob in the federation's store, identified by the digest in its `uri`. A region
+downloads it unless it already has a copy. `intertie.model.validate` checks the inputs.
 """
 
 import re
@@ -9,9 +9,9 @@ import re
 from intertie.model.spec import DataItem, FileRef, TaskSpec
 
 FEDERATION = "the federation"
-"""What the federation's blob root is called where places of copies are named: no id of a region."""
+"""Source name of the federation's blob store. It is not a valid region ID, so it cannot collide."""
 BLOB, LOCAL = "sha256:", "file:"
-"""Schemes of `uri`: a blob by its digest; a file beside the task file, which clients pack."""
+"""URI schemes: an uploaded blob, and a file next to the task file that the client uploads."""
 VARIABLE = "INTERTIE_DATA_"
 READ_ONLY = 0o444
 
@@ -20,7 +20,7 @@ _NO_LETTER = re.compile(r"[^A-Z0-9]")
 
 
 def items_of(spec: TaskSpec) -> tuple[tuple[str, DataItem], ...]:
-    """All data of a spec, each with its field."""
+    """Return all inputs of a spec with their field paths, such as `data[0]`."""
     if not (spec.data or spec.model_weights):
         return ()
     return tuple(
@@ -31,28 +31,28 @@ def items_of(spec: TaskSpec) -> tuple[tuple[str, DataItem], ...]:
 
 
 def digest_of(item: DataItem) -> str:
-    """The digest that `uri` names; empty if it names none."""
+    """Return the digest in the item's URI, or "" if it is not a valid `sha256:` URI."""
     digest = item.uri.removeprefix(BLOB)
     return digest if item.uri.startswith(BLOB) and _DIGEST.fullmatch(digest) else ""
 
 
 def class_of(spec: TaskSpec, item: DataItem) -> str:
-    """The class of an item's data: its own, else the task's; empty if neither has one."""
+    """Return the item's data class, falling back to the task's. May be empty."""
     return item.data_class or spec.residency.data_class
 
 
 def path_of(item: DataItem) -> str:
-    """Where it appears below the work directory."""
+    """Return the item's path relative to the working directory."""
     return item.path or f"data/{item.name}"
 
 
 def variable_of(item: DataItem) -> str:
-    """The variable that tells the program where it is."""
+    """Return the name of the environment variable that holds the item's path."""
     return VARIABLE + _NO_LETTER.sub("_", item.name.upper())
 
 
 def staged_files(spec: TaskSpec) -> tuple[FileRef, ...]:
-    """All files that a node brings into the work directory: those of `run.files` and the data."""
+    """Return all files to stage in the working directory: `run.files` and the inputs."""
     items = items_of(spec)
     if not items:
         return spec.run.files

@@ -1,8 +1,8 @@
-"""Jurisdiction paths: where a place is, from the country down (`CN/CN-JS/suzhou-park/hall-2`).
+"""Jurisdiction paths: locations from the country down, such as `CN/CN-JS/suzhou-park/hall-2`.
 
-ISO 3166-1 country, ISO 3166-2 subdivision, site, and below it what the site's owner refines. Where
-ISO names no subdivision of a country, the site follows at once (`HK/tko-1`). Only the form is
-checked here; `intertie.model.validate.iso3166` knows which codes exist.
+The parts are an ISO 3166-1 country, an ISO 3166-2 subdivision, a site, and any finer parts that the
+site's owner defines. If a country has no ISO subdivisions, the site comes second (`HK/tko-1`). This
+module checks only the syntax. `intertie.model.validate.iso3166` checks that the codes exist.
 """
 
 import re
@@ -15,22 +15,24 @@ from intertie.values import Value
 _COUNTRY = re.compile(r"[A-Z]{2}")
 _SUBDIVISION = re.compile(r"([A-Z]{2})-[A-Z0-9]{1,3}")
 ZONE = re.compile(r"[A-Za-z][A-Za-z0-9-]{0,62}")
-"""Names of zones of the policy; one that is no path can only be a zone."""
+"""Syntax of a zone name in the residency policy."""
 _PLACE = re.compile(r"[a-z0-9][a-z0-9.-]{0,62}")
 _MAX_DEPTH = 8
 
 
 class Jurisdiction(Value, frozen=True, order=True):
-    """A place: its parts from the country down."""
+    """A parsed jurisdiction path."""
 
     parts: tuple[str, ...]
 
     @classmethod
     def parse(cls, text: str, field: str = "jurisdiction") -> Self:
-        """Parse a path; INVALID_FIELD with the part at fault if it is none."""
-        fault = path_fault(text)
-        if fault:
-            raise invalid(field, fault, remedy="Write a path like DE/DE-HE/fra1, or a part of it.")
+        """Parse a path. Raises INVALID_FIELD for `field` if it is malformed."""
+        problem = path_error(text)
+        if problem:
+            raise invalid(
+                field, problem, remedy="Use a path such as DE/DE-HE/fra1, or a prefix such as DE."
+            )
         return cls(tuple(text.split("/")))
 
     @property
@@ -48,32 +50,32 @@ class Jurisdiction(Value, frozen=True, order=True):
         return "/".join(self.parts)
 
 
-def path_fault(text: str) -> str:
-    """What is wrong with the form of a path; empty if nothing is."""
-    shown = repr(text[:120])
+def path_error(text: str) -> str:
+    """Return the syntax error in a jurisdiction path, or "" if it is well formed."""
+    quoted = repr(text[:120])
     country, *below = text.split("/")
     if not _COUNTRY.fullmatch(country):
         return (
-            f"{shown} is not a jurisdiction path: it must begin with an ISO 3166-1 country of two"
-            " capitals"
+            f"{quoted} is not a jurisdiction path: it must start with an ISO 3166-1 country code "
+            "of two capital letters"
         )
     if len(below) >= _MAX_DEPTH:
-        return f"{shown} has more than {_MAX_DEPTH} parts"
+        return f"{quoted} has more than {_MAX_DEPTH} parts"
     for depth, part in enumerate(below):
         subdivision = _SUBDIVISION.fullmatch(part)
         if depth == 0 and subdivision:
             if subdivision[1] != country:
-                return f"{shown}: {part} is not a subdivision of {country}"
+                return f"{quoted}: {part} is not a subdivision of {country}"
         elif not _PLACE.fullmatch(part):
-            return f"{shown}: {part[:60]!r} is not a site (a-z, 0-9, dots, dashes)"
+            return f"{quoted}: {part[:60]!r} is not a valid site name (a-z, 0-9, dots, dashes)"
     return ""
 
 
 def covers(area: str, path: str) -> bool:
-    """Whether a path lies in an area: it is the area itself or below it, part by part."""
+    """Return whether `path` equals `area` or is inside it."""
     return path == area or path.startswith(area + "/")
 
 
 def covering(areas: Iterable[str], path: str) -> str:
-    """The first of some areas that the path lies in, empty if it lies in none."""
+    """Return the first area that contains `path`, or "" if none does."""
     return next((area for area in areas if covers(area, path)), "")

@@ -1,8 +1,8 @@
-"""What an operator lends of a region, to whom and when; and what is taken back.
+"""Lending policy and reclaims of a region.
 
-The policy belongs to the region: it decides, whatever the federation thinks. Amounts are of the
-pool as a whole. A reclaim is a resource: it takes an amount out of what is lent, gives guests
-notice, and stands until it is given back.
+The region enforces its own policy, and the federation cannot override it. Amounts apply to the
+whole pool. A reclaim reduces the lent resources, gives guest runs notice, and lasts until it is
+cancelled or expires.
 """
 
 from enum import StrEnum
@@ -11,19 +11,19 @@ from intertie.model.spec import Bytes, Milli, Millis
 from intertie.values import Value
 
 FULL_SHARE = 1_000
-"""A share of all, in thousandths."""
+"""100%, in thousandths."""
 MINUTES_PER_DAY = 1_440
 
 
 class Quantity(Value, frozen=True, kw_only=True):
-    """An amount of a pool: cpu in thousandths of a core, memory in bytes, whole devices."""
+    """An amount of resources: CPU in thousandths of a core, memory in bytes, and devices."""
 
     cpu: Milli = 0
     memory: Bytes = 0
     devices: int = 0
 
     def plus(self, other: "Quantity") -> "Quantity":
-        """Both together."""
+        """Return the sum."""
         return Quantity(
             cpu=self.cpu + other.cpu,
             memory=self.memory + other.memory,
@@ -31,7 +31,7 @@ class Quantity(Value, frozen=True, kw_only=True):
         )
 
     def minus(self, other: "Quantity") -> "Quantity":
-        """What is left of it, nothing less than nothing."""
+        """Return the difference, with each resource clamped at zero."""
         return Quantity(
             cpu=max(0, self.cpu - other.cpu),
             memory=max(0, self.memory - other.memory),
@@ -39,7 +39,7 @@ class Quantity(Value, frozen=True, kw_only=True):
         )
 
     def max_with(self, other: "Quantity") -> "Quantity":
-        """The larger of both, in each."""
+        """Return the maximum of each resource."""
         return Quantity(
             cpu=max(self.cpu, other.cpu),
             memory=max(self.memory, other.memory),
@@ -47,7 +47,7 @@ class Quantity(Value, frozen=True, kw_only=True):
         )
 
     def share(self, thousandths: int) -> "Quantity":
-        """A share of it, rounded down."""
+        """Return a fraction of each resource, rounded down."""
         return Quantity(
             cpu=self.cpu * thousandths // FULL_SHARE,
             memory=self.memory * thousandths // FULL_SHARE,
@@ -55,23 +55,23 @@ class Quantity(Value, frozen=True, kw_only=True):
         )
 
     def covers(self, other: "Quantity") -> bool:
-        """Whether the other is no more than this in anything."""
+        """Return whether this has at least as much of every resource as `other`."""
         return (
             other.cpu <= self.cpu and other.memory <= self.memory and other.devices <= self.devices
         )
 
 
 class WhatIfReclaim(Quantity, frozen=True, kw_only=True):
-    """An amount that the owner of a region is supposed to take back, to use it."""
+    """Resources that a what-if plan treats as reclaimed in one region."""
 
     region: str
 
 
 class Hours(Value, frozen=True, kw_only=True):
-    """A time of the week at which the region lends, in UTC.
+    """A weekly lending window in UTC.
 
-    `days` from 0 (Monday) to 6; minutes of the day. An end at or before the start is on the next
-    day.
+    `days` are 0 (Monday) to 6, and times are minutes after midnight. If the end is not after the
+    start, the window ends on the next day.
     """
 
     days: tuple[int, ...] = (0, 1, 2, 3, 4, 5, 6)
@@ -80,17 +80,17 @@ class Hours(Value, frozen=True, kw_only=True):
 
 
 class ProjectCap(Value, frozen=True, kw_only=True):
-    """The most that one project holds at a time."""
+    """Limit on the resources that one project may use at a time."""
 
     project: str
     limit: Quantity
 
 
 class Lending(Value, frozen=True, kw_only=True):
-    """The policy. Empty lists allow everything; `longest_run` 0 = no bound.
+    """A lending policy. An empty list allows all values, and `longest_run` 0 means no limit.
 
-    `share` of the pool less the `floor`, which is kept for native work, is lent. `caps` bound what
-    one project holds at a time; `models` are the device models lent.
+    The region lends `share` of the pool but reserves `floor` for native tasks. `caps` are
+    per-project limits, and `models` are the device models to lend.
     """
 
     lends: bool = True
@@ -107,12 +107,12 @@ class Lending(Value, frozen=True, kw_only=True):
     revision: int = 0
 
     def cap(self, project: str) -> Quantity | None:
-        """The bound on a project, None if it has none of its own."""
+        """Return the project's limit, or None if it has none."""
         return next((cap.limit for cap in self.caps if cap.project == project), None)
 
 
 class ReclaimState(StrEnum):
-    """How far a reclaim is."""
+    """State of a reclaim."""
 
     RECLAIMING = "RECLAIMING"
     RECLAIMED = "RECLAIMED"
@@ -120,10 +120,11 @@ class ReclaimState(StrEnum):
 
 
 class Reclaim(Value, frozen=True, kw_only=True):
-    """An amount that the owner takes back. Instants in UTC ms, 0 = not yet.
+    """Resources that the pool owner takes back. Times are UTC, or 0 if not reached yet.
 
-    `deadline_ms` is how long guests may still hold it. `guests` runs were asked to go for it,
-    `guests_left` must still go. It ends at `until_ms` by itself, if that is given.
+    `deadline_ms` is the time that guest runs have to release the resources. `guests` counts the
+    runs that were asked to stop, and `guests_left` those still running. If `until_ms` is set, the
+    reclaim ends automatically at that time.
     """
 
     name: str

@@ -1,10 +1,10 @@
-"""Manifests of training checkpoints: the blob that lists the files of one, by digest.
+"""Manifests: blobs that list the files of a checkpoint or output tree with their digests.
 
-JSON with sorted keys and no spaces, so that equal checkpoints have equal digests:
+The encoding is JSON with sorted keys and no spaces, so that equal trees have equal digests:
 
     {"files":[{"mode":420,"path":"model.npz","sha256":"...","size":123}],"version":1}
 
-An agent reads manifests that another machine wrote: every path is checked before a file is made.
+Agents read manifests written by other machines, so decoding validates every path.
 """
 
 import hashlib
@@ -23,7 +23,7 @@ from intertie.values import Value
 VERSION = 1
 MAX_FILES = 100_000
 MAX_BYTES = 32 << 20
-"""Size of the manifest itself."""
+"""Maximum size of an encoded manifest."""
 
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _KEYS = frozenset(FileRef.__struct_fields__)
@@ -38,12 +38,12 @@ class Manifest(Value, frozen=True, kw_only=True):
 
     @property
     def size(self) -> int:
-        """Bytes of all files."""
+        """Total size of the files in bytes."""
         return tree_size(self.files)
 
 
 def encode_manifest(manifest: Manifest) -> bytes:
-    """The bytes of the blob."""
+    """Encode a manifest as canonical JSON."""
     files = [
         {"mode": ref.mode, **msgspec.to_builtins(ref)}
         for ref in sorted(manifest.files, key=lambda ref: ref.path)
@@ -59,21 +59,21 @@ EMPTY_MANIFEST = hashlib.sha256(encode_manifest(Manifest(files=()))).hexdigest()
 
 
 def decode_manifest(data: bytes) -> Manifest:
-    """Read a manifest; INVALID_FIELD with the path of what is wrong with it."""
+    """Decode and validate an untrusted manifest. Raises INVALID_FIELD for the first error."""
     if len(data) > MAX_BYTES:
         raise invalid("manifest", f"{len(data)} bytes; the limit is {MAX_BYTES}")
     try:
         body = json.loads(data)
     except (ValueError, RecursionError) as error:
-        raise invalid("manifest", f"is no JSON: {error}") from None
+        raise invalid("manifest", f"is not valid JSON: {error}") from None
     if not isinstance(body, dict) or set(body) - {"provisional"} != {"files", "version"}:
-        raise invalid("manifest", "must have files and version")
+        raise invalid("manifest", "must be an object with the keys files and version")
     if body["version"] != VERSION:
         raise invalid("manifest.version", f"{body['version']!r} is not {VERSION}")
     if not isinstance(body["files"], list):
         raise invalid("manifest", "files must be a list")
     if len(body["files"]) > MAX_FILES:
-        raise invalid("manifest.files", f"{len(body['files'])}; the limit is {MAX_FILES}")
+        raise invalid("manifest.files", f"{len(body['files'])} files; the limit is {MAX_FILES}")
     files = tuple(_file(f"manifest.files[{i}]", entry) for i, entry in enumerate(body["files"]))
     for field, problem in tree_errors(files):
         raise invalid(f"manifest.files{field}", problem)
@@ -113,7 +113,7 @@ def entry_errors(ref: FileRef, *, hashed: bool = True) -> Iterator[tuple[str, st
         if text_error(ref.symlink) or len(ref.symlink) > _MAX_LINK_BYTES:
             yield "symlink", "is not a valid link target"
     elif (hashed or ref.sha256) and not _SHA256.fullmatch(ref.sha256):
-        yield "sha256", "is not 64 lower-case hexadecimal digits"
+        yield "sha256", "must be 64 lowercase hexadecimal digits"
     if ref.hardlink and (problem := relative_path_error(ref.hardlink)):
         yield "hardlink", problem
     if not 0 <= ref.size < 2**63:

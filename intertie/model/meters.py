@@ -1,7 +1,7 @@
-"""The meters: what is counted, in which base unit, and in which unit it is priced.
+"""The meters, with their base units and pricing units (docs/billing.md).
 
-`*.held_*` is what a run kept others from using and is billable; `*.used_*` informs. Names and base
-units are fixed for ever (metering.md): a new meter is added, an old one is never changed.
+`*.held_*` meters count allocated resources and are billable. `*.used_*` meters are informational.
+Names and base units are part of the record format: add a new meter instead of changing one.
 """
 
 from collections.abc import Mapping
@@ -12,15 +12,15 @@ HOUR_MS = 3_600_000
 
 
 class Meter(Value, frozen=True):
-    """One meter.
+    """Definition of a meter.
 
-    Args:
-        name: as it stands in records.
-        unit: base unit of `quantity`, an integer.
-        pricing_unit: what a price list quotes a price for.
-        per_pricing_unit: how many base units one pricing unit has.
-        billable: whether a price may be set on it and a grant caps it.
-        held: whether it is a possession over an interval, so that intervals may not overlap.
+    Attributes:
+        name: Name used in records.
+        unit: Base unit of a record's integer `quantity`.
+        pricing_unit: Unit in which price lists quote the price.
+        per_pricing_unit: Number of base units in one pricing unit.
+        billable: Whether the meter can have a price and is limited by grants.
+        held: Whether it measures an allocation over time. Its intervals must not overlap.
     """
 
     name: str

@@ -1,4 +1,4 @@
-"""Money: a currency, whole units and nanos, never a float (as google.type.Money)."""
+"""Exact amounts of money, represented like google.type.Money."""
 
 import re
 from decimal import Context, Decimal
@@ -12,18 +12,18 @@ MAX_PLACES = 9
 MAX_UNITS = 2**63 - 1
 
 TEXT = re.compile(r"((?:0|[1-9][0-9]{0,17})(?:\.[0-9]{1,9})?) ?([A-Z]{3})")
-"""How a task file writes an amount: `200 EUR`."""
+"""Syntax of an amount in a task file, such as `200 EUR`."""
 _CURRENCY = re.compile(r"[A-Z]{3}")
 _EXACT = Context(prec=64)
 
 
 class Money(Value, frozen=True, order=True):
-    """An amount. `units` and `nanos` have the same sign, |nanos| < 10^9.
+    """An amount of money. `units` and `nanos` have the same sign, and |nanos| < 10^9.
 
-    Args:
-        currency: three letters (ISO 4217).
-        units: whole units.
-        nanos: 10^-9 of a unit.
+    Attributes:
+        currency: ISO 4217 code.
+        units: Whole units.
+        nanos: Billionths of a unit.
     """
 
     currency: str
@@ -34,31 +34,36 @@ class Money(Value, frozen=True, order=True):
         if _CURRENCY.fullmatch(self.currency) is None:
             raise invalid("currency", f"{self.currency[:20]!r} is not three capital letters")
         if not -MAX_UNITS <= self.units <= MAX_UNITS:
-            raise invalid("units", f"{self.units} is beyond 2^63-1")
+            raise invalid("units", f"{self.units} is outside the 64-bit range")
         if not -NANOS < self.nanos < NANOS or self.units * self.nanos < 0:
-            raise invalid("nanos", f"{self.nanos} does not go with {self.units} units")
+            raise invalid(
+                "nanos",
+                f"{self.nanos} must be below 10^9 and have the same sign as units ({self.units})",
+            )
 
     @classmethod
     def of_nanos(cls, currency: str, total: int) -> Self:
-        """The amount of a number of nanos."""
+        """Create an amount from a total number of nanos."""
         sign = -1 if total < 0 else 1
         units, nanos = divmod(abs(total), NANOS)
         return cls(currency, sign * units, sign * nanos)
 
     @classmethod
     def parse(cls, currency: str, text: str) -> Self:
-        """Read a decimal number with at most nine places, `12.345`."""
+        """Parse a decimal number with at most nine decimal places, such as `12.345`."""
         if re.fullmatch(r"-?(?:0|[1-9][0-9]{0,18})(?:\.[0-9]{1,9})?", text) is None:
-            raise invalid("amount", f"{text[:40]!r} is not a number with at most nine places")
+            raise invalid(
+                "amount", f"{text[:40]!r} is not a number with at most nine decimal places"
+            )
         return cls.of_nanos(currency, int(_EXACT.scaleb(Decimal(text), 9)))
 
     @property
     def total_nanos(self) -> int:
-        """The amount as one integer."""
+        """The amount in nanos."""
         return self.units * NANOS + self.nanos
 
     def to_decimal(self) -> Decimal:
-        """The amount as a number of units, exact."""
+        """Return the exact amount in units."""
         return Decimal(f"{self.total_nanos}E-9")
 
     def __add__(self, other: Self) -> Self:
@@ -69,7 +74,7 @@ class Money(Value, frozen=True, order=True):
         return self.of_nanos(self.currency, -self.total_nanos)
 
     def text(self, digits: int) -> str:
-        """As people write it, with at least so many places: amounts of one bill stand aligned."""
+        """Format the amount with at least `digits` decimal places, so that columns align."""
         assert 0 <= digits <= MAX_PLACES, f"{digits} places"
         whole, _, places = format(self.to_decimal(), f".{MAX_PLACES}f").partition(".")
         places = places.rstrip("0").ljust(digits, "0")

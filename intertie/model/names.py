@@ -1,10 +1,10 @@
-"""Resource names and identifiers, as `contract.md` fixes them (AIP-122).
+"""Resource names and identifiers (AIP-122).
 
-    projects/{project}/tasks/{id}            id = 2 hex digits of shard + "-" + UUIDv7
-    projects/{project}/tasks/{id}/runs/{n}   n from 1
+    projects/{project}/tasks/{id}            id = shard as 2 hex digits + "-" + UUIDv7
+    projects/{project}/tasks/{id}/runs/{n}   n starts at 1
 
-The shard is a function of (project, request_id), so that a retried create reaches the same shard;
-the id carries it, so that reads need no request_id.
+The shard is derived from the project and request ID, so a retried create reaches the same shard.
+The task ID includes the shard, so reads do not need the request ID.
 """
 
 import hashlib
@@ -34,35 +34,35 @@ _RUN = re.compile(rf"projects/({_PROJECT})/tasks/({_TASK_ID})/runs/([1-9][0-9]{{
 
 
 def full_name(collection: str, text: str) -> str:
-    """`regions/eu` from `eu`, or from itself: whatever a list shows is taken back."""
+    """Return `collection/id` for either a bare ID or a full name."""
     prefix = f"{collection}/"
     return prefix + text.removeprefix(prefix)
 
 
 def shard_of(project: str, request_id: str, shards: int = SHARDS) -> int:
-    """The shard of a task, from what its creator sent."""
+    """Return the shard for a new task."""
     digest = hashlib.sha256(f"{project}\0{request_id}".encode()).digest()
     return int.from_bytes(digest[:8], "big") % shards
 
 
 def task_id(shard: int, uuid7: str) -> str:
-    """The id of a new task."""
+    """Return the ID for a new task."""
     return f"{shard:02x}-{uuid7}"
 
 
 def shard_of_id(id_: str) -> int:
-    """The shard that a task id carries."""
+    """Return the shard encoded in a task ID."""
     return int(id_[:2], 16)
 
 
 def order_of_id(id_: str) -> str:
-    """The time-ordered part of a task id: what lists are sorted by."""
+    """Return the time-ordered part of a task ID, which is the sort key of task lists."""
     return id_[3:]
 
 
 def order_at_ms(utc_ms: int) -> str:
-    """What tasks that were made before an instant come before, in the order of `order_of_id`."""
-    digits = f"{utc_ms:012x}"  # a UUIDv7 begins with its instant
+    """Return a sort key greater than the keys of all tasks created before `utc_ms`."""
+    digits = f"{utc_ms:012x}"  # a UUIDv7 starts with its timestamp
     return f"{digits[:8]}-{digits[8:]}"
 
 
@@ -74,7 +74,7 @@ class TaskName(Value, frozen=True, order=True):
 
     @classmethod
     def parse(cls, text: str, field: str = "name") -> Self:
-        """Parse a full name; INVALID_FIELD if it is none."""
+        """Parse a full task name. Raises INVALID_FIELD for `field` if it is malformed."""
         match = _TASK.fullmatch(text)
         if match is None:
             raise invalid(field, f"{text[:120]!r} is not projects/PROJECT/tasks/ID")
@@ -97,7 +97,7 @@ class RunName(Value, frozen=True, order=True):
 
     @classmethod
     def parse(cls, text: str, field: str = "name") -> Self:
-        """Parse a full name; INVALID_FIELD if it is none."""
+        """Parse a full run name. Raises INVALID_FIELD for `field` if it is malformed."""
         match = _RUN.fullmatch(text)
         if match is None:
             raise invalid(field, f"{text[:120]!r} is not projects/PROJECT/tasks/ID/runs/N")

@@ -1,4 +1,4 @@
-"""What a node has, what a region tells of its pool, and shapes of demand."""
+"""Node capabilities, resource requests, and the summaries that regions advertise."""
 
 from collections.abc import Mapping
 
@@ -6,7 +6,7 @@ from intertie.values import Value, field
 
 
 class Device(Value, frozen=True, kw_only=True):
-    """One accelerator of a node. `link` is the class of its link to the others, see `tags`."""
+    """An accelerator. `link` is its interconnect type (see `intertie.model.tags`)."""
 
     index: int
     uuid: str
@@ -20,10 +20,10 @@ class Device(Value, frozen=True, kw_only=True):
 
 
 class NodeCapability(Value, frozen=True, kw_only=True):
-    """What a node is and has, as its probes found it. Sizes in bytes, `cpu` in thousandths.
+    """Hardware and software of a node. Sizes are in bytes, `cpu` in thousandths of a core.
 
-    `software` maps a package (`python`, `cuda`, `driver`) to a version; `probe_details` says how
-    each value was found or why it is missing.
+    `software` maps a package (`python`, `cuda`, `driver`) to its version. `probe_details` records
+    how each value was detected or why it is missing.
     """
 
     cpu: int
@@ -41,9 +41,9 @@ class NodeCapability(Value, frozen=True, kw_only=True):
 
 
 class ResourceRequest(Value, frozen=True, kw_only=True):
-    """What one unit of a task takes: what offers and placement count in.
+    """Resources that a task needs on each of `nodes` distinct nodes, allocated all at once.
 
-    So much on each of `nodes` different nodes, all at once or none (a gang).
+    Sizes are in bytes, `cpu` in thousandths of a core. An empty list allows all values.
     """
 
     cpu: int
@@ -60,10 +60,11 @@ class ResourceRequest(Value, frozen=True, kw_only=True):
 
 
 class NodeClass(Value, frozen=True, kw_only=True):
-    """Nodes of a region that are alike: how many, what the largest has, and the free blocks.
+    """Aggregate capacity of similar nodes in a region. `max_*` are the maxima of one node.
 
-    `free_blocks` counts nodes by whole free devices: {1: 3, 8: 1} = three nodes with one and
-    one with 8. `tags` are what all of them have; `declared` names those that no rule derived.
+    `free_blocks` maps a number of free devices to a number of nodes: {1: 3, 8: 1} means three nodes
+    with one free device and one node with eight. All nodes share `tags`, and `declared` names the
+    tags that an operator set.
     """
 
     architecture: str
@@ -84,11 +85,11 @@ class NodeClass(Value, frozen=True, kw_only=True):
 
 
 class LendingTerms(Value, frozen=True, kw_only=True):
-    """What a region lends now, as far as the federation needs to know it.
+    """The part of a region's lending policy that the federation needs for routing.
 
-    Empty lists allow everything, 0 is no bound; `left_*` is what guests may still take, `notice_ms`
-    what they get to save their work in when they must go. What single projects are capped at stays
-    the region's own.
+    An empty list allows all values, and a duration of 0 means no limit. `left_*` are the resources
+    still available to guests. `notice_ms` is the time that guest runs have to save their work.
+    Per-project limits stay private to the region.
     """
 
     open: bool = True
@@ -105,9 +106,9 @@ class LendingTerms(Value, frozen=True, kw_only=True):
 
 
 class Summary(Value, frozen=True, kw_only=True):
-    """What a region advertises. `revision` grows within an `incarnation`.
+    """Capacity that a region advertises. `revision` increases within an `incarnation`.
 
-    `lending` is None where everything is lent to everybody.
+    `lending` is None if lending is unrestricted.
     """
 
     region: str

@@ -1,17 +1,18 @@
-"""What a task requires of a node's tags: `long_run`, `interconnect>=nvlink`, `deployment in (vm)`.
+"""Requirements on node tags, such as `long_run`, `interconnect>=nvlink`, `deployment in (vm)`.
 
-A requirement is one comparison; all of a task's must hold. It is typed: an unknown tag, a word that
-the tag does not have, or an order where there is none, is a fault of the spec.
+A requirement is one comparison, and a node must satisfy all requirements of a task. Comparisons are
+type-checked: an unknown tag, an unknown value or an ordering of unordered values makes the spec
+invalid.
 """
 
 import re
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
-from intertie.model.tags import TAGS, Choice, Flag, Level, Number, Tag, Word, nearest
+from intertie.model.tags import TAGS, Choice, Flag, Level, Number, Tag, Word, suggestion
 from intertie.values import Value
 
-_FORM = re.compile(
+_SYNTAX = re.compile(
     r"\s*(?P<name>[a-z][a-z0-9_]*)\s*"
     r"(?:(?P<op>>=|<=|==|!=|>|<|=)\s*(?P<value>[A-Za-z0-9_.+-]+)"
     r"|in\s*\(\s*(?P<words>[A-Za-z0-9_.+-]+(?:\s*,\s*[A-Za-z0-9_.+-]+)*)\s*\))?\s*"
@@ -21,20 +22,19 @@ _NUMBER = re.compile(r"[0-9]+(?:\.[0-9]+)?")
 
 
 class Requirement(Value, frozen=True):
-    """One comparison: `op` is `>= <= > < == !=`, or `in` with one value or more."""
+    """One comparison. `op` is one of `>= <= > < == !=`, or `in` with one or more values."""
 
     name: str
     op: str
     values: tuple[str, ...]
 
     def __str__(self) -> str:
-        """As a person writes it."""
         if self.op == "in":
             return f"{self.name} in ({', '.join(self.values)})"
         return f"{self.name}{self.op}{self.values[0]}"
 
-    def holds(self, tags: Mapping[str, str]) -> bool:
-        """Whether it holds of a node with these tags; what is not known does not hold."""
+    def is_satisfied_by(self, tags: Mapping[str, str]) -> bool:
+        """Return whether the tags satisfy the requirement. A missing tag never does."""
         have = tags.get(self.name)
         if have is None:
             return False
@@ -43,45 +43,52 @@ class Requirement(Value, frozen=True):
         return _compare(self.name, have, self.op, self.values[0])
 
 
-def requirement_fault(text: str) -> str:
-    """What is wrong with a requirement; empty if nothing is."""
-    match = _FORM.fullmatch(text)
+def requirement_error(text: str) -> str:
+    """Return the error in a requirement, or "" if it is valid."""
+    match = _SYNTAX.fullmatch(text)
     if match is None:
-        return f"{text[:80]!r} is no requirement; write NAME, NAME>=VALUE or NAME in (VALUE, VALUE)"
+        return (
+            f"{text[:80]!r} is not a valid requirement; use NAME, NAME>=VALUE or NAME in (VALUE, "
+            "VALUE)"
+        )
     name, tag = match["name"], TAGS.get(match["name"])
     if tag is None:
-        return f"there is no tag {name}{nearest(name, TAGS)}"
-    made = _read(match)
-    if made.op in _ORDER and not isinstance(tag.type, Level | Number):
-        return f"{name} has no order: use ==, != or in"
-    return next((fault for value in made.values if (fault := _value_fault(name, tag, value))), "")
+        return f"unknown tag {name}{suggestion(name, TAGS)}"
+    parsed = _from_match(match)
+    if parsed.op in _ORDER and not isinstance(tag.type, Level | Number):
+        return f"the values of {name} are not ordered; use ==, != or in"
+    return next(
+        (problem for value in parsed.values if (problem := _value_error(name, tag, value))), ""
+    )
 
 
-def all_hold(texts: Sequence[str], tags: Mapping[str, str]) -> bool:
-    """Whether every requirement holds; one with a fault holds nowhere."""
-    return all(not _fault(text) and requirement(text).holds(tags) for text in texts)
+def satisfies_requirements(texts: Sequence[str], tags: Mapping[str, str]) -> bool:
+    """Return whether the tags satisfy all requirements. An invalid requirement is not satisfied."""
+    return all(
+        not _cached_error(text) and parse_requirement(text).is_satisfied_by(tags) for text in texts
+    )
 
 
 @lru_cache(maxsize=4096)
-def _fault(text: str) -> str:
-    return requirement_fault(text)
+def _cached_error(text: str) -> str:
+    return requirement_error(text)
 
 
 @lru_cache(maxsize=4096)
-def requirement(text: str) -> Requirement:
-    """Read a requirement that has no fault.
+def parse_requirement(text: str) -> Requirement:
+    """Parse a requirement.
 
     Raises:
-        ValueError: it has one, see `requirement_fault`.
+        ValueError: The requirement is invalid.
     """
-    match = _FORM.fullmatch(text)
-    fault = requirement_fault(text)
-    if fault or match is None:
-        raise ValueError(fault)
-    return _read(match)
+    match = _SYNTAX.fullmatch(text)
+    problem = requirement_error(text)
+    if problem or match is None:
+        raise ValueError(problem)
+    return _from_match(match)
 
 
-def _read(match: re.Match[str]) -> Requirement:
+def _from_match(match: re.Match[str]) -> Requirement:
     if match["words"]:
         words = tuple(word.strip() for word in match["words"].split(","))
         return Requirement(match["name"], "in", words)
@@ -91,7 +98,7 @@ def _read(match: re.Match[str]) -> Requirement:
     return Requirement(match["name"], "==", ("true",))
 
 
-def _value_fault(name: str, tag: Tag, value: str) -> str:
+def _value_error(name: str, tag: Tag, value: str) -> str:
     match tag.type:
         case Flag():
             known: tuple[str, ...] = ("true", "false")
@@ -101,26 +108,28 @@ def _value_fault(name: str, tag: Tag, value: str) -> str:
             known = level.words
         case Number(unit=unit):
             fits = _NUMBER.fullmatch(value)
-            return "" if fits else f"{name} is a number of {unit}: write {name}>=100"
+            return "" if fits else f"{name} must be a number of {unit}, for example {name}>=100"
         case Word():
             return ""
     if value in known:
         return ""
-    return f"{name} is one of {', '.join(known)}, not {value}{nearest(value, known)}"
+    return f"{name} must be one of {', '.join(known)}, not {value}{suggestion(value, known)}"
 
 
 def _compare(name: str, have: str, op: str, need: str) -> bool:
-    left, right = _keys(TAGS[name].type, have, need)
+    left, right = _sort_keys(TAGS[name].type, have, need)
     if left is None or right is None:
         return False
     if op in ("==", "!="):
         return (left == right) == (op == "==")
-    assert not isinstance(left, str), "an order of words was refused"
-    assert not isinstance(right, str), "an order of words was refused"
+    assert not isinstance(left, str), "validation rejects ordering of unordered values"
+    assert not isinstance(right, str), "validation rejects ordering of unordered values"
     return {">=": left >= right, "<=": left <= right, ">": left > right, "<": left < right}[op]
 
 
-def _keys(type_: object, have: str, need: str) -> tuple[float | str | None, float | str | None]:
+def _sort_keys(
+    type_: object, have: str, need: str
+) -> tuple[float | str | None, float | str | None]:
     match type_:
         case Level() as level:
             return level.rank(have), level.rank(need)

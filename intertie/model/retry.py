@@ -17,13 +17,13 @@ class RetryLimits(Value, frozen=True, kw_only=True):
 
     def applied_to(self, spec: TaskSpec) -> TaskSpec:
         """Return the spec with these limits. Raises INVALID_FIELD if one would be lowered."""
-        timeout = _raised("run.timeout", spec.run.timeout, self.timeout_ms)
-        deadline = _raised("tolerance.deadline", spec.tolerance.deadline, self.deadline_ms)
-        memory = _raised("resources.memory", spec.resources.memory, self.memory_bytes)
-        disk = _raised("resources.disk", spec.resources.disk, self.disk_bytes)
+        timeout = _raise_limit("run.timeout", spec.run.timeout, self.timeout_ms)
+        deadline = _raise_limit("tolerance.deadline", spec.tolerance.deadline, self.deadline_ms)
+        memory = _raise_limit("resources.memory", spec.resources.memory, self.memory_bytes)
+        disk = _raise_limit("resources.disk", spec.resources.disk, self.disk_bytes)
         old, new = spec.budget or Budget(), self.budget or Budget()
-        total = _raised_amount("budget.total", old.total, new.total)
-        per_hour = _raised_amount("budget.per_hour", old.per_hour, new.per_hour)
+        total = _raise_amount("budget.total", old.total, new.total)
+        per_hour = _raise_amount("budget.per_hour", old.per_hour, new.per_hour)
         return changed(
             spec,
             run=changed(spec.run, timeout=timeout),
@@ -33,23 +33,23 @@ class RetryLimits(Value, frozen=True, kw_only=True):
         )
 
 
-def _raised(field: str, old: int, new: int) -> int:
+def _raise_limit(field: str, old: int, new: int) -> int:
     if new and new < old:
-        raise _refused(field, "is below the current value")
+        raise _limit_error(field, "is below the current value")
     return new or old
 
 
-def _raised_amount(field: str, old: Money | None, new: Money | None) -> Money | None:
+def _raise_amount(field: str, old: Money | None, new: Money | None) -> Money | None:
     if new is None:
         return old
     if old is None:
-        raise _refused(field, "the task has no such budget")
+        raise _limit_error(field, "the task has no such budget")
     if new.currency != old.currency or new.total_nanos < old.total_nanos:
-        raise _refused(field, f"{new} does not raise the current {old}")
+        raise _limit_error(field, f"{new} does not raise the current {old}")
     return new
 
 
-def _refused(field: str, problem: str) -> IntertieError:
+def _limit_error(field: str, problem: str) -> IntertieError:
     return invalid(
         field,
         problem,

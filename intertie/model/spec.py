@@ -1,9 +1,10 @@
-"""The task spec: what a person asks for (tasks.md).
+"""The task spec (docs/tasks.md), shared by the task file, the Python SDK and the protocol.
 
-One model for the YAML file, the Python SDK and the protobuf message. Numbers are integers in the
-unit that the field's name or marker says; people write `512MiB` and `5m`, `intertie.sdk` parses
-them. Fields that this version does not serve yet exist, so that their place is fixed;
-`intertie.model.validate` refuses them by name, it never ignores them.
+Numbers are integers in the unit of the field's type annotation. `intertie.sdk` converts text such
+as `512MiB` and `5m`. Some fields are reserved for later versions, and `intertie.model.validate`
+rejects them.
+
+Field names and defaults are part of the signed spec digest (ADR 5). Do not change them.
 """
 
 from collections.abc import Mapping
@@ -16,7 +17,7 @@ from intertie.values import Value, field
 
 
 class Unit(StrEnum):
-    """How a person writes a number: `2GiB` (bytes), `5m` (milliseconds), `1.5` (thousandths)."""
+    """Base unit of a field: bytes (`2GiB`), milliseconds (`5m`) or thousandths (`1.5`)."""
 
     BYTES = "bytes"
     MILLIS = "milliseconds"
@@ -29,7 +30,7 @@ Milli = Annotated[int, Unit.MILLI]
 
 
 class Kind(StrEnum):
-    """Kind of task: sets defaults, nothing else."""
+    """Kind of task. It only selects defaults."""
 
     GENERIC = "generic"
     TRAINING = "training"
@@ -47,7 +48,7 @@ class Priority(StrEnum):
 
 
 class Objective(StrEnum):
-    """What the router prefers among regions that all may and can."""
+    """What the router optimizes when several regions are feasible."""
 
     SUCCESS = "success"
     TIME = "time"
@@ -55,7 +56,7 @@ class Objective(StrEnum):
 
 
 class Isolation(StrEnum):
-    """Floor of isolation between tasks on a device."""
+    """Minimum isolation between tasks that share a device."""
 
     HW = "hw"
     SOFT = "soft"
@@ -85,7 +86,7 @@ class FileRef(Value, frozen=True, kw_only=True):
 
 
 class When(Value, frozen=True, kw_only=True):
-    """When a variant applies: all given conditions must hold on the node."""
+    """Conditions for a variant. A node must satisfy all of them."""
 
     vendor: tuple[str, ...] = ()
     architecture: tuple[str, ...] = ()
@@ -115,7 +116,7 @@ class Resources(Value, frozen=True, kw_only=True):
 
 
 class Variant(Value, frozen=True, kw_only=True):
-    """What differs on a kind of hardware."""
+    """Overrides that apply on certain hardware or software."""
 
     when: When
     command: tuple[str, ...] = ()
@@ -124,10 +125,11 @@ class Variant(Value, frozen=True, kw_only=True):
 
 
 class RunSpec(Value, frozen=True, kw_only=True):
-    """What is run. `command` is argv; with `shell` it has one string for `bash -e -c`.
+    """The command to run, with its environment and files.
 
-    `workdir` is the directory that the client packs; after packing it is empty and `files` holds
-    the digests. `function` is the digest of a pickled call, made by the SDK only.
+    `command` is the argument list. With `shell`, it is a single script for `bash -e -c`. The client
+    uploads `workdir`, lists its content in `files` and then clears it. `function` is the digest of
+    a pickled call and is set only by the SDK.
     """
 
     command: tuple[str, ...] = ()
@@ -142,14 +144,14 @@ class RunSpec(Value, frozen=True, kw_only=True):
 
 
 class Topology(Value, frozen=True, kw_only=True):
-    """Where the ranks of a gang must or should be near each other."""
+    """Required and preferred network proximity of the ranks of a gang."""
 
     required: str = ""
     preferred: str = ""
 
 
 class Gang(Value, frozen=True, kw_only=True):
-    """Several nodes, all or nothing."""
+    """Runs a task on several nodes, which are allocated all at once."""
 
     nodes: int = 1
     topology: Topology = Topology()
@@ -157,7 +159,7 @@ class Gang(Value, frozen=True, kw_only=True):
 
 
 class Placement(Value, frozen=True, kw_only=True):
-    """Wishes and bounds on where: regions, operators or zones."""
+    """Allowed, excluded and preferred regions."""
 
     only: tuple[str, ...] = ()
     never: tuple[str, ...] = ()
@@ -166,7 +168,7 @@ class Placement(Value, frozen=True, kw_only=True):
 
 
 HERE = "here"
-"""As `latency.origin`: the place of the client, from which it measures itself."""
+"""Value of `latency.origin` for the client's location. The client measures the round trips."""
 
 
 class MeasuredRtt(Value, frozen=True, kw_only=True):
@@ -177,9 +179,9 @@ class MeasuredRtt(Value, frozen=True, kw_only=True):
 
 
 class Latency(Value, frozen=True, kw_only=True):
-    """Bound on the measured p95 round trip from `origin`: a region, `lat,lon`, or `here`.
+    """Limit on the p95 round-trip time from `origin`: a region ID, `lat,lon`, or `here`.
 
-    `measured` is what the client measured from `here`, in the order of the regions.
+    `measured` holds the client's measurements for `here`, ordered by region ID.
     """
 
     origin: str = ""
@@ -189,7 +191,7 @@ class Latency(Value, frozen=True, kw_only=True):
 
 
 class DataItem(Value, frozen=True, kw_only=True):
-    """An input: what it is called, where it is, what class of data it is."""
+    """An input file. `at` lists the regions that already have a copy."""
 
     name: str
     uri: str = ""
@@ -201,7 +203,7 @@ class DataItem(Value, frozen=True, kw_only=True):
 
 
 class CheckpointSpec(Value, frozen=True, kw_only=True):
-    """How the task saves its state: durations in ms, `size` in bytes."""
+    """Checkpoint settings (docs/checkpoints.md)."""
 
     uri: str = ""
     interval: Millis = 0
@@ -211,14 +213,14 @@ class CheckpointSpec(Value, frozen=True, kw_only=True):
 
 
 class OutputSpec(Value, frozen=True, kw_only=True):
-    """A result: `path` below the output directory, kept by the region."""
+    """An output that the region keeps. `path` is relative to the output directory."""
 
     path: str = ""
     uri: str = ""
 
 
 class TransferBasis(Value, frozen=True, kw_only=True):
-    """The legal basis on which data may be moved."""
+    """The legal basis for a data transfer."""
 
     basis: str = ""
     reference: str = ""
@@ -226,7 +228,7 @@ class TransferBasis(Value, frozen=True, kw_only=True):
 
 
 class Residency(Value, frozen=True, kw_only=True):
-    """Where the task and its data may be: zones or jurisdiction paths."""
+    """Zones or jurisdiction paths in which the task and its data may be."""
 
     within: tuple[str, ...] = ()
     not_within: tuple[str, ...] = ()
@@ -236,7 +238,7 @@ class Residency(Value, frozen=True, kw_only=True):
 
 
 class Tolerance(Value, frozen=True, kw_only=True):
-    """What the task can bear. `deadline` is a duration from submission."""
+    """Interruption, retry and deadline settings. `deadline` counts from submission."""
 
     interruptible: bool = False
     on_disconnect: OnDisconnect = OnDisconnect.STAY
@@ -246,21 +248,21 @@ class Tolerance(Value, frozen=True, kw_only=True):
 
 
 class Budget(Value, frozen=True, kw_only=True):
-    """A bound on cost."""
+    """Cost limits."""
 
     total: Money | None = None
     per_hour: Money | None = None
 
 
 class Estimate(Value, frozen=True, kw_only=True):
-    """How long the work takes, and on which device model that was seen."""
+    """Expected run time, and the device model `on` which it was measured."""
 
     duration: Millis = 0
     on: str = ""
 
 
 class TaskSpec(Value, frozen=True, kw_only=True):
-    """What a person asks for. See the module's text and tasks.md for each field."""
+    """Describes what to run, which resources it needs and where it may run (docs/tasks.md)."""
 
     name: str = ""
     project: str = ""

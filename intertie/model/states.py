@@ -1,21 +1,26 @@
-"""States of tasks, runs and regions, as tables.
+"""State machines of tasks, runs and regions.
 
-**Task.** PENDING waits at the federation. ASSIGNED has a durable epoch and region; whether the
-region knows is unknown until it answers, and unknown means yes. RUNNING follows the region's
-report. UNKNOWN: the region is unreachable and nothing was restarted; it leaves UNKNOWN when the
-region answers, or to PENDING when a `move` task's window and the lease are over (never for `stay`
-without proof of death). CANCELLING waits for the region's word that nothing runs. HELD waits for
-a person. The last three states are final: no report or timer changes them (invariant I3). Outside
-this table, `intertie task retry` submits a FAILED task again as PENDING, under the same name.
+Task:
 
-**Run.** One attempt at one region. A region moves QUEUED -> STAGING -> STARTING -> RUNNING ->
-STOPPING -> ENDED; a re-placement inside the region goes back to QUEUED under a higher sub-epoch.
-ENDED carries one outcome and is final.
+- PENDING: waiting in the federation.
+- ASSIGNED: the epoch and region are stored. Until the region responds, the federation must assume
+  that it received the run.
+- RUNNING: the region reported that the run started.
+- UNKNOWN: the region is unreachable and the task was not restarted. It leaves this state when the
+  region responds. A `move` task returns to PENDING after `move_after` and the lease have expired. A
+  `stay` task does so only with proof that its run is dead.
+- CANCELLING: waiting for the region to confirm that nothing is running.
+- HELD: waiting for a user to retry or cancel it.
+- SUCCEEDED, FAILED, CANCELLED: final. No report or timer changes them (invariant I3). The one
+  exception, which the table omits, is `intertie task retry`: it resets a FAILED task to PENDING.
 
-**Region.** Administrative state (what was decided) beside reachability (what is observed).
+Run: one attempt in one region. The normal path is QUEUED -> STAGING -> STARTING -> RUNNING ->
+STOPPING -> ENDED. When the region places a run again, it returns to QUEUED with a higher sub-epoch.
+ENDED is final and has one outcome.
 
-Diagrams in the docs are generated from these tables; `tests/unit/model` checks that the tables are
-total.
+Region: the administrative state is independent of the observed reachability.
+
+The diagrams in docs/states.md are generated from these tables.
 """
 
 from collections.abc import Mapping
@@ -64,7 +69,7 @@ class Outcome(StrEnum):
 
 
 class RegionState(StrEnum):
-    """What was decided about a region."""
+    """Administrative state of a region."""
 
     REQUESTED = "REQUESTED"
     ACTIVE = "ACTIVE"
@@ -75,7 +80,7 @@ class RegionState(StrEnum):
 
 
 class Reachability(StrEnum):
-    """What is observed of a region or a node."""
+    """Observed connectivity of a region or node."""
 
     REACHABLE = "REACHABLE"
     UNREACHABLE = "UNREACHABLE"
@@ -83,7 +88,7 @@ class Reachability(StrEnum):
 
 
 class FailureClass(StrEnum):
-    """Why a run failed (tasks.md, Failure classes)."""
+    """Cause of a failed run (docs/failures.md)."""
 
     OOM_DEVICE = "OOM_DEVICE"
     OOM_HOST = "OOM_HOST"
@@ -99,7 +104,7 @@ class FailureClass(StrEnum):
 
 
 class WaitReason(StrEnum):
-    """Why a task does not run yet."""
+    """Why a task is waiting."""
 
     NO_CAPACITY = "NO_CAPACITY"
     FRAGMENTED = "FRAGMENTED"
@@ -117,7 +122,7 @@ class WaitReason(StrEnum):
 
 
 class OnDisconnect(StrEnum):
-    """What happens to a run whose region or node is unreachable (safety.md)."""
+    """What happens to a run when its region or node is unreachable (docs/safety.md)."""
 
     STAY = "stay"
     MOVE = "move"
@@ -127,7 +132,7 @@ class OnDisconnect(StrEnum):
 _T, _R, _G = TaskState, RunState, RegionState
 
 TASK_FINAL = frozenset({_T.SUCCEEDED, _T.FAILED, _T.CANCELLED})
-"""States that a task never leaves by itself."""
+"""States that a task never leaves automatically."""
 
 TASK_TRANSITIONS: Mapping[TaskState, frozenset[TaskState]] = {
     _T.PENDING: frozenset({_T.ASSIGNED, _T.FAILED, _T.CANCELLED}),
@@ -168,10 +173,10 @@ REGION_TRANSITIONS: Mapping[RegionState, frozenset[RegionState]] = {
 
 
 def check_task(before: TaskState, after: TaskState) -> None:
-    """Assert that a task may go from one state to another; a violation is our own bug."""
+    """Assert that a task transition is allowed."""
     assert after in TASK_TRANSITIONS[before], f"task {before} -> {after}"
 
 
 def check_run(before: RunState, after: RunState) -> None:
-    """Assert that a run may go from one state to another; a violation is our own bug."""
+    """Assert that a run transition is allowed. Staying in the same state always is."""
     assert before is after or after in RUN_TRANSITIONS[before], f"run {before} -> {after}"

@@ -1,8 +1,8 @@
-"""Capability tags: the names, their types, and what they mean. One vocabulary for all.
+"""Names and types of the capability tags (docs/tags.md).
 
-A tag says in one word what a node can do, whatever its vendor. Its value is text on every wire;
-the type says how two values compare. Values are derived by rules with a version
-(`intertie.capability.derive`); only those marked `declared` are an operator's word.
+A tag describes a capability of a node independently of its vendor. Values are transmitted as
+strings, and the tag's type defines how they compare. Versioned rules derive the values
+(`intertie.capability.derive`), except for `declared` tags, which an operator sets.
 """
 
 import difflib
@@ -16,41 +16,41 @@ class Flag(Value, frozen=True):
 
 
 class Number(Value, frozen=True):
-    """A decimal number of a unit."""
+    """A decimal number with a unit."""
 
     unit: str
 
 
 class Choice(Value, frozen=True):
-    """One of some words without an order."""
+    """One of a set of unordered values."""
 
     words: tuple[str, ...]
 
 
 class Level(Value, frozen=True):
-    """One of some words in an order, lowest first; words of one rank are equally good."""
+    """One of a set of ranked values, lowest rank first. Values of the same rank are equal."""
 
     ranks: tuple[tuple[str, ...], ...]
 
     def rank(self, word: str) -> int | None:
-        """Where a word stands, None for a word that is none of them."""
+        """Return the rank of a value, or None if it is unknown."""
         return next((i for i, words in enumerate(self.ranks) if word in words), None)
 
     @property
     def words(self) -> tuple[str, ...]:
-        """All words, lowest first."""
+        """All values, lowest rank first."""
         return tuple(word for words in self.ranks for word in words)
 
 
 class Word(Value, frozen=True):
-    """Any one word; compared for equality only."""
+    """Any single word. Supports only equality comparisons."""
 
 
 TagType = Flag | Number | Choice | Level | Word
 
 
 class Tag(Value, frozen=True):
-    """One tag. `declared`: nothing measures it, an operator says it."""
+    """Definition of a tag. A `declared` tag is set by an operator and cannot be measured."""
 
     type: TagType
     text: str
@@ -60,35 +60,37 @@ class Tag(Value, frozen=True):
 TAGS: Mapping[str, Tag] = {
     "interconnect": Tag(
         Level((("none",), ("pcie",), ("nvlink", "xgmi", "hccs", "mlu_link"), ("nvswitch",))),
-        "The slowest link between two devices of the node, by its class.",
+        "Type of the slowest link between two devices of the node.",
     ),
-    "deployment": Tag(Choice(("bare_metal", "vm", "container")), "What the node's agent runs on."),
-    "task_isolation": Tag(Level((("none",), ("user",))), "How tasks of one node are kept apart."),
-    "device_architecture": Tag(Word(), "Architecture of the devices, as their driver names it."),
+    "deployment": Tag(
+        Choice(("bare_metal", "vm", "container")), "Environment in which the agent runs."
+    ),
+    "task_isolation": Tag(
+        Level((("none",), ("user",))), "Isolation between tasks on the same node."
+    ),
+    "device_architecture": Tag(Word(), "Device architecture as named by the driver."),
     "device_memory_bandwidth": Tag(
-        Number("GB/s"), "Memory bandwidth of a device, from its vendor's data sheet."
+        Number("GB/s"), "Memory bandwidth of one device, from the vendor's data sheet."
     ),
     "device_bf16": Tag(
-        Number("TFLOPS"), "Dense BF16 (or FP16) of a device, from its vendor's data sheet."
+        Number("TFLOPS"),
+        "Dense BF16 (or FP16) throughput of one device, from the vendor's data sheet.",
     ),
     "device_link": Tag(
-        Number("GB/s"), "Bandwidth of a device's link, both directions, from its data sheet."
+        Number("GB/s"), "Bidirectional link bandwidth of one device, from the vendor's data sheet."
     ),
-    "numa_nodes": Tag(Number("nodes"), "NUMA nodes of the machine."),
-    "high_concurrency": Tag(
-        Flag(), "Serves many requests at once: 32 cores and 64 GiB of memory or more."
-    ),
+    "numa_nodes": Tag(Number("nodes"), "Number of NUMA nodes."),
+    "high_concurrency": Tag(Flag(), "The node has at least 32 cores and 64 GiB of memory."),
     "long_run": Tag(
-        Flag(), "A run of 72 hours ends without a fault of the node with 95 % likelihood or more."
+        Flag(), "A 72-hour run has at least a 95% chance of finishing without a node failure."
     ),
     "sovereign": Tag(
-        Flag(), "Owner, staff and supply are bound by the law of the place alone.", declared=True
+        Flag(), "The owner, staff and suppliers are subject only to local law.", declared=True
     ),
 }
-"""By name."""
 
 
-def nearest(word: str, known: Mapping[str, object] | tuple[str, ...]) -> str:
-    """A hint that names the nearest known word; empty if none is near."""
+def suggestion(word: str, known: Mapping[str, object] | tuple[str, ...]) -> str:
+    """Return a message suffix that suggests the closest known value, or "" if none is close."""
     near = difflib.get_close_matches(word, list(known), n=1, cutoff=0.5)
     return f"; the nearest is {near[0]}" if near else ""

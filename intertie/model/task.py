@@ -1,4 +1,4 @@
-"""Tasks, runs and their events as the federation keeps and shows them."""
+"""Tasks, runs, task events and plans, as the federation stores and returns them."""
 
 from intertie.model.decision import Decision
 from intertie.model.failure import Attestation, Failure, Held
@@ -21,9 +21,9 @@ FIRST_EPOCH = Epoch(1, 0)
 
 
 class Wait(Value, frozen=True, kw_only=True):
-    """Why a task waits, since when, and what happens next.
+    """Explains why a task is waiting. `next` describes the next automatic step.
 
-    `next_ms` is the UTC instant in milliseconds of what `next` says, 0 if nothing is scheduled.
+    `next_ms` is the UTC time of that step, or 0 if it is not scheduled.
     """
 
     reason: WaitReason
@@ -81,10 +81,10 @@ class CheckpointOrigin(Value, frozen=True, kw_only=True):
 
 
 class StoredFile(Value, frozen=True, kw_only=True):
-    """A file in a blob root: an output (by its path) or a log (by `stdout`, `stderr`).
+    """An output file or a log in a blob store. The path of a log is `stdout` or `stderr`.
 
-    `start` is the absolute offset of the first byte kept: a bounded log loses its oldest bytes.
-    An output has the fields of `FileRef`, and the `rank` that wrote it.
+    `start` is the offset of the first retained byte, because a log that exceeds its size limit
+    loses its oldest bytes. An output has the fields of `FileRef` and the `rank` that wrote it.
     """
 
     path: str
@@ -100,10 +100,10 @@ class StoredFile(Value, frozen=True, kw_only=True):
 
 
 class Run(Value, frozen=True, kw_only=True):
-    """One attempt of a task at one region. Instants in UTC ms, 0 = not yet.
+    """One attempt of a task in one region. Times are UTC, or 0 if not reached yet.
 
-    `wait`: what it waits for while its node is unreachable, or a gang for its nodes; `nodes` are
-    those of a gang, by rank.
+    `wait` is set while the node is unreachable or a gang waits for nodes. `nodes` lists a gang's
+    nodes in rank order.
     """
 
     n: int
@@ -140,23 +140,22 @@ class Run(Value, frozen=True, kw_only=True):
 
     @property
     def ran_ms(self) -> int:
-        """From its start to its end."""
+        """Time between the start and the end of the run."""
         return max(0, self.ended_ms - self.started_ms) if self.started_ms else 0
 
     @property
     def node_names(self) -> str:
-        """Its node, or those of a gang, for people."""
+        """The run's node, or the comma-separated nodes of a gang, for display."""
         return ", ".join(filter(None, self.nodes)) or self.node
 
 
 class Task(Value, frozen=True, kw_only=True):
-    """A task. `epoch` is the newest that was given; `group` and `index` belong to arrays.
+    """A task. `state` and `region` describe the last entry of `runs`.
 
-    The last of `runs` is the one that `state` and `region` tell of.
-
-    Either `spec` is set, or `spec_ref` names a spec row that the tasks of an array share.
-    `retried_run`: failures of runs up to this one count no more, for a person had it tried again.
-    `relays`: jurisdictions of the replicas that have its payload only because of `allow_relay`.
+    `epoch` is the latest epoch issued. `group` and `index` locate the task in an array. The tasks
+    of an array share one stored spec and set `spec_ref` instead of `spec`. Failures up to run
+    `retried_run` are ignored because a user retried the task. `relays` lists the jurisdictions of
+    replicas that store the payload only because of `allow_relay`.
     """
 
     project: str
@@ -201,18 +200,18 @@ class Task(Value, frozen=True, kw_only=True):
 
     @property
     def run(self) -> Run | None:
-        """The run that its state tells of: the newest, or the one that a `duplicate` went on by."""
+        """The current run: the latest one, or the run that a `duplicate` task continued with."""
         return self.runs[-1] if self.runs else None
 
     @property
     def duplicate_run(self) -> Run | None:
-        """The run beside it that may still live and end the task (`duplicate`)."""
+        """The second run of a `duplicate` task, if it may still be active and finish the task."""
         before = self.runs[-2] if len(self.runs) > 1 else None
         return before if before is not None and before.state is not RunState.ENDED else None
 
     @property
     def regions(self) -> tuple[str, ...]:
-        """Where runs of it may live."""
+        """The regions in which the task may have an active run."""
         if not self.region:
             return ()
         other = self.duplicate_run
@@ -220,7 +219,7 @@ class Task(Value, frozen=True, kw_only=True):
 
     @property
     def checkpoint_origin(self) -> CheckpointOrigin | None:
-        """Where its checkpoint is stored; None without one, or if that is no longer known."""
+        """Where the checkpoint is stored, or None if there is none or its origin is unknown."""
         ref = self.checkpoint
         if ref is None or ref.is_inherited:
             return self.resumed_from
@@ -230,7 +229,7 @@ class Task(Value, frozen=True, kw_only=True):
         return None
 
     def run_at(self, region: str) -> Run | None:
-        """The run of it that may live at a region."""
+        """Return the run that may be active in `region`, or None."""
         if region == self.region:
             return self.run
         other = self.duplicate_run
@@ -238,7 +237,7 @@ class Task(Value, frozen=True, kw_only=True):
 
 
 class TaskEvent(Value, frozen=True, kw_only=True):
-    """One change of a task: what `task events` prints. `before` is None for the creation."""
+    """A change of a task, as shown by `task events`. `before` is None for the creation."""
 
     task: str
     at_ms: int
@@ -252,10 +251,10 @@ class TaskEvent(Value, frozen=True, kw_only=True):
 
 
 class Verdict(Value, frozen=True, kw_only=True):
-    """What a region answers to a task: every filter and every factor (plan, explain).
+    """Evaluation of one region for a task, with the result of every filter and weight factor.
 
-    `checks` are (name, have, need, holds); `weights` are (factor, value). `success_ms` is the
-    expected time to success without the wait; `cost` is the quote for it.
+    `success_ms` is the expected time until the task succeeds, excluding queueing time. `cost` is
+    the quote for that time.
     """
 
     region: str
@@ -273,12 +272,12 @@ class Verdict(Value, frozen=True, kw_only=True):
     success_ms: int = 0
 
     def factor(self, name: str) -> float:
-        """The value of a factor, 0 if it is not told."""
+        """Return the value of a weight factor, or 0 if it is missing."""
         return next((weight.value for weight in self.weights if weight.name == name), 0.0)
 
 
 class Check(Value, frozen=True):
-    """One filter: what the task needs, what the region has, whether that is enough."""
+    """Result of one filter: what the task needs and what the region has."""
 
     name: str
     need: str
@@ -287,7 +286,7 @@ class Check(Value, frozen=True):
 
 
 class Weight(Value, frozen=True):
-    """One factor of a region's weight, and whether nothing but an assumption gives it."""
+    """One factor of a region's weight. `assumed` marks a value that was not measured."""
 
     name: str
     value: float
@@ -295,12 +294,12 @@ class Weight(Value, frozen=True):
 
 
 class Plan(Value, frozen=True, kw_only=True):
-    """The answer of plan and explain: a verdict per region, the choice, what would change it.
+    """Result of plan and explain: a verdict for each region, the chosen region, and a remedy.
 
-    With a past `decision`: that one as it was kept, and in `differences` what is not the same when
-    it is made again; empty = the same. `changed_inputs` tells which inputs have changed.
-    `refusal` says why the task could not be submitted, whatever the verdicts are.
-    `progress` compares a running task with its estimate, or says how a task ended.
+    If a past `decision` was requested, `differences` lists how its replay differs and
+    `changed_inputs` lists the inputs that have changed since. `refusal` explains why submission
+    would fail regardless of the verdicts. `progress` compares a running task with its estimate, or
+    describes how it ended.
     """
 
     verdicts: tuple[Verdict, ...]

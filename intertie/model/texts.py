@@ -1,6 +1,6 @@
-"""Text that becomes an argument, a variable or a file name, and paths below a directory of a task.
+"""Validation of strings that become arguments, environment variables or file paths.
 
-No NUL bytes, valid Unicode; paths are relative, plain, and the same on every machine.
+Strings must be valid Unicode without NUL bytes. Paths must be relative and normalized.
 """
 
 import re
@@ -10,40 +10,40 @@ from functools import lru_cache
 MAX_PATH_BYTES = 1024
 MAX_NAME_BYTES = 255
 
-_FEW = 8
+_MAX_CACHED_PATHS = 8
 _PLAIN_PATH = re.compile(
     r"[A-Za-z0-9_-][A-Za-z0-9_.-]{0,60}(/[A-Za-z0-9_-][A-Za-z0-9_.-]{0,60}){0,9}"
 )
-"""Nearly all paths: safe without a closer look."""
+"""Matches most paths. A match is valid without further checks."""
 
 
 def text_error(text: str) -> str:
-    """What is wrong with a text; empty if nothing is."""
+    """Return why a string is invalid, or "" if it is valid."""
     if "\0" in text:
-        return "must not have NUL bytes"
-    if not text.isascii() and not _encodes(text):
-        return "must be valid Unicode text (it has half of a surrogate pair)"
+        return "must not contain NUL bytes"
+    if not text.isascii() and not _is_encodable(text):
+        return "must be valid Unicode text (it contains an unpaired surrogate)"
     return ""
 
 
 def relative_path_error(path: str) -> str:
-    """What is wrong with a relative path; empty if nothing is."""
+    """Return why a relative path is invalid, or "" if it is valid."""
     if len(path) <= MAX_PATH_BYTES and _is_plain(path):
         return ""
     if not path:
         return "must not be empty"
-    unreadable = text_error(path)
-    if unreadable:
-        return unreadable
+    problem = text_error(path)
+    if problem:
+        return problem
     if path.startswith("/"):
         return f"{path[:120]!r} must be relative"
     if len(path.encode()) > MAX_PATH_BYTES:
-        return f"{path[:60]!r}... is over {MAX_PATH_BYTES} bytes"
+        return f"{path[:60]!r}... is longer than {MAX_PATH_BYTES} bytes"
     parts = path.split("/")
     if any(part in ("", ".", "..") for part in parts):
-        return f"{path[:120]!r} must not have empty parts, '.' or '..'"
+        return f"{path[:120]!r} must not contain empty components, '.' or '..'"
     if any(len(part.encode()) > MAX_NAME_BYTES for part in parts):
-        return f"{path[:60]!r}... has a part of over {MAX_NAME_BYTES} bytes"
+        return f"{path[:60]!r}... has a component longer than {MAX_NAME_BYTES} bytes"
     return ""
 
 
@@ -54,32 +54,34 @@ def abbreviated(items: Sequence[str], limit: int = 8) -> str:
 
 
 def path_conflicts(paths: Iterable[str]) -> Sequence[tuple[int, str]]:
-    """The index of each path that is given before, or lies below one that is given, and why."""
+    """Return the index and an error for each path that is a duplicate or is inside another path."""
     listed = tuple(paths)
-    is_usual = len(listed) <= _FEW and max(map(len, listed), default=0) <= MAX_NAME_BYTES
-    return _clashes(listed) if is_usual else tuple(_found(listed))
+    cacheable = (
+        len(listed) <= _MAX_CACHED_PATHS and max(map(len, listed), default=0) <= MAX_NAME_BYTES
+    )
+    return _cached_conflicts(listed) if cacheable else tuple(_find_conflicts(listed))
 
 
 @lru_cache(maxsize=4_096)
-def _clashes(paths: tuple[str, ...]) -> Sequence[tuple[int, str]]:
-    """The same for few paths; tasks come by the hundred with the same names of files."""
-    return tuple(_found(paths))
+def _cached_conflicts(paths: tuple[str, ...]) -> Sequence[tuple[int, str]]:
+    """Cached because tasks are often submitted in bulk with the same file names."""
+    return tuple(_find_conflicts(paths))
 
 
-def _found(paths: Sequence[str]) -> Iterator[tuple[int, str]]:
-    every, seen = set(paths), set[str]()
+def _find_conflicts(paths: Sequence[str]) -> Iterator[tuple[int, str]]:
+    all_paths, seen = set(paths), set[str]()
     for i, path in enumerate(paths):
         if path in seen:
-            yield i, f"{path[:120]!r} is given twice"
+            yield i, f"{path[:120]!r} is listed twice"
         seen.add(path)
-        for directory in _above(path):
-            if directory in every:
-                yield i, f"{path[:120]!r} lies below {directory[:120]!r}, which is a file"
+        for directory in _parents(path):
+            if directory in all_paths:
+                yield i, f"{path[:120]!r} is inside {directory[:120]!r}, which is a file"
                 break
 
 
-def _above(path: str) -> Iterator[str]:
-    """The directories that a path lies in, the nearest first."""
+def _parents(path: str) -> Iterator[str]:
+    """Yield the parent directories of a path, nearest first."""
     cut = path.rfind("/")
     while cut > 0:
         yield path[:cut]
@@ -88,11 +90,11 @@ def _above(path: str) -> Iterator[str]:
 
 @lru_cache(maxsize=4_096)
 def _is_plain(path: str) -> bool:
-    """Whether it is like nearly all; tasks come by the hundred with the same names of files."""
+    """Cached because tasks are often submitted in bulk with the same file names."""
     return _PLAIN_PATH.fullmatch(path) is not None
 
 
-def _encodes(text: str) -> bool:
+def _is_encodable(text: str) -> bool:
     try:
         text.encode()
     except UnicodeEncodeError:

@@ -1,9 +1,9 @@
-"""Tokens: the right to act for a run (safety.md).
+"""Fencing tokens (docs/safety.md).
 
-A token is (epoch, sub-epoch). The federation gives the epoch = (generation, n): `generation` grows
-when a store is restored, `n` with each assignment of the task. The region gives the sub-epoch: it
-grows with each placement inside the region. A sink keeps the highest token it has seen and refuses
-an older one.
+A token is an epoch and a sub-epoch. The federation issues the epoch (generation, n): `generation`
+increases when its store is restored, and `n` with each assignment of the task. The region increases
+the sub-epoch with each placement. A receiver remembers the highest token it has seen and rejects
+older ones.
 """
 
 from typing import Self
@@ -13,13 +13,13 @@ from intertie.values import Value
 
 
 class Epoch(Value, frozen=True, order=True):
-    """The federation's part of a token; compares by (generation, n)."""
+    """The part of a token that the federation issues. Ordered by (generation, n)."""
 
     generation: int
     n: int
 
     def next(self) -> Self:
-        """The epoch of the next assignment."""
+        """Return the epoch for the next assignment."""
         return type(self)(self.generation, self.n + 1)
 
     def __str__(self) -> str:
@@ -27,13 +27,13 @@ class Epoch(Value, frozen=True, order=True):
 
 
 class Token(Value, frozen=True, order=True):
-    """The right to act for a run; compares by (generation, n, sub)."""
+    """Fencing token of one placement of a run. Ordered by (generation, n, sub)."""
 
     epoch: Epoch
     sub: int
 
     def next(self) -> Self:
-        """The token of the next placement inside the region."""
+        """Return the token for the next placement in the same region."""
         return type(self)(self.epoch, self.sub + 1)
 
     def __str__(self) -> str:

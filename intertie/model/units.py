@@ -1,10 +1,11 @@
-"""How people write sizes, durations and shares, and how they are printed: exact both ways.
+"""Exact parsing and formatting of sizes, durations and fractions.
 
-    512MiB  1.5GiB  2GB  1048576        bytes; a bare number is bytes
-    90s  5m  1h30m  250ms  1d           milliseconds; a bare number is refused, except 0
-    1  0.5  1500m                       thousandths (of a core, of a device)
+    512MiB  1.5GiB  2GB  1048576        bytes; a number without a unit is bytes
+    90s  5m  1h30m  250ms  1d           milliseconds; only 0 may omit the unit
+    1  0.5  1500m                       thousandths of a core or device
 
-A value that is no whole number of the base unit is refused, never rounded. No exponents, no signs.
+Values are never rounded: a value that is not a whole number of the base unit is rejected. Exponents
+and signs are not allowed. The parsers raise INVALID_FIELD for the given `field`.
 """
 
 import difflib
@@ -28,10 +29,10 @@ SIZES: Mapping[str, int] = {
     "TB": 10**12,
     "PB": 10**15,
 }
-"""Bytes of each unit of size."""
+"""Bytes per size unit."""
 
 TIMES: Mapping[str, int] = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}
-"""Milliseconds of each unit of time, longest first."""
+"""Milliseconds per time unit, longest unit first."""
 
 _NUMBER = r"[0-9]{1,19}(?:\.[0-9]{1,19})?"
 _ONE = re.compile(rf"({_NUMBER})\s*([A-Za-z]*)")
@@ -40,7 +41,7 @@ _MAX_TEXT = 64
 
 
 def parse_bytes(text: str | float, field: str = "size") -> int:
-    """Bytes of `512MiB` and the like."""
+    """Parse a size such as `512MiB` into bytes."""
     number, unit = _number_and_unit(text, field, "a size such as 512MiB")
     if unit and unit not in SIZES:
         raise _unknown_unit(field, unit, SIZES)
@@ -48,26 +49,31 @@ def parse_bytes(text: str | float, field: str = "size") -> int:
 
 
 def parse_millis(text: str | float, field: str = "duration") -> int:
-    """Milliseconds of `1h30m` and the like."""
+    """Parse a duration such as `1h30m` into milliseconds."""
     written = _text(text, field, "a duration such as 90s")
     if written == "0":
         return 0
     parts = _PART.findall(written)
     if not parts or "".join(number + unit for number, unit in parts) != written:
         _number_and_unit(text, field, "a duration such as 90s")
-        raise invalid(field, f"{written!r} is not a duration", remedy="Write 90s, 5m or 1h30m.")
+        raise invalid(
+            field, f"{written!r} is not a duration", remedy="Use a value such as 90s, 5m or 1h30m."
+        )
     units = [unit for _, unit in parts]
     for unit in units:
         if unit not in TIMES:
             raise _unknown_unit(field, unit, TIMES)
     if units != [unit for unit in TIMES if unit in units]:
-        raise invalid(field, f"{written!r}: units must go from long to short, each once")
+        raise invalid(
+            field,
+            f"{written!r}: units must be ordered from longest to shortest and must not repeat",
+        )
     total = sum(_exact(number, TIMES[unit], field, "milliseconds") for number, unit in parts)
     return _bounded(total, field)
 
 
 def parse_milli(text: str | float, field: str = "share") -> int:
-    """Thousandths of `0.5`, `2` or `1500m`."""
+    """Parse a value such as `0.5`, `2` or `1500m` into thousandths."""
     number, unit = _number_and_unit(text, field, "a number such as 0.5 or 1500m")
     if unit not in ("", "m"):
         raise _unknown_unit(field, unit, ("m",))
@@ -75,7 +81,7 @@ def parse_milli(text: str | float, field: str = "share") -> int:
 
 
 def format_bytes(size: int) -> str:
-    """The shortest text that `parse_bytes` reads back as the same number."""
+    """Format a size exactly, in the largest binary unit that divides it."""
     assert size >= 0, size
     for unit in ("PiB", "TiB", "GiB", "MiB", "KiB"):
         if size and size % SIZES[unit] == 0:
@@ -84,7 +90,7 @@ def format_bytes(size: int) -> str:
 
 
 def format_millis(ms: int) -> str:
-    """The text that `parse_millis` reads back as the same number, `1h30m` for instance."""
+    """Format a duration exactly, for example as `1h30m`."""
     assert ms >= 0, ms
     parts = []
     rest = ms
@@ -96,28 +102,28 @@ def format_millis(ms: int) -> str:
 
 
 def format_milli(milli: int) -> str:
-    """The text that `parse_milli` reads back as the same number, `0.5` for instance."""
+    """Format thousandths exactly, for example as `0.5`."""
     assert milli >= 0, milli
     whole, rest = divmod(milli, 1000)
     return f"{whole}.{rest:03d}".rstrip("0") if rest else str(whole)
 
 
-def _text(value: str | float, field: str, wanted: str) -> str:
+def _text(value: str | float, field: str, expected: str) -> str:
     if isinstance(value, bool):
-        raise invalid(field, f"{str(value).lower()} is not {wanted}")
+        raise invalid(field, f"{str(value).lower()} is not {expected}")
     text = str(value).strip()
     if len(text) > _MAX_TEXT:
-        raise invalid(field, f"{text[:20]!r}... is too long for {wanted}")
+        raise invalid(field, f"{text[:20]!r}... is too long for {expected}")
     return text
 
 
-def _number_and_unit(value: str | float, field: str, wanted: str) -> tuple[str, str]:
-    text = _text(value, field, wanted)
+def _number_and_unit(value: str | float, field: str, expected: str) -> tuple[str, str]:
+    text = _text(value, field, expected)
     if text.startswith("-"):
-        raise invalid(field, f"{text!r} is negative", remedy=f"Write {wanted}.")
+        raise invalid(field, f"{text!r} is negative", remedy=f"Use {expected}.")
     match = _ONE.fullmatch(text)
     if match is None:
-        raise invalid(field, f"{text!r} is not {wanted}")
+        raise invalid(field, f"{text!r} is not {expected}")
     return match[1], match[2]
 
 
@@ -125,7 +131,7 @@ def _exact(number: str, factor: int, field: str, base: str) -> int:
     whole, _, decimals = number.partition(".")
     scaled, rest = divmod(int(whole + decimals) * factor, 10 ** len(decimals))
     if rest:
-        raise invalid(field, f"{number} is no whole number of {base}")
+        raise invalid(field, f"{number} is not a whole number of {base}")
     return _bounded(scaled, field)
 
 
@@ -139,5 +145,5 @@ def _unknown_unit(field: str, unit: str, units: Iterable[str]) -> IntertieError:
     known = list(units)
     same = [name for name in known if name.lower() == unit.lower()]
     near = same or difflib.get_close_matches(unit, known, n=1, cutoff=0.4)
-    hint = f"did you mean {near[0]}?" if near else f"units are {', '.join(known)}"
-    return invalid(field, f"there is no unit {unit[:20]!r}; {hint}")
+    hint = f"did you mean {near[0]}?" if near else f"valid units are {', '.join(known)}"
+    return invalid(field, f"unknown unit {unit[:20]!r}; {hint}")

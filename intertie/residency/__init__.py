@@ -1,42 +1,42 @@
-"""Where a task and its data may be: pure rules over jurisdiction paths and the policy's zones.
+"""Residency rules: where a task and its data may be (docs/residency.md).
 
-`decide` is the one question of all who enforce it: the router, the region on admission, the agent
-before start; `may_leave` the one of every egress.
+The router and the regions call `decide` before they place a task. Every read of a task's data calls
+`check_egress`.
 """
 
-from intertie.residency.compiled import compiled
-from intertie.residency.days import day_of
-from intertie.residency.egress import Stop, may_leave
-from intertie.residency.paths import Ruling
-from intertie.residency.policy import NO_POLICY, NONE, OnDeny, Policy, TransferRule, Zone
-from intertie.residency.want import Source, Want, want, want_of
+from intertie.model.days import day_of
+from intertie.residency.constraints import Constraints, Source, build_constraints, constraints_of
+from intertie.residency.egress import Hop, check_egress
+from intertie.residency.evaluator import compile_policy
+from intertie.residency.paths import ResidencyDecision
+from intertie.residency.policy import EMPTY_POLICY, NO_POLICY, OnDeny, Policy, TransferRule, Zone
 
 __all__ = [
-    "NONE",
+    "EMPTY_POLICY",
     "NO_POLICY",
+    "Constraints",
+    "Hop",
     "OnDeny",
     "Policy",
-    "Ruling",
+    "ResidencyDecision",
     "Source",
-    "Stop",
     "TransferRule",
-    "Want",
     "Zone",
+    "build_constraints",
+    "check_egress",
+    "constraints_of",
     "day_of",
     "decide",
-    "may_leave",
-    "want",
-    "want_of",
 ]
 
 
-def decide(policy: Policy, want: Want, path: str, on: str = "") -> Ruling:
-    """May a task be at a place?
+def decide(policy: Policy, constraints: Constraints, path: str, on: str = "") -> ResidencyDecision:
+    """Decide whether a task may run at a location.
 
     Args:
-        policy: the version that holds; `NONE` if none was set.
-        want: what the task asks (`want_of(spec)`).
-        path: jurisdiction path of the place.
-        on: the day, `YYYY-MM-DD` (`day_of(now.utc_ms)`); empty = whatever expires still holds.
+        policy: The current policy, or `EMPTY_POLICY` if none was set.
+        want: The task's constraints, from `constraints_of(spec)`.
+        path: Jurisdiction path of the location.
+        on: Today as `YYYY-MM-DD` (see `day_of`). If empty, expiry dates are ignored.
     """
-    return compiled(policy).at(want, path, on)
+    return compile_policy(policy).decide(constraints, path, on)

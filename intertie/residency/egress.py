@@ -1,49 +1,51 @@
-"""May bytes of a task leave for a reader, over a relay? Logs, outputs, checkpoints alike.
+"""Decides whether a task's logs, outputs or checkpoints may be sent to a reader.
 
-Every place on the way is a destination. Nobody who does not say where they are gets bytes of a
-task that asks for anything.
+Every hop, including a relay, counts as a destination. A hop without a declared jurisdiction
+receives no data of a restricted task.
 """
 
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from intertie.residency.compiled import compiled
-from intertie.residency.paths import Ruling
+from intertie.residency.constraints import Constraints
+from intertie.residency.evaluator import compile_policy
+from intertie.residency.paths import ResidencyDecision
 from intertie.residency.policy import Policy
-from intertie.residency.want import Want
 
-_FREE = Ruling(True, "any", "the task has no residency bounds")
+_UNRESTRICTED = ResidencyDecision(True, "any", "the task has no residency bounds")
 
 
 @dataclass(frozen=True, slots=True)
-class Stop:
-    """A place on the way of bytes: who (`reader`, `relay`), and its path, empty if undeclared."""
+class Hop:
+    """A `reader` or `relay` of task data, with its jurisdiction path (empty if undeclared)."""
 
-    who: str
+    role: str
     path: str
 
 
-def may_leave(policy: Policy, want: Want, source: str, stops: Iterable[Stop], on: str) -> Ruling:
-    """Whether bytes of a task at a place may go all this way; the first stop that forbids decides.
+def check_egress(
+    policy: Policy, constraints: Constraints, source: str, hops: Iterable[Hop], on: str
+) -> ResidencyDecision:
+    """Decide whether task data at `source` may pass through all hops. The first denial decides.
 
-    The result of a task is of the strictest kind: its own class and those of all of its inputs.
-    `allow_relay` exempts the relays, never the destination.
+    The data is subject to the task's data class and to the classes of all its inputs. `allow_relay`
+    exempts relays but never the destination.
     """
-    if not want.is_restricted:
-        return _FREE
-    table, ruling = compiled(policy), _FREE
-    classes = {want.data_class, *(item.data_class for item in want.sources)} - {""}
-    for stop in stops:
-        if want.allow_relay and stop.who == "relay":
+    if not constraints.is_restricted:
+        return _UNRESTRICTED
+    table, decision = compile_policy(policy), _UNRESTRICTED
+    classes = {constraints.data_class, *(item.data_class for item in constraints.sources)} - {""}
+    for hop in hops:
+        if constraints.allow_relay and hop.role == "relay":
             continue
-        if not stop.path:
-            reason = f"the {stop.who} has declared no jurisdiction"
-            return Ruling(False, f"undeclared {stop.who}", reason)
-        ruling = table.bounds(want, stop.path)
-        if not ruling.allowed:
-            return Ruling(False, ruling.rule, f"the {stop.who}: {ruling.reason}")
+        if not hop.path:
+            reason = f"the {hop.role} has declared no jurisdiction"
+            return ResidencyDecision(False, f"undeclared {hop.role}", reason)
+        decision = table.check_bounds(constraints, hop.path)
+        if not decision.allowed:
+            return ResidencyDecision(False, decision.rule, f"the {hop.role}: {decision.reason}")
         for data_class in sorted(classes):
-            ruling = table.transfer(data_class, want.basis, source, stop.path, on)
-            if not ruling.allowed:
-                return Ruling(False, ruling.rule, f"the {stop.who}: {ruling.reason}")
-    return ruling
+            decision = table.check_transfer(data_class, constraints.basis, source, hop.path, on)
+            if not decision.allowed:
+                return ResidencyDecision(False, decision.rule, f"the {hop.role}: {decision.reason}")
+    return decision

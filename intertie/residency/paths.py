@@ -1,45 +1,50 @@
-"""May a task and its data be at a place? The rule of residency over jurisdiction paths.
+"""Checks a location against `within` and `not_within` paths, without a policy.
 
-One function for all who enforce it: the router, the region on admission, the agent before start,
-and every egress. A place that is known only roughly is refused when a part of it is forbidden.
-Named zones and transfer rules come with policy; here an area is a path and what lies below it.
+An area is a path and everything below it. An imprecise location is denied if any part of it is
+forbidden. `CompiledPolicy` adds zones and transfer rules.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from intertie.model.jurisdiction import covering, covers, path_fault
+from intertie.model.jurisdiction import covering, covers, path_error
 
 
 @dataclass(frozen=True, slots=True)
-class Ruling:
-    """Whether a place is allowed, the rule that decided (`within CN`), and why, for people."""
+class ResidencyDecision:
+    """Result of a residency check, with the deciding rule (`within CN`) and an explanation."""
 
     allowed: bool
     rule: str
     reason: str
 
 
-def allowed(path: str, within: Sequence[str], not_within: Sequence[str]) -> Ruling:
-    """Decide on a place, given by its jurisdiction path, under the bounds of a spec.
+def check_path_bounds(
+    path: str, within: Sequence[str], not_within: Sequence[str]
+) -> ResidencyDecision:
+    """Decide whether a jurisdiction path satisfies the bounds of a spec.
 
-    `not_within` is stronger than `within`; an empty `within` is everywhere. A place without a valid
-    path is allowed only where nothing is asked for.
+    `not_within` overrides `within`, and an empty `within` allows any location. An invalid path is
+    allowed only if there are no bounds.
     """
     if not within and not not_within:
-        return Ruling(True, "any", "the task has no residency bounds")
-    fault = path_fault(path)
-    if fault:
-        return Ruling(False, "jurisdiction", f"the place is not known: {fault}")
-    banned = covering(not_within, path)
-    if banned:
-        return Ruling(False, f"not_within {banned}", f"{path} is within {banned}")
-    vague = next((area for area in not_within if covers(path, area)), "")
-    if vague:
-        return Ruling(False, f"not_within {vague}", f"{path} is not known to be outside of {vague}")
-    home = covering(within, path)
-    if within and not home:
+        return ResidencyDecision(True, "any", "the task has no residency bounds")
+    problem = path_error(path)
+    if problem:
+        return ResidencyDecision(False, "jurisdiction", f"invalid location: {problem}")
+    excluded = covering(not_within, path)
+    if excluded:
+        return ResidencyDecision(False, f"not_within {excluded}", f"{path} is within {excluded}")
+    overlapping = next((area for area in not_within if covers(path, area)), "")
+    if overlapping:
+        return ResidencyDecision(
+            False,
+            f"not_within {overlapping}",
+            f"{path} is not known to be outside of {overlapping}",
+        )
+    matched = covering(within, path)
+    if within and not matched:
         bounds = ", ".join(within)
-        return Ruling(False, f"within {bounds}", f"{path} is not within {bounds}")
-    rule = f"within {home}" if home else f"not_within {', '.join(not_within)}"
-    return Ruling(True, rule, f"{path} holds {rule}")
+        return ResidencyDecision(False, f"within {bounds}", f"{path} is not within {bounds}")
+    rule = f"within {matched}" if matched else f"not_within {', '.join(not_within)}"
+    return ResidencyDecision(True, rule, f"{path} satisfies {rule}")

@@ -8,10 +8,10 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from intertie.model.inputs import BLOB, class_of, items_of
 from intertie.model.spec import DataItem, FileRef, RunSpec, TaskSpec, Variant
-from intertie.residency.compiled import compiled
-from intertie.residency.paths import Ruling
+from intertie.residency.constraints import constraints_of
+from intertie.residency.evaluator import compile_policy
+from intertie.residency.paths import ResidencyDecision
 from intertie.residency.policy import Policy
-from intertie.residency.want import want_of
 from intertie.values import changed
 
 _NO_DIGEST = "0" * 64
@@ -52,7 +52,7 @@ def payload_violation(
     submitter: str,
     regions: Mapping[str, str],
     day: str,
-) -> Ruling | None:
+) -> ResidencyDecision | None:
     """Return the rule that keeps a restricted task's payload from a replica, or None.
 
     Args:
@@ -64,18 +64,20 @@ def payload_violation(
         day: today as YYYY-MM-DD, for rules that expire.
     """
     if not replica:
-        return Ruling(False, "undeclared relay", "it declares no jurisdiction")
-    table, want = compiled(policy), want_of(spec)
-    bounds = table.bounds(want, replica)
+        return ResidencyDecision(False, "undeclared relay", "it declares no jurisdiction")
+    table, constraints = compile_policy(policy), constraints_of(spec)
+    bounds = table.check_bounds(constraints, replica)
     if not bounds.allowed:
         return bounds
     for data_class, origins in _transfers(spec, submitter, regions):
         if not origins:
             reason = f"the project declares no jurisdiction that its {data_class} data comes from"
-            return Ruling(False, "undeclared submitter", reason)
-        rulings = [table.transfer(data_class, want.basis, at, replica, day) for at in origins]
-        if not any(ruling.allowed for ruling in rulings):
-            return rulings[0]
+            return ResidencyDecision(False, "undeclared submitter", reason)
+        decisions = [
+            table.check_transfer(data_class, constraints.basis, at, replica, day) for at in origins
+        ]
+        if not any(decision.allowed for decision in decisions):
+            return decisions[0]
     return None
 
 
@@ -83,8 +85,8 @@ def _transfers(
     spec: TaskSpec, submitter: str, regions: Mapping[str, str]
 ) -> Iterator[tuple[str, Sequence[str]]]:
     """Yield (data class, origins) for each transfer that an upload makes; one origin must pass."""
-    classed = [(class_of(spec, item), item.at) for _, item in items_of(spec)]
-    for data_class, copies in [(spec.residency.data_class, ()), *classed]:
+    classified = [(class_of(spec, item), item.at) for _, item in items_of(spec)]
+    for data_class, copies in [(spec.residency.data_class, ()), *classified]:
         if not data_class:
             continue
         if copies:

@@ -1,7 +1,7 @@
-"""The federation's residency policy as a value: zones, data classes, transfer rules.
+"""The federation's residency policy: zones, data classes and transfer rules.
 
-Its canonical bytes are what is stored and what travels; their SHA-256 is what grants and placement
-records cite. Text files are read by `reading`; verdicts come from `compiled`. Must not judge.
+The policy is stored and transmitted as canonical JSON. Grants and placement records cite its
+SHA-256.
 """
 
 import json
@@ -12,14 +12,14 @@ from hashlib import sha256
 from typing import Any
 
 ANYWHERE = "*"
-"""As an area of a rule: every place that is known."""
+"""Wildcard area in a rule. Matches every valid location."""
 TYPE = "intertie.policy/v1"
 NO_POLICY = sha256(b"").hexdigest()
-"""Cited where no policy was ever set: only the task's own bounds were judged."""
+"""Digest cited when no policy was ever set, so only the task's own bounds were checked."""
 
 
 class OnDeny(StrEnum):
-    """What becomes of a run where a new version of the policy does not let it be any more."""
+    """What happens to an active run that a new policy version no longer allows."""
 
     KEEP = "keep"
     MOVE = "move"
@@ -28,7 +28,7 @@ class OnDeny(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Zone:
-    """A named set of places: `EU` is its members' paths and all that lies below them."""
+    """A named set of jurisdiction paths, such as `EU`. Includes everything below those paths."""
 
     name: str
     paths: tuple[str, ...]
@@ -36,17 +36,17 @@ class Zone:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransferRule:
-    """Data of some classes may move between two areas. What no rule names may not move.
+    """Allows data of some classes to move between areas. Other transfers are denied.
 
-    Args:
-        name: by which verdicts name it.
-        data_classes: for which classes it holds.
-        source: areas (zones, paths, or `*`) where the data is.
-        to: areas where it may go.
-        outside: areas where it may not go in spite of `to`.
-        bases: a task must claim one of these; empty = nothing need be claimed.
-        reference: the law or contract that the rule rests on, for people.
-        expires: the last day on which it holds, `YYYY-MM-DD`; empty = until it is taken out.
+    Attributes:
+        name: Name shown in decisions.
+        data_classes: Data classes that the rule applies to.
+        source: Areas (zones, paths or `*`) that the data may come from.
+        to: Areas that the data may go to.
+        outside: Exceptions from `to`.
+        bases: Legal bases, one of which the task must claim. Empty means none is required.
+        reference: The law or contract behind the rule, for documentation.
+        expires: Last valid UTC day as `YYYY-MM-DD`. Empty means no expiry.
     """
 
     name: str
@@ -61,10 +61,10 @@ class TransferRule:
 
 @dataclass(frozen=True, eq=False)
 class Policy:
-    """A version of the policy. Two are equal if their canonical bytes are.
+    """One version of the policy. Equality compares the canonical JSON.
 
-    `on_deny` is for what runs already when this version comes: it goes on to its end, or is stopped
-    with notice (`move`) or without (`stop`), and routed again.
+    `on_deny` applies to active runs that this version forbids. They either finish (`keep`), or are
+    rescheduled after a stop with notice (`move`) or without notice (`stop`).
     """
 
     zones: tuple[Zone, ...] = ()
@@ -85,14 +85,14 @@ class Policy:
 
     @cached_property
     def canonical(self) -> bytes:
-        """The one form of its bytes: JSON with sorted keys, no spaces, UTF-8."""
+        """The canonical encoding: UTF-8 JSON with sorted keys and no spaces."""
         return json.dumps(
             self.to_fields(), ensure_ascii=False, separators=(",", ":"), sort_keys=True
         ).encode()
 
     @cached_property
     def sha256(self) -> str:
-        """SHA-256 of the canonical bytes; of the policy without content that of no bytes."""
+        """SHA-256 of the canonical encoding, or `NO_POLICY` for the empty policy."""
         has_rules = self.zones or self.data_classes or self.rules or self.description
         if not has_rules and self.on_deny is OnDeny.KEEP:
             return NO_POLICY
@@ -100,15 +100,15 @@ class Policy:
 
     @property
     def is_set(self) -> bool:
-        """Whether anybody ever set it."""
+        """Whether the policy has any content."""
         return self.sha256 != NO_POLICY
 
     def has_zone(self, name: str) -> bool:
-        """Whether a zone has this name."""
+        """Return whether the zone exists."""
         return name in self._zone_names
 
     def to_fields(self) -> dict[str, Any]:
-        """As in a policy file; what is empty is left out."""
+        """Return the policy in the structure of a policy file, omitting empty optional fields."""
         fields: dict[str, Any] = {"type": TYPE}
         if self.description:
             fields["description"] = self.description
@@ -134,5 +134,5 @@ def _rule_fields(rule: TransferRule) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value}
 
 
-NONE = Policy()
-"""Before any policy was set: no zones, and no transfer is allowed."""
+EMPTY_POLICY = Policy()
+"""The policy before any was set. It has no zones and allows no transfers."""

@@ -28,7 +28,7 @@ from intertie.model.retry import RetryLimits
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.ports import IdSource
-from intertie.residency import want_of
+from intertie.residency import constraints_of
 from intertie.residency.payload import without_payload
 from intertie.sdk.calls.batches import Batches
 from intertie.sdk.calls.checkpoints import Checkpoint, read_blob, read_checkpoint
@@ -160,7 +160,7 @@ class Client(ServiceClient):
 
     async def _check_residency(self, spec: TaskSpec) -> None:
         """Ask, with routing metadata only, whether a packed spec's payload may be sent."""
-        if want_of(spec).is_restricted:
+        if constraints_of(spec).is_restricted:
             metadata = spec_to_pb(without_payload(spec))
             request = pb.CheckResidencyRequest(parent=self._parent, spec=metadata)
             await self.connection.unary(TaskServiceStub, "CheckResidency", request)
@@ -241,7 +241,7 @@ class Client(ServiceClient):
         passed: set[object] = set()
         errors: dict[int, IntertieError] = {}
         for i, spec in enumerate(specs):
-            want = want_of(spec)
+            want = constraints_of(spec)
             if want in passed:
                 continue
             try:

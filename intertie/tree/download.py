@@ -144,8 +144,8 @@ def _check_types(paths: Sequence[Path], entry: FileRef) -> None:
             return
         needs_directory = entry.directory or path != paths[-1]
         if stat.S_ISDIR(path.lstat().st_mode) != needs_directory:
-            found = "symbolic link" if path.is_symlink() else "file"
-            raise _blocked(entry, f"{path} is a {found if needs_directory else 'directory'}")
+            kind = "symbolic link" if path.is_symlink() else "file"
+            raise _blocked(entry, f"{path} is a {kind if needs_directory else 'directory'}")
 
 
 def _is_identical(path: Path, entry: FileRef) -> bool:
@@ -159,10 +159,10 @@ def _is_identical(path: Path, entry: FileRef) -> bool:
         return hashlib.file_digest(file, "sha256").hexdigest() == entry.sha256
 
 
-def _blocked(entry: FileRef, why: str) -> IntertieError:
+def _blocked(entry: FileRef, reason: str) -> IntertieError:
     return error(
         Reason.ALREADY_EXISTS,
-        f"Cannot download {entry.path!r}: {why}. Nothing was written.",
+        f"Cannot download {entry.path!r}: {reason}. Nothing was written.",
         remedy="Download into an empty directory.",
     )
 

@@ -9,8 +9,16 @@ from hashlib import sha256
 from intertie.errors import Reason, error, invalid
 from intertie.model.federation_session import PolicyUpdate, ReadBytes
 from intertie.ports import Clock
-from intertie.residency import NO_POLICY, NONE, Policy, Stop, day_of, may_leave, want_of
-from intertie.residency.reading import decode_policy
+from intertie.residency import (
+    EMPTY_POLICY,
+    NO_POLICY,
+    Hop,
+    Policy,
+    check_egress,
+    constraints_of,
+    day_of,
+)
+from intertie.residency.parser import decode_policy
 from intertie.runtime.commit_loop import CommitLoop
 from regional.domain.admission.residency import ONLY, POLICY, KnownPolicy
 from regional.domain.events import PolicyReceived
@@ -33,9 +41,11 @@ class Egress:
 
     def check(self, run: RegionRun, request: ReadBytes) -> None:
         """Raise RESIDENCY_VIOLATION, naming the rule, unless the requested data may leave."""
-        stops = (Stop("relay", request.relay), Stop("reader", request.reader))
+        stops = (Hop("relay", request.relay), Hop("reader", request.reader))
         day = day_of(self._clock.now().utc_ms)
-        ruling = may_leave(self._policy(), want_of(run.spec), self._jurisdiction, stops, day)
+        ruling = check_egress(
+            self._policy(), constraints_of(run.spec), self._jurisdiction, stops, day
+        )
         if ruling.allowed:
             return
         raise error(
@@ -48,7 +58,7 @@ class Egress:
 
     def _policy(self) -> Policy:
         row = self._commit_loop.runtime.view.get(POLICY, ONLY)
-        return decode_policy(row.body) if isinstance(row, KnownPolicy) else NONE
+        return decode_policy(row.body) if isinstance(row, KnownPolicy) else EMPTY_POLICY
 
 
 def decode_policy_update(update: PolicyUpdate) -> PolicyReceived:

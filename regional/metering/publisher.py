@@ -10,7 +10,7 @@ import random
 from collections.abc import Awaitable, Callable
 
 from intertie.errors import IntertieError, Reason, error
-from intertie.metering.faults import MeteringError
+from intertie.metering.errors import MeteringError
 from intertie.metering.log import strict
 from intertie.metering.log.checkpoint import Checkpoint, add_lines
 from intertie.metering.log.note import Note

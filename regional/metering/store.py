@@ -22,14 +22,14 @@ from intertie.metering.log.tiles import (
     WIDTH,
     Tile,
     TileReader,
-    bundle,
+    encode_bundle,
     load_edge,
     load_range,
     parse_bundle,
     stored_nodes,
     with_tiles,
 )
-from intertie.metering.rids import stands_once
+from intertie.metering.rids import unique_key
 from intertie.metering.sequence import Batch, LogState
 from intertie.ports import Change, Claim, Delete, FencedError, Put, ShardCommit, ShardHead, Store
 from regional.domain.core import PENDING, SHARD
@@ -162,7 +162,7 @@ class LogStore:
 
     async def logged_digests(self, rids: Sequence[str]) -> dict[str, str]:
         """Return the digests of those records that are already in the log, by uniqueness key."""
-        claims = await self._store.claims([(RID, stands_once(rid)) for rid in rids])
+        claims = await self._store.claims([(RID, unique_key(rid)) for rid in rids])
         return {name: claim.digest for (_, name), claim in claims.items()}
 
     async def spans(self) -> dict[str, tuple[int, int]]:
@@ -198,9 +198,9 @@ class LogStore:
         for start in range(0, len(batch.leaves), WIDTH):
             page = batch.leaves[start : start + WIDTH]
             key = _order(page[0].seq)
-            changes.append(Put(LEAVES, key, bundle(leaf.data for leaf in page), "", key))
+            changes.append(Put(LEAVES, key, encode_bundle(leaf.data for leaf in page), "", key))
         changes += [
-            Claim(RID, stands_once(leaf.rid), leaf.digest, str(leaf.seq), utc_ms)
+            Claim(RID, unique_key(leaf.rid), leaf.digest, str(leaf.seq), utc_ms)
             for leaf in batch.leaves
         ]
         changes += [Put(TILE, _row(write.tile), write.data) for write in batch.tiles]

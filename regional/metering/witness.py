@@ -8,7 +8,7 @@ import grpc.aio
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
 from intertie.errors import Reason, error
-from intertie.metering.faults import MeteringError
+from intertie.metering.errors import MeteringError
 from intertie.metering.log.checkpoint import Checkpoint
 from intertie.metering.log.note import Key, Note
 from intertie.ports import Clock

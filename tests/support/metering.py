@@ -1,4 +1,4 @@
-"""Builders for metering tests: keys, a small honest log, and the worked vector."""
+"""Builds small signed metering logs for tests."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -15,19 +15,19 @@ from intertie.metering.log.note import ED25519_COSIGNATURE, Signer
 from intertie.metering.log.tiles import TreeEdge
 from intertie.metering.log.trust import Trust
 from intertie.metering.observation import Observation
-from intertie.metering.rids import stands_once
+from intertie.metering.rids import unique_key
 from intertie.metering.sequence import LogState
 
 DATA = Path(__file__).parents[1] / "data" / "metering"
 HOUR = 3_600_000
 NOON = 1_796_036_400_000
-"""2026-11-30T11:00:00Z, the hour that the worked vector starts its second record in."""
+"""2026-11-30T11:00:00Z, the hour in which the golden vector's second record starts."""
 ORIGIN = "fed.example/region/r1/metering"
 
 
 @dataclass
-class World:
-    """One region's log with its witness: append bodies, sign, cosign; honest unless told."""
+class LogBuilder:
+    """A region's log and its witness. Only `append_raw` and `forge` produce invalid logs."""
 
     log: Signer = field(default_factory=lambda: Signer.from_seed(ORIGIN, b"\x01" * 32))
     witness: Signer = field(
@@ -110,24 +110,24 @@ class World:
         batch = self.batch(bodies, at)
         self.state = batch.state
         self.leaves += [leaf.data for leaf in batch.leaves]
-        self.known |= {stands_once(leaf.rid): leaf.digest for leaf in batch.leaves}
+        self.known |= {unique_key(leaf.rid): leaf.digest for leaf in batch.leaves}
         self.spans = dict(batch.spans)
         return batch
 
     def append_raw(self, *leaves: bytes) -> None:
-        """Append leaves that no honest sequencer would make."""
+        """Append leaves without validation."""
         self.leaves += leaves
         edge = TreeEdge(CompactRange().absorb(self.leaves))
         self.state = LogState(origin=ORIGIN, region="r1", edge=edge)
 
     def forge(self, body: records.Body, at: int = NOON + HOUR, **changes: Any) -> None:
-        """Append a record with fields changed after they were checked."""
+        """Append a record with overridden fields, bypassing validation."""
         seq = len(self.leaves)
         fields = {"seq": seq, "recorded_ms": at, "salt": self.salt(seq)} | changes
         self.append_raw(canonical.encode(body | fields))
 
     def signed(self, time_s: int = 1_796_040_000) -> bytes:
-        """The cosigned checkpoint of all leaves."""
+        """Return the cosigned checkpoint of all leaves."""
         signed = checkpoint.sign(self.state.head(), self.log)
         return checkpoint.cosign(signed, self.witness, time_s)
 
@@ -140,4 +140,4 @@ class World:
         return sha256(b"%d" % seed).hexdigest()[:32]
 
 
-assert ED25519_COSIGNATURE == 4, "what World signs with"
+assert ED25519_COSIGNATURE == 4, "LogBuilder uses this key type"

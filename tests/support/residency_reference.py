@@ -1,14 +1,14 @@
 """A simple reference implementation of the residency rules, and a generator of test cases.
 
 `reference_decision` evaluates the policy from top to bottom, without tables or caches. It shares no
-code with `intertie.residency.compiled`, so a bug in either one shows as a difference.
+code with `intertie.residency.evaluator`, so a bug in either one shows as a difference.
 """
 
 import random
 from collections.abc import Iterator
 
 from intertie.model.spec import TransferBasis
-from intertie.residency import Policy, Source, TransferRule, Want, Zone
+from intertie.residency import Constraints, Policy, Source, TransferRule, Zone
 
 Decision = tuple[bool, str]
 """Whether the placement is allowed, and the rule that decided."""
@@ -21,7 +21,7 @@ _BASES = ("scc", "bcr")
 _DAYS = ("2026-01-01", "2026-06-01", "2026-12-31")
 
 
-def reference_decision(policy: Policy, want: Want, path: str, on: str) -> Decision:
+def reference_decision(policy: Policy, want: Constraints, path: str, on: str) -> Decision:
     """Decide whether a task may run at the valid jurisdiction `path` on the date `on`."""
     if not want.within and not want.not_within and not want.sources:
         return True, "any"
@@ -46,7 +46,7 @@ def reference_decision(policy: Policy, want: Want, path: str, on: str) -> Decisi
     return True, "; ".join(dict.fromkeys(rules))
 
 
-def _bounds(policy: Policy, want: Want, path: str) -> Decision:
+def _bounds(policy: Policy, want: Constraints, path: str) -> Decision:
     for area in want.not_within:
         if any(_is_below(path, member) for member in _members(policy, area)):
             return False, f"not_within {area}"
@@ -119,7 +119,7 @@ def random_policy(rng: random.Random) -> Policy:
     return Policy(zones=zones, data_classes=tuple((c, c) for c in _CLASSES), rules=rules)
 
 
-def random_cases(rng: random.Random, count: int) -> Iterator[tuple[Policy, Want, str, str]]:
+def random_cases(rng: random.Random, count: int) -> Iterator[tuple[Policy, Constraints, str, str]]:
     """Yield (policy, constraints, path, date) cases, with a new policy every 200 cases."""
     for number in range(count):
         if number % 200 == 0:
@@ -128,7 +128,7 @@ def random_cases(rng: random.Random, count: int) -> Iterator[tuple[Policy, Want,
         yield policy, random_want(rng, names), random_path(rng), rng.choice(_DAYS)
 
 
-def random_want(rng: random.Random, zones: tuple[str, ...]) -> Want:
+def random_want(rng: random.Random, zones: tuple[str, ...]) -> Constraints:
     """Return random residency constraints of a task."""
     sources = tuple(
         Source(f"s{i}", _random_areas(rng, (), 1, 2), rng.choice(_CLASSES))
@@ -139,7 +139,7 @@ def random_want(rng: random.Random, zones: tuple[str, ...]) -> Want:
         reference=rng.choice(("", "contract")),
         expires=rng.choice(("", *_DAYS)),
     )
-    return Want(
+    return Constraints(
         within=_random_areas(rng, zones, 0, 2),
         not_within=_random_areas(rng, zones, 0, 2),
         basis=basis,

@@ -22,19 +22,19 @@ def make_tree(root: Path) -> Path:
 
 def describe(root: Path) -> dict[str, object]:
     """Return everything about a tree that a transfer must preserve, by path."""
-    found: dict[str, object] = {}
+    entries: dict[str, object] = {}
     for parent, directories, files in os.walk(root):
         for path in (Path(parent, name) for name in directories + files):
             status, key = path.lstat(), str(path.relative_to(root))
             if path.is_symlink():
-                found[key] = path.readlink()
+                entries[key] = path.readlink()
             elif path.is_file():
-                found[key] = (
+                entries[key] = (
                     path.read_bytes(),
                     status.st_mode,
                     status.st_mtime_ns,
                     status.st_nlink,
                 )
             else:
-                found[key] = path.is_dir()
-    return found
+                entries[key] = path.is_dir()
+    return entries

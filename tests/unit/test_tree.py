@@ -1,4 +1,4 @@
-"""Trees are copied faithfully, and neither reading nor writing can be led outside."""
+"""Trees are copied exactly, and reading and writing stay inside the root."""
 
 import hashlib
 import os
@@ -37,7 +37,7 @@ def checkout(tmp_path: Path) -> Path:
     return root
 
 
-async def test_a_tree_arrives_as_it_left_and_can_be_downloaded_again(tmp_path: Path) -> None:
+async def test_download_preserves_tree_and_is_repeatable(tmp_path: Path) -> None:
     tree = TreeReader(make_tree(tmp_path / "from"))
     manifest = encode_manifest(Manifest(files=tree.with_digests(tree.scan().entries)))
 
@@ -93,12 +93,12 @@ async def test_overwriting_and_hidden_paths_need_force(checkout: Path, path: str
     assert (checkout / "away/secret").read_text() == "mine"
 
 
-async def test_a_hard_link_never_reaches_a_file_of_the_user(checkout: Path) -> None:
+async def test_hard_link_cannot_target_existing_file(checkout: Path) -> None:
     await download_tree(checkout, [file("copy", hardlink=".git/config")], peer)
     assert (checkout / "copy").read_text() == "peer"
 
 
-async def test_an_endless_file_is_cut_off_and_leaves_nothing(tmp_path: Path) -> None:
+async def test_oversized_stream_is_aborted_without_leftovers(tmp_path: Path) -> None:
     async def endless(_: FileRef) -> AsyncGenerator[bytes, None]:
         while True:
             yield b"peer"

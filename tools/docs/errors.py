@@ -1,7 +1,7 @@
 """docs/errors.md: the catalogue of errors and the exit codes, from `intertie.errors`."""
 
 from intertie.errors import CATALOGUE, Exit
-from intertie.metering.faults import Fault
+from intertie.metering.errors import ErrorCode
 
 INTRODUCTION = """# Errors
 
@@ -49,7 +49,7 @@ def page() -> str:
         "",
         "## Reasons of `metering verify`",
         "",
-        ", ".join(f"`{fault}`" for fault in Fault) + ".",
+        ", ".join(f"`{fault}`" for fault in ErrorCode) + ".",
         "",
     ]
     return "\n".join(lines)

@@ -18,14 +18,14 @@ from federation.adapters.mirror.reader import MirrorReader
 from federation.adapters.mirror.rows import HEAD, SHARD, LogHead, delete_entry, put_entry, put_tile
 from intertie.errors import IntertieError, Reason, error
 from intertie.metering.cursor import Cursor
-from intertie.metering.faults import MeteringError
+from intertie.metering.errors import MeteringError
 from intertie.metering.log.merkle import CompactRange, leaf_hash
 from intertie.metering.log.note import Key, Signer
 from intertie.metering.log.receipt import Receipt, check_receipt
 from intertie.metering.log.tiles import TreeEdge, tiles_after_append
 from intertie.metering.log.trust import Trust, open_checkpoint
 from intertie.metering.log.witness import Decision, decide, request_origin
-from intertie.metering.verify import arrive
+from intertie.metering.verify import check_root
 from intertie.ports import (
     Change,
     Clock,
@@ -166,7 +166,7 @@ class Mirror:
             async for _, leaves in self.entries(origin, 0, opened.checkpoint.size):
                 tree = tree.absorb(leaves)
                 yield leaves
-            arrive(Cursor(origin, tree, head.published), opened)
+            check_root(Cursor(origin, tree, head.published), opened)
 
     async def receipt(self, origin: str, seq: int) -> Receipt:
         """Return the inclusion proof of a published entry. Raises NOT_COSIGNED or LOG_CHANGED."""
@@ -207,7 +207,7 @@ class Mirror:
                     "Ask the federation's operator to follow 'A mirrored log was changed' in "
                     "docs/operations.md."
                 ),
-                metadata={"origin": origin, "fault": exc.fault.value},
+                metadata={"origin": origin, "fault": exc.code.value},
             ) from exc
 
     def _check_uncosigned(self, origin: str, uncosigned: int) -> None:

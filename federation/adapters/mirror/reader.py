@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from federation.adapters.mirror.rows import ENTRY, SHARD, TILE, sort_key, tile_key
-from intertie.metering.faults import Fault, MeteringError
+from intertie.metering.errors import ErrorCode, MeteringError
 from intertie.metering.log.merkle import CompactRange, inclusion_proof
 from intertie.metering.log.tiles import (
     TileReader,
@@ -36,7 +36,7 @@ class MirrorReader:
         )
         if len(rows) != end - start:
             raise MeteringError(
-                Fault.SEQ_GAP, f"expected entries [{start}, {end}), found {len(rows)} of them"
+                ErrorCode.SEQ_GAP, f"expected entries [{start}, {end}), found {len(rows)} of them"
             )
         return [row.body for row in rows]
 

@@ -1,7 +1,7 @@
 """The guard over the regions of a federation: a mass of silent ones moves nothing (safety.md).
 
-Feeds `intertie.failure.guard` with what is seen here, looks every second while it is frozen, and
-tells people. What it knows is of this life only: a restart waits a whole lease anyway.
+Feeds `intertie.failure.circuit_breaker` with what is seen here, looks every second while it is
+frozen, and tells people. What it knows is of this life only: a restart waits a whole lease anyway.
 """
 
 from typing import TYPE_CHECKING
@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from federation.domain.events import EtcdObserved
 from federation.domain.regions.sessions import is_move
 from intertie.errors import Reason, error
-from intertie.failure.guard import Guard
+from intertie.failure.circuit_breaker import CircuitBreaker
 from intertie.model.circuit_breaker import CircuitBreakerChanged, CircuitBreakerStatus
 from intertie.ports import Now
 from intertie.runtime.effects import Fail, Reply
@@ -39,7 +39,7 @@ class RegionGuard:
         self._core = core
         lease_ms = core.timing.lease_ms
         self._heartbeat_ms = min(HEARTBEAT_MS, lease_ms)
-        self._guard = Guard(lease_ms=lease_ms, heartbeat_ms=self._heartbeat_ms)
+        self._guard = CircuitBreaker(lease_ms=lease_ms, heartbeat_ms=self._heartbeat_ms)
         self._due: int | None = None
         self._seen = EtcdObserved()
         """Without an etcd nothing speaks against us."""
@@ -51,7 +51,7 @@ class RegionGuard:
 
     def may_move(self) -> bool:
         """Whether one more run may be given to another region now."""
-        return self._guard.may_move(self._core.now.boot_ns)
+        return self._guard.try_release(self._core.now.boot_ns)
 
     def woke(self, now: Now) -> None:
         """An event is handled: has something been due for long, since the last one was?"""
@@ -59,21 +59,21 @@ class RegionGuard:
         if now.boot_ns - last_ns > self._heartbeat_ms * MS:
             due_ns = core.deadline
             if due_ns is not None:
-                self._guard.woke(max(due_ns, last_ns), now.boot_ns)
+                self._guard.record_wakeup(max(due_ns, last_ns), now.boot_ns)
 
     def tick(self) -> None:
         """Look."""
         now_ns = self._core.now.boot_ns
-        was = self._guard.frozen
+        was = self._guard.trip
         if was is None and not self._core.regions.silent:
             return
         silent = self._silent()
         attached = sum(bool(m.session) for m in self._core.fleet.members.values())
         if fault := self._fault():
-            self._guard.fault(fault, now_ns)
-        self._guard.look(silent, attached + len(silent), now_ns)
-        if self._guard.frozen is not None:
-            self._guard.holds(self._held(), now_ns)
+            self._guard.record_local_error(fault, now_ns)
+        self._guard.update(silent, attached + len(silent), now_ns)
+        if self._guard.trip is not None:
+            self._guard.set_held_runs(self._held(), now_ns)
         self._tell(was is not None, "enough are back, or nothing is held any longer")
 
     def heard(self, seen: EtcdObserved) -> None:
@@ -106,7 +106,7 @@ class RegionGuard:
 
     def status(self) -> CircuitBreakerStatus:
         """What people are told."""
-        frozen, core = self._guard.frozen, self._core
+        frozen, core = self._guard.trip, self._core
         if frozen is None:
             return CircuitBreakerStatus()
         drains_ns = self._guard.deadline
@@ -136,7 +136,7 @@ class RegionGuard:
         )
 
     def _tell(self, was_frozen: bool, why: str) -> None:
-        core, frozen = self._core, self._guard.frozen
+        core, frozen = self._core, self._guard.trip
         self._due = core.now.boot_ns + LOOK_NS if frozen is not None else None
         if (frozen is not None) is was_frozen:
             return

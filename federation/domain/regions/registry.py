@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import RegionHello
 from intertie.model.states import RegionState
-from intertie.model.tags import nearest
+from intertie.model.tags import suggestion
 from intertie.values import Value, changed
 
 
@@ -43,7 +43,7 @@ class RegionRecord(Value, frozen=True, kw_only=True):
 
 def region_not_found(region: str, known: Iterable[str], name: str = "") -> IntertieError:
     """NOT_FOUND for a region, or for `name` of it; the nearest that there is is named."""
-    hint = nearest(region, tuple(known))
+    hint = suggestion(region, tuple(known))
     return error(
         Reason.NOT_FOUND,
         f"There is no {name or f'regions/{region}'}{hint}.",

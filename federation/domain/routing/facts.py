@@ -7,7 +7,7 @@ from federation.domain.routing.history import History
 from federation.domain.routing.latency import UNMEASURED, Latencies
 from federation.domain.routing.prices import Prices
 from intertie.ports import Now
-from intertie.residency import NONE, Policy
+from intertie.residency import EMPTY_POLICY, Policy
 from intertie.values import Value, field
 
 
@@ -19,7 +19,7 @@ class Facts(Value, frozen=True, kw_only=True):
     history: History
     latencies: Latencies = UNMEASURED
     prices: Prices = field(default_factory=Prices)
-    policy: Policy = NONE
+    policy: Policy = EMPTY_POLICY
     down: frozenset[str] = frozenset()
 
     def __post_init__(self) -> None:

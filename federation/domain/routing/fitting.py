@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 
 from intertie.capability import software
 from intertie.model.pool import NodeClass, ResourceRequest
-from intertie.model.requires import all_hold
+from intertie.model.requires import satisfies_requirements
 from intertie.model.units import format_bytes
 
 
@@ -19,8 +19,8 @@ def suits(shape: ResourceRequest, c: NodeClass) -> bool:
         (not shape.device_models or not shape.devices or c.model in shape.device_models)
         and (not shape.device_vendors or not shape.devices or c.vendor in shape.device_vendors)
         and (not shape.architectures or c.architecture in shape.architectures)
-        and software.holds(shape.software, c.software)
-        and all_hold(shape.requires, c.tags)
+        and software.satisfies_software(shape.software, c.software)
+        and satisfies_requirements(shape.requires, c.tags)
     )
 
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from federation.domain.routing.fitting import counted, fits
 from intertie.capability import software
 from intertie.model.pool import NodeClass, ResourceRequest
-from intertie.model.requires import all_hold
+from intertie.model.requires import satisfies_requirements
 from intertie.model.units import format_bytes, format_milli
 
 _MIB = 1 << 20
@@ -40,10 +40,10 @@ def _kind(shape: ResourceRequest, c: NodeClass) -> Iterator[str]:
             change = f"Add `{actual}` to" if actual else "Remove"
             yield f"{change} `{field}`: the closest node is not {' or '.join(wanted)}."
     for condition in shape.software:
-        if not software.holds((condition,), c.software):
+        if not software.satisfies_software((condition,), c.software):
             yield f"The closest node lacks `{condition}`: add a variant without it."
     for condition in shape.requires:
-        if not all_hold((condition,), c.tags):
+        if not satisfies_requirements((condition,), c.tags):
             yield f"The closest node does not satisfy `{condition}`: change `requires`."
 
 

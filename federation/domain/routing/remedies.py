@@ -15,7 +15,7 @@ from federation.domain.routing.lending import left_units
 from federation.domain.routing.mismatch import capability_remedy
 from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.model.pool import NodeClass, ResourceRequest
-from intertie.model.position import position
+from intertie.model.position import parse_position
 from intertie.model.spec import Latency
 from intertie.model.states import RegionState
 from intertie.model.task import Check, Verdict
@@ -128,7 +128,7 @@ def _device(shape: ResourceRequest) -> str:
 
 def _nearer(have: str, v: Verdict, bound: Latency) -> str:
     region, origin = v.region, bound.origin
-    if have == UNMEASURED and position(origin) is not None:
+    if have == UNMEASURED and parse_position(origin) is not None:
         return f"{region} does not say where it is: name a region that is near as `latency.origin`."
     if v.rtt_p95_ms is None:
         return f"Nobody has measured {region} from there: let its beacon be probed."

@@ -31,7 +31,7 @@ from intertie.model.inputs import FEDERATION, items_of
 from intertie.model.spec import Objective
 from intertie.model.task import CheckpointRef, Task, Verdict
 from intertie.ports import Now
-from intertie.residency import NONE, Policy, Stop, day_of, may_leave, want_of
+from intertie.residency import EMPTY_POLICY, Hop, Policy, check_egress, constraints_of, day_of
 from intertie.values import Value
 
 KEPT_CANDIDATES = 64
@@ -59,7 +59,7 @@ class Router:
         self.history = History()
         self.latencies: Latencies = UNMEASURED
         self.prices = Prices()
-        self.policy: Policy = NONE
+        self.policy: Policy = EMPTY_POLICY
         self.rejections = Rejections()
         self.places: dict[str, str] = {}
         self.classes = Classes(self.history, self.places)
@@ -132,9 +132,9 @@ class Router:
         lies = origin.region if origin is not None else ""
         if lies == region:
             return ref
-        stops = (Stop("region", self.places.get(region, "")),)
-        asked, day = want_of(task.spec, self.places), day_of(now.utc_ms)
-        ruling = may_leave(self.policy, asked, self.places.get(lies, ""), stops, day)
+        stops = (Hop("region", self.places.get(region, "")),)
+        asked, day = constraints_of(task.spec, self.places), day_of(now.utc_ms)
+        ruling = check_egress(self.policy, asked, self.places.get(lies, ""), stops, day)
         return ref if ruling.allowed else None
 
     def could_ever(self, scheduling_class: SchedulingClass, now: Now) -> bool:

@@ -26,14 +26,14 @@ from intertie.model.spec import (
 )
 from intertie.model.task import Task
 from intertie.model.validate import resource_requests
-from intertie.residency import Want, want_of
+from intertie.residency import Constraints, constraints_of
 from intertie.values import Value, changed
 
 ASSUMED_WORK_MS = 600_000
 """How long work takes of which nobody says anything: ten minutes, and it is marked as assumed."""
 MAX_CLASSES = 50_000
 
-_NO_WANT = Want()
+_NO_WANT = Constraints()
 
 
 class Work(Value, frozen=True):
@@ -75,7 +75,7 @@ class SchedulingClass:
     """
 
     shapes: tuple[ResourceRequest, ...]
-    want: Want = _NO_WANT
+    want: Constraints = _NO_WANT
     only: tuple[str, ...] = ()
     never: tuple[str, ...] = ()
     excluded: tuple[str, ...] = ()
@@ -161,7 +161,7 @@ class Classes:
         if 0 < spec.run.timeout < work.ms:
             work = changed(work, ms=spec.run.timeout)
         attempts = max(1, spec.tolerance.max_attempts - tried)
-        inputs, want = _inputs(spec), want_of(spec, self._places)
+        inputs, want = _inputs(spec), constraints_of(spec, self._places)
         key = (
             spec.resources,
             spec.run.variants,
@@ -203,7 +203,7 @@ def _demand(
     project: str,
     work: Work,
     inputs: tuple[Input, ...],
-    want: Want,
+    want: Constraints,
     attempts: int,
 ) -> SchedulingClass:
     placement: Placement = spec.placement

@@ -8,15 +8,15 @@ from collections.abc import Mapping
 from federation.domain.regions.registry import RegionRecord
 from intertie.errors import IntertieError, invalid
 from intertie.model.inputs import items_of
-from intertie.model.position import position
+from intertie.model.position import parse_position
 from intertie.model.spec import HERE, TaskSpec
 from intertie.model.states import RegionState
-from intertie.model.tags import nearest
+from intertie.model.tags import suggestion
 
 
 def origin_error(spec: TaskSpec, records: Mapping[str, RegionRecord]) -> IntertieError | None:
     """Why a spec is refused: its `latency.origin` is no region, or one that is gone for good."""
-    if spec.latency is None or not spec.latency.origin or position(spec.latency.origin):
+    if spec.latency is None or not spec.latency.origin or parse_position(spec.latency.origin):
         return None
     if spec.latency.origin == HERE:
         return None if spec.latency.measured else _not_measured()
@@ -26,7 +26,7 @@ def origin_error(spec: TaskSpec, records: Mapping[str, RegionRecord]) -> Interti
         return None
     return invalid(
         "latency.origin",
-        f"the federation has no region {origin[:60]!r}{nearest(origin, known)}",
+        f"the federation has no region {origin[:60]!r}{suggestion(origin, known)}",
         remedy="Name a region of `intertie region list`.",
     )
 
@@ -40,7 +40,7 @@ def unknown_region_warnings(spec: TaskSpec, records: Mapping[str, RegionRecord])
         "placement.prefer": placement.prefer,
     } | {f"{field}.at": item.at for field, item in items_of(spec)}
     return tuple(
-        f"{field}: unknown region {region!r}{nearest(region, records)}"
+        f"{field}: unknown region {region!r}{suggestion(region, records)}"
         for field, regions in fields.items()
         for region in regions
         if region not in records

@@ -4,7 +4,7 @@ from intertie.metering.grant import Grant, grant_sha256, resources_of
 from intertie.model.names import shard_of_id
 from intertie.model.pool import ResourceRequest
 from intertie.model.task import Task
-from intertie.residency import NONE, Policy
+from intertie.residency import EMPTY_POLICY, Policy
 from intertie.runtime.effects import Write
 
 _ACCEPT_WITHIN_MS = 7 * 24 * 3_600_000
@@ -17,7 +17,7 @@ def grant_of(
     spec_sha256: str,
     budget_ms: int,
     price_version: str,
-    policy: Policy = NONE,
+    policy: Policy = EMPTY_POLICY,
 ) -> Grant:
     """The grant for the newest run of a task. The same arguments give the same bytes."""
     run = task.run

@@ -5,7 +5,7 @@ up by faults of places, and one failure that comes back wherever the task runs. 
 does wrong by itself ends FAILED at once (`lifecycle.RETRIED`). Must not move tasks.
 """
 
-from intertie.failure.blame import repeated
+from intertie.failure.blame import repeated_signature
 from intertie.failure.remedies import remedy
 from intertie.model.failure import Failure, Held
 from intertie.model.states import FailureClass
@@ -26,13 +26,11 @@ def evaluate_hold(task: Task, failure: FailureClass | None, now_ms: int) -> Held
     assert task.spec is not None, "a live task holds its spec"
     assert task.run is not None, "a task is held for what its runs met"
     failures = failures_of(task)
-    repeated_signature = repeated(failures)
+    signature = repeated_signature(failures)
     max_attempts = task.spec.tolerance.max_attempts
-    if repeated_signature:
-        locations = sorted(
-            {format_location(f) for f in failures if f.signature == repeated_signature}
-        )
-        reason = f"it fails alike wherever it runs, so it is the task: {repeated_signature} on "
+    if signature:
+        locations = sorted({format_location(f) for f in failures if f.signature == signature})
+        reason = f"it fails alike wherever it runs, so it is the task: {signature} on "
         reason += ", ".join(locations)
     elif task.attempts >= max_attempts:
         reason = (

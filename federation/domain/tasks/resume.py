@@ -10,14 +10,14 @@ from intertie.model.spec import TaskSpec
 from intertie.model.task import FIRST_EPOCH, Task
 from intertie.model.token import Token
 from intertie.ports import Now
-from intertie.residency import Want, want_of
+from intertie.residency import Constraints, constraints_of
 from intertie.values import changed
 
 
 def check_residency(source: Task, spec: TaskSpec) -> None:
     """Raise RESIDENCY_VIOLATION unless `spec` is at least as restricted as the source task."""
     assert source.spec is not None, "the server resolves shared specs"
-    old, new = want_of(source.spec), want_of(spec)
+    old, new = constraints_of(source.spec), constraints_of(spec)
     missing = []
     if old.within and not (new.within and all(covering(old.within, a) for a in new.within)):
         missing.append(f"residency.within: [{', '.join(old.within)}]")
@@ -32,7 +32,7 @@ def check_residency(source: Task, spec: TaskSpec) -> None:
         )
 
 
-def _classes(want: Want) -> set[str]:
+def _classes(want: Constraints) -> set[str]:
     return {want.data_class, *(item.data_class for item in want.sources)} - {""}
 
 

@@ -20,7 +20,7 @@ from intertie.enrollment.requests import JoinRequest, JoinState
 from intertie.enrollment.tokens import Token, invalid_token_error
 from intertie.errors import invalid
 from intertie.model.jurisdiction import Jurisdiction
-from intertie.model.validate.iso3166 import code_fault
+from intertie.model.validate.iso3166 import code_error
 from intertie.pki.issue import public_key_of_csr
 from intertie.pki.spiffe import parse
 from intertie.telemetry.logs import logger
@@ -151,7 +151,7 @@ class JoinHandler:
             raise invalid("software", f"has over {MAX_TEXT} characters.")
         if token.purpose is not Purpose.REGION:
             return
-        problem = code_fault(Jurisdiction.parse(request.jurisdiction))
+        problem = code_error(Jurisdiction.parse(request.jurisdiction))
         if problem:  # No task could name this jurisdiction.
             raise invalid("jurisdiction", problem)
         check_hosts(request.hosts, self._enrollment.access.trust_domain)

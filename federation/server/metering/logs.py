@@ -11,7 +11,7 @@ from federation.domain.regions.registry import RegionRecord
 from federation.server.region.validation import origin_of
 from intertie.errors import IntertieError, Reason, error
 from intertie.metering import canonical
-from intertie.metering.faults import MeteringError
+from intertie.metering.errors import MeteringError
 from intertie.metering.log.note import Key
 from intertie.metering.log.receipt import Receipt
 from intertie.metering.log.witness import Decision

@@ -16,7 +16,7 @@ from intertie.metering.dsse import StatementSigner
 from intertie.metering.log.merkle import leaf_hash
 from intertie.metering.log.note import Key
 from intertie.metering.log.tiles import MAX_ENTRY
-from intertie.metering.log.trust import Trust, print_trust
+from intertie.metering.log.trust import Trust, format_trust
 from intertie.metering.log.witness import request_origin
 from intertie.model.names import PROJECT
 from intertie.pki.identity import Identity
@@ -108,7 +108,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         logs = [key for origin in self._origins.all_origins() for key in self._origins.keys(origin)]
         trust = Trust(logs=tuple(logs), witnesses={WITNESS: self._witness}, quorum=WITNESS)
         return pb.GetTrustFileResponse(
-            trust=print_trust(trust, fingerprints=True).encode(),
+            trust=format_trust(trust, fingerprints=True).encode(),
             grant_keys=self._grants.keys_file(self._origins.trust_domain),
         )
 

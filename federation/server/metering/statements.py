@@ -15,9 +15,9 @@ from federation.server.metering.logs import LogDirectory, MeteringLogs
 from federation.server.metering.statement_json import encode
 from intertie.billing.prices import PriceList
 from intertie.billing.statement import Account
-from intertie.metering.audit.granted import Refusal, refusal
+from intertie.metering.audit.grants import GrantMismatch, find_mismatch
 from intertie.metering.audit.reader import RecordReader
-from intertie.metering.faults import MeteringError
+from intertie.metering.errors import MeteringError
 from intertie.metering.verify import region_of
 from intertie.model.meters import METERS
 from intertie.ports import Clock, Store
@@ -109,21 +109,23 @@ async def _add_record(record: Mapping[str, Any], region: str | None, totals: _To
 
 async def _bill_record(
     record: Mapping[str, Any], region: str | None, totals: _Totals
-) -> Refusal | None:
+) -> GrantMismatch | None:
     """Add a record to the account, or return why it is rejected."""
     if record["region"] != region:
-        return Refusal.OTHER_LOG
+        return GrantMismatch.OTHER_LOG
     if record["kind"] == "run_end":
         # It cites no grant, and each invented project would add a row to the statement.
         if record["project"] != totals.payer:
-            return Refusal.OTHER_PROJECT
-        totals.account.end(record)
+            return GrantMismatch.OTHER_PROJECT
+        totals.account.add_run_end(record)
         return None
     cited = record.get("grant_sha256")
     observed = await totals.grants.find(record["task"], cited) if cited is not None else None
     if observed is None:
-        return Refusal.NO_GRANT
-    reason = refusal(observed.grant, record)
+        return GrantMismatch.NO_GRANT
+    reason = find_mismatch(observed.grant, record)
     if reason is None:
-        totals.account.book(record, observed.grant.price_version, observed.limit(record["meter"]))
+        totals.account.add_usage(
+            record, observed.grant.price_version, observed.limit(record["meter"])
+        )
     return reason

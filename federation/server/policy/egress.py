@@ -13,7 +13,7 @@ from intertie.model.task import Task
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import Role
 from intertie.ports import Clock
-from intertie.residency import Policy, Stop, Want, day_of, may_leave, want_of
+from intertie.residency import Constraints, Hop, Policy, check_egress, constraints_of, day_of
 from intertie.transport.call import forwarder_jurisdiction
 
 
@@ -46,11 +46,11 @@ class Egress:
             return self.readers.get(f"admin/{who.name}", "")
         return self.readers.get(who.project or "", "")
 
-    def relays(self) -> tuple[Stop, ...]:
+    def relays(self) -> tuple[Hop, ...]:
         """Return the replicas on the path of the current call: this one and any forwarder."""
         forwarder = forwarder_jurisdiction()
-        local = Stop("relay", self.relay)
-        return (local,) if forwarder is None else (local, Stop("relay", forwarder))
+        local = Hop("relay", self.relay)
+        return (local,) if forwarder is None else (local, Hop("relay", forwarder))
 
     def check(self, task: Task, region: str, who: Identity) -> None:
         """Raise RESIDENCY_VIOLATION unless the caller may read the task's logs and outputs."""
@@ -58,10 +58,12 @@ class Egress:
         if spec is None:
             return  # The region has the spec and does the check.
         forwarder = self.session_forwarded_by(region)
-        session_hops = () if forwarder is None else (Stop("relay", forwarder),)
-        stops = (*session_hops, *self.relays(), Stop("reader", self.reader(who)))
+        session_hops = () if forwarder is None else (Hop("relay", forwarder),)
+        stops = (*session_hops, *self.relays(), Hop("reader", self.reader(who)))
         day = day_of(self.clock.now().utc_ms)
-        ruling = may_leave(self.policy(), want_of(spec), self.jurisdiction_of(region), stops, day)
+        ruling = check_egress(
+            self.policy(), constraints_of(spec), self.jurisdiction_of(region), stops, day
+        )
         if ruling.allowed:
             return
         raise error(
@@ -80,9 +82,11 @@ class Egress:
         """
         spec = task.spec
         assert spec is not None, "a live task holds its spec"
-        basis, day = want_of(spec).basis, day_of(self.clock.now().utc_ms)
+        basis, day = constraints_of(spec).basis, day_of(self.clock.now().utc_ms)
         relays = () if spec.residency.allow_relay else self.relays()[1:]
-        stops = (*relays, Stop("region", self.jurisdiction_of(region)))
+        stops = (*relays, Hop("region", self.jurisdiction_of(region)))
         named = [item for _, item in items_of(spec) if digest_of(item) == sha256]
-        wants = [Want(data_class=class_of(spec, item), basis=basis) for item in named]
-        return all(may_leave(self.policy(), want, self.relay, stops, day).allowed for want in wants)
+        wants = [Constraints(data_class=class_of(spec, item), basis=basis) for item in named]
+        return all(
+            check_egress(self.policy(), want, self.relay, stops, day).allowed for want in wants
+        )

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.spec import TaskSpec
 from intertie.ports import Clock
-from intertie.residency import Policy, Ruling, day_of, want_of
+from intertie.residency import Policy, ResidencyDecision, constraints_of, day_of
 from intertie.residency.payload import payload_violation
 
 _REMEDIES = {
@@ -50,7 +50,7 @@ class Ingress:
         Raises:
             IntertieError: RESIDENCY_VIOLATION if there is one and the task does not allow it.
         """
-        if not want_of(spec).is_restricted:
+        if not constraints_of(spec).is_restricted:
             return ()
         relays: set[str] = set()
         for replica, path in sorted((await self.replicas()).items()):
@@ -70,7 +70,7 @@ class Ingress:
         return tuple(sorted(relays))
 
 
-def _refusal(replica: str, violation: Ruling) -> IntertieError:
+def _refusal(replica: str, violation: ResidencyDecision) -> IntertieError:
     remedy = _REMEDIES.get(
         violation.rule, "Use a federation whose replicas all satisfy the task's residency"
     )

@@ -12,8 +12,8 @@ from intertie.model.inputs import FEDERATION
 from intertie.model.names import REQUEST_ID
 from intertie.model.task import Task
 from intertie.ports import Clock
-from intertie.residency import Policy, day_of, decide, want_of
-from intertie.residency.reading import decode_policy
+from intertie.residency import Policy, constraints_of, day_of, decide
+from intertie.residency.parser import decode_policy
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.transport.call import Context, caller
 from intertie.wire.scalars import fill_timestamp
@@ -102,7 +102,7 @@ class PolicyServicer(pb_grpc.PolicyServiceServicer):
             r for r in self._commit_loop.runtime.view.values(REGION) if isinstance(r, RegionRecord)
         ]
         places = {record.id: record.jurisdiction for record in records}
-        requirements = want_of(task.spec, places | self._own_location)
+        requirements = constraints_of(task.spec, places | self._own_location)
         today = day_of(self._clock.now().utc_ms)
         for record in sorted(records, key=lambda record: record.id):
             now = decide(self._policies.policy, requirements, record.jurisdiction, today)

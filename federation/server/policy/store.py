@@ -25,8 +25,8 @@ from intertie.etcd.port import (
 from intertie.etcd.port import Put as KeyPut
 from intertie.model.federation_session import PolicyUpdate
 from intertie.ports import Clock, FencedError, Put, ShardCommit, Store, StoreUnavailableError
-from intertie.residency import NONE, Policy
-from intertie.residency.reading import decode_policy
+from intertie.residency import EMPTY_POLICY, Policy
+from intertie.residency.parser import decode_policy
 from intertie.runtime.background import cancel_and_wait
 from intertie.store.codec import decoder, encode
 from intertie.telemetry.logs import logger
@@ -48,7 +48,7 @@ class Version:
     """Metadata of one policy version. Revisions start at 1."""
 
     revision: int = 0
-    sha256: str = NONE.sha256
+    sha256: str = EMPTY_POLICY.sha256
     set_ms: int = 0
     setter: str = ""
     reason: str = ""
@@ -87,7 +87,7 @@ class PolicyStore:
         self._watch_task: asyncio.Task[None] | None = None
         self._lock = asyncio.Lock()
         self.version = Version()
-        self.policy: Policy = NONE
+        self.policy: Policy = EMPTY_POLICY
 
     async def open(self) -> None:
         """Load the newest version from the store, then from the ledger if it is reachable."""

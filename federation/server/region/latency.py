@@ -18,9 +18,9 @@ from dataclasses import dataclass
 
 from federation.domain.routing.latency import Estimated, Latencies, Measured
 from intertie.latency import Matrix, Measurement, Stats, estimated_ms
-from intertie.latency.coordinates import LEAST_NEIGHBOURS, NOWHERE, fit
+from intertie.latency.coordinates import MIN_NEIGHBOURS, NO_COORDINATES, fit
 from intertie.model.federation_session import BandwidthReport, RttReport
-from intertie.model.position import Position, position
+from intertie.model.position import Position, parse_position
 from intertie.ports import NS_PER_MS, Clock
 
 SWEEP_INTERVAL_NS = 1_000_000_000
@@ -56,7 +56,7 @@ class LatencyTracker:
         self._max_age_ms = max_age_ms
         self._matrix = Matrix()
         self._swept_ns = 0
-        self._coordinates = NOWHERE
+        self._coordinates = NO_COORDINATES
         self._needs_fit = False
         self._fits = 0
         self._positions: dict[str, Position] = {}
@@ -65,7 +65,7 @@ class LatencyTracker:
 
     def set_position(self, region: str, coordinates: str) -> None:
         """Record the geographic coordinates that a region reports."""
-        parsed = position(coordinates)
+        parsed = parse_position(coordinates)
         if parsed is not None and self._positions.get(region) != parsed:
             self._positions[region] = parsed
             self._changes += 1
@@ -86,7 +86,7 @@ class LatencyTracker:
             for trip in report.round_trips
             if trip.age_ms <= self._max_age_ms
         }
-        self._matrix = self._matrix.heard(origin, stats, self._clock.now().boot_ns)
+        self._matrix = self._matrix.with_row(origin, stats, self._clock.now().boot_ns)
 
     def _on_bandwidth(self, region: str, report: BandwidthReport) -> None:
         """Round to two significant digits, so that noise does not invalidate the router's cache."""
@@ -104,7 +104,7 @@ class LatencyTracker:
         now_ns = self._clock.now().boot_ns
         if now_ns - self._swept_ns >= SWEEP_INTERVAL_NS:
             self._swept_ns = now_ns
-            self._matrix = self._matrix.fresh(now_ns, self._max_age_ms)
+            self._matrix = self._matrix.without_stale(now_ns, self._max_age_ms)
         return self._matrix.revision + self._declared.revision + self._fits + self._changes
 
     def p95(self, origin: str, region: str) -> Measured | Estimated | None:
@@ -126,7 +126,10 @@ class LatencyTracker:
         estimate_ms = self._coordinates.rtt_ms(origin, region)
         if estimate_ms is not None:
             return Estimated(estimate_ms)
-        one, other = self._positions.get(origin) or position(origin), self._positions.get(region)
+        one, other = (
+            self._positions.get(origin) or parse_position(origin),
+            self._positions.get(region),
+        )
         if one is None or other is None:
             return None
         return Estimated(estimated_ms(one, other))
@@ -139,7 +142,7 @@ class LatencyTracker:
         deletes nothing.
         """
         rows = self._matrix.rows
-        if not self._needs_fit or len(rows) <= LEAST_NEIGHBOURS:
+        if not self._needs_fit or len(rows) <= MIN_NEIGHBOURS:
             return 0
         self._needs_fit = False
         pairs = {(a, b): m.stats.p95_us / 1000 for a, row in rows.items() for b, m in row.items()}

@@ -29,7 +29,7 @@ from intertie.model.federation_session import (
 from intertie.model.jurisdiction import Jurisdiction
 from intertie.model.names import REGION, TaskName
 from intertie.model.pool import Summary
-from intertie.model.position import position
+from intertie.model.position import parse_position
 from intertie.model.states import RunState
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Token
@@ -80,7 +80,7 @@ def check_hello(hello: RegionHello, peer: Identity, trust_domain: str) -> int:
     Jurisdiction.parse(hello.jurisdiction, "hello.jurisdiction")
     if hello.beacon and not _is_address(hello.beacon):
         raise invalid("hello.beacon", f"{hello.beacon[:80]!r} is not host:port")
-    if hello.coordinates and position(hello.coordinates) is None:
+    if hello.coordinates and parse_position(hello.coordinates) is None:
         problem = f"{hello.coordinates[:60]!r} is not latitude,longitude"
         raise invalid("hello.coordinates", problem)
     if hello.log_vkey:

@@ -12,7 +12,7 @@ from federation.server.task.reader import TaskReader, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import CallerError, Reason, error, invalid
 from intertie.model.names import RunName, TaskName, order_of_id
-from intertie.model.tags import nearest
+from intertie.model.tags import suggestion
 from intertie.model.task import Run, StoredFile, Task, TaskEvent
 from intertie.ports import Store
 from intertie.store.codec import decoder
@@ -62,7 +62,7 @@ class TaskLister:
         for comparison in filter_.comparisons:
             field, value = comparison.field, comparison.value
             if field == "region" and value and value not in self._tasks.core.records:
-                hint = nearest(value, self._tasks.core.records)
+                hint = suggestion(value, self._tasks.core.records)
                 remedy = "Name a region of `intertie region list`."
                 raise invalid("filter", f"unknown region {value[:60]!r}{hint}", remedy=remedy)
             if field == "group" and value:

@@ -9,7 +9,7 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.decision import Decision
 from intertie.model.names import PROJECT, TaskName, shard_of_id
 from intertie.model.spec import TaskSpec
-from intertie.model.tags import nearest
+from intertie.model.tags import suggestion
 from intertie.model.task import Task
 from intertie.pki.identity import Identity
 from intertie.ports import Clock, Row
@@ -53,7 +53,7 @@ class TaskReader:
     def check_project(self, project: str, caller: Identity, what: str = "project") -> None:
         """Raise NOT_FOUND unless a project is the caller's own or has ever submitted a task."""
         if project != caller.project and project not in self.core.projects:
-            hint = nearest(project, tuple(self.core.projects))
+            hint = suggestion(project, tuple(self.core.projects))
             raise error(
                 Reason.NOT_FOUND,
                 f"{what}: unknown {what} {project!r}{hint}.",

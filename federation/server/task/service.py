@@ -24,7 +24,7 @@ from intertie.model.task import Plan
 from intertie.model.validate import validate, with_defaults
 from intertie.pki.identity import Identity
 from intertie.ports import Clock
-from intertie.residency.reading import decode_policy
+from intertie.residency.parser import decode_policy
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.transport.call import Context, caller
 from intertie.values import changed

@@ -24,7 +24,7 @@ from intertie.model.task import Task
 from intertie.model.validate import validate, with_defaults
 from intertie.pki.identity import Identity
 from intertie.ports import Clock, IdSource
-from intertie.residency.areas import check_against
+from intertie.residency.spec_checks import check_against
 from intertie.runtime.commit_loop import CommitLoop, EventFactory, RequestKey
 from intertie.runtime.effects import Replayed
 from intertie.transport.status import status_of

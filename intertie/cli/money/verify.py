@@ -18,7 +18,7 @@ from intertie.clock import SystemClock
 from intertie.errors import Exit
 from intertie.metering.audit.findings import Finding
 from intertie.metering.cursor import Cursor
-from intertie.metering.faults import MeteringError
+from intertie.metering.errors import MeteringError
 from intertie.metering.log.receipt import check_receipt as check
 from intertie.metering.log.trust import Trust, parse_trust
 from intertie.metering.observation import Observation
@@ -78,7 +78,7 @@ def verify(
         logs = [_json(found) for found in verified]
         structured({"ok": ok, "grants_checked": len(grants), "logs": logs}, output)
     elif output is Format.NAME:
-        lines(sorted({f.fault.value for v in verified for f in v.report.findings}))
+        lines(sorted({f.code.value for v in verified for f in v.report.findings}))
     else:
         _print(verified, grants)
         lines(["", "OK: every log holds" if ok else "NOT OK"])
@@ -113,7 +113,7 @@ def _verify(
             freshness=freshness,
         )
     except MeteringError as fault:  # a file of entries that cannot even be cut into leaves
-        finding = Finding(fault.fault, None, fault.message)
+        finding = Finding(fault.code, None, fault.message)
         return Report(start, None, (finding,), 1, 0)
 
 
@@ -134,8 +134,7 @@ def _json(found: Verified) -> dict[str, Any]:
         ],
         "findings_total": report.total,
         "findings": [
-            {"reason": f.fault.value, "detail": f.detail}
-            | ({} if f.seq is None else {"seq": f.seq})
+            {"reason": f.code.value, "detail": f.detail} | ({} if f.seq is None else {"seq": f.seq})
             for f in report.findings
         ],
     }
@@ -158,7 +157,7 @@ def _print(verified: list[Verified], grants: Mapping[str, Observation]) -> None:
         facts(pairs)
         if report.findings:
             rows = [
-                [f.fault.value, "" if f.seq is None else str(f.seq), f.detail]
+                [f.code.value, "" if f.seq is None else str(f.seq), f.detail]
                 for f in report.findings[:_SHOWN_FINDINGS]
             ]
             table(["REASON", "SEQ", "DETAIL"], rows)
@@ -178,10 +177,10 @@ def check_receipt(
         record = dict(parse_record(checked.record))
     except MeteringError as fault:
         if structure:
-            found = {"ok": False, "reason": fault.fault.value, "detail": fault.message}
+            found = {"ok": False, "reason": fault.code.value, "detail": fault.message}
             structured(found, output)
         else:
-            lines([f"NOT OK  {fault.fault.value}: {fault.message}"])
+            lines([f"NOT OK  {fault.code.value}: {fault.message}"])
         raise typer.Exit(Exit.ERROR) from None
     head = checked.opened.checkpoint
     cosigned = [name for name, _ in checked.opened.cosignatures]

@@ -17,7 +17,7 @@ from intertie.cli.printing import Column, View, notice
 from intertie.cli.shown import instant
 from intertie.errors import Exit, Reason, error
 from intertie.metering.cursor import Cursor
-from intertie.metering.faults import MeteringError
+from intertie.metering.errors import MeteringError
 from intertie.metering.log.receipt import check_receipt
 from intertie.metering.log.trust import Trust, parse_trust
 from intertie.metering.records import parse_record
@@ -127,8 +127,8 @@ def _fault(log: LogDirectory, trust: Trust) -> str:
             log.leaves(), log.checkpoint(), trust, cursor=start, grants=None, leaf_at=log.leaf
         )
     except MeteringError as fault:
-        return f"{fault.fault.value}: {fault.message}"
-    return "" if report.ok else f"{report.findings[0].fault.value}: {report.findings[0].detail}"
+        return f"{fault.code.value}: {fault.message}"
+    return "" if report.ok else f"{report.findings[0].code.value}: {report.findings[0].detail}"
 
 
 def _records(log: LogDirectory) -> Iterator[Record]:
@@ -140,7 +140,7 @@ def _of_receipt(file: Path, trust: Trust, id_: str) -> list[Placed]:
         checked = check_receipt(read_file(file), trust)
         record = parse_record(checked.record)
     except MeteringError as fault:
-        told = f"{file}: {fault.fault.value}: {fault.message}."
+        told = f"{file}: {fault.code.value}: {fault.message}."
         raise error(Reason.INVALID_FIELD, told) from None
     if record.get("task") != id_ or not _is_placement(record):
         notice(f"{file} is of no placement of {id_}; it is passed over.")

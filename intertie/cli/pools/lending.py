@@ -15,7 +15,7 @@ from intertie.cli.printing import Column, View, notice, progress_is_shown
 from intertie.cli.shown import age, cores, duration, instant, size
 from intertie.errors import invalid
 from intertie.model.lending import FULL_SHARE, Hours, Lending, Quantity, Reclaim, ReclaimState
-from intertie.model.tags import nearest
+from intertie.model.tags import suggestion
 from intertie.model.units import format_milli, parse_bytes, parse_milli, parse_millis
 from intertie.sdk.pool import PoolClient
 from intertie.sdk.protojson import json_of
@@ -142,7 +142,7 @@ def lend(
             models = tuple({device.model for node in nodes if node for device in node.devices})
             for model in policy.models:
                 if model not in models:
-                    notice(f"warning: models: no node has {model!r}{nearest(model, models)}")
+                    notice(f"warning: models: no node has {model!r}{suggestion(model, models)}")
             return await client.set_lending_policy(policy, reason, etag)
 
     view.one(run(ask()), output)

@@ -1,1 +1,1 @@
-"""What the records of a log must keep to, judged one after the other as they are read."""
+"""Consistency rules for the records of a log, checked in a single pass."""

@@ -1,9 +1,8 @@
-"""The rules that records of a log must keep, checked one record after the other.
+"""Checks the records of a log against the billing rules.
 
-An `Auditor` sees each record once, in order, and collects findings. It trusts nothing but the
-grants it is given: that a record is in the log makes it un-rewritable, not true. Findings are
-bounded; state grows with tasks (held intervals, grants) and by 8 bytes a record (duplicates).
-Must not check hashes or signatures: that is `verify`.
+An `Auditor` reads each record once, in order, and collects findings. It trusts only the grants that
+it is given: the log makes a record immutable, not true. Memory grows with the number of tasks, plus
+8 bytes per record for duplicate detection. `intertie.metering.verify` checks hashes and signatures.
 """
 
 from array import array
@@ -15,17 +14,17 @@ from typing import Any
 from intertie.metering import schema
 from intertie.metering.audit.corrections import Corrections, LeafAt
 from intertie.metering.audit.findings import Findings
-from intertie.metering.audit.granted import Refusal, describe, refusal
+from intertie.metering.audit.grants import GrantMismatch, describe_mismatch, find_mismatch
 from intertie.metering.audit.held import HeldIntervals
 from intertie.metering.audit.reader import RecordReader
 from intertie.metering.audit.runs import SKEW_MS, STEP_MS, Runs
-from intertie.metering.faults import Fault, MeteringError
+from intertie.metering.errors import ErrorCode, MeteringError
 from intertie.metering.intervals import month_of
 from intertie.metering.observation import Observation
 from intertie.model.meters import HOUR_MS, METERS
 
 LATE_MS = 7 * 24 * HOUR_MS
-"""How long after its end usage is recorded before it counts as late."""
+"""Usage that is recorded more than this long after it ended is reported as late."""
 _HELD = frozenset(meter.name for meter in METERS.values() if meter.held)
 _BILLABLE = frozenset(meter.name for meter in METERS.values() if meter.billable)
 
@@ -34,10 +33,10 @@ class Auditor:
     """Checks the records of one log.
 
     Args:
-        region: whose log it is; None where the origin does not say.
-        grants: verified observations by grant digest; None only checks that a grant is cited.
-        leaf_at: reads earlier leaves; without it corrections are only counted.
-        late_ms: how old usage may be when it is recorded.
+        region: The region that owns the log, or None if the origin does not identify one.
+        grants: Verified observations by grant digest. If None, only check that a grant is cited.
+        leaf_at: Reads earlier leaves. If None, corrections are counted but not checked.
+        late_ms: Maximum delay between the end of usage and its recording.
     """
 
     def __init__(
@@ -48,7 +47,7 @@ class Auditor:
         leaf_at: LeafAt | None = None,
         late_ms: int = LATE_MS,
     ) -> None:
-        assert late_ms >= 0, "an age is not negative"
+        assert late_ms >= 0, "late_ms must not be negative"
         self.findings = Findings()
         self.records = 0
         self.hidden = 0
@@ -69,116 +68,124 @@ class Auditor:
         """Check the next record."""
         if self._first is None:
             self._first = seq
-        assert seq == self._first + len(self._digests) // 8, f"leaf {seq} is out of turn"
+        assert seq == self._first + len(self._digests) // 8, f"leaf {seq} is out of order"
         try:
             record = self._read(leaf)
-        except MeteringError as fault:
+        except MeteringError as exc:
             self._digests += sha256(leaf).digest()[:8]
-            self.findings.add(Fault.NON_CANONICAL, seq, fault.message)
+            self.findings.add(ErrorCode.NON_CANONICAL, seq, exc.message)
             return
         self.records += 1
         self._digests += sha256(record["rid"].encode()).digest()[:8]
         if record["seq"] != seq:
-            self._add(Fault.SEQ_GAP, seq, f"expected seq {seq}, got {record['seq']}")
+            self._add(ErrorCode.SEQ_GAP, seq, f"expected seq {seq}, got {record['seq']}")
         if self._region is not None and record["region"] != self._region:
-            what = f"region: expected {self._region}, got {record['region']}"
-            self._add(Fault.NON_CANONICAL, seq, what)
+            detail = f"region: expected {self._region}, got {record['region']}"
+            self._add(ErrorCode.NON_CANONICAL, seq, detail)
         recorded = record["recorded_ms"]
         if recorded < self._last_recorded - SKEW_MS:
-            what = f"recorded_ms: {recorded} after {self._last_recorded}"
-            self._add(Fault.CLOCK_ANOMALY, seq, what)
+            detail = f"recorded_ms: {recorded} after {self._last_recorded}"
+            self._add(ErrorCode.CLOCK_ANOMALY, seq, detail)
         self._last_recorded = recorded
         kind = record["kind"]
         if kind == "usage":
-            self._usage(seq, record)
+            self._check_usage(seq, record)
         elif kind == "run_end":
-            if wrong := self._runs.ended(seq, record):
-                self._add(Fault.DUPLICATE_RID, seq, wrong)
+            if problem := self._runs.add_end(seq, record):
+                self._add(ErrorCode.DUPLICATE_RID, seq, problem)
         elif kind in schema.CORRECTIONS:
             self._corrections.add(seq, record)
         elif kind == "period_close":
             self._closed.add((record["payer"], record["month"]))
 
     def skip(self, seq: int, digest: bytes) -> None:
-        """Pass over a record of which only the hash may be seen."""
-        assert len(digest) == 32, "a leaf hash is a SHA-256"
+        """Skip a record for which only the leaf hash is available."""
+        assert len(digest) == 32, "a leaf hash must have 32 bytes"
         if self._first is None:
             self._first = seq
         self.hidden += 1
         self._digests += digest[:8]
 
     def finish(self) -> Findings:
-        """Check what can be known only after the last record; return all findings."""
-        for seq, wrong, record in self._corrections.judge():
-            if wrong:
-                self._add(Fault.BAD_ADJUSTMENT, seq, wrong)
+        """Run the checks that need the whole log, and return all findings."""
+        for seq, problem, record in self._corrections.check():
+            if problem:
+                self._add(ErrorCode.BAD_ADJUSTMENT, seq, problem)
             elif record["meter"] in _BILLABLE and record["payer"] != record["region"]:
-                self._count(seq, record)
+                self._add_to_total(seq, record)
         self._check_totals()
-        if self._first == 0:  # or the beginning of some runs was read earlier
-            for fault, seq, what in self._runs.judge():
-                self._add(fault, seq, what)
+        if self._first == 0:  # otherwise the start of some runs is missing
+            for code, seq, detail in self._runs.check():
+                self._add(code, seq, detail)
         self._check_duplicates()
         return self.findings
 
     @property
     def unchecked_corrections(self) -> int:
-        """Corrections whose target could not be read."""
+        """Number of corrections whose target could not be read."""
         return self._corrections.unchecked
 
-    def _add(self, fault: Fault, seq: int, detail: str) -> None:
-        self.findings.add(fault, seq, detail)
+    def _add(self, code: ErrorCode, seq: int, detail: str) -> None:
+        self.findings.add(code, seq, detail)
 
-    def _usage(self, seq: int, record: dict[str, Any]) -> None:
+    def _check_usage(self, seq: int, record: dict[str, Any]) -> None:
         start, end, meter = record["start_ms"], record["end_ms"], record["meter"]
         self._check_times(seq, record, start, end)
         if meter in _HELD and start < end:
             other = self._held.add((record["task"], record["rank"], meter), start, end)
             if other is not None:
-                what = f"{meter}: [{start}, {end}) is held already in [{other[0]}, {other[1]})"
-                self._add(Fault.OVERLAP, seq, what)
+                detail = f"{meter}: [{start}, {end}) overlaps [{other[0]}, {other[1]})"
+                self._add(ErrorCode.OVERLAP, seq, detail)
         observed = None
         if meter in _BILLABLE and record["payer"] != record["region"]:
-            observed = self._count(seq, record)
-        self._runs.usage(seq, record, observed.until_ms if observed is not None else 0)
+            observed = self._add_to_total(seq, record)
+        self._runs.add_usage(seq, record, observed.until_ms if observed is not None else 0)
 
     def _check_times(self, seq: int, record: dict[str, Any], start: int, end: int) -> None:
         recorded, boot = record["recorded_ms"], record["boot_ms"]
         if not -STEP_MS <= end - start - boot <= STEP_MS or end <= start:
-            what = f"[{start}, {end}) lasts {end - start} ms, by the boot clock {boot}"
-            self._add(Fault.CLOCK_ANOMALY, seq, what)
+            detail = (
+                f"[{start}, {end}) lasts {end - start} ms, but the boot clock measured {boot} ms"
+            )
+            self._add(ErrorCode.CLOCK_ANOMALY, seq, detail)
         elif start // HOUR_MS != (end - 1) // HOUR_MS:
-            self._add(Fault.CLOCK_ANOMALY, seq, f"[{start}, {end}) crosses a UTC hour")
+            self._add(ErrorCode.CLOCK_ANOMALY, seq, f"[{start}, {end}) crosses a UTC hour")
         if end > recorded + SKEW_MS:
-            what = f"ends at {end}, recorded before that at {recorded}"
-            self._add(Fault.CLOCK_ANOMALY, seq, what)
+            detail = f"ends at {end}, but was recorded earlier, at {recorded}"
+            self._add(ErrorCode.CLOCK_ANOMALY, seq, detail)
         elif recorded - end > self._late_ms:
-            self._add(Fault.LATE, seq, f"ended at {end}, recorded at {recorded}")
+            self._add(ErrorCode.LATE, seq, f"ended at {end}, recorded at {recorded}")
         elif self._closed and (record["payer"], month_of(start)) in self._closed:
-            self._add(Fault.LATE, seq, f"{month_of(start)} of {record['payer']} is closed")
+            self._add(ErrorCode.LATE, seq, f"{month_of(start)} of {record['payer']} is closed")
 
-    def _granted(self, seq: int, record: dict[str, Any]) -> Observation | None:
-        """The grant of a billable record; None if there is none that can be counted against."""
+    def _find_grant(self, seq: int, record: dict[str, Any]) -> Observation | None:
+        """Return the observation of the record's grant, or None if there is no usable grant."""
         cited = record.get("grant_sha256")
         if cited is None:
-            self._add(Fault.NO_GRANT, seq, f"{record['meter']}: billable, but no grant is cited")
+            self._add(
+                ErrorCode.NO_GRANT, seq, f"{record['meter']}: billable, but no grant is cited"
+            )
             return None
         if self._grants is None:
             return None
         observed = self._grants.get(cited)
         if observed is None:
-            self._add(Fault.NO_GRANT, seq, f"grant {cited} is not known")
+            self._add(ErrorCode.NO_GRANT, seq, f"grant {cited} is unknown")
             return None
-        why = refusal(observed.grant, record)
-        if why is not None:
-            fault = Fault.OVER_GRANT if why is Refusal.METER_NOT_GRANTED else Fault.NO_GRANT
-            self._add(fault, seq, describe(observed.grant, record, why))
+        mismatch = find_mismatch(observed.grant, record)
+        if mismatch is not None:
+            code = (
+                ErrorCode.OVER_GRANT
+                if mismatch is GrantMismatch.METER_NOT_GRANTED
+                else ErrorCode.NO_GRANT
+            )
+            self._add(code, seq, describe_mismatch(observed.grant, record, mismatch))
             return None
         return observed
 
-    def _count(self, seq: int, record: dict[str, Any]) -> Observation | None:
+    def _add_to_total(self, seq: int, record: dict[str, Any]) -> Observation | None:
         """Add usage or a correction to the total of its grant; return that grant's observation."""
-        observed = self._granted(seq, record)
+        observed = self._find_grant(seq, record)
         if observed is None:
             return None
         key = (record["grant_sha256"], record["meter"])
@@ -190,34 +197,36 @@ class Auditor:
         return observed
 
     def _check_totals(self) -> None:
-        """Compare what is left after corrections with the caps, and with 0."""
+        """Check that each total, after corrections, is between 0 and the grant's limit."""
         for key, seq in self._over.items():
-            assert self._grants is not None, "a cap is passed only where grants are known"
+            assert self._grants is not None, "a limit can only be exceeded if grants are given"
             (grant, meter), used = key, self._used[key]
             cap = self._grants[grant].limit(meter)
             if used > cap:
-                what = f"{meter}: grant {grant} allows {cap}, billed {used}"
-                what += f" (the federation observed {self._grants[grant].billable_ms} billable ms)"
-                self._add(Fault.OVER_GRANT, seq, what)
+                detail = f"{meter}: grant {grant} allows {cap}, billed {used}"
+                detail += (
+                    f" (the federation observed {self._grants[grant].billable_ms} billable ms)"
+                )
+                self._add(ErrorCode.OVER_GRANT, seq, detail)
         for key, seq in self._below.items():
             used = self._used[key]
-            if used < 0 and self._first == 0:  # what was read earlier is not counted here
-                what = f"{key[1]}: corrections leave {used} under grant {key[0]}"
-                self._add(Fault.BAD_ADJUSTMENT, seq, what)
+            if used < 0 and self._first == 0:  # a partial read lacks earlier usage
+                detail = f"{key[1]}: corrections leave {used} under grant {key[0]}"
+                self._add(ErrorCode.BAD_ADJUSTMENT, seq, detail)
         self._over.clear()
         self._below.clear()
 
     def _check_duplicates(self) -> None:
-        """Two equal 64-bit digests are two equal rids: a chance match is 1 in 10^7 for 10^6."""
+        """Compare 64-bit digests of record IDs. For 10^6 records, a false match has odds of 10^-7."""
         digests = array("Q", bytes(self._digests))
         ordered = sorted(digests)
-        twice = {a for a, b in pairwise(ordered) if a == b}
-        if not twice:
+        duplicates = {a for a, b in pairwise(ordered) if a == b}
+        if not duplicates:
             return
         seen: dict[int, int] = {}
         for at, digest in enumerate(digests, start=self._first or 0):
-            if digest in twice:
+            if digest in duplicates:
                 if digest in seen:
-                    what = f"the rid stands at seq {seen[digest]} already"
-                    self._add(Fault.DUPLICATE_RID, at, what)
+                    detail = f"the rid already appears at seq {seen[digest]}"
+                    self._add(ErrorCode.DUPLICATE_RID, at, detail)
                 seen.setdefault(digest, at)

@@ -1,30 +1,30 @@
-"""What an audit found, bounded: a log that is wrong throughout must not fill memory."""
+"""Findings of an audit. Their number is limited so that a corrupt log cannot exhaust memory."""
 
 from dataclasses import dataclass, field
 
-from intertie.metering.faults import Fault
+from intertie.metering.errors import ErrorCode
 
 MAX_FINDINGS = 1_000
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One thing that is wrong; `seq` is the record's, None for the log as a whole."""
+    """One error in a log. `seq` is None if it concerns the whole log."""
 
-    fault: Fault
+    code: ErrorCode
     seq: int | None
     detail: str
 
 
 @dataclass(slots=True)
 class Findings:
-    """Findings up to a limit; `total` counts those beyond it too."""
+    """The first MAX_FINDINGS findings, and the total count."""
 
     listed: list[Finding] = field(default_factory=list)
     total: int = 0
 
-    def add(self, fault: Fault, seq: int | None, detail: str) -> None:
-        """Note one."""
+    def add(self, code: ErrorCode, seq: int | None, detail: str) -> None:
+        """Record a finding."""
         self.total += 1
         if len(self.listed) < MAX_FINDINGS:
-            self.listed.append(Finding(fault, seq, detail))
+            self.listed.append(Finding(code, seq, detail))

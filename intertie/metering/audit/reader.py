@@ -1,10 +1,9 @@
-"""Reads the records of a log fast: one regular expression for each shape that repeats.
+"""Fast record parser that uses one regular expression per recurring set of keys.
 
-Nearly all leaves of a log are usage records of a few shapes. From the first of a shape a pattern is
-made that accepts only canonical bytes of records of the schema with exactly these keys, with texts
-in plain ASCII; a leaf that it matches needs no JSON parser. All others go through
-`records.parse_record`, which alone says what a record is and what is wrong with one. A test holds
-the two against each other.
+Almost all leaves are usage records with one of a few key sets. For each key set, the reader builds
+a pattern that matches only valid canonical records with plain ASCII strings. Matching leaves skip
+the JSON parser. All others go to `records.parse_record`, which is the reference implementation. A
+property test checks that both agree.
 """
 
 import re
@@ -15,33 +14,33 @@ from typing import Any
 from intertie.metering import schema
 from intertie.metering.records import parse_record
 
-MAX_SHAPES = 4
+MAX_PATTERNS = 4
 
-_COUNT = r"(0|[1-9][0-9]{0,14})"  # less than 2^53 for sure
-_PLAIN = r'"([ !#-\[\]-~]{1,512})"'  # printable ASCII but for quote and backslash
+_COUNT = r"(0|[1-9][0-9]{0,14})"  # always below 2^53
+_PLAIN = r'"([ !#-\[\]-~]{1,512})"'  # printable ASCII except quote and backslash
 
 
 @dataclass(frozen=True, slots=True)
-class _Form:
+class _Pattern:
     pattern: re.Pattern[str]
     names: tuple[str, ...]
     counts: tuple[str, ...]
 
 
 class RecordReader:
-    """Reads leaves one after the other; remembers the shapes it met last."""
+    """Parses leaves, caching the patterns for the most recent key sets."""
 
     def __init__(self) -> None:
-        self._forms: list[_Form] = []
+        self._patterns: list[_Pattern] = []
 
     def read(self, leaf: bytes) -> dict[str, Any]:
-        """Return the record that a leaf is.
+        """Parse a leaf into a record.
 
         Raises:
             MeteringError: non_canonical.
         """
-        text = leaf.decode("latin-1")  # never fails; what is not ASCII is never matched
-        for form in self._forms:
+        text = leaf.decode("latin-1")  # cannot fail, and the patterns match only ASCII
+        for form in self._patterns:
             match = form.pattern.fullmatch(text)
             if match is not None:
                 record: dict[str, Any] = dict(zip(form.names, match.groups(), strict=True))
@@ -51,21 +50,21 @@ class RecordReader:
                 return record
         record = parse_record(leaf)
         if record["kind"] == "usage":
-            self._forms = [_form(tuple(record)), *self._forms][:MAX_SHAPES]
+            self._patterns = [_build_pattern(tuple(record)), *self._patterns][:MAX_PATTERNS]
         return record
 
 
 @lru_cache(maxsize=256)
-def _form(names: tuple[str, ...]) -> _Form:
-    """The form of usage records with these keys, in canonical order."""
+def _build_pattern(names: tuple[str, ...]) -> _Pattern:
+    """Build the pattern for usage records with these keys, in canonical order."""
     assert list(names) == sorted(names), "canonical keys are sorted"
-    assert {"kind", "rid", "salt", "type"} <= set(names), "each record has these"
-    members = (f'"{name}":{_value(name)}' for name in names)
+    assert {"kind", "rid", "salt", "type"} <= set(names), "required keys are missing"
+    members = (f'"{name}":{_value_regex(name)}' for name in names)
     counts = tuple(name for name in names if name in schema.COUNTS)
-    return _Form(re.compile("{" + ",".join(members) + "}"), names, counts)
+    return _Pattern(re.compile("{" + ",".join(members) + "}"), names, counts)
 
 
-def _value(name: str) -> str:
+def _value_regex(name: str) -> str:
     if name in schema.COUNTS:
         return _COUNT
     if name in ("type", "kind"):

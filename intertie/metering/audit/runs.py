@@ -1,32 +1,32 @@
-"""Whether the end of a run agrees with the usage that stands in the log.
+"""Checks that each `run_end` record agrees with the run's usage records.
 
-A `run_end` says how long the run was, and whether all its usage is there. Of each (task, epoch,
-rank) the intervals of every placement are kept as one number that grows (and those that came out of
-turn), with the sum of their durations. Judged after the last record, because the log's order is not
-the order of a run's life. Needs the log from its first record on.
+A `run_end` states the duration of the run and whether its usage is complete. For each (task, epoch,
+rank), this module tracks the interval numbers of every placement and their total duration. The
+checks run after the last record, because records are not in chronological order. They need the log
+from its first record.
 """
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from intertie.metering.faults import Fault
+from intertie.metering.errors import ErrorCode
 
 SKEW_MS = 600_000
-"""How far two clocks may be apart (security.md)."""
+"""Maximum allowed difference between two clocks (docs/security.md)."""
 STEP_MS = 2_000
-"""How far a duration may differ by UTC and by the boot clock before a clock was stepped."""
+"""A larger difference between a UTC and a boot-clock duration means that a clock was stepped."""
 
 
 @dataclass(slots=True)
 class _Placement:
-    """The intervals of one placement: 1 to `upto`, and those beyond a gap."""
+    """Interval numbers seen for one placement: 1 to `upto`, and any after a gap."""
 
     upto: int = 0
     beyond: set[int] | None = None
 
     def add(self, interval: int) -> bool:
-        """Note one; False if it was there, as each further meter of an interval is."""
+        """Record an interval. Return False if it was already seen, for example for another meter."""
         if interval == self.upto + 1:
             self.upto = interval
             while self.beyond and self.upto + 1 in self.beyond:
@@ -56,15 +56,15 @@ class _Run:
 
 
 class Runs:
-    """The runs of a log."""
+    """Tracks the usage and end of every run in a log."""
 
     def __init__(self) -> None:
         self._runs: dict[tuple[str, str, int], _Run] = {}
 
-    def usage(self, seq: int, record: dict[str, Any], not_after_ms: int = 0) -> None:
-        """Count a usage record. `not_after_ms`: when a run may begin at the latest, 0 = unknown."""
-        assert record["kind"] == "usage", "a correction is no interval"
-        run = self._of(record)
+    def add_usage(self, seq: int, record: dict[str, Any], not_after_ms: int = 0) -> None:
+        """Add a usage record. `not_after_ms` is the run's latest allowed start, or 0 if unknown."""
+        assert record["kind"] == "usage", "expected a usage record"
+        run = self._run_for(record)
         token, start_ms = record["run"], record["start_ms"]
         placement = run.placements.get(token)
         if placement is None:
@@ -77,27 +77,29 @@ class Runs:
             run.start_ms = min(run.start_ms, start_ms)
             run.end_ms = max(run.end_ms, record["end_ms"])
 
-    def ended(self, seq: int, record: dict[str, Any]) -> str:
-        """Note the end of a run; what is wrong if it has ended before."""
-        run = self._of(record)
+    def add_end(self, seq: int, record: dict[str, Any]) -> str:
+        """Record the end of a run. Return an error if it has already ended, otherwise ""."""
+        run = self._run_for(record)
         if run.end is not None:
-            return f"the run ended at seq {run.end[0]} already, as {run.end[1]['rid']}"
+            return f"the run already ended at seq {run.end[0]}, as {run.end[1]['rid']}"
         run.end = (seq, record)
         return ""
 
-    def judge(self) -> Iterator[tuple[Fault, int, str]]:
-        """What is wrong, and at which record; each run is judged once after its end."""
+    def check(self) -> Iterator[tuple[ErrorCode, int, str]]:
+        """Yield (code, seq, message) for each error. Each ended run is checked only once."""
         for run in self._runs.values():
             if run.not_after_ms and run.start_ms > run.not_after_ms + SKEW_MS:
-                what = f"the run begins at {run.start_ms}, its grant was over at {run.not_after_ms}"
-                yield Fault.NO_GRANT, run.first_seq, what
+                detail = (
+                    f"the run starts at {run.start_ms}, but its grant expired at {run.not_after_ms}"
+                )
+                yield ErrorCode.NO_GRANT, run.first_seq, detail
                 run.not_after_ms = 0
             if run.end is not None and run.end[1]:
                 seq, record = run.end
-                yield from _against_its_end(run, seq, record)
+                yield from _check_run_end(run, seq, record)
                 run.end = (seq, {})
 
-    def _of(self, record: dict[str, Any]) -> _Run:
+    def _run_for(self, record: dict[str, Any]) -> _Run:
         key = (record["task"], record["run"].partition(".")[0], record["rank"])
         run = self._runs.get(key)
         if run is None:
@@ -105,23 +107,23 @@ class Runs:
         return run
 
 
-def _against_its_end(
+def _check_run_end(
     run: _Run, seq: int, record: dict[str, Any]
-) -> Iterator[tuple[Fault, int, str]]:
+) -> Iterator[tuple[ErrorCode, int, str]]:
     ran_ms = record["boot_ms"]
-    assert record["useful_ms"] + record["lost_ms"] == ran_ms, "the schema says so"
+    assert record["useful_ms"] + record["lost_ms"] == ran_ms, "guaranteed by the schema"
     if run.boot_ms > ran_ms + STEP_MS:
-        what = f"the run lasted {ran_ms} ms, its usage lasts {run.boot_ms} ms"
-        yield Fault.CLOCK_ANOMALY, seq, what
+        detail = f"the run lasted {ran_ms} ms, but its usage covers {run.boot_ms} ms"
+        yield ErrorCode.CLOCK_ANOMALY, seq, detail
     if run.end_ms > record["end_ms"] + SKEW_MS:
-        what = f"the run ended at {record['end_ms']}, its usage at {run.end_ms}"
-        yield Fault.CLOCK_ANOMALY, seq, what
+        detail = f"the run ended at {record['end_ms']}, but its usage ends at {run.end_ms}"
+        yield ErrorCode.CLOCK_ANOMALY, seq, detail
     if not record["complete"]:
         return
     for token, placement in run.placements.items():
         if placement.beyond:
-            what = f"complete, but interval {placement.upto + 1} of placement {token} is missing"
-            yield Fault.SEQ_GAP, seq, what
+            detail = f"complete, but interval {placement.upto + 1} of placement {token} is missing"
+            yield ErrorCode.SEQ_GAP, seq, detail
     if run.boot_ms < ran_ms - STEP_MS:
-        what = f"complete, but of {ran_ms} ms of the run only {run.boot_ms} ms have usage"
-        yield Fault.SEQ_GAP, seq, what
+        detail = f"complete, but usage covers only {run.boot_ms} ms of {ran_ms} ms"
+        yield ErrorCode.SEQ_GAP, seq, detail

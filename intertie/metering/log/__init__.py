@@ -1,4 +1,4 @@
-"""The log itself: tree, tiles, notes, checkpoints, witnessing, trust and receipts (C2SP formats).
+"""The transparency log in C2SP formats: Merkle tree, tiles, checkpoints, witnesses and receipts.
 
-Leaves are opaque bytes here. Imports nothing else of metering but the words for faults.
+Leaves are opaque bytes. This package imports only the error codes from the rest of `metering`.
 """

@@ -1,22 +1,22 @@
-"""RFC 6962 Merkle trees as pure functions over bytes: roots, compact ranges, proofs.
+"""Merkle trees (RFC 6962): roots, compact ranges, inclusion and consistency proofs.
 
-Leaves are opaque. Hashes of complete subtrees come from a `NodeReader`, so that the same proofs are
-made from a list in a test and from stored tiles in a region. Verification follows RFC 9162, which
-states the algorithms for the same tree. Must not know where hashes are kept.
+Leaves are opaque. Proofs read subtree hashes through a `NodeReader`, so they work on both in-memory
+lists and stored tiles. Verification follows the algorithms of RFC 9162, which defines the same
+tree.
 """
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 
-from intertie.metering.faults import Fault, MeteringError
+from intertie.metering.errors import ErrorCode, MeteringError
 
 HASH_BYTES = 32
 EMPTY_ROOT = sha256(b"").digest()
 """Root of the tree without leaves (RFC 6962, section 2.1)."""
 
 NodeReader = Callable[[int, int], bytes]
-"""(height, index) -> root of the complete subtree over leaves [index << height, +1 << height)."""
+"""Maps (height, index) to the root of the complete subtree that starts at leaf index << height."""
 
 
 def leaf_hash(leaf: bytes) -> bytes:
@@ -31,19 +31,18 @@ def node_hash(left: bytes, right: bytes) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class CompactRange:
-    """All that is needed to go on hashing a tree: the roots of its complete subtrees.
+    """The roots of a tree's complete subtrees, which suffice to append leaves and get the root.
 
-    `hashes` runs from the largest subtree to the smallest, one for each bit set in `size`: at most
-    64 of them for any log that will ever exist.
+    `hashes` has one entry per set bit of `size`, from the largest subtree to the smallest.
     """
 
     size: int = 0
     hashes: tuple[bytes, ...] = ()
 
     def __post_init__(self) -> None:
-        wanted = self.size.bit_count()
-        if self.size < 0 or len(self.hashes) != wanted:
-            raise _bad_proof("compact range", f"{wanted} hashes", f"{len(self.hashes)}")
+        expected_count = self.size.bit_count()
+        if self.size < 0 or len(self.hashes) != expected_count:
+            raise _bad_proof("compact range", f"{expected_count} hashes", f"{len(self.hashes)}")
         if any(len(digest) != HASH_BYTES for digest in self.hashes):
             raise _bad_proof("compact range", "hashes of 32 bytes", "another length")
 
@@ -62,7 +61,7 @@ class CompactRange:
         return CompactRange(size, tuple(stack))
 
     def absorb(self, leaves: Iterable[bytes]) -> "CompactRange":
-        """Return the range after appending leaves, given by their bytes: the root pass."""
+        """Return the range after hashing and appending the given leaves."""
         sha = sha256
         return self.extend(sha(b"\x00" + leaf).digest() for leaf in leaves)
 
@@ -79,8 +78,8 @@ class CompactRange:
 
 def subtree_root(node: NodeReader, begin: int, end: int) -> bytes:
     """Return MTH(D[begin:end]) where `begin` is a multiple of a power of two >= end - begin."""
-    assert begin < end, "an empty subtree has no place in a proof"
-    assert begin % (1 << (end - begin - 1).bit_length()) == 0, f"[{begin}, {end}) is no subtree"
+    assert begin < end, "the subtree must not be empty"
+    assert begin % (1 << (end - begin - 1).bit_length()) == 0, f"[{begin}, {end}) is not aligned"
     parts: list[bytes] = []
     while begin < end:
         height = (end - begin).bit_length() - 1
@@ -105,13 +104,13 @@ def inclusion_proof(node: NodeReader, index: int, size: int) -> list[bytes]:
             path.append(subtree_root(node, begin, split))
             begin = split
     assert begin == index, "the path ends at the leaf"
-    assert len(path) <= size.bit_length(), "a path is as long as the tree is high"
+    assert len(path) <= size.bit_length(), "the path is longer than the tree height"
     path.reverse()
     return path
 
 
 def inclusion_proofs(leaf_hashes: Sequence[bytes]) -> tuple[bytes, list[list[bytes]]]:
-    """Return the root over some leaves and the path of each, with every node hashed once."""
+    """Return the root and the inclusion proof of every leaf, hashing each node only once."""
     assert leaf_hashes, "an empty tree has no paths"
     if len(leaf_hashes) == 1:
         return leaf_hashes[0], [[]]
@@ -141,7 +140,7 @@ def consistency_proof(node: NodeReader, old: int, new: int) -> list[bytes]:
             begin, whole = split, False
     if not whole:
         path.append(subtree_root(node, begin, end))
-    assert 0 < len(path) <= new.bit_length() + 1, "at most one hash a level, and the start"
+    assert 0 < len(path) <= new.bit_length() + 1, "the proof is too long for the tree"
     path.reverse()
     return path
 
@@ -150,7 +149,7 @@ def verify_inclusion(
     leaf: bytes, index: int, size: int, root: bytes, proof: Sequence[bytes]
 ) -> None:
     """Check that a leaf hash is at `index` under `root` (RFC 9162, section 2.1.3.2)."""
-    assert len(leaf) == len(root) == HASH_BYTES, "hashes are read and measured before"
+    assert len(leaf) == len(root) == HASH_BYTES, "hashes must have 32 bytes"
     if not 0 <= index < size:
         raise _bad_proof("inclusion", f"an index below {size}", str(index))
     fn, sn, digest = index, size - 1, leaf
@@ -173,7 +172,7 @@ def verify_consistency(
     old: int, old_root: bytes, new: int, new_root: bytes, proof: Sequence[bytes]
 ) -> None:
     """Check that one tree is a prefix of another (RFC 9162, section 2.1.4.2)."""
-    assert len(old_root) == len(new_root) == HASH_BYTES, "roots are read and measured before"
+    assert len(old_root) == len(new_root) == HASH_BYTES, "roots must have 32 bytes"
     if not 0 <= old <= new:
         raise _bad_proof("consistency", f"an old size up to {new}", str(old))
     if old in (0, new):
@@ -214,7 +213,7 @@ def _fold_consistency(old: int, new: int, path: Sequence[bytes]) -> tuple[bytes,
 
 
 def nodes_of(leaf_hashes: Sequence[bytes]) -> NodeReader:
-    """Return a reader of the roots of all complete subtrees, hashed once and kept in memory."""
+    """Return an in-memory NodeReader for these leaves."""
     levels = [list(leaf_hashes)]
     while len(below := levels[-1]) > 1:
         levels.append([node_hash(*pair) for pair in zip(below[::2], below[1::2], strict=False)])
@@ -239,5 +238,5 @@ def _climb(fn: int, sn: int) -> tuple[int, int]:
     return fn, sn
 
 
-def _bad_proof(what: str, expected: str, got: str) -> MeteringError:
-    return MeteringError(Fault.BAD_PROOF, f"{what}: expected {expected}, got {got}")
+def _bad_proof(detail: str, expected: str, got: str) -> MeteringError:
+    return MeteringError(ErrorCode.BAD_PROOF, f"{detail}: expected {expected}, got {got}")

@@ -1,11 +1,11 @@
-"""Tiles (C2SP tlog-tiles): how a log's hashes and entries are cut into files that never change.
+"""Tiles (C2SP tlog-tiles): the layout of a log's hashes and entries as immutable files.
 
-    tile/<L>/<N>[.p/<W>]        256 hashes of level L, or W of them while it fills
+    tile/<L>/<N>[.p/<W>]        256 hashes of level L, or W hashes in a partial tile
     tile/entries/<N>[.p/<W>]    the leaves under a level 0 tile, each u16be(len) || bytes
     1234067 -> x001/x234/067
 
-Level L holds the roots of complete subtrees of 256^L leaves. Says which tiles exist and what is in
-them; must not read or write any: proofs get their hashes through a `TileReader`.
+Level L contains the roots of complete subtrees of 256^L leaves. This module does no I/O. It reads
+stored hashes through a `TileReader`.
 """
 
 import re
@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol, TypeVar
 
-from intertie.metering.faults import Fault, MeteringError
+from intertie.metering.errors import ErrorCode, MeteringError
 from intertie.metering.log import strict
 from intertie.metering.log.merkle import HASH_BYTES, CompactRange, NodeReader
 
@@ -35,12 +35,12 @@ class Tile:
     width: int = WIDTH
 
     def path(self) -> str:
-        """Path below the log's prefix."""
-        assert -1 <= self.level < LEVELS, f"no tree has a level {self.level}"
-        assert 0 < self.width <= WIDTH, f"no tile has {self.width} hashes"
+        """Return the path relative to the log's prefix."""
+        assert -1 <= self.level < LEVELS, f"invalid tile level {self.level}"
+        assert 0 < self.width <= WIDTH, f"invalid tile width {self.width}"
         level = "entries" if self.level < 0 else str(self.level)
         partial = "" if self.width == WIDTH else f".p/{self.width}"
-        return f"tile/{level}/{_number(self.index)}{partial}"
+        return f"tile/{level}/{_format_index(self.index)}{partial}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,15 +52,15 @@ class TileWrite:
 
 
 class TileReader(Protocol):
-    """Gives the stored hashes of a tile."""
+    """Reads the stored hashes of a tile."""
 
     def hashes(self, tile: Tile) -> bytes:
-        """At least the first `tile.width` hashes of the tile, one after the other."""
+        """Return at least the first `tile.width` hashes of the tile, concatenated."""
         ...
 
 
-def _number(index: int) -> str:
-    assert index >= 0, f"no tile has the number {index}"
+def _format_index(index: int) -> str:
+    assert index >= 0, f"negative tile index {index}"
     text = f"{index % 1000:03d}"
     while index >= 1000:
         index //= 1000
@@ -69,24 +69,24 @@ def _number(index: int) -> str:
 
 
 def parse_path(path: str) -> Tile:
-    """Read a tile's path; each tile has one spelling."""
+    """Parse a tile path, accepting only its canonical form."""
     head, _, partial = path.partition(".p/")
     parts = head.split("/", 2)
     if len(parts) == 3 and parts[0] == "tile" and _NUMBER.fullmatch(parts[2]):
-        fault = Fault.BAD_PROOF
-        level = -1 if parts[1] == "entries" else strict.size(parts[1], "tile level", fault)
-        width = strict.size(partial, "tile width", fault) if partial else WIDTH
+        code = ErrorCode.BAD_PROOF
+        level = -1 if parts[1] == "entries" else strict.size(parts[1], "tile level", code)
+        width = strict.size(partial, "tile width", code) if partial else WIDTH
         index = int(parts[2].replace("x", "").replace("/", ""))
         if 0 < width <= WIDTH and level < LEVELS:
             tile = Tile(level, index, width)
             if tile.path() == path:
                 return tile
-    raise MeteringError(Fault.BAD_PROOF, f"{path[:120]!r} is no path of a tile")
+    raise MeteringError(ErrorCode.BAD_PROOF, f"{path[:120]!r} is not a tile path")
 
 
 @dataclass(frozen=True, slots=True)
 class TreeEdge:
-    """The right edge of a tiled tree: per level, the hashes of its tile that is not full yet."""
+    """The right edge of a tiled tree: the hashes of the partial tile at each level."""
 
     range: CompactRange = field(default_factory=CompactRange)
     partial: tuple[bytes, ...] = ()
@@ -101,30 +101,32 @@ def tiles_after_append(
     edge: TreeEdge, leaf_hashes: Sequence[bytes]
 ) -> tuple[TreeEdge, list[TileWrite]]:
     """Append leaves, given by their hashes; return the new edge and the tiles to write."""
-    assert all(len(digest) == HASH_BYTES for digest in leaf_hashes), "leaves come as hashes"
+    assert all(len(digest) == HASH_BYTES for digest in leaf_hashes), "expected leaf hashes"
     writes: list[TileWrite] = []
     partial = [bytearray(data) for data in edge.partial]
-    first, level, fresh = edge.size, 0, list(leaf_hashes)
-    held = len(partial[0]) // HASH_BYTES if partial else 0
-    assert held == first % WIDTH, f"expected {first % WIDTH} hashes at the edge, got {held}"
-    while fresh:
+    first, level, pending = edge.size, 0, list(leaf_hashes)
+    edge_width = len(partial[0]) // HASH_BYTES if partial else 0
+    assert edge_width == first % WIDTH, (
+        f"expected {first % WIDTH} hashes at the edge, got {edge_width}"
+    )
+    while pending:
         if level == len(partial):
             partial.append(bytearray())
         upper: list[bytes] = []
         tile = partial[level]
         index = first // WIDTH
-        while fresh:
-            room = WIDTH - len(tile) // HASH_BYTES
-            tile += b"".join(fresh[:room])
-            fresh = fresh[room:]
+        while pending:
+            free = WIDTH - len(tile) // HASH_BYTES
+            tile += b"".join(pending[:free])
+            pending = pending[free:]
             width = len(tile) // HASH_BYTES
             writes.append(TileWrite(Tile(level, index, width), bytes(tile)))
             if width == WIDTH:
-                upper.append(_fold(bytes(tile)))
+                upper.append(_subtree_root(bytes(tile)))
                 tile.clear()
                 index += 1
-        assert len(tile) < WIDTH * HASH_BYTES, "a full tile leaves the edge"
-        fresh, first, level = upper, first // WIDTH, level + 1
+        assert len(tile) < WIDTH * HASH_BYTES, "the edge must not keep a full tile"
+        pending, first, level = upper, first // WIDTH, level + 1
     return TreeEdge(edge.range.extend(leaf_hashes), tuple(map(bytes, partial))), writes
 
 
@@ -139,7 +141,7 @@ def load_edge(reader: TileReader, size: int) -> TreeEdge:
 
 
 def load_range(reader: TileReader, size: int) -> tuple[bytes, ...]:
-    """The compact range of a stored tree of at least `size` leaves."""
+    """Return the compact range for the first `size` leaves of a stored tree."""
     node, begin, hashes = stored_nodes(reader, size), 0, []
     for height in reversed(range(size.bit_length())):
         if size >> height & 1:
@@ -160,13 +162,13 @@ def stored_nodes(reader: TileReader, size: int) -> NodeReader:
         need = offset + (1 << rest)
         assert need <= width, f"subtree ({height}, {index}) is not complete in a tree of {size}"
         data = _read(reader, Tile(level, tile, width))
-        return _fold(data[offset * HASH_BYTES : need * HASH_BYTES])
+        return _subtree_root(data[offset * HASH_BYTES : need * HASH_BYTES])
 
     return node
 
 
-def bundle(leaves: Iterable[bytes]) -> bytes:
-    """Write an entry bundle."""
+def encode_bundle(leaves: Iterable[bytes]) -> bytes:
+    """Encode an entry bundle."""
     out = bytearray()
     for leaf in leaves:
         assert len(leaf) <= MAX_ENTRY, f"an entry of {len(leaf)} bytes"
@@ -175,32 +177,34 @@ def bundle(leaves: Iterable[bytes]) -> bytes:
 
 
 def parse_bundle(data: bytes) -> list[bytes]:
-    """Read an entry bundle."""
+    """Parse an entry bundle."""
     leaves, at = [], 0
     while at < len(data):
         end = at + 2 + int.from_bytes(data[at : at + 2], "big")
         if end > len(data) or at + 2 > len(data):
-            raise MeteringError(Fault.BAD_PROOF, f"entry bundle: cut short at byte {at}")
+            raise MeteringError(ErrorCode.BAD_PROOF, f"entry bundle: truncated at byte {at}")
         leaves.append(data[at + 2 : end])
         at = end
     if len(leaves) > WIDTH:
-        raise MeteringError(Fault.BAD_PROOF, f"entry bundle: {len(leaves)} entries of {WIDTH}")
+        raise MeteringError(
+            ErrorCode.BAD_PROOF, f"entry bundle: {len(leaves)} entries; max {WIDTH}"
+        )
     return leaves
 
 
 def _read(reader: TileReader, tile: Tile) -> bytes:
     data = reader.hashes(tile)
-    want = tile.width * HASH_BYTES
-    if len(data) < want:
+    expected = tile.width * HASH_BYTES
+    if len(data) < expected:
         raise MeteringError(
-            Fault.BAD_PROOF, f"{tile.path()}: expected {want} bytes, got {len(data)}"
+            ErrorCode.BAD_PROOF, f"{tile.path()}: expected {expected} bytes, got {len(data)}"
         )
-    return data[:want]
+    return data[:expected]
 
 
-def _fold(data: bytes) -> bytes:
+def _subtree_root(data: bytes) -> bytes:
     assert data, "an empty subtree has no root in a tile"
-    assert len(data) % HASH_BYTES == 0, f"{len(data)} bytes are no hashes"
+    assert len(data) % HASH_BYTES == 0, f"{len(data)} bytes is not a whole number of hashes"
     cuts = range(0, len(data), HASH_BYTES)
     return CompactRange().extend(data[at : at + HASH_BYTES] for at in cuts).root()
 

@@ -1,19 +1,19 @@
-r"""The decision of a witness (C2SP tlog-witness), as a function of what it remembers.
+r"""Decision logic of a witness (C2SP tlog-witness).
 
     add-checkpoint body = "old N\n" + at most 63 base64 hash lines + "\n" + note
         200 cosignature lines · 400 malformed · 403 no or bad trusted signature · 404 unknown origin
         409 old != latest (body "<size>\n", content type text/x.tlog.size)
         422 bad proof, or the same size with another root
 
-The shell holds the row of the origin locked, calls `decide`, persists `Decision.state` and only
-then replies. Must not read a clock or a store.
+The caller must lock the origin's row, call `decide`, and persist `Decision.state` before it
+responds.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from intertie.errors import Reason, error
-from intertie.metering.faults import Fault, MeteringError
+from intertie.metering.errors import ErrorCode, MeteringError
 from intertie.metering.log import note, strict
 from intertie.metering.log.checkpoint import Checkpoint
 from intertie.metering.log.merkle import EMPTY_ROOT, verify_consistency
@@ -26,20 +26,20 @@ TEXT_TYPE = "text/plain; charset=utf-8"
 
 @dataclass(frozen=True, slots=True)
 class WitnessState:
-    """The latest checkpoint cosigned for one origin; `signed` is what monitors are shown."""
+    """The latest cosigned checkpoint of one origin. `signed` is the note served to monitors."""
 
     size: int = 0
     root: bytes = EMPTY_ROOT
     signed: bytes = b""
 
     def __post_init__(self) -> None:
-        assert self.size >= 0, f"no log has the size {self.size}"
-        assert self.size > 0 or self.root == EMPTY_ROOT, "the empty tree has one root"
+        assert self.size >= 0, f"negative log size {self.size}"
+        assert self.size > 0 or self.root == EMPTY_ROOT, "wrong root for an empty tree"
 
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """An answer, and the state to persist before it is given."""
+    """A response, and the state to persist before sending it."""
 
     status: int
     body: bytes
@@ -47,13 +47,13 @@ class Decision:
     state: WitnessState
 
     def __post_init__(self) -> None:
-        assert (self.status == 409) == (self.content_type == SIZE_TYPE), "a 409 tells the size"
-        assert self.body.endswith(b"\n"), "an answer is lines"
+        assert (self.status == 409) == (self.content_type == SIZE_TYPE), "only 409 returns a size"
+        assert self.body.endswith(b"\n"), "the body must end with a newline"
 
 
 @dataclass(frozen=True, slots=True)
 class AddCheckpoint:
-    """A request to cosign: the size it starts from, the proof, and the signed checkpoint."""
+    """A request to cosign: the previous size, a consistency proof, and the signed checkpoint."""
 
     old: int
     proof: tuple[bytes, ...]
@@ -61,23 +61,29 @@ class AddCheckpoint:
 
 
 def build_request(old: int, proof: Sequence[bytes], signed: bytes) -> bytes:
-    """Write an add-checkpoint body."""
+    """Encode an add-checkpoint body."""
     assert len(proof) <= MAX_PROOF, f"a proof of {len(proof)} hashes"
-    assert old >= 0, f"no log has the size {old}"
+    assert old >= 0, f"negative log size {old}"
     lines = "".join(strict.base64_text(digest) + "\n" for digest in proof)
     return f"old {old}\n{lines}\n".encode() + signed
 
 
 def parse_request(body: bytes) -> AddCheckpoint:
-    """Read an add-checkpoint body: the part before the FIRST blank line is the proof."""
+    """Parse an add-checkpoint body. The proof ends at the first blank line."""
     head, blank, signed = body.partition(b"\n\n")
     if not blank or not head.isascii():
-        raise MeteringError(Fault.BAD_NOTE, "add-checkpoint: expected a blank line after the proof")
+        raise MeteringError(
+            ErrorCode.BAD_NOTE, "add-checkpoint: expected a blank line after the proof"
+        )
     first, *lines = head.decode().split("\n")
     if not first.startswith("old "):
-        raise MeteringError(Fault.BAD_NOTE, f"add-checkpoint: expected 'old N', got {first[:40]!r}")
+        raise MeteringError(
+            ErrorCode.BAD_NOTE, f"add-checkpoint: expected 'old N', got {first[:40]!r}"
+        )
     if len(lines) > MAX_PROOF:
-        raise MeteringError(Fault.BAD_NOTE, f"add-checkpoint: {len(lines)} hashes of {MAX_PROOF}")
+        raise MeteringError(
+            ErrorCode.BAD_NOTE, f"add-checkpoint: {len(lines)} hashes of {MAX_PROOF}"
+        )
     proof = tuple(strict.hash_bytes(line, "consistency proof") for line in lines)
     return AddCheckpoint(strict.size(first.removeprefix("old "), "old size"), proof, signed)
 
@@ -90,32 +96,32 @@ def decide(
     witness: Signer,
     time_s: int,
 ) -> Decision:
-    """Answer an add-checkpoint request.
+    """Handle an add-checkpoint request.
 
     Args:
-        states: what was cosigned before, by origin; an origin without an entry starts empty.
-        logs: believed log keys, by origin; an origin without an entry is unknown.
-        body: the request as received.
-        witness: the key to cosign with.
-        time_s: the instant of the cosignature, in POSIX seconds.
+        states: Latest cosigned checkpoints by origin. A missing origin starts empty.
+        logs: Trusted log keys by origin. A missing origin is rejected.
+        body: The request as received.
+        witness: The key to cosign with.
+        time_s: Timestamp of the cosignature in POSIX seconds.
     """
-    nothing = WitnessState()
+    empty = WitnessState()
     try:
         request = parse_request(body)
         signed = Note.parse(request.signed)
         new = Checkpoint.parse(signed.text)
-    except MeteringError as fault:
-        return _refuse(400, fault.message, nothing)
-    state = states.get(new.origin, nothing)
+    except MeteringError as exc:
+        return _reject(400, exc.message, empty)
+    state = states.get(new.origin, empty)
     keys = logs.get(new.origin, ())
     if not keys:
-        return _refuse(404, f"unknown origin {new.origin!r}", state)
+        return _reject(404, f"unknown origin {new.origin!r}", state)
     if not _is_signed(signed, keys):
-        return _refuse(403, "no valid signature by a trusted log key", state)
+        return _reject(403, "no valid signature by a trusted log key", state)
     try:
         state = adopt(state, request.signed, keys, witness.key)
-    except MeteringError as fault:
-        return _refuse(403, fault.message, state)
+    except MeteringError as exc:
+        return _reject(403, exc.message, state)
     return _compare(request, new, signed, state, witness, time_s)
 
 
@@ -128,39 +134,42 @@ def _compare(
     time_s: int,
 ) -> Decision:
     if request.old > new.size:
-        return _refuse(400, f"old {request.old} is above the checkpoint's {new.size}", state)
+        return _reject(400, f"old {request.old} is above the checkpoint's {new.size}", state)
     if request.old != state.size:
         return Decision(409, b"%d\n" % state.size, SIZE_TYPE, state)
     try:
         verify_consistency(state.size, state.root, new.size, new.root, request.proof)
-    except MeteringError as fault:
-        return _refuse(422, fault.message, state)
-    assert new.size >= state.size, "what is cosigned never shrinks"
+    except MeteringError as exc:
+        return _reject(422, exc.message, state)
+    assert new.size >= state.size, "the cosigned size must not decrease"
     line = witness.cosign_line(signed.text, time_s)
-    shown = note.assemble(signed.text, [*_lines(signed, witness.key), line])
-    return Decision(200, line, TEXT_TYPE, WitnessState(new.size, new.root, shown))
+    published = note.assemble(signed.text, [*_other_signature_lines(signed, witness.key), line])
+    return Decision(200, line, TEXT_TYPE, WitnessState(new.size, new.root, published))
 
 
-def adopt(state: WitnessState, signed: bytes, log_keys: Iterable[Key], own: Key) -> WitnessState:
-    """Take over a larger checkpoint that bears this witness's own cosignature.
+def adopt(
+    state: WitnessState, signed: bytes, log_keys: Iterable[Key], witness_key: Key
+) -> WitnessState:
+    """Advance the state to a larger checkpoint that this witness has already cosigned.
 
-    After a restore from backup the witness remembers less than it once cosigned; what it cosigned
-    binds it all the same. Anything else leaves the state as it is.
+    After a restore from backup, the stored state can be older than a checkpoint that the witness
+    cosigned. The witness must still honor that cosignature. Any other checkpoint leaves the state
+    unchanged.
 
     Raises:
-        PeerError: LOG_FORK, the own cosignature is on another root of the same size.
-        MeteringError: a signature by a known key does not verify.
+        PeerError: LOG_FORK if this witness cosigned a different root of the same size.
+        MeteringError: A signature by a known key is invalid.
     """
     received = Note.parse(signed)
-    if not any(line.is_by(own) for line in received.signatures):
+    if not any(line.is_by(witness_key) for line in received.signatures):
         return state
-    if not received.verified([own]) or not received.verified(log_keys):
+    if not received.verified([witness_key]) or not received.verified(log_keys):
         return state
     seen = Checkpoint.parse(received.text)
     if seen.size == state.size and seen.root != state.root:
         raise error(
             Reason.LOG_FORK,
-            f"{seen.origin}: two roots of size {seen.size} bear the cosignature of {own.name}",
+            f"{seen.origin}: {witness_key.name} cosigned two different roots of size {seen.size}",
             remedy="Keep both checkpoints as evidence and remove the region.",
             metadata={"origin": seen.origin, "size": str(seen.size)},
         )
@@ -176,12 +185,12 @@ def _is_signed(signed: Note, keys: Sequence[Key]) -> bool:
         return False
 
 
-def _lines(signed: Note, own: Key) -> list[bytes]:
-    """The lines to show monitors: all but older ones of this witness."""
-    return [line.line() for line in signed.signatures if not line.is_by(own)]
+def _other_signature_lines(signed: Note, witness_key: Key) -> list[bytes]:
+    """Return the signature lines, except earlier ones by this witness."""
+    return [line.line() for line in signed.signatures if not line.is_by(witness_key)]
 
 
-def _refuse(status: int, message: str, state: WitnessState) -> Decision:
+def _reject(status: int, message: str, state: WitnessState) -> Decision:
     return Decision(status, f"{message}\n".encode(), TEXT_TYPE, state)
 
 

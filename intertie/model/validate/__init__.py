@@ -1,8 +1,8 @@
-"""Is a spec one that this version can promise to run? Pure; shared by SDK, federation and region.
+"""Validation of task specs, shared by the SDK, the federation and regions.
 
-`validate` collects every violation into one error; `with_defaults` fills what the kind of task
-implies; `resource_requests` says what a task takes from a node. Must not look at any region: what
-nothing can run today is valid and waits.
+`validate` reports all violations in one error. `with_defaults` adds the defaults of the task's
+kind. `resource_requests` returns the resources that a task needs. Validation does not depend on the
+available regions: a task that no region can run today is valid and waits.
 """
 
 from intertie.model.spec import TaskSpec
@@ -20,21 +20,21 @@ __all__ = ["resource_request", "resource_requests", "validate", "with_defaults"]
 
 
 def validate(spec: TaskSpec, *, packed: bool = True) -> None:
-    """Refuse a spec that contradicts itself, is out of range, or asks for what is not served yet.
+    """Reject a spec that is contradictory, exceeds a limit or uses an unsupported field.
 
     Args:
-        spec: what was asked for, before or after `with_defaults`.
-        packed: whether files must have their digests, as on every server. A client that has not
-            packed `run.workdir` yet checks with False.
+        spec: The spec, before or after `with_defaults`.
+        packed: Whether files must have digests, which servers always require. A client passes False
+            before it has uploaded `run.workdir`.
 
     Raises:
-        CallerError: one, with a violation per field at fault.
+        CallerError: The spec is invalid. The error lists a violation for each invalid field.
     """
-    found = Violations()
-    check_task(spec, found)
-    check_run(spec, found, packed=packed)
-    check_data(spec, found, packed=packed)
-    check_resources(spec, found)
-    check_places(spec, found)
-    check_unsupported(spec, found)
-    found.raise_if_any()
+    violations = Violations()
+    check_task(spec, violations)
+    check_run(spec, violations, packed=packed)
+    check_data(spec, violations, packed=packed)
+    check_resources(spec, violations)
+    check_places(spec, violations)
+    check_unsupported(spec, violations)
+    violations.raise_if_any()

@@ -1,10 +1,10 @@
-"""What a kind of task implies where the spec says nothing.
+"""Defaults that are applied to a spec.
 
-    training, fine_tuning    a checkpoint block, if there is none
-    any kind                 checkpoint.interval 10 min, if the block has none
+    training, fine_tuning    add a checkpoint section if there is none
+    any kind                 set checkpoint.interval to 10 minutes if it is missing
 
-Nothing else: a default that a person cannot see in `task show` would surprise. Applied once, when a
-task is accepted, after its request was digested.
+Every default is visible in `task show`. Defaults are applied once, when the task is accepted and
+after the digest of its request is computed.
 """
 
 from intertie.model.spec import CheckpointSpec, Kind, TaskSpec
@@ -13,13 +13,13 @@ from intertie.values import changed
 CHECKPOINT_INTERVAL_MS = 600_000
 CHECKPOINT_SETTLE_MS = 2_000
 
-_SAVES_STATE = frozenset({Kind.TRAINING, Kind.FINE_TUNING})
+_CHECKPOINTED_KINDS = frozenset({Kind.TRAINING, Kind.FINE_TUNING})
 
 
 def with_defaults(spec: TaskSpec) -> TaskSpec:
-    """The spec with what its kind implies; a second application changes nothing."""
+    """Return the spec with defaults applied. Idempotent."""
     checkpoint = spec.checkpoint
-    if checkpoint is None and spec.kind in _SAVES_STATE:
+    if checkpoint is None and spec.kind in _CHECKPOINTED_KINDS:
         checkpoint = CheckpointSpec()
     if checkpoint is None or checkpoint.interval:
         return spec

@@ -1,20 +1,20 @@
-"""Which countries and subdivisions exist, from ISO 3166 as `pycountry` carries it.
+"""ISO 3166 country and subdivision codes, from `pycountry`.
 
-The tables are read with the first path that is checked: a service that only compares paths needs
-`intertie.model.jurisdiction` alone, and is spared their 5 MiB.
+The tables use 5 MiB of memory, so they are loaded on first use. A service that only compares paths
+uses `intertie.model.jurisdiction` and never loads them.
 """
 
 from functools import cache
 
-from intertie.model.jurisdiction import Jurisdiction
+from intertie.model.jurisdiction import Jurisdiction, path_error
 
-_ALSO_CALLED = {"EL": "GR", "UK": "GB"}
-"""Codes that ISO 3166-1 reserves for others' use."""
+_ALIASES = {"EL": "GR", "UK": "GB"}
+"""Commonly used codes that ISO 3166-1 only reserves, and their official equivalents."""
 
 
 @cache
 def countries() -> frozenset[str]:
-    """ISO 3166-1 alpha-2."""
+    """Return all ISO 3166-1 alpha-2 codes."""
     import pycountry
 
     return frozenset(country.alpha_2 for country in pycountry.countries)
@@ -22,29 +22,34 @@ def countries() -> frozenset[str]:
 
 @cache
 def subdivisions() -> frozenset[str]:
-    """ISO 3166-2."""
+    """Return all ISO 3166-2 codes."""
     import pycountry
 
     return frozenset(part.code for part in pycountry.subdivisions)
 
 
 @cache
-def _divided() -> frozenset[str]:
+def _countries_with_subdivisions() -> frozenset[str]:
     return frozenset(code[:2] for code in subdivisions())
 
 
-def code_fault(place: Jurisdiction) -> str:
-    """What is wrong with the codes of a path; empty if all of them exist."""
+def place_error(path: str) -> str:
+    """Return why `path` is not a jurisdiction path with valid ISO 3166 codes, or "" if it is."""
+    return path_error(path) or code_error(Jurisdiction(tuple(path.split("/"))))
+
+
+def code_error(place: Jurisdiction) -> str:
+    """Return an error for an unknown or missing code in the path, or "" if there is none."""
     if place.country not in countries():
-        meant = _ALSO_CALLED.get(place.country)
-        hint = f"; did you mean {meant}?" if meant else ""
+        official = _ALIASES.get(place.country)
+        hint = f"; did you mean {official}?" if official else ""
         return f"{place}: ISO 3166-1 has no country {place.country}{hint}"
     if len(place.parts) == 1:
         return ""
     if not place.subdivision:
-        if place.country not in _divided():
+        if place.country not in _countries_with_subdivisions():
             return ""
-        return f"{place}: after {place.country} an ISO 3166-2 subdivision must follow"
+        return f"{place}: {place.country} must be followed by an ISO 3166-2 subdivision"
     if place.subdivision not in subdivisions():
         return f"{place}: ISO 3166-2 has no subdivision {place.subdivision}"
     return ""

@@ -1,4 +1,4 @@
-"""What a task takes from its nodes, per variant: the shape that offers and placement count in."""
+"""Derives the resource requests of a task, one per variant."""
 
 from collections.abc import Sequence
 
@@ -6,11 +6,11 @@ from intertie.model.pool import ResourceRequest
 from intertie.model.spec import TaskSpec, When
 
 BASE = -1
-"""Index of the spec itself where a variant is meant."""
+"""Variant index of the base spec."""
 
 
 def resource_request(spec: TaskSpec, variant: int = BASE) -> ResourceRequest:
-    """The shape of a variant, or of the spec itself."""
+    """Return the resource request of a variant, or of the base spec."""
     resources, when = spec.resources, When()
     if variant != BASE:
         chosen = spec.run.variants[variant]
@@ -23,8 +23,8 @@ def resource_request(spec: TaskSpec, variant: int = BASE) -> ResourceRequest:
         devices=accelerators.count,
         device_memory=accelerators.memory,
         device_models=accelerators.model,
-        device_vendors=_both(accelerators.vendor, when.vendor),
-        architectures=_both(resources.architecture, when.architecture),
+        device_vendors=_intersect(accelerators.vendor, when.vendor),
+        architectures=_intersect(resources.architecture, when.architecture),
         software=when.software,
         requires=spec.requires,
         nodes=spec.gang.nodes if spec.gang is not None else 1,
@@ -32,19 +32,19 @@ def resource_request(spec: TaskSpec, variant: int = BASE) -> ResourceRequest:
 
 
 def resource_requests(spec: TaskSpec) -> tuple[ResourceRequest, ...]:
-    """All that the task may run as, best first.
+    """Return the alternative resource requests of a task, in order of preference.
 
-    With variants, the shape at index i is that of `run.variants[i]`, and one of them must apply: a
-    variant with an empty `when` is how a spec says that it also runs elsewhere. Without variants
-    there is one shape, and its variant is `BASE`.
+    If the spec has variants, entry i belongs to `run.variants[i]` and one of them must match. A
+    variant with an empty `when` acts as a fallback. Without variants, the only entry belongs to
+    `BASE`.
     """
     if not spec.run.variants:
         return (resource_request(spec),)
     return tuple(resource_request(spec, i) for i in range(len(spec.run.variants)))
 
 
-def _both(one: Sequence[str], other: Sequence[str]) -> tuple[str, ...]:
-    """What two any-of lists allow together; an empty one allows everything."""
+def _intersect(one: Sequence[str], other: Sequence[str]) -> tuple[str, ...]:
+    """Intersect two allow lists. An empty list allows all values."""
     if not one or not other:
         return tuple(one or other)
     return tuple(name for name in one if name in other)

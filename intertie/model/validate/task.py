@@ -1,4 +1,4 @@
-"""Checks of what a task is called, how often it is tried, and when it saves its state."""
+"""Validation of names, labels, tolerance, checkpoint, budget and estimate."""
 
 import re
 from functools import lru_cache
@@ -11,67 +11,88 @@ from intertie.model.units import format_millis
 from intertie.model.validate import limits
 from intertie.model.validate.violations import Violations
 
-_UNSAID = TaskSpec(run=RunSpec()).tolerance
-"""What a spec has that says nothing of it: this very object."""
+_DEFAULT = TaskSpec(run=RunSpec()).tolerance
+"""Most specs share this default object, so an identity check can skip its validation."""
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 
 
-def check_task(spec: TaskSpec, found: Violations) -> None:
-    """Check all fields outside of `run`, `resources` and places."""
+def check_task(spec: TaskSpec, violations: Violations) -> None:
+    """Check the fields that the other validation modules do not cover."""
     if spec.name and not DISPLAY_NAME.fullmatch(spec.name):
-        found.add(
+        violations.add(
             "name",
-            f"{spec.name[:80]!r} is no display name: up to 63 letters, digits, spaces and _.-,"
-            " a letter or digit first",
+            f"{spec.name[:80]!r} is not a valid name: use up to 63 letters, digits, spaces and "
+            "_.-, starting with a letter or digit",
         )
     if spec.project and not PROJECT.fullmatch(spec.project):
-        found.add("project", f"{spec.project[:80]!r} is no project: a-z, 0-9, -, a letter first")
-    if not 0 <= spec.array <= limits.MAX_ARRAY:
-        found.add("array", f"{spec.array} is not between 0 (no array) and {limits.MAX_ARRAY}")
-    _labels(spec, found)
-    if spec.tolerance is not _UNSAID:
-        _tolerance(spec.tolerance, found)
-    _checkpoint(spec, found)
-    _budget(spec, found)
-    if spec.estimate is not None:
-        _estimate(spec.estimate, spec.run.timeout, found)
-
-
-def check_duration(field: str, ms: int, found: Violations) -> None:
-    """Check a duration: not negative, at most a leap year."""
-    if ms < 0:
-        found.add(field, "must not be negative")
-    elif ms > limits.MAX_DURATION_MS:
-        found.add(field, "is over 366 days")
-
-
-def _estimate(estimate: Estimate, timeout: int, found: Violations) -> None:
-    """Work that was seen `on` one device model may be done sooner on another."""
-    check_duration("estimate.duration", estimate.duration, found)
-    if 0 < timeout < estimate.duration and not estimate.on:
-        lasts, stopped = format_millis(estimate.duration), format_millis(timeout)
-        found.contradiction(
-            "estimate.duration",
-            f"{lasts} is longer than run.timeout, {stopped}: it would be stopped before it is done",
-            remedy=f"Set run.timeout to more than {lasts}, or estimate.duration to less.",
+        violations.add(
+            "project",
+            (
+                f"{spec.project[:80]!r} is not a valid project ID: use a-z, 0-9 and -, starting with "
+                "a letter"
+            ),
         )
-    fault = text_error(estimate.on)
-    if fault or len(estimate.on) > limits.MAX_LABEL_BYTES:
-        found.add("estimate.on", fault or f"is over {limits.MAX_LABEL_BYTES} characters")
+    if not 0 <= spec.array <= limits.MAX_ARRAY:
+        violations.add("array", f"{spec.array} is not between 0 (no array) and {limits.MAX_ARRAY}")
+    _check_labels(spec, violations)
+    if spec.tolerance is not _DEFAULT:
+        _check_tolerance(spec.tolerance, violations)
+    _check_checkpoint(spec, violations)
+    _check_budget(spec, violations)
+    if spec.estimate is not None:
+        _check_estimate(spec.estimate, spec.run.timeout, violations)
 
 
-def _labels(spec: TaskSpec, found: Violations) -> None:
+def check_duration(field: str, ms: int, violations: Violations) -> None:
+    """Check that a duration is between 0 and 366 days."""
+    if ms < 0:
+        violations.add(field, "must not be negative")
+    elif ms > limits.MAX_DURATION_MS:
+        violations.add(field, "is longer than 366 days")
+
+
+def _check_estimate(estimate: Estimate, timeout: int, violations: Violations) -> None:
+    """An estimate for one device model may exceed the timeout, since others may be faster."""
+    check_duration("estimate.duration", estimate.duration, violations)
+    if 0 < timeout < estimate.duration and not estimate.on:
+        duration, limit = format_millis(estimate.duration), format_millis(timeout)
+        violations.contradiction(
+            "estimate.duration",
+            (
+                f"{duration} is longer than run.timeout ({limit}), so the task would be stopped "
+                "before it finishes"
+            ),
+            remedy=f"Set run.timeout to more than {duration}, or lower estimate.duration.",
+        )
+    problem = text_error(estimate.on)
+    if problem or len(estimate.on) > limits.MAX_LABEL_BYTES:
+        violations.add(
+            "estimate.on", problem or f"is longer than {limits.MAX_LABEL_BYTES} characters"
+        )
+
+
+def _check_labels(spec: TaskSpec, violations: Violations) -> None:
     if len(spec.labels) > limits.MAX_LABELS:
-        found.too_large("labels", f"{len(spec.labels)} labels; the limit is {limits.MAX_LABELS}")
+        violations.too_large(
+            "labels", f"{len(spec.labels)} labels; the limit is {limits.MAX_LABELS}"
+        )
     for key, value in spec.labels.items():
         if len(key) > limits.MAX_LABEL_BYTES or not _is_label(key):
-            found.add("labels", f"{key[:80]!r} is no label: a-z, 0-9, _.-, a letter first")
+            violations.add(
+                "labels",
+                (
+                    f"{key[:80]!r} is not a valid label key: use a-z, 0-9 and _.-, starting with a "
+                    "letter"
+                ),
+            )
         elif value.isascii() and value.isprintable() and len(value) <= limits.MAX_LABEL_BYTES:
-            continue  # nearly all values
+            continue  # fast path for most values
         elif _CONTROL.search(value) or text_error(value):
-            found.add(f"labels.{key[:80]}", "must be text without control characters")
+            violations.add(f"labels.{key[:80]}", "must be text without control characters")
         elif len(value.encode()) > limits.MAX_LABEL_BYTES:
-            found.too_large(f"labels.{key[:80]}", f"is over {limits.MAX_LABEL_BYTES} bytes")
+            violations.too_large(
+                f"labels.{key[:80]}", f"is longer than {limits.MAX_LABEL_BYTES} bytes"
+            )
 
 
 @lru_cache(maxsize=4_096)
@@ -79,48 +100,47 @@ def _is_label(key: str) -> bool:
     return LABEL_KEY.fullmatch(key) is not None
 
 
-def _tolerance(tolerance: Tolerance, found: Violations) -> None:
+def _check_tolerance(tolerance: Tolerance, violations: Violations) -> None:
     if not 1 <= tolerance.max_attempts <= limits.MAX_ATTEMPTS:
-        found.add(
+        violations.add(
             "tolerance.max_attempts",
             f"{tolerance.max_attempts} is not between 1 and {limits.MAX_ATTEMPTS}",
         )
     elif tolerance.max_attempts == 1 and tolerance.on_disconnect is OnDisconnect.DUPLICATE:
-        found.contradiction(
-            "tolerance.max_attempts", "1 leaves none for the second run of on_disconnect: duplicate"
+        violations.contradiction(
+            "tolerance.max_attempts",
+            "must be at least 2 with on_disconnect: duplicate, which starts a second run",
         )
-    check_duration("tolerance.move_after", tolerance.move_after, found)
-    check_duration("tolerance.deadline", tolerance.deadline, found)
+    check_duration("tolerance.move_after", tolerance.move_after, violations)
+    check_duration("tolerance.deadline", tolerance.deadline, violations)
 
 
-def _budget(spec: TaskSpec, found: Violations) -> None:
-    """A bound below nothing is a mistake; two currencies could not be compared with one price."""
+def _check_budget(spec: TaskSpec, violations: Violations) -> None:
+    """Both limits must use one currency, because they are compared with the same price."""
     budget = spec.budget
     if budget is None:
         return
     for name, bound in (("total", budget.total), ("per_hour", budget.per_hour)):
         if bound is not None and bound.total_nanos < 0:
-            found.add(f"budget.{name}", f"{bound} is below nothing")
+            violations.add(f"budget.{name}", f"{bound} is negative")
     bounds = (budget.total, budget.per_hour)
     if len({bound.currency for bound in bounds if bound is not None}) > 1:
-        found.contradiction("budget.per_hour", "is in another currency than budget.total")
+        violations.contradiction("budget.per_hour", "must use the same currency as budget.total")
 
 
-def _checkpoint(spec: TaskSpec, found: Violations) -> None:
+def _check_checkpoint(spec: TaskSpec, violations: Violations) -> None:
     checkpoint = spec.checkpoint
     if checkpoint is None:
         return
-    check_duration("checkpoint.interval", checkpoint.interval, found)
-    check_duration("checkpoint.settle", checkpoint.settle, found)
-    check_duration("checkpoint.write_time", checkpoint.write_time, found)
+    check_duration("checkpoint.interval", checkpoint.interval, violations)
+    check_duration("checkpoint.settle", checkpoint.settle, violations)
+    check_duration("checkpoint.write_time", checkpoint.write_time, violations)
     if not 0 <= checkpoint.size <= limits.MAX_BYTES:
-        found.add("checkpoint.size", f"{checkpoint.size} is not between 0 and 1 PiB")
+        violations.add("checkpoint.size", f"{checkpoint.size} is not between 0 and 1 PiB")
     if checkpoint.write_time and not checkpoint.interval:
-        found.contradiction(
-            "checkpoint.write_time", "says how long a checkpoint takes: set checkpoint.interval too"
-        )
+        violations.contradiction("checkpoint.write_time", "requires checkpoint.interval to be set")
     if 0 < checkpoint.interval <= checkpoint.write_time:
-        found.contradiction(
+        violations.contradiction(
             "checkpoint.write_time",
             f"{checkpoint.write_time} ms is not below checkpoint.interval {checkpoint.interval} ms:"
             " the task would only write checkpoints",

@@ -1,7 +1,7 @@
-"""Fields that have their place and are not served yet: refused by name, never ignored.
+"""Spec fields that are reserved but not supported yet.
 
-An ignored bound would be a broken promise. A line leaves this table when the version serves the
-field.
+They are rejected, because silently ignoring a constraint would mislead the user. Remove a field
+from the table when it is implemented.
 """
 
 from collections.abc import Callable, Mapping
@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from intertie.model.spec import Isolation, Kind, TaskSpec
 from intertie.model.validate.violations import Violations
 
-_NOT_SERVED = "is not served by this version"
+_NOT_SUPPORTED = "is not supported by this version"
 
 UNSUPPORTED: Mapping[str, tuple[Callable[[TaskSpec], object], str]] = {
     "kind": (lambda s: s.kind is Kind.SERVICE, "Use another kind."),
@@ -17,16 +17,16 @@ UNSUPPORTED: Mapping[str, tuple[Callable[[TaskSpec], object], str]] = {
     "run.function": (lambda s: s.run.function, "Use run.command."),
     "run.variants.image": (
         lambda s: s.run.variants and any(v.image for v in s.run.variants),
-        "Use their commands.",
+        "Set a command in each variant.",
     ),
-    "resources.shm": (lambda s: s.resources.shm, "Leave it out."),
+    "resources.shm": (lambda s: s.resources.shm, "Remove it."),
     "resources.accelerators.fraction": (
         lambda s: s.resources.accelerators.fraction,
-        "Ask for whole devices with resources.accelerators.count.",
+        "Request whole devices with resources.accelerators.count.",
     ),
     "resources.accelerators.isolation": (
         lambda s: s.resources.accelerators.isolation is not Isolation.NONE,
-        "Whole devices are never shared; leave it out.",
+        "Remove it: whole devices are never shared.",
     ),
     "run.variants.resources": (
         lambda s: (
@@ -39,35 +39,38 @@ UNSUPPORTED: Mapping[str, tuple[Callable[[TaskSpec], object], str]] = {
                 if v.resources is not None
             )
         ),
-        "Leave out shm, fraction and isolation.",
+        "Remove shm, fraction and isolation.",
     ),
     "gang.topology.required": (
         lambda s: s.gang is not None and s.gang.topology.required,
-        "Leave it out: regions know their nodes, not how those are wired.",
+        "Remove it: regions have no network topology information.",
     ),
     "gang.rdma": (
         lambda s: s.gang is not None and s.gang.rdma,
-        "Leave it out: ranks reach each other over TCP/IP.",
+        "Remove it: ranks communicate over TCP/IP.",
     ),
     "data.mode": (
         lambda s: s.data and any(item.mode for item in s.data),
-        "Leave it out: each run gets a copy to read.",
+        "Remove it: each run gets a read-only copy.",
     ),
     "model_weights.mode": (
         lambda s: s.model_weights and any(item.mode for item in s.model_weights),
-        "Leave it out: each run gets a copy to read.",
+        "Remove it: each run gets a read-only copy.",
     ),
     "checkpoint.uri": (
         lambda s: s.checkpoint is not None and s.checkpoint.uri,
-        "Leave it out: the region keeps checkpoints.",
+        "Remove it: the region stores checkpoints.",
     ),
-    "outputs.uri": (lambda s: any(o.uri for o in s.outputs), "Use path: the region keeps it."),
+    "outputs.uri": (
+        lambda s: any(o.uri for o in s.outputs),
+        "Use path: the region stores outputs.",
+    ),
 }
-"""Field -> (whether a spec uses it, what to do instead)."""
+"""Maps a field to a predicate that detects its use, and to a remedy."""
 
 
-def check_unsupported(spec: TaskSpec, found: Violations) -> None:
-    """Refuse each field that this version does not serve."""
+def check_unsupported(spec: TaskSpec, violations: Violations) -> None:
+    """Report each unsupported field that the spec uses."""
     for field, (uses, remedy) in UNSUPPORTED.items():
         if uses(spec):
-            found.add(field, f"{_NOT_SERVED}. {remedy}")
+            violations.add(field, f"{_NOT_SUPPORTED}. {remedy}")

@@ -15,7 +15,7 @@ from intertie.errors import Reason, error
 from intertie.metering import canonical
 from intertie.metering.dsse import StatementKey, open_envelope
 from intertie.metering.grant import SignedGrant
-from intertie.metering.verify import Hidden, Leaf
+from intertie.metering.verify import HiddenLeaf, Leaf
 from intertie.sdk.connection import Connection
 
 MAX_GRANTS = 1_000
@@ -143,6 +143,6 @@ class MeteringClient:
 def _leaves(response: pb.PullEntriesResponse) -> list[Leaf]:
     hashes = response.hashes or [b""] * len(response.entries)
     return [
-        Hidden(digest) if digest else entry
+        HiddenLeaf(digest) if digest else entry
         for entry, digest in zip(response.entries, hashes, strict=True)
     ]

@@ -17,10 +17,10 @@ from pathlib import Path
 
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.metering.cursor import Cursor
-from intertie.metering.faults import MeteringError
+from intertie.metering.errors import MeteringError
 from intertie.metering.log import strict
-from intertie.metering.log.tiles import WIDTH, Tile, bundle, parse_bundle
-from intertie.metering.verify import Hidden, Leaf
+from intertie.metering.log.tiles import WIDTH, Tile, encode_bundle, parse_bundle
+from intertie.metering.verify import HiddenLeaf, Leaf
 from intertie.model.texts import relative_path_error
 from intertie.pki.files import write_private
 
@@ -140,11 +140,11 @@ class LogDirectory:
         entries = self._file("entries", index)
         entries.parent.mkdir(parents=True, exist_ok=True)
         seen = [leaf if isinstance(leaf, bytes) else b"" for leaf in self._bundle]
-        write_private(entries, bundle(seen))
+        write_private(entries, encode_bundle(seen))
         hashes = b"".join(
             bytes([at]) + leaf.digest
             for at, leaf in enumerate(self._bundle)
-            if isinstance(leaf, Hidden)
+            if isinstance(leaf, HiddenLeaf)
         )
         hidden = self._file("hidden", index)
         if hashes:
@@ -163,7 +163,7 @@ class LogDirectory:
         for start in range(0, len(data) - _HIDDEN_BYTES + 1, _HIDDEN_BYTES):
             at, digest = data[start], data[start + 1 : start + _HIDDEN_BYTES]
             if at < len(leaves) and not leaves[at]:
-                leaves[at] = Hidden(digest)
+                leaves[at] = HiddenLeaf(digest)
         return leaves
 
     def _file(self, kind: str, index: int) -> Path:

@@ -12,8 +12,8 @@ from typing import Protocol
 from intertie.errors import Reason, error
 from intertie.metering.cursor import Cursor
 from intertie.metering.log.merkle import leaf_hash
-from intertie.metering.log.trust import Opened, Trust
-from intertie.metering.verify import Leaf, arrive, check_head
+from intertie.metering.log.trust import Trust, VerifiedCheckpoint
+from intertie.metering.verify import Leaf, check_head, check_root
 from intertie.sdk.metering.client import MeteringClient
 
 OnPulled = Callable[[int, int], None]
@@ -37,7 +37,7 @@ class Pulled:
     """Where the reader stands now, under which checkpoint, and how many entries were new."""
 
     cursor: Cursor
-    opened: Opened
+    opened: VerifiedCheckpoint
     entries: int
 
 
@@ -71,7 +71,7 @@ async def pull(
                 sink.write(leaves)
                 if on_pulled is not None:
                     on_pulled(tree.size, size)
-    reached = arrive(Cursor(cursor.origin, tree, opened.signed), opened)
+    reached = check_root(Cursor(cursor.origin, tree, opened.signed), opened)
     sink.reach(reached)
     return Pulled(reached, opened, size - cursor.size)
 

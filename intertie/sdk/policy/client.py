@@ -7,7 +7,7 @@ from intertie.api.federation.v1 import policy_service_pb2 as pb
 from intertie.api.federation.v1.policy_service_pb2_grpc import PolicyServiceStub
 from intertie.model.names import full_name
 from intertie.residency import Policy
-from intertie.residency.reading import decode_policy
+from intertie.residency.parser import decode_policy
 from intertie.sdk.calls.client import ServiceClient
 from intertie.values import Value
 from intertie.wire.mapping import mapper

@@ -11,10 +11,18 @@ import yaml
 
 from intertie.errors import CallerError, Reason, error, invalid
 from intertie.model.spec import DataItem, Residency, TransferBasis
-from intertie.model.tags import nearest
-from intertie.residency import OnDeny, Policy, Ruling, Stop, decide, may_leave, want
-from intertie.residency.areas import place_error
-from intertie.residency.reading import read_policy
+from intertie.model.tags import suggestion
+from intertie.model.validate.iso3166 import place_error
+from intertie.residency import (
+    Hop,
+    OnDeny,
+    Policy,
+    ResidencyDecision,
+    build_constraints,
+    check_egress,
+    decide,
+)
+from intertie.residency.parser import read_policy
 from intertie.sdk.specfile import load_value, located
 from intertie.sdk.strictyaml import MAX_BYTES, Node, parse
 from intertie.sdk.taskschema import DRAFT
@@ -97,7 +105,7 @@ class Judged(Value, frozen=True):
 
     number: int
     case: Case
-    ruling: Ruling
+    ruling: ResidencyDecision
 
     @property
     def holds(self) -> bool:
@@ -135,16 +143,16 @@ def _check_names(field: str, policy: Policy, case: Case) -> None:
     zones, classes = tuple(zone.name for zone in policy.zones), dict(policy.data_classes)
     for area in (*case.within, *case.not_within):
         if area not in zones and place_error(area):
-            raise invalid(field, f"unknown zone or place {area!r}{nearest(area, zones)}")
+            raise invalid(field, f"unknown zone or place {area!r}{suggestion(area, zones)}")
     for place in (case.place, case.source, case.to):
         if place and (problem := place_error(place)):
             raise invalid(field, problem)
     if case.data_class and case.data_class not in classes:
-        hint = nearest(case.data_class, classes)
+        hint = suggestion(case.data_class, classes)
         raise invalid(field, f"unknown data class {case.data_class!r}{hint}")
 
 
-def _ruling(policy: Policy, case: Case, day: str) -> Ruling:
+def _ruling(policy: Policy, case: Case, day: str) -> ResidencyDecision:
     basis = TransferBasis(basis=case.basis, reference=case.reference, expires=case.basis_expires)
     residency = Residency(
         within=case.within,
@@ -153,9 +161,11 @@ def _ruling(policy: Policy, case: Case, day: str) -> Ruling:
         transfer_basis=basis,
     )
     if not case.place:
-        return may_leave(policy, want(residency), case.source, [Stop("reader", case.to)], day)
+        return check_egress(
+            policy, build_constraints(residency), case.source, [Hop("reader", case.to)], day
+        )
     items = (DataItem(name="data", at=(case.source,)),) if case.source else ()
-    return decide(policy, want(residency, items), case.place, day)
+    return decide(policy, build_constraints(residency, items), case.place, day)
 
 
 # --- schema --------------------------------------------------------------------------------------

@@ -21,7 +21,7 @@ from intertie.model.task import Task
 from intertie.model.token import Epoch, Token
 from intertie.model.validate import resource_requests
 from intertie.model.validate.limits import MAX_GANG
-from intertie.residency.paths import allowed
+from intertie.residency.paths import check_path_bounds
 from intertie.twin.checkers.base import Checker
 from intertie.twin.engine.history import (
     BreakerEvent,
@@ -177,7 +177,9 @@ class LivenessChecker(Checker):
             joined = self._nodes[node]
             if joined.region != region:
                 continue
-            is_allowed = allowed(joined.site, residency.within, residency.not_within).allowed
+            is_allowed = check_path_bounds(
+                joined.site, residency.within, residency.not_within
+            ).allowed
             eligible += is_allowed and _fits(spec, joined.capability)
         return eligible >= resource_requests(spec)[0].nodes
 

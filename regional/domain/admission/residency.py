@@ -13,9 +13,18 @@ from typing import TYPE_CHECKING
 from intertie.model.federation_session import OfferRequest
 from intertie.model.spec import Residency, TaskSpec
 from intertie.model.states import Outcome, RunState
-from intertie.residency import NONE, OnDeny, Policy, Ruling, day_of, decide, want, want_of
-from intertie.residency.compiled import compiled
-from intertie.residency.reading import decode_policy
+from intertie.residency import (
+    EMPTY_POLICY,
+    OnDeny,
+    Policy,
+    ResidencyDecision,
+    build_constraints,
+    constraints_of,
+    day_of,
+    decide,
+)
+from intertie.residency.evaluator import compile_policy
+from intertie.residency.parser import decode_policy
 from intertie.runtime.effects import Record, Write
 from intertie.values import Value
 from regional.domain.events import PolicyReceived
@@ -42,7 +51,7 @@ class Residence:
 
     def __init__(self, core: "RegionCore") -> None:
         self._core = core
-        self.policy: Policy = NONE
+        self.policy: Policy = EMPTY_POLICY
         self.revision = 0
 
     def load(self, row: KnownPolicy) -> None:
@@ -89,18 +98,20 @@ class Residence:
             )
             core.downward.stop(run, order)
 
-    def ruling(self, spec: TaskSpec, place: str, places: Mapping[str, str]) -> Ruling:
+    def ruling(self, spec: TaskSpec, place: str, places: Mapping[str, str]) -> ResidencyDecision:
         """May a task be at a place of this region now? `places` are where its data come from."""
         site = self._core.site
-        asked = want_of(spec, {**places, site.region: site.jurisdiction})
+        asked = constraints_of(spec, {**places, site.region: site.jurisdiction})
         return decide(self.policy, asked, place, self._today())
 
-    def offers(self, request: OfferRequest) -> Ruling:
+    def offers(self, request: OfferRequest) -> ResidencyDecision:
         """May anything with these bounds be here?"""
         bounds = Residency(within=request.within, not_within=request.not_within)
-        return decide(self.policy, want(bounds), self._core.site.jurisdiction, self._today())
+        return decide(
+            self.policy, build_constraints(bounds), self._core.site.jurisdiction, self._today()
+        )
 
-    def send_back(self, run: RegionRun, ruling: Ruling) -> None:
+    def send_back(self, run: RegionRun, ruling: ResidencyDecision) -> None:
         """End a run that waits and may not be here: the federation routes the task elsewhere."""
         assert run.state is RunState.QUEUED, "what runs is not sent back"
         reason = _violation(ruling)
@@ -109,11 +120,11 @@ class Residence:
 
     def paths(self, areas: tuple[str, ...]) -> tuple[str, ...]:
         """Zones as their paths: an agent knows no policy."""
-        return compiled(self.policy).paths(areas)
+        return compile_policy(self.policy).paths(areas)
 
     def _today(self) -> str:
         return day_of(self._core.now.utc_ms)
 
 
-def _violation(ruling: Ruling) -> str:
+def _violation(ruling: ResidencyDecision) -> str:
     return f"RESIDENCY_VIOLATION by {ruling.rule}: {ruling.reason}"

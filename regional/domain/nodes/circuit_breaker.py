@@ -1,13 +1,13 @@
 """The guard over the nodes of a region: a mass of silent ones moves nothing (safety.md).
 
-Feeds `intertie.failure.guard` with what is seen here, looks every second while it is frozen, and
-tells people. What it knows is of this life only: a restart waits a whole lease anyway.
+Feeds `intertie.failure.circuit_breaker` with what is seen here, looks every second while it is
+frozen, and tells people. What it knows is of this life only: a restart waits a whole lease anyway.
 """
 
 from typing import TYPE_CHECKING
 
 from intertie.errors import Reason, error
-from intertie.failure.guard import Guard
+from intertie.failure.circuit_breaker import CircuitBreaker
 from intertie.model.circuit_breaker import CircuitBreakerChanged, CircuitBreakerStatus
 from intertie.ports import Now
 from intertie.runtime.effects import Fail, Reply
@@ -27,7 +27,9 @@ class NodeGuard:
         self._core = core
         timing = core.timing
         self._heartbeat_ms = min(timing.heartbeat_ms, timing.agent_lease_ms)
-        self._guard = Guard(lease_ms=timing.agent_lease_ms, heartbeat_ms=self._heartbeat_ms)
+        self._guard = CircuitBreaker(
+            lease_ms=timing.agent_lease_ms, heartbeat_ms=self._heartbeat_ms
+        )
         self._due: int | None = None
 
     @property
@@ -37,7 +39,7 @@ class NodeGuard:
 
     def may_move(self) -> bool:
         """Whether one more run may be placed on another node now."""
-        return self._guard.may_move(self._core.now.boot_ns)
+        return self._guard.try_release(self._core.now.boot_ns)
 
     def woke(self, now: Now) -> None:
         """An event is handled: has something been due for long, since the last one was?"""
@@ -45,19 +47,19 @@ class NodeGuard:
         if now.boot_ns - last_ns > self._heartbeat_ms * MS:
             due_ns = core.deadline
             if due_ns is not None:
-                self._guard.woke(max(due_ns, last_ns), now.boot_ns)
+                self._guard.record_wakeup(max(due_ns, last_ns), now.boot_ns)
 
     def tick(self) -> None:
         """Look."""
         now_ns = self._core.now.boot_ns
-        was = self._guard.frozen
+        was = self._guard.trip
         if was is None and not self._core.downward.silent:
             return
         silent = self._silent()
         attached = sum(bool(node.session_id) for node in self._core.nodes.values())
-        self._guard.look(silent, attached + len(silent), now_ns)
-        if self._guard.frozen is not None:
-            self._guard.holds(self._held(), now_ns)
+        self._guard.update(silent, attached + len(silent), now_ns)
+        if self._guard.trip is not None:
+            self._guard.set_held_runs(self._held(), now_ns)
         self._tell(was is not None, "enough are back, or nothing is held any longer")
 
     def acknowledge(self, event: AcknowledgeCircuitBreaker) -> None:
@@ -77,7 +79,7 @@ class NodeGuard:
 
     def status(self) -> CircuitBreakerStatus:
         """What people are told."""
-        frozen, core = self._guard.frozen, self._core
+        frozen, core = self._guard.trip, self._core
         if frozen is None:
             return CircuitBreakerStatus()
         drains_ns = self._guard.deadline
@@ -102,7 +104,7 @@ class NodeGuard:
         return sum(run.is_move for node in over for run in core.held_by(node).runs.values())
 
     def _tell(self, was_frozen: bool, why: str) -> None:
-        core, frozen = self._core, self._guard.frozen
+        core, frozen = self._core, self._guard.trip
         self._due = core.now.boot_ns + LOOK_NS if frozen is not None else None
         if frozen is not None or was_frozen:
             core.downward.look_again()

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from collections.abc import Set as AbstractSet
 from typing import TYPE_CHECKING
 
-from intertie.capability.derive import History, tags
+from intertie.capability.derive import NodeHistory, derive_tags
 from intertie.model.agent_session import (
     AckRun,
     AgentLease,
@@ -207,7 +207,7 @@ class NodeController:
         granted = before.granted_ns if before is not None else core.started_ns
         since_ns = before.since_ns if before is not None else core.now.boot_ns
         faults = before.faults + before.unknown if before is not None else 0
-        history = History(hours=(core.now.boot_ns - since_ns) / _HOUR_NS, faults=faults)
+        history = NodeHistory(hours=(core.now.boot_ns - since_ns) / _HOUR_NS, faults=faults)
         node = Node(
             hello,
             event.session_id,
@@ -217,7 +217,7 @@ class NodeController:
             last_seen_ms=core.now.utc_ms,
             since_ns=since_ns,
             faults=faults,
-            tags=tags(hello.capability, history, core.site.declared),
+            tags=derive_tags(hello.capability, history, core.site.declared),
             quarantined=core.quarantine.of(hello.node) is not None,
         )
         core.nodes[hello.node] = node

@@ -11,7 +11,7 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from intertie.errors import IntertieError, Reason, error
-from intertie.failure.blame import OF_NODES, NodeFailure, culprit
+from intertie.failure.blame import NODE_FAILURE_CLASSES, NodeFailure, failures_blamed_on_node
 from intertie.model.failure import Failure
 from intertie.model.states import Outcome
 from intertie.runtime.effects import Erase, Fail, Record, Reply, Write
@@ -64,12 +64,16 @@ class Quarantine:
         assert run.node, "a placement ends on a node"
         if outcome is Outcome.SUCCEEDED:
             self._failed.pop(run.node, None)
-        if failure is None or not failure.signature or failure.failure_class not in OF_NODES:
+        if (
+            failure is None
+            or not failure.signature
+            or failure.failure_class not in NODE_FAILURE_CLASSES
+        ):
             return
         seen = self._failed.setdefault(run.node, deque(maxlen=REMEMBERED))
         now_ms = self._core.now.utc_ms
         seen.append(NodeFailure(kind=kind_of(run), signature=failure.signature, at_ms=now_ms))
-        blamed = culprit(run.node, self._failed, now_ms)
+        blamed = failures_blamed_on_node(run.node, self._failed, now_ms)
         if blamed and run.node not in self.rows:
             self._blame(run.node, blamed)
 

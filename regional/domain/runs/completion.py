@@ -7,7 +7,7 @@ it is known to be dead.
 
 from typing import TYPE_CHECKING
 
-from intertie.failure.blame import repeated
+from intertie.failure.blame import repeated_signature
 from intertie.model.agent_session import AckRun, AgentRunUpdate
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.values import changed
@@ -118,7 +118,7 @@ class Ends:
         ranks = self._core.ranks(run)
         if not all(other.is_live for other in ranks):
             return False  # what has ended does not begin again
-        if repeated(run.failures):
+        if repeated_signature(run.failures):
             return False  # it fails alike on disjoint nodes: it is the task
         bad = (
             {*excluded_nodes(ranks), run.node}

@@ -17,7 +17,7 @@ from intertie.model.meters import HOUR_MS
 from intertie.model.names import TaskName
 from intertie.model.pool import NodeCapability
 from intertie.ports import Now
-from intertie.residency import Ruling
+from intertie.residency import ResidencyDecision
 from intertie.values import Value, changed
 from regional.domain.runs.run import RegionRun, placement_age_ms
 from regional.domain.settings import Timing
@@ -176,7 +176,7 @@ def sample_error(sample: UsageSample) -> str:
 
 
 def placement_body(
-    run: RegionRun, region: str, jurisdiction: str, policy_sha256: str, ruling: Ruling
+    run: RegionRun, region: str, jurisdiction: str, policy_sha256: str, ruling: ResidencyDecision
 ) -> Body:
     """Where the present placement is, by which policy, and which rule allowed it."""
     assert ruling.allowed, "nothing is placed where it may not be"

@@ -11,7 +11,7 @@ from itertools import islice
 
 from intertie.capability import software
 from intertie.model.pool import Device, ResourceRequest
-from intertie.model.requires import all_hold
+from intertie.model.requires import satisfies_requirements
 from regional.domain.nodes.pool import Node
 
 
@@ -82,8 +82,8 @@ class Room:
         """Whether the node is of a kind that can run the shape, whatever is free."""
         return (
             (not shape.architectures or self.architecture in shape.architectures)
-            and (not shape.software or software.holds(shape.software, self.software))
-            and (not shape.requires or all_hold(shape.requires, self.tags))
+            and (not shape.software or software.satisfies_software(shape.software, self.software))
+            and (not shape.requires or satisfies_requirements(shape.requires, self.tags))
         )
 
     def units(self, shape: ResourceRequest) -> int:

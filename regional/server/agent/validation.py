@@ -16,7 +16,7 @@ from intertie.model.agent_session import (
     UsageSample,
     output_list_error,
 )
-from intertie.model.jurisdiction import covers, path_fault
+from intertie.model.jurisdiction import covers, path_error
 from intertie.model.names import TaskName
 from intertie.model.states import RunState
 from intertie.model.task import StoredFile
@@ -64,7 +64,7 @@ def _check_site(site: str, jurisdiction: str) -> None:
     """Check that a node's site is within the region's jurisdiction."""
     if not site:
         return
-    problem = path_fault(site)
+    problem = path_error(site)
     if problem:
         raise _protocol_error(f"hello.site: {problem}")
     if not covers(jurisdiction, site):

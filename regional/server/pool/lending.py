@@ -18,9 +18,9 @@ from intertie.model.lending import (
 )
 from intertie.model.names import PROJECT
 from intertie.model.spec import Kind
-from intertie.model.tags import nearest
+from intertie.model.tags import suggestion
 from intertie.ports import IdSource, Store
-from intertie.residency.reading import decode_policy
+from intertie.residency.parser import decode_policy
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.runtime.effects import Replayed
 from intertie.store.codec import decoder
@@ -95,7 +95,7 @@ class LendingMethods:
         classes = dict(decode_policy(row.body).data_classes) if isinstance(row, KnownPolicy) else {}
         for name in policy.data_classes:
             if classes and name not in classes:
-                problem = f"unknown data class {name!r}{nearest(name, classes)}"
+                problem = f"unknown data class {name!r}{suggestion(name, classes)}"
                 raise invalid("policy.data_classes", problem, remedy="See `intertie policy get`.")
 
         def make_event(correlation_id: int, digest: str) -> SetLending:

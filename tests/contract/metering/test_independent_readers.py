@@ -1,7 +1,7 @@
-"""Our log, read by code that we did not write: the tlog-scales package.
+"""Verifies the log formats with the independent tlog-scales package.
 
-It reads the tiles as a monitor would, makes its own roots and proofs, and verifies our signatures.
-Its parser is lenient about sizes, so it proves what we write and nothing about what we refuse.
+It reads the tiles like a monitor, computes roots and proofs, and verifies signatures. Its parser is
+lenient, so these tests cover only what Intertie writes, not what it rejects.
 """
 
 import importlib
@@ -15,7 +15,7 @@ from intertie.metering.log import checkpoint, merkle, note
 from intertie.metering.log.checkpoint import Checkpoint
 from intertie.metering.log.merkle import CompactRange, leaf_hash
 from intertie.metering.log.note import Signer
-from intertie.metering.log.tiles import WIDTH, Tile, TreeEdge, bundle, tiles_after_append
+from intertie.metering.log.tiles import WIDTH, Tile, TreeEdge, encode_bundle, tiles_after_append
 
 ORIGIN = "fed.example/region/r1/metering"
 LOG = Signer.from_seed(ORIGIN, b"\x01" * 32)
@@ -40,7 +40,7 @@ def signed() -> bytes:
 
 @pytest.fixture(scope="module")
 def log_directory(tmp_path_factory: pytest.TempPathFactory, signed: bytes) -> Path:
-    """The log as it is exported, after arriving in uneven batches."""
+    """An exported log that was written in uneven batches."""
     directory = tmp_path_factory.mktemp("log")
     files: dict[str, bytes] = {}
     edge, at = TreeEdge(), 0
@@ -50,7 +50,7 @@ def log_directory(tmp_path_factory: pytest.TempPathFactory, signed: bytes) -> Pa
         at += step
     for first in range(0, SIZE, WIDTH):
         some = LEAVES[first : first + WIDTH]
-        files[Tile(-1, first // WIDTH, len(some)).path()] = bundle(some)
+        files[Tile(-1, first // WIDTH, len(some)).path()] = encode_bundle(some)
     files["checkpoint"] = signed
     for name, data in files.items():
         path = directory / name
@@ -59,7 +59,7 @@ def log_directory(tmp_path_factory: pytest.TempPathFactory, signed: bytes) -> Pa
     return directory
 
 
-def test_a_monitor_finds_our_root_in_our_tiles(scales: ModuleType, log_directory: Path) -> None:
+def test_monitor_computes_same_root_from_tiles(scales: ModuleType, log_directory: Path) -> None:
     reader = scales.reader.TilesReader(scales.backend.LocalBackend(log_directory))
     head = reader.get_checkpoint()
     assert head.size == SIZE
@@ -69,7 +69,7 @@ def test_a_monitor_finds_our_root_in_our_tiles(scales: ModuleType, log_directory
     ]
 
 
-def test_a_monitor_verifies_our_signatures(scales: ModuleType, signed: bytes) -> None:
+def test_monitor_verifies_signatures(scales: ModuleType, signed: bytes) -> None:
     head = scales.tlog.Checkpoint.from_text(signed.decode())
     for key in (LOG.key, WITNESS.key):
         vkey = scales.signing.Vkey.from_string(key.vkey)
@@ -77,9 +77,7 @@ def test_a_monitor_verifies_our_signatures(scales: ModuleType, signed: bytes) ->
         head.verify(vkey)
 
 
-def test_a_monitor_makes_and_accepts_the_same_proofs(
-    scales: ModuleType, log_directory: Path
-) -> None:
+def test_monitor_computes_and_accepts_same_proofs(scales: ModuleType, log_directory: Path) -> None:
     reader = scales.reader.TilesReader(scales.backend.LocalBackend(log_directory))
     root = reader.get_checkpoint().root_hash
     node = merkle.nodes_of(HASHES)
@@ -94,7 +92,7 @@ def test_a_monitor_makes_and_accepts_the_same_proofs(
         scales.tlog.ConsistencyProof(old, SIZE, proof).check(old_root, root)
 
 
-def test_we_read_what_another_signer_wrote(scales: ModuleType) -> None:
+def test_checkpoint_from_other_signer_is_accepted(scales: ModuleType) -> None:
     signer = scales.signing.PlainEd25519Signer(ORIGIN, b"\x01" * 32)
     root = CompactRange().extend(HASHES).root()
     theirs = scales.tlog.Checkpoint.make_signed(ORIGIN, SIZE, root, [signer]).serialize().encode()

@@ -13,7 +13,7 @@ from intertie.metering.cursor import Cursor
 from intertie.metering.log.checkpoint import Checkpoint, cosign, sign
 from intertie.metering.log.merkle import CompactRange
 from intertie.metering.log.note import Signer
-from intertie.metering.log.trust import Trust, print_trust
+from intertie.metering.log.trust import Trust, format_trust
 from intertie.sdk.metering.directory import LogDirectory
 
 ORIGIN = "fed.example/region/r1/metering"
@@ -62,7 +62,7 @@ def write(path: Path, *bodies: records.Body, breaks: bool = False) -> Path:
     directory.write(leaves)
     directory.reach(Cursor(ORIGIN, tree, signed))
     trust = path / "trust.policy"
-    trust.write_text(print_trust(Trust((log.key,), {"w": witness.key}, {}, "w")))
+    trust.write_text(format_trust(Trust((log.key,), {"w": witness.key}, {}, "w")))
     return trust
 
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from intertie.metering.audit.held import HeldIntervals
 from intertie.metering.cursor import Cursor
-from intertie.metering.faults import Fault
+from intertie.metering.errors import ErrorCode
 from intertie.metering.log.trust import Trust, parse_trust
 from intertie.metering.records import parse_record
 from intertie.metering.verify import verify_log
@@ -70,14 +70,14 @@ class Logs:
         await eventually(check, WITHIN_S, 0.5, what="the end of every run in a log")
         return seen
 
-    async def verify(self, expected: frozenset[Fault]) -> None:
+    async def verify(self, expected: frozenset[ErrorCode]) -> None:
         """Verify the signatures, roots and records of the pulled files."""
         trust = await self._trust()
         for origin in self.origins:
             log = self._log(origin)
             start = Cursor.start(origin)
             report = verify_log(log.leaves(), log.checkpoint(), trust, cursor=start)
-            findings = [each for each in report.findings if each.fault not in expected]
+            findings = [each for each in report.findings if each.code not in expected]
             assert findings == [], (origin, findings)
             assert report.records > 0, origin
 

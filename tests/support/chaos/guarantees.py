@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
-from intertie.metering.faults import Fault
+from intertie.metering.errors import ErrorCode
 from intertie.model.states import Outcome, TaskState
 from intertie.model.task import Task
 from intertie.sdk.client import Client
@@ -52,7 +52,7 @@ async def check_guarantees(
     origins = [f"{trust_domain}/region/{region}/metering" for region in regions]
     logs = Logs(biller, directory, origins)
     records = await logs.until_ended(set(runs))
-    await logs.verify(frozenset({Fault.CLOCK_ANOMALY} if wrong_clocks else ()))
+    await logs.verify(frozenset({ErrorCode.CLOCK_ANOMALY} if wrong_clocks else ()))
     check_usage(records, runs)
     statement = await biller.metering.statement(ended[0].project)
     check_statement(json.loads(statement.statement), await logs.pull())

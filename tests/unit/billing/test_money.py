@@ -1,4 +1,4 @@
-"""Money: exact, with one sign."""
+"""Exact arithmetic, parsing and formatting of money."""
 
 from decimal import Decimal
 
@@ -25,7 +25,7 @@ def test_sums_of_money_are_exact(one: int, two: int) -> None:
     ("units", "nanos", "text"),
     [(0, 0, "0.00 EUR"), (1, 500_000_000, "1.50 EUR"), (0, -3_000_000, "-0.003 EUR")],
 )
-def test_amounts_read_as_people_write_them(units: int, nanos: int, text: str) -> None:
+def test_amount_is_formatted(units: int, nanos: int, text: str) -> None:
     assert str(Money("EUR", units, nanos)) == text
 
 
@@ -38,7 +38,7 @@ def test_amounts_read_as_people_write_them(units: int, nanos: int, text: str) ->
         (1, 0, "0.000000001 EUR"),
     ],
 )
-def test_amounts_of_one_bill_stand_aligned(nanos: int, digits: int, text: str) -> None:
+def test_amount_is_padded_to_requested_digits(nanos: int, digits: int, text: str) -> None:
     assert Money.of_nanos("EUR", nanos).text(digits) == text
 
 
@@ -54,7 +54,7 @@ def test_amounts_of_one_bill_stand_aligned(nanos: int, digits: int, text: str) -
         ("EUR", 2**63, 0),
     ],
 )
-def test_other_amounts_are_refused(currency: str, units: int, nanos: int) -> None:
+def test_invalid_amount_is_rejected(currency: str, units: int, nanos: int) -> None:
     with pytest.raises(IntertieError):
         Money(currency, units, nanos)
 
@@ -62,8 +62,8 @@ def test_other_amounts_are_refused(currency: str, units: int, nanos: int) -> Non
 @pytest.mark.parametrize(
     "text", ["", "1.", ".5", "01", "+1", "1_0", "\u0661", "1e3", "0.1234567891"]
 )
-def test_other_spellings_are_refused(text: str) -> None:
-    with pytest.raises(IntertieError, match="nine places"):
+def test_malformed_text_is_rejected(text: str) -> None:
+    with pytest.raises(IntertieError, match="nine decimal places"):
         Money.parse("EUR", text)
 
 

@@ -1,4 +1,4 @@
-"""Rating and statements: exact, and the lines add up whatever the numbers."""
+"""Rating and statements: costs are exact and lines add up to the total."""
 
 from decimal import Decimal
 from fractions import Fraction
@@ -52,13 +52,13 @@ def bill(
     account = Account("acme", start_ms, end_ms)
     for each in records:
         if each["kind"] == "run_end":
-            account.end(each)
+            account.add_run_end(each)
         else:
-            account.book(each, {G1: "v1", G2: "v2"}[each["grant_sha256"]], cap)
+            account.add_usage(each, {G1: "v1", G2: "v2"}[each["grant_sha256"]], cap)
     return account.statement(prices or {"v1": EUR})
 
 
-def test_a_core_hour_costs_what_the_list_says() -> None:
+def test_core_hour_costs_the_listed_price() -> None:
     statement = bill([record(3, HOUR), record(7, HOUR)])
     (line,) = statement.lines
     assert (line.quantity, line.pricing_unit) == (2 * HOUR, "core-hour")
@@ -83,7 +83,7 @@ def test_corrections_are_netted_into_their_line() -> None:
     assert [total.amount for total in statement.totals] == [Money("EUR", 0, 60_000_000)]
 
 
-def test_what_is_not_in_time_is_left_out_and_nothing_has_no_total() -> None:
+def test_usage_outside_the_period_is_excluded() -> None:
     statement = bill([record(1, HOUR, start_ms=-1), record(2, HOUR, start_ms=24 * HOUR)])
     assert (statement.lines, statement.totals) == ((), ())
     assert bill([], prices={"v1": EUR, "v2": PriceList("v2", "JPY", 0, {})}).totals == ()
@@ -105,14 +105,14 @@ def test_each_currency_has_its_own_total_and_its_own_rounding() -> None:
     assert statement.totals[1].exact == Decimal("6.8")
 
 
-def test_lists_of_one_currency_are_rounded_to_the_finest_of_their_digits() -> None:
+def test_currency_uses_largest_minor_digits() -> None:
     finer = PriceList("v2", "EUR", 6, {"cpu.held_core_ms": Money("EUR", 0, 1_000)})
     records = [record(0, HOUR), record(1, HOUR, grant_sha256=G2)]
     (total,) = bill(records, prices={"v1": EUR, "v2": finer}).totals
     assert (total.amount, total.minor_digits) == (Money("EUR", 0, 30_001_000), 6)
 
 
-def test_a_grant_is_never_billed_above_its_cap_in_whatever_order_records_come() -> None:
+def test_grant_limit_applies_in_any_record_order() -> None:
     records = [record(0, 400), record(1, 300), record(2, -150, kind="adjustment")]
     for order in (records, records[::-1]):
         statement = bill(order, cap=500)
@@ -132,7 +132,7 @@ def test_corrections_never_take_a_grant_below_zero() -> None:
     st.integers(0, 400),
     st.integers(1, 9),
 )
-def test_statements_of_parts_of_the_time_add_up_to_the_whole(
+def test_partial_periods_add_up_to_the_whole(
     items: list[tuple[int, int]], cap: int, cut: int
 ) -> None:
     records = [record(seq, held, start_ms=at) for seq, (at, held) in enumerate(items)]
@@ -153,7 +153,7 @@ def test_each_bill_uses_the_version_that_its_grant_cites() -> None:
     assert [line.price_version for line in statement.lines] == ["v1", "v2"]
 
 
-def test_useful_lost_and_reclaimed_time_is_told_apart() -> None:
+def test_run_time_is_broken_down_by_project() -> None:
     end = {"kind": "run_end", "useful_ms": 70, "lost_ms": 30, "reclaimed_ms": 10}
     statement = bill(
         [
@@ -172,12 +172,12 @@ def test_a_meter_without_a_rate_costs_nothing() -> None:
     assert line.amount == Money("EUR", 0)
 
 
-def test_a_price_list_that_is_not_given_is_named() -> None:
+def test_missing_price_list_is_reported() -> None:
     with pytest.raises(IntertieError, match="no price list of version 'v2'"):
         bill([record(0, 1, grant_sha256=G2)])
 
 
-def test_a_thousand_lines_of_three_mills_add_up() -> None:
+def test_thousand_fractional_lines_add_up() -> None:
     costs = [Decimal("0.003")] * 1000
     amounts, due = rating.round_lines(costs, 2)
     assert due == 300
@@ -232,7 +232,7 @@ def test_a_tie_goes_to_the_even_digit() -> None:
     assert rating.pricing_quantity("net.egress_bytes", -(2**20)) == Decimal("-0.000976562")
 
 
-def test_price_lists_round_trip_and_others_are_refused() -> None:
+def test_price_list_round_trips_and_invalid_ones_are_rejected() -> None:
     fields = EUR.to_fields()
     assert PriceList.from_fields(fields) == EUR
     changes: list[dict[str, Any]] = [

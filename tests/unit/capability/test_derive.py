@@ -1,4 +1,4 @@
-"""Rules that give a node its tags."""
+"""Derivation of node tags."""
 
 import csv
 from dataclasses import replace
@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from intertie.capability.derive import History, tags
-from intertie.capability.devices import _TABLE, nominal
+from intertie.capability.derive import NodeHistory, derive_tags
+from intertie.capability.devices import _TABLE, data_sheet
 from intertie.model.pool import Device, NodeCapability
 from intertie.model.tags import TAGS
 from intertie.values import changed
@@ -28,49 +28,52 @@ def with_devices(*links: str, model: str = "NVIDIA H100 80GB HBM3") -> NodeCapab
 
 
 def test_every_tag_is_derived_or_declared() -> None:
-    derived = set(tags(with_devices("nvlink"), History())) | {"task_isolation"}
+    derived = set(derive_tags(with_devices("nvlink"), NodeHistory())) | {"task_isolation"}
     declared = {name for name, tag in TAGS.items() if tag.declared}
     assert derived | declared == set(TAGS)
     assert not derived & declared
 
 
-def test_the_slowest_link_of_a_node_counts() -> None:
-    assert tags(with_devices("nvswitch", "nvswitch"), History())["interconnect"] == "nvswitch"
-    assert tags(with_devices("nvlink", "pcie"), History())["interconnect"] == "pcie"
-    assert tags(with_devices("nvlink", ""), History())["interconnect"] == "pcie"
-    assert tags(SMALL, History())["interconnect"] == "none"
+def test_interconnect_is_the_slowest_link() -> None:
+    assert (
+        derive_tags(with_devices("nvswitch", "nvswitch"), NodeHistory())["interconnect"]
+        == "nvswitch"
+    )
+    assert derive_tags(with_devices("nvlink", "pcie"), NodeHistory())["interconnect"] == "pcie"
+    assert derive_tags(with_devices("nvlink", ""), NodeHistory())["interconnect"] == "pcie"
+    assert derive_tags(SMALL, NodeHistory())["interconnect"] == "none"
 
 
-def test_a_node_with_devices_of_two_kinds_has_no_one_architecture() -> None:
+def test_mixed_devices_have_no_architecture_tag() -> None:
     mixed = with_devices("pcie", "pcie")
     other = changed(mixed.devices[1], architecture="ampere")
-    found = tags(changed(mixed, devices=(mixed.devices[0], other)), History())
+    found = derive_tags(changed(mixed, devices=(mixed.devices[0], other)), NodeHistory())
     assert "device_architecture" not in found
 
 
-def test_a_model_that_nobody_knows_gets_no_figures() -> None:
-    found = tags(with_devices("pcie", model="NVIDIA X9000"), History())
+def test_unknown_model_has_no_performance_tags() -> None:
+    found = derive_tags(with_devices("pcie", model="NVIDIA X9000"), NodeHistory())
     assert "device_bf16" not in found
     assert "device_memory_bandwidth" not in found
 
 
-def test_faults_of_a_node_end_its_long_runs_and_good_weeks_bring_them_back() -> None:
-    assert tags(SMALL, History())["long_run"] == "true"
-    bad = History(hours=168, faults=3)
-    assert tags(SMALL, bad)["long_run"] == "false"
-    assert tags(SMALL, replace(bad, hours=6_000))["long_run"] == "true"
+def test_long_run_depends_on_failure_history() -> None:
+    assert derive_tags(SMALL, NodeHistory())["long_run"] == "true"
+    bad = NodeHistory(hours=168, faults=3)
+    assert derive_tags(SMALL, bad)["long_run"] == "false"
+    assert derive_tags(SMALL, replace(bad, hours=6_000))["long_run"] == "true"
 
 
-def test_an_operator_declares_only_what_no_rule_derives() -> None:
-    found = tags(SMALL, History(), {"sovereign": "true", "long_run": "false"})
+def test_operator_cannot_override_derived_tags() -> None:
+    found = derive_tags(SMALL, NodeHistory(), {"sovereign": "true", "long_run": "false"})
     assert found["sovereign"] == "true"
     assert found["long_run"] == "true"
 
 
-def test_many_cores_and_much_memory_serve_many_requests() -> None:
+def test_high_concurrency_needs_a_large_node() -> None:
     large = changed(SMALL, cpu=64_000, memory=128 << 30)
-    assert tags(large, History())["high_concurrency"] == "true"
-    assert tags(changed(large, cpu=8_000), History())["high_concurrency"] == "false"
+    assert derive_tags(large, NodeHistory())["high_concurrency"] == "true"
+    assert derive_tags(changed(large, cpu=8_000), NodeHistory())["high_concurrency"] == "false"
 
 
 @pytest.mark.parametrize(
@@ -88,13 +91,13 @@ def test_many_cores_and_much_memory_serve_many_requests() -> None:
         ("NVIDIA GeForce RTX 4090", "RTX 4090"),
     ],
 )
-def test_a_device_is_known_by_the_name_that_its_driver_gives(model: str, name: str) -> None:
-    found = nominal("nvidia", model)
+def test_data_sheet_is_found_by_driver_name(model: str, name: str) -> None:
+    found = data_sheet("nvidia", model)
     assert found is not None
     assert found.name == name
 
 
-def test_data_sheet_figures_agree_with_the_collected_ones(shared_data: Path) -> None:
+def test_data_sheets_match_reference_data(shared_data: Path) -> None:
     with (shared_data / "accelerators" / "specs.csv").open() as file:
         rows = {row["accelerator"]: row for row in csv.DictReader(file)}
     for _, known in _TABLE:

@@ -1,4 +1,4 @@
-"""Requirements on tags: what may be written, and when it holds."""
+"""Syntax and evaluation of tag requirements."""
 
 import re
 
@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from intertie.model.requires import Requirement, requirement, requirement_fault
+from intertie.model.requires import Requirement, parse_requirement, requirement_error
 from intertie.model.tags import TAGS, Choice, Flag, Level, Number
 
 NODE = {
@@ -29,16 +29,16 @@ NODE = {
         "interconnect>=nvlink",
         "interconnect >= pcie",
         "interconnect<nvswitch",
-        "interconnect==xgmi",  # of the same rank
+        "interconnect==xgmi",  # same rank as nvlink
         "deployment in (bare_metal, vm)",
         "deployment in(bare_metal)",
         "device_bf16>=312.5",
         "device_architecture==hopper",
     ],
 )
-def test_a_requirement_that_the_node_meets_holds(text: str) -> None:
-    assert requirement_fault(text) == ""
-    assert requirement(text).holds(NODE)
+def test_requirement_is_satisfied(text: str) -> None:
+    assert requirement_error(text) == ""
+    assert parse_requirement(text).is_satisfied_by(NODE)
 
 
 @pytest.mark.parametrize(
@@ -49,36 +49,39 @@ def test_a_requirement_that_the_node_meets_holds(text: str) -> None:
         "deployment in (vm, container)",
         "device_bf16>989",
         "device_architecture!=hopper",
-        "sovereign",  # nobody said so
-        "sovereign!=true",  # what is not known holds for nothing
+        "sovereign",  # the tag is absent
+        "sovereign!=true",  # an absent tag satisfies nothing
     ],
 )
-def test_a_requirement_that_the_node_does_not_meet_does_not_hold(text: str) -> None:
-    assert requirement_fault(text) == ""
-    assert not requirement(text).holds(NODE)
+def test_requirement_is_not_satisfied(text: str) -> None:
+    assert requirement_error(text) == ""
+    assert not parse_requirement(text).is_satisfied_by(NODE)
 
 
 @pytest.mark.parametrize(
-    ("text", "fault"),
+    ("text", "message"),
     [
-        ("interconect>=nvlink", "there is no tag interconect; the nearest is interconnect"),
+        ("interconect>=nvlink", "unknown tag interconect; the nearest is interconnect"),
         ("interconnect>=nvlnk", "the nearest is nvlink"),
-        ("deployment>=vm", "deployment has no order: use ==, != or in"),
-        ("long_run>true", "long_run has no order"),
-        ("long_run==yes", "long_run is one of true, false, not yes"),
-        ("device_bf16>=fast", "device_bf16 is a number of TFLOPS: write device_bf16>=100"),
-        ("device_bf16>=1e9", "device_bf16 is a number"),
-        ("interconnect>=", "is no requirement"),
-        ("", "is no requirement"),
-        ("interconnect>=nvlink long_run", "is no requirement"),
-        ("deployment in ()", "is no requirement"),
-        ("__import__('os')", "is no requirement"),
+        ("deployment>=vm", "the values of deployment are not ordered; use ==, != or in"),
+        ("long_run>true", "long_run are not ordered"),
+        ("long_run==yes", "long_run must be one of true, false, not yes"),
+        (
+            "device_bf16>=fast",
+            "device_bf16 must be a number of TFLOPS, for example device_bf16>=100",
+        ),
+        ("device_bf16>=1e9", "device_bf16 must be a number"),
+        ("interconnect>=", "is not a valid requirement"),
+        ("", "is not a valid requirement"),
+        ("interconnect>=nvlink long_run", "is not a valid requirement"),
+        ("deployment in ()", "is not a valid requirement"),
+        ("__import__('os')", "is not a valid requirement"),
     ],
 )
-def test_a_fault_of_a_requirement_says_what_to_write(text: str, fault: str) -> None:
-    assert fault in requirement_fault(text)
-    with pytest.raises(ValueError, match=re.escape(fault)):
-        requirement(text)
+def test_invalid_requirement_has_helpful_error(text: str, message: str) -> None:
+    assert message in requirement_error(text)
+    with pytest.raises(ValueError, match=re.escape(message)):
+        parse_requirement(text)
 
 
 WORDS = {
@@ -95,36 +98,38 @@ def comparisons(draw: st.DrawFn) -> tuple[str, str, str]:
 
 
 @given(comparisons())
-def test_equal_and_unequal_are_opposites_wherever_the_value_is_known(
+def test_equal_and_not_equal_are_opposites(
     case: tuple[str, str, str],
 ) -> None:
     name, have, need = case
-    equal = requirement(f"{name}=={need}").holds({name: have})
-    assert requirement(f"{name}!={need}").holds({name: have}) is not equal
+    equal = parse_requirement(f"{name}=={need}").is_satisfied_by({name: have})
+    assert parse_requirement(f"{name}!={need}").is_satisfied_by({name: have}) is not equal
 
 
 @given(comparisons())
-def test_an_order_agrees_with_itself(case: tuple[str, str, str]) -> None:
+def test_order_comparisons_are_consistent(case: tuple[str, str, str]) -> None:
     name, have, need = case
     if isinstance(TAGS[name].type, Level):
-        at_least = requirement(f"{name}>={need}").holds({name: have})
-        assert requirement(f"{name}<{need}").holds({name: have}) is not at_least
-        assert requirement(f"{name}>{need}").holds({name: have}) <= at_least
+        at_least = parse_requirement(f"{name}>={need}").is_satisfied_by({name: have})
+        assert parse_requirement(f"{name}<{need}").is_satisfied_by({name: have}) is not at_least
+        assert parse_requirement(f"{name}>{need}").is_satisfied_by({name: have}) <= at_least
 
 
 @given(st.text(max_size=40))
-def test_no_text_at_all_breaks_the_reader(text: str) -> None:
-    if not requirement_fault(text):
-        assert isinstance(requirement(text), Requirement)
-        assert requirement_fault(str(requirement(text))) == ""
+def test_arbitrary_text_is_parsed_or_rejected(text: str) -> None:
+    if not requirement_error(text):
+        assert isinstance(parse_requirement(text), Requirement)
+        assert requirement_error(str(parse_requirement(text))) == ""
 
 
-def test_a_value_of_an_unknown_kind_on_a_node_holds_nothing() -> None:
-    assert not requirement("interconnect>=pcie").holds({"interconnect": "telepathy"})
-    assert not requirement("device_bf16>=1").holds({"device_bf16": "many"})
+def test_invalid_node_value_satisfies_nothing() -> None:
+    assert not parse_requirement("interconnect>=pcie").is_satisfied_by(
+        {"interconnect": "telepathy"}
+    )
+    assert not parse_requirement("device_bf16>=1").is_satisfied_by({"device_bf16": "many"})
 
 
-def test_every_tag_says_what_it_means() -> None:
+def test_every_tag_has_a_description() -> None:
     for name, tag in TAGS.items():
         assert tag.text.endswith("."), name
         if isinstance(tag.type, Number):

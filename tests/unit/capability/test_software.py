@@ -1,8 +1,8 @@
-"""The software that a variant needs."""
+"""Matching of software requirements."""
 
 import pytest
 
-from intertie.capability.software import holds
+from intertie.capability.software import satisfies_software
 
 NODE = {"cuda": "12.4", "driver": "550.54.15", "python": "3.11.2", "odd": "unknown"}
 
@@ -11,19 +11,19 @@ NODE = {"cuda": "12.4", "driver": "550.54.15", "python": "3.11.2", "odd": "unkno
     "condition",
     ["cuda", "cuda>=12", "cuda >= 12.4", "cuda==12.4.0", "cuda<13", "driver>550.54.9", "odd"],
 )
-def test_a_condition_that_holds(condition: str) -> None:
-    assert holds([condition], NODE)
+def test_requirement_is_satisfied(condition: str) -> None:
+    assert satisfies_software([condition], NODE)
 
 
 @pytest.mark.parametrize(
     "condition",
     ["cann", "cuda>=12.5", "cuda==12", "cuda>12.4", "odd>=1", "cuda=>12", "Cuda", "cuda<=11.9"],
 )
-def test_a_condition_that_does_not_hold(condition: str) -> None:
-    assert not holds([condition], NODE)
+def test_requirement_is_not_satisfied(condition: str) -> None:
+    assert not satisfies_software([condition], NODE)
 
 
-def test_all_conditions_must_hold() -> None:
-    assert holds([], {})
-    assert holds(["cuda", "python>=3.11"], NODE)
-    assert not holds(["cuda", "python>=3.12"], NODE)
+def test_all_requirements_must_be_satisfied() -> None:
+    assert satisfies_software([], {})
+    assert satisfies_software(["cuda", "python>=3.11"], NODE)
+    assert not satisfies_software(["cuda", "python>=3.12"], NODE)

@@ -1,4 +1,4 @@
-"""Estimates from coordinates: close where distances make round trips, none without grounds."""
+"""Round-trip estimates from network coordinates."""
 
 import random
 import statistics
@@ -6,13 +6,13 @@ from itertools import combinations
 
 import pytest
 
-from intertie.latency.coordinates import LEAST_NEIGHBOURS, fit
+from intertie.latency.coordinates import MIN_NEIGHBOURS, fit
 
 Pairs = dict[tuple[str, str], float]
 
 
-def world(seed: int, count: int = 16) -> Pairs:
-    """Round trips of places in a plane, each with a way of its own to the network."""
+def random_rtts(seed: int, count: int = 16) -> Pairs:
+    """Return round-trip times for random points in a plane, each with an access delay."""
     rng = random.Random(seed)
     at = {f"p{n:02}": (rng.uniform(0, 150), rng.uniform(0, 150)) for n in range(count)}
     own = {name: rng.uniform(0.5, 4) for name in at}
@@ -24,7 +24,7 @@ def world(seed: int, count: int = 16) -> Pairs:
 
 def median_error(seed: int) -> float:
     """Hide a fifth of the pairs of one world and return their median relative error."""
-    truth = world(seed)
+    truth = random_rtts(seed)
     hidden = random.Random(seed).sample(sorted(truth), len(truth) // 5)
     found = fit({pair: ms for pair, ms in truth.items() if pair not in hidden})
     errors = []
@@ -46,23 +46,23 @@ def test_unmeasured_pairs_are_estimated_closely_in_most_worlds() -> None:
 
 
 def test_the_same_measurements_give_the_same_estimates() -> None:
-    truth = world(1)
+    truth = random_rtts(1)
     one, other = fit(truth), fit(dict(sorted(truth.items(), reverse=True)))
     assert all(one.rtt_ms(*pair) == pytest.approx(other.rtt_ms(*pair)) for pair in truth)
 
 
-def test_a_place_with_few_measurements_has_no_estimate() -> None:
-    truth = world(2)
+def test_location_with_few_measurements_has_no_estimate() -> None:
+    truth = random_rtts(2)
     few = {pair: ms for pair, ms in truth.items() if "p00" not in pair}
-    few |= {("p00", f"p{n:02}"): 20.0 for n in range(1, LEAST_NEIGHBOURS)}
+    few |= {("p00", f"p{n:02}"): 20.0 for n in range(1, MIN_NEIGHBOURS)}
     found = fit(few)
     assert found.rtt_ms("p00", "p15") is None
     assert found.rtt_ms("p00", "nobody") is None
     assert found.rtt_ms("p01", "p01") is None
 
 
-def test_a_fit_goes_on_from_an_earlier_one() -> None:
-    truth = world(3)
+def test_incremental_fit_stays_close_to_previous() -> None:
+    truth = random_rtts(3)
     first = fit(truth)
     again = fit(truth, first)
     for pair in truth:

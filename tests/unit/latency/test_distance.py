@@ -1,4 +1,4 @@
-"""Estimates from the map, against published medians between real places where they are at hand."""
+"""Geographic round-trip estimates, compared with published measurements if available."""
 
 import csv
 import gzip
@@ -9,24 +9,24 @@ import pytest
 
 from intertie.latency import estimated_ms
 from intertie.latency.distance import distance_km
-from intertie.model.position import position
+from intertie.model.position import parse_position
 
 FRANKFURT, SHANGHAI = (50.11, 8.68), (31.23, 121.47)
 
 
-def test_a_distance_is_that_along_the_great_circle() -> None:
+def test_distance_follows_great_circle() -> None:
     assert distance_km(FRANKFURT, SHANGHAI) == pytest.approx(8_840, rel=0.01)
     assert distance_km(FRANKFURT, FRANKFURT) == 0.0
     assert distance_km((0, 0), (0, 180)) == pytest.approx(20_015, rel=0.001)
 
 
 @pytest.mark.parametrize("text", ["", "eu", "50", "91,0", "0,181", "1,2,3", "nan,1", "50.1 8.7"])
-def test_what_is_no_place_on_the_map_has_no_position(text: str) -> None:
-    assert position(text) is None
-    assert position(" -33.9, 151.2 ") == (-33.9, 151.2)
+def test_invalid_position_is_rejected(text: str) -> None:
+    assert parse_position(text) is None
+    assert parse_position(" -33.9, 151.2 ") == (-33.9, 151.2)
 
 
-def test_estimates_are_about_as_good_as_the_documentation_says(shared_data: Path) -> None:
+def test_estimate_error_matches_documentation(shared_data: Path) -> None:
     data = shared_data / "regions"
     with (data / "regions.csv").open() as file:
         places = {

@@ -1,4 +1,4 @@
-"""The matrix, against a flat table that is rebuilt after each step."""
+"""The round-trip matrix, compared with a flat reference table."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -21,7 +21,7 @@ STEP: st.SearchStrategy[Step] = st.tuples(
 ) | st.integers(0, 1_500)
 
 Table = dict[tuple[str, str], tuple[int, int]]
-"""By pair: p95 and when the newest answer came, in ms."""
+"""Maps a pair to its p95 and the time of its last answer in ms."""
 
 
 def applied(table: Table, step: Step, now: int) -> Table:
@@ -33,7 +33,7 @@ def applied(table: Table, step: Step, now: int) -> Table:
 
 
 @given(st.lists(STEP, max_size=30))
-def test_a_matrix_shows_what_the_flat_table_shows_and_its_revision_tells_of_every_change(
+def test_matrix_matches_reference_and_revision_tracks_changes(
     steps: list[Step],
 ) -> None:
     matrix, now = Matrix(), 10_000
@@ -43,9 +43,9 @@ def test_a_matrix_shows_what_the_flat_table_shows_and_its_revision_tells_of_ever
         before, shown = matrix, {pair: known[0] for pair, known in table.items()}
         table = applied(table, step, now)
         if isinstance(step, tuple):
-            matrix = matrix.heard(*step, now * MS)
+            matrix = matrix.with_row(*step, now * MS)
         else:
-            matrix = matrix.fresh(now * MS, KEEP_MS)
+            matrix = matrix.without_stale(now * MS, KEEP_MS)
         pairs = matrix.pairs("abcd")
         assert len(pairs) == 16
         found = {(o, r): (m.stats.p95_us, m.at_ns // MS) for o, r, m in pairs if m is not None}
@@ -54,7 +54,7 @@ def test_a_matrix_shows_what_the_flat_table_shows_and_its_revision_tells_of_ever
         assert (matrix.revision > before.revision) == changed
 
 
-def test_both_directions_of_a_pair_are_kept_apart() -> None:
-    matrix = Matrix().heard("a", {"b": Stats(10, 12, 5)}, 0)
+def test_directions_are_stored_separately() -> None:
+    matrix = Matrix().with_row("a", {"b": Stats(10, 12, 5)}, 0)
     assert matrix.get("a", "b") is not None
     assert matrix.get("b", "a") is None

@@ -1,4 +1,4 @@
-"""Probes and echoes as bytes."""
+"""Wire format of probes and echoes."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -9,7 +9,7 @@ NONCES = st.binary(min_size=16, max_size=16)
 
 
 @given(NONCES, NONCES)
-def test_an_echo_answers_its_own_probe_and_is_no_longer(nonce: bytes, other: bytes) -> None:
+def test_echo_matches_its_probe_and_has_same_size(nonce: bytes, other: bytes) -> None:
     sent = probe(nonce)
     answer = echo(sent)
     assert answer is not None
@@ -19,12 +19,12 @@ def test_an_echo_answers_its_own_probe_and_is_no_longer(nonce: bytes, other: byt
 
 
 @given(NONCES)
-def test_an_echo_is_no_probe_so_beacons_do_not_answer_each_other(nonce: bytes) -> None:
+def test_echo_is_not_echoed(nonce: bytes) -> None:
     answer = echo(probe(nonce))
     assert answer is not None
     assert echo(answer) is None
 
 
 @given(st.binary(max_size=60))
-def test_what_is_no_probe_gets_no_answer(datagram: bytes) -> None:
+def test_other_datagrams_are_ignored(datagram: bytes) -> None:
     assert echo(datagram) is None

@@ -1,4 +1,4 @@
-"""Bandwidth is the median of transfers that were long enough to tell."""
+"""Bandwidth estimates from recent transfers."""
 
 from intertie.latency import Transfers
 from intertie.model.federation_session import BandwidthReport
@@ -6,7 +6,7 @@ from intertie.model.federation_session import BandwidthReport
 MIB, S = 1 << 20, 1_000_000_000
 
 
-def test_the_median_of_the_newest_transfers_is_told_with_its_age() -> None:
+def test_report_has_median_rate_and_age() -> None:
     known = Transfers()
     assert known.report(0) is None
     for number, took_s in enumerate((1, 2, 4)):
@@ -14,7 +14,7 @@ def test_the_median_of_the_newest_transfers_is_told_with_its_age() -> None:
     assert known.report(5 * S) == BandwidthReport(bytes_per_s=4 * MIB, transfers=3, age_ms=3_000)
 
 
-def test_a_short_transfer_tells_nothing_of_the_width_of_the_way() -> None:
+def test_short_transfer_is_ignored() -> None:
     known = Transfers()
     assert not known.add(MIB, S, at_ns=0)
     assert known.report(0) is None

@@ -1,28 +1,21 @@
-"""Builders for metering tests: keys, a small honest log, and the worked vector."""
+"""Fixtures for the metering tests."""
 
 import json
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from tests.support.metering import DATA, World
+from tests.support.metering import DATA, LogBuilder
 
 
 @pytest.fixture(scope="session")
 def vector() -> dict[str, Any]:
-    """The worked vector: seeds, leaves and every byte that must come of them."""
+    """The golden vector: seeds, leaves and all expected encodings."""
     loaded: dict[str, Any] = json.loads((DATA / "worked_vector.json").read_text())
     return loaded
 
 
 @pytest.fixture
-def world() -> World:
+def builder() -> LogBuilder:
     """A fresh log."""
-    return World()
-
-
-@pytest.fixture(scope="session")
-def make_world() -> Callable[[], World]:
-    """Makes fresh logs, for properties that need one for each example."""
-    return World
+    return LogBuilder()

@@ -1,4 +1,4 @@
-"""The canonical form: one spelling for each object, everything else refused."""
+"""Canonical JSON accepts exactly one encoding of each object."""
 
 import contextlib
 import json
@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from intertie.metering import canonical
-from intertie.metering.faults import Fault, MeteringError
+from intertie.metering.errors import ErrorCode, MeteringError
 
 KEYS = st.from_regex(r"[a-z][a-z0-9]{0,5}(_[a-z0-9]{1,4}){0,2}", fullmatch=True)
 TEXTS = st.one_of(
@@ -35,14 +35,14 @@ def test_every_object_of_the_profile_round_trips(obj: dict[str, Any]) -> None:
 
 
 @given(st.binary(max_size=80) | OBJECTS.map(lambda obj: json.dumps(obj).encode()))
-def test_what_parses_is_canonical_and_nothing_else_escapes(data: bytes) -> None:
+def test_arbitrary_input_is_canonical_or_rejected(data: bytes) -> None:
     obj = None
     with contextlib.suppress(MeteringError):  # and no other exception
         obj = canonical.parse(data)
     assert obj is None or canonical.encode(obj) == data
 
 
-REFUSED = {
+REJECTED = {
     "duplicate key": b'{"a":1,"a":1}',
     "duplicate key with another value": b'{"a":1,"a":2}',
     "duplicate nested key": b'{"a":{"b":1,"b":1}}',
@@ -98,11 +98,11 @@ REFUSED = {
 }
 
 
-@pytest.mark.parametrize("data", REFUSED.values(), ids=REFUSED.keys())
-def test_other_spellings_are_refused(data: bytes) -> None:
+@pytest.mark.parametrize("data", REJECTED.values(), ids=REJECTED.keys())
+def test_non_canonical_encoding_is_rejected(data: bytes) -> None:
     with pytest.raises(MeteringError) as caught:
         canonical.parse(data)
-    assert caught.value.fault is Fault.NON_CANONICAL
+    assert caught.value.code is ErrorCode.NON_CANONICAL
 
 
 @pytest.mark.parametrize(
@@ -127,10 +127,10 @@ def test_other_spellings_are_refused(data: bytes) -> None:
 def test_objects_outside_the_profile_are_not_encoded(obj: dict[str, Any]) -> None:
     with pytest.raises(MeteringError) as caught:
         canonical.encode(obj)
-    assert caught.value.fault is Fault.NON_CANONICAL
+    assert caught.value.code is ErrorCode.NON_CANONICAL
 
 
-def test_quotes_and_backslashes_are_escaped_as_rfc_8785_asks() -> None:
+def test_escaping_follows_rfc_8785() -> None:
     data = canonical.encode({"a": 'say "no" \\ /', "b": "\u2028é€😀"})
     assert data == '{"a":"say \\"no\\" \\\\ /","b":"\u2028é€😀"}'.encode()
     assert canonical.parse(data) == {"a": 'say "no" \\ /', "b": "\u2028é€😀"}
@@ -143,7 +143,7 @@ def test_quotes_and_backslashes_are_escaped_as_rfc_8785_asks() -> None:
         min_size=2,
     )
 )
-def test_flat_objects_with_booleans_are_written_as_the_encoder_writes_them(
+def test_flat_objects_match_the_standard_json_encoder(
     obj: dict[str, Any],
 ) -> None:
     written = canonical.encode(obj)
@@ -154,7 +154,7 @@ def test_flat_objects_with_booleans_are_written_as_the_encoder_writes_them(
     }
 
 
-def test_a_percent_sign_is_nothing_special() -> None:
+def test_percent_sign_is_preserved() -> None:
     data = b'{"a":"100%d %s %%","b":7}'
     assert canonical.parse(data) == {"a": "100%d %s %%", "b": 7}
     assert canonical.encode(canonical.parse(data)) == data

@@ -1,4 +1,4 @@
-"""Grants: one signature a tick, one proof a grant. And the envelopes under them."""
+"""Batch signing of grants, and DSSE envelopes."""
 
 import base64
 import json
@@ -19,44 +19,44 @@ from intertie.metering.grant import (
     sign_grants,
     verify_grant,
 )
-from tests.support.metering import World
+from tests.support.metering import LogBuilder
 
 SIGNER = StatementSigner.from_seed(b"\x05" * 32)
-STRANGER = StatementSigner.from_seed(b"\x06" * 32)
+UNTRUSTED = StatementSigner.from_seed(b"\x06" * 32)
 
 
 @pytest.fixture
-def grants(world: World) -> list[Grant]:
-    return [replace(world.grant, task=f"t-{n}", budget_ms=n) for n in range(7)]
+def grants(builder: LogBuilder) -> list[Grant]:
+    return [replace(builder.grant, task=f"t-{n}", budget_ms=n) for n in range(7)]
 
 
-def refused(call: Callable[[], object]) -> None:
+def assert_rejected(call: Callable[[], object]) -> None:
     with pytest.raises(IntertieError) as caught:
         call()
     assert caught.value.reason is Reason.GRANT_INVALID
 
 
-def test_one_signature_covers_all_grants_of_a_tick(grants: list[Grant]) -> None:
+def test_one_signature_covers_a_batch(grants: list[Grant]) -> None:
     signed = sign_grants([grant.encode() for grant in grants], SIGNER)
     assert len({one.envelope for one in signed}) == 1
     for one, grant in zip(signed, grants, strict=True):
-        assert verify_grant(one, [STRANGER.key, SIGNER.key]) == grant
+        assert verify_grant(one, [UNTRUSTED.key, SIGNER.key]) == grant
         assert parse_grant(one.grant).sha256 == grant.sha256
     assert sign_grants([], SIGNER) == []
 
 
-def test_a_grant_that_was_changed_or_moved_is_refused(grants: list[Grant]) -> None:
+def test_modified_grant_or_proof_is_rejected(grants: list[Grant]) -> None:
     signed = sign_grants([grant.encode() for grant in grants], SIGNER)[3]
     other = replace(grants[3], payer="evil").encode()
-    for bent in [
+    for modified in [
         replace(signed, grant=other),
         replace(signed, index=4),
         replace(signed, index=99),
         replace(signed, proof=signed.proof[:-1]),
         replace(signed, envelope=b"junk"),
     ]:
-        refused(lambda bent=bent: verify_grant(bent, [SIGNER.key]))  # type: ignore[misc] # bound
-    refused(lambda: verify_grant(signed, [STRANGER.key]))
+        assert_rejected(lambda modified=modified: verify_grant(modified, [SIGNER.key]))  # type: ignore[misc] # bound
+    assert_rejected(lambda: verify_grant(signed, [UNTRUSTED.key]))
 
 
 @pytest.mark.parametrize(
@@ -68,12 +68,10 @@ def test_a_grant_that_was_changed_or_moved_is_refused(grants: list[Grant]) -> No
         {"type": "intertie.grants/v1", "root": "ab" * 32, "size": "1"},
     ],
 )
-def test_a_signed_statement_of_another_kind_is_no_root(
-    world: World, payload: dict[str, Any]
-) -> None:
+def test_malformed_root_statement_is_rejected(builder: LogBuilder, payload: dict[str, Any]) -> None:
     envelope = SIGNER.sign(PAYLOAD_TYPE, canonical.encode(payload))
-    signed = SignedGrant(world.grant.encode(), 0, (), envelope)
-    refused(lambda: verify_grant(signed, [SIGNER.key]))
+    signed = SignedGrant(builder.grant.encode(), 0, (), envelope)
+    assert_rejected(lambda: verify_grant(signed, [SIGNER.key]))
 
 
 @pytest.mark.parametrize(
@@ -92,31 +90,33 @@ def test_a_signed_statement_of_another_kind_is_no_root(
         {"resources": 7},
     ],
 )
-def test_other_objects_are_no_grants(world: World, change: dict[str, Any]) -> None:
-    fields = canonical.parse(world.grant.encode())
-    refused(lambda: parse_grant(canonical.encode(fields | change)))
-    refused(lambda: parse_grant(canonical.encode({k: v for k, v in fields.items() if k != "task"})))
-    refused(lambda: parse_grant(b"junk"))
+def test_malformed_grant_is_rejected(builder: LogBuilder, change: dict[str, Any]) -> None:
+    fields = canonical.parse(builder.grant.encode())
+    assert_rejected(lambda: parse_grant(canonical.encode(fields | change)))
+    assert_rejected(
+        lambda: parse_grant(canonical.encode({k: v for k, v in fields.items() if k != "task"}))
+    )
+    assert_rejected(lambda: parse_grant(b"junk"))
 
 
-def test_the_pre_authentication_encoding_is_that_of_the_specification() -> None:
+def test_pae_matches_the_specification() -> None:
     assert pae("http://example.com/HelloWorld", b"hello world") == (
         b"DSSEv1 29 http://example.com/HelloWorld 11 hello world"
     )
 
 
-def test_envelopes_open_for_the_right_type_and_key_only() -> None:
+def test_envelope_requires_matching_type_and_key() -> None:
     envelope = SIGNER.sign("a/b", b"payload")
     assert open_envelope(envelope, "a/b", [SIGNER.key]) == b"payload"
-    refused(lambda: open_envelope(envelope, "a/c", [SIGNER.key]))
-    refused(lambda: open_envelope(envelope, "a/b", [STRANGER.key]))
-    refused(lambda: open_envelope(envelope, "a/b", []))
-    refused(lambda: open_envelope(b"x" * (dsse.MAX_BYTES + 1), "a/b", [SIGNER.key]))
+    assert_rejected(lambda: open_envelope(envelope, "a/c", [SIGNER.key]))
+    assert_rejected(lambda: open_envelope(envelope, "a/b", [UNTRUSTED.key]))
+    assert_rejected(lambda: open_envelope(envelope, "a/b", []))
+    assert_rejected(lambda: open_envelope(b"x" * (dsse.MAX_BYTES + 1), "a/b", [SIGNER.key]))
     assert "rivate" not in repr(SIGNER)
 
 
-def test_an_envelope_may_bear_more_signatures() -> None:
-    one, two = (json.loads(signer.sign("a/b", b"p")) for signer in (STRANGER, SIGNER))
+def test_envelope_may_have_several_signatures() -> None:
+    one, two = (json.loads(signer.sign("a/b", b"p")) for signer in (UNTRUSTED, SIGNER))
     both = one | {"signatures": one["signatures"] + two["signatures"]}
     assert open_envelope(json.dumps(both).encode(), "a/b", [SIGNER.key]) == b"p"
 
@@ -135,7 +135,7 @@ def test_an_envelope_may_bear_more_signatures() -> None:
         {"payloadType": 7},
     ],
 )
-def test_broken_envelopes_are_refused(change: dict[str, Any]) -> None:
+def test_malformed_envelope_is_rejected(change: dict[str, Any]) -> None:
     envelope = json.loads(SIGNER.sign("a/b", b"payload"))
-    bent = json.dumps(envelope | change).encode()
-    refused(lambda: open_envelope(bent, "a/b", [SIGNER.key]))
+    modified = json.dumps(envelope | change).encode()
+    assert_rejected(lambda: open_envelope(modified, "a/b", [SIGNER.key]))

@@ -1,7 +1,6 @@
-"""Records: built, sealed, read back; every field is judged."""
+"""Building, sealing, parsing and validating records."""
 
 import json
-from collections.abc import Callable
 from itertools import pairwise
 from typing import Any
 
@@ -10,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from intertie.metering import canonical, records, schema
-from intertie.metering.faults import Fault, MeteringError
+from intertie.metering.errors import ErrorCode, MeteringError
 from intertie.metering.intervals import (
     INTERVAL_MS,
     RunTime,
@@ -22,21 +21,21 @@ from intertie.metering.intervals import (
 from intertie.metering.rids import parse_rid
 from intertie.model.meters import METERS
 from intertie.model.states import FailureClass, Outcome
-from tests.support.metering import World
+from tests.support.metering import LogBuilder
 
 HOUR = 3_600_000
 SEAL: dict[str, Any] = {"seq": 0, "recorded_ms": 1, "salt": "0" * 32}
 
 
 @pytest.fixture
-def bodies(world: World) -> dict[str, records.Body]:
+def bodies(builder: LogBuilder) -> dict[str, records.Body]:
     """One body of each kind."""
-    leaf = records.seal(world.usage(), seq=0, recorded_ms=1, salt="0" * 32)
+    leaf = records.seal(builder.usage(), seq=0, recorded_ms=1, salt="0" * 32)
     span = records.Span(0, 1000, 1000)
     made = [
-        world.usage(),
+        builder.usage(),
         records.run_end(
-            world.key(),
+            builder.key(),
             span,
             outcome=Outcome.FAILED,
             time=RunTime(600, 400, 0),
@@ -46,7 +45,11 @@ def bodies(world: World) -> dict[str, records.Body]:
             checkpoint="step-7",
         ),
         records.placement(
-            world.key(), start_ms=0, jurisdiction="CN/CN-JS", policy_sha256="ab" * 32, verdict="yes"
+            builder.key(),
+            start_ms=0,
+            jurisdiction="CN/CN-JS",
+            policy_sha256="ab" * 32,
+            verdict="yes",
         ),
         records.adjustment(leaf, n=1, quantity=-7, reason="clock stepped"),
         records.void(leaf, n=1, reason="metered twice"),
@@ -67,7 +70,7 @@ def test_every_kind_can_be_built_sealed_and_read(bodies: dict[str, records.Body]
         assert records.body_digest(record) == records.body_digest(body)
 
 
-def test_the_digest_leaves_out_what_sequencing_adds(bodies: dict[str, records.Body]) -> None:
+def test_digest_ignores_sequencing_fields(bodies: dict[str, records.Body]) -> None:
     end = bodies["run_end"]
     sealed = end | SEAL | {"first_seq": 3, "last_seq": 9}
     assert records.body_digest(sealed) == records.body_digest(end)
@@ -75,7 +78,7 @@ def test_the_digest_leaves_out_what_sequencing_adds(bodies: dict[str, records.Bo
     assert records.body_digest(other) != records.body_digest(end)
 
 
-def test_a_missing_or_extra_field_is_named(bodies: dict[str, records.Body]) -> None:
+def test_missing_or_extra_field_is_reported(bodies: dict[str, records.Body]) -> None:
     for kind, body in bodies.items():
         record = body | SEAL
         for name in schema.REQUIRED[kind] - {"kind", "type"}:
@@ -148,12 +151,12 @@ WRONG: list[tuple[str, str, Any]] = [
 
 
 @pytest.mark.parametrize(("kind", "name", "value"), WRONG)
-def test_a_wrong_value_is_refused(
+def test_invalid_value_is_rejected(
     bodies: dict[str, records.Body], kind: str, name: str, value: object
 ) -> None:
     with pytest.raises(MeteringError) as caught:
         schema.check(bodies[kind] | SEAL | {name: value})
-    assert caught.value.fault is Fault.NON_CANONICAL
+    assert caught.value.code is ErrorCode.NON_CANONICAL
 
 
 def test_period_sums_are_decimal_strings_of_known_meters(bodies: dict[str, records.Body]) -> None:
@@ -176,19 +179,19 @@ def test_sums_beyond_2_53_can_be_closed() -> None:
     assert body["sums"] == [str(2**70)]
 
 
-def test_builders_refuse_what_could_not_be_sealed(world: World) -> None:
+def test_builders_reject_invalid_records(builder: LogBuilder) -> None:
     with pytest.raises(MeteringError, match=r"^meter"):
-        world.usage(meter="cpu.core_ms")
+        builder.usage(meter="cpu.core_ms")
     with pytest.raises(MeteringError, match=r"^quantity"):
-        world.usage(quantity=-1)
+        builder.usage(quantity=-1)
     with pytest.raises(MeteringError, match=r"^project"):
-        world.usage(project="a/b")
+        builder.usage(project="a/b")
 
 
-def test_native_work_pays_itself(world: World) -> None:
-    assert world.key(payer="r1").native
-    assert not world.key().native
-    assert "grant_sha256" not in world.usage(payer="r1", grant_sha256="")
+def test_native_run_is_paid_by_its_region(builder: LogBuilder) -> None:
+    assert builder.key(payer="r1").native
+    assert not builder.key().native
+    assert "grant_sha256" not in builder.usage(payer="r1", grant_sha256="")
 
 
 @pytest.mark.parametrize(
@@ -205,12 +208,12 @@ def test_native_work_pays_itself(world: World) -> None:
         "x" * 600,
     ],
 )
-def test_other_rids_are_refused(text: str) -> None:
+def test_malformed_rid_is_rejected(text: str) -> None:
     with pytest.raises(MeteringError, match=r"^rid"):
         parse_rid(text)
 
 
-def test_rids_are_taken_apart() -> None:
+def test_rid_is_parsed_into_parts() -> None:
     rid = parse_rid("3f-0190/2-7.1/3/12/cpu.held_core_ms/adj/2")
     assert (rid.kind, rid.task, rid.run, rid.rank, rid.interval) == (
         "adjustment",
@@ -241,9 +244,7 @@ def test_intervals_cover_the_span_and_shares_add_up(start: int, length: int, qua
 
 
 @given(st.integers(0, 10**9), st.lists(st.integers(0, 200_000), min_size=2, max_size=5))
-def test_the_grid_does_not_depend_on_how_often_a_run_is_sampled(
-    start: int, steps: list[int]
-) -> None:
+def test_intervals_are_independent_of_sampling_rate(start: int, steps: list[int]) -> None:
     whole = split_intervals(start, start + sum(steps))
     edges = {edge for cut in whole for edge in cut}
     at = start
@@ -267,7 +268,7 @@ def test_the_grid_does_not_depend_on_how_often_a_run_is_sampled(
         (Outcome.PREEMPTED, "federation", RunTime(70, 30, 0)),
     ],
 )
-def test_lost_and_reclaimed_time_follow_the_rule(
+def test_run_time_is_split_by_outcome_and_cause(
     outcome: Outcome, cause: str, expected: RunTime
 ) -> None:
     assert split_run_time(100, 30, outcome, cause) == expected
@@ -290,15 +291,15 @@ def test_months_change_at_utc_midnight(utc_ms: int, month: str) -> None:
     assert month_of(utc_ms) == month
 
 
-def test_the_meters_stand_as_the_contract_has_them() -> None:
+def test_only_held_meters_are_allocations() -> None:
     for name, meter in METERS.items():
         assert meter.name == name
         assert ".held_" not in name or (meter.billable and meter.held)
         assert ".used_" not in name or not (meter.billable or meter.held)
 
 
-def test_leaves_are_what_json_says(world: World) -> None:
-    leaf = records.seal(world.usage(), **SEAL)
+def test_leaf_parses_like_standard_json(builder: LogBuilder) -> None:
+    leaf = records.seal(builder.usage(), **SEAL)
     assert json.loads(leaf) == records.parse_record(leaf)
     with pytest.raises(MeteringError):
         records.parse_record(leaf + b"\n")
@@ -306,12 +307,10 @@ def test_leaves_are_what_json_says(world: World) -> None:
         records.parse_record(canonical.encode({"type": "other"}))
 
 
-def test_only_usage_is_corrected(
-    bodies: dict[str, records.Body], make_world: Callable[[], Any]
-) -> None:
+def test_only_usage_is_corrected(bodies: dict[str, records.Body]) -> None:
     leaf = records.seal(bodies["heartbeat"], **SEAL)
     with pytest.raises(AssertionError):
         records.adjustment(leaf, n=1, quantity=1, reason="x")
-    world = make_world()
-    usage = records.seal(world.usage(quantity=9), **SEAL)
+    builder = LogBuilder()
+    usage = records.seal(builder.usage(quantity=9), **SEAL)
     assert records.void(usage, n=1, reason="x")["quantity"] == -9

@@ -1,4 +1,4 @@
-"""What is at its default is left out, at every depth; everything else stays."""
+"""`bare` omits fields that have their default value, at every depth."""
 
 from collections.abc import Mapping
 
@@ -20,16 +20,16 @@ class _Tree(Value, frozen=True):
     anything: object = None
 
 
-def test_a_value_that_says_nothing_is_empty() -> None:
+def test_default_value_is_empty() -> None:
     assert bare(_Tree()) == {}
     assert bare(_Tree(leaf=_Leaf("a"))) == {}, "equal to the default is at the default"
 
 
-def test_a_field_without_a_default_is_always_kept() -> None:
+def test_required_field_is_always_kept() -> None:
     assert bare(_Leaf("")) == {"name": ""}
 
 
-def test_values_in_tuples_and_mappings_are_made_bare_too() -> None:
+def test_nested_values_omit_defaults() -> None:
     tree = _Tree(_Leaf("b"), (_Leaf("c", 2),), ("d",), {"e": _Leaf("f", 1)}, _Leaf("g"))
     assert bare(tree) == {
         "leaf": {"name": "b"},
@@ -40,7 +40,7 @@ def test_values_in_tuples_and_mappings_are_made_bare_too() -> None:
     }
 
 
-def test_a_usual_spec_is_what_the_person_wrote() -> None:
+def test_spec_contains_only_explicit_fields() -> None:
     spec = TaskSpec(
         run=RunSpec(command=("a", "b"), files=(FileRef(path="x", sha256="y", size=3),)),
         resources=Resources(cpu=2_000),

@@ -1,4 +1,4 @@
-"""The clock of this machine and the identifiers that it makes."""
+"""The system clock and the ID generator."""
 
 import os
 import time
@@ -8,7 +8,7 @@ from intertie.clock import SystemClock, SystemIds
 from intertie.model.names import REQUEST_ID, TaskName, task_id
 
 
-def test_the_boot_clock_never_goes_back_and_names_its_boot() -> None:
+def test_boot_clock_is_monotonic_and_has_a_boot_id() -> None:
     clock = SystemClock()
     readings = [clock.now() for _ in range(100)]
     assert [r.boot_ns for r in readings] == sorted(r.boot_ns for r in readings)
@@ -16,13 +16,13 @@ def test_the_boot_clock_never_goes_back_and_names_its_boot() -> None:
     assert uuid.UUID(readings[0].boot_id)
 
 
-def test_an_offset_shifts_utc_and_leaves_the_boot_clock() -> None:
+def test_offset_shifts_only_utc() -> None:
     late, true = SystemClock(offset_ms=600_000), SystemClock()
     assert 599_000 < late.now().utc_ms - true.now().utc_ms < 601_000
     assert abs(late.now().boot_ns - true.now().boot_ns) < 10**9
 
 
-def test_identifiers_are_uuid7_of_this_millisecond_and_all_differ() -> None:
+def test_ids_are_unique_uuid7_with_current_time() -> None:
     ids = SystemIds()
     before = time.time_ns() // 1_000_000  # noqa: TID251 - what the identifier is checked against
     made = [uuid.UUID(ids.uuid7()) for _ in range(1000)]
@@ -33,22 +33,22 @@ def test_identifiers_are_uuid7_of_this_millisecond_and_all_differ() -> None:
     assert all(before <= u.int >> 80 <= after for u in made)
 
 
-def test_an_identifier_is_a_request_id_and_makes_a_task_name() -> None:
+def test_id_is_valid_as_request_id_and_task_id() -> None:
     made = SystemIds().uuid7()
     assert REQUEST_ID.fullmatch(made)
     name = TaskName("vision", task_id(5, made))
     assert TaskName.parse(str(name)) == name
 
 
-def test_secrets_have_the_length_asked_for() -> None:
+def test_secrets_have_requested_length() -> None:
     ids = SystemIds()
     assert len(ids.token_hex(16)) == 32
     assert ids.token_hex(16) != ids.token_hex(16)
 
 
-def test_a_fork_makes_other_identifiers_than_its_parent() -> None:
+def test_forked_process_generates_different_ids() -> None:
     ids = SystemIds()
-    ids.uuid7()  # some are drawn ahead
+    ids.uuid7()  # fills the buffer of random bytes
     read, write = os.pipe()
     child = os.fork()
     if child == 0:

@@ -1,4 +1,4 @@
-"""Data of a task file: named, found by digest or beside the file, of a size, told apart."""
+"""Validation and staging paths of `data` and `model_weights`."""
 
 from typing import Any
 
@@ -17,12 +17,12 @@ def item(name: str = "corpus", **changes: Any) -> DataItem:
     return DataItem(**{"name": name, "uri": f"sha256:{SHA}", "size": 5, **changes})
 
 
-def having(*items: DataItem, **changes: Any) -> TaskSpec:
+def with_data(*items: DataItem, **changes: Any) -> TaskSpec:
     return TaskSpec(run=RunSpec(command=("true",)), data=items, **changes)
 
 
-def test_a_blob_of_a_size_is_served_and_appears_below_the_work_directory() -> None:
-    spec = having(item(at=("eu", "cn-guian")), model_weights=(item("base.v2", path="w/base"),))
+def test_valid_inputs_are_staged_in_working_directory() -> None:
+    spec = with_data(item(at=("eu", "cn-guian")), model_weights=(item("base.v2", path="w/base"),))
     validate(spec)
     corpus, base = staged_files(spec)
     assert (corpus.path, corpus.sha256, corpus.size) == ("data/corpus", SHA, 5)
@@ -35,57 +35,57 @@ def test_a_blob_of_a_size_is_served_and_appears_below_the_work_directory() -> No
 
 
 @pytest.mark.parametrize(
-    ("wrong", "field", "told"),
+    ("invalid", "field", "message"),
     [
-        (item(uri=""), "data[0].uri", "must be given"),
-        (item(uri="s3://bucket/x"), "data[0].uri", "s3: is not fetched by this version"),
+        (item(uri=""), "data[0].uri", "is required"),
+        (item(uri="s3://bucket/x"), "data[0].uri", "s3: is not supported by this version"),
         (item(uri="corpus.bin"), "data[0].uri", "no scheme"),
-        (item(uri="file:corpus.bin"), "data[0].uri", "on the client's machine"),
-        (item(uri="sha256:AB"), "data[0].uri", "no digest of 64"),
+        (item(uri="file:corpus.bin"), "data[0].uri", "is a local file"),
+        (item(uri="sha256:AB"), "data[0].uri", "a digest of 64"),
         (item(size=0), "data[0].size", "not between 1 byte and 64 GiB"),
         (item(size=-5), "data[0].size", "not between 1 byte and 64 GiB"),
-        (item("9 lives"), "data[0].name", "is no name"),
-        (item(at=("EU",)), "data[0].at[0]", "is not the id of a region"),
+        (item("9 lives"), "data[0].name", "is not a valid name"),
+        (item(at=("EU",)), "data[0].at[0]", "is not a valid region ID"),
         (item(path="../x"), "data[0].path", "'..'"),
-        (item(data_class="Very Secret"), "data[0].data_class", "is no name"),
+        (item(data_class="Very Secret"), "data[0].data_class", "is not a valid name"),
     ],
 )
-def test_what_is_wrong_with_data_is_said_by_field(wrong: DataItem, field: str, told: str) -> None:
+def test_invalid_input_reports_its_field(invalid: DataItem, field: str, message: str) -> None:
     with pytest.raises(CallerError) as caught:
-        validate(having(wrong))
+        validate(with_data(invalid))
     (violation,) = caught.value.fields
     assert violation.field == field
-    assert told in violation.description
+    assert message in violation.description
 
 
-def test_a_uri_that_nobody_fetches_is_refused_with_what_to_write_instead() -> None:
+def test_unsupported_uri_has_a_remedy() -> None:
     with pytest.raises(CallerError, match=r"file:PATH.*sha256:DIGEST"):
-        validate(having(item(uri="https://example.org/x")))
+        validate(with_data(item(uri="https://example.org/x")))
 
 
-def test_two_names_that_become_one_variable_are_a_contradiction() -> None:
+def test_names_with_same_variable_conflict() -> None:
     with pytest.raises(CallerError) as caught:
-        validate(having(item("a-b"), model_weights=(item("a.b", path="other"),)))
+        validate(with_data(item("a-b"), model_weights=(item("a.b", path="other"),)))
     assert caught.value.reason is Reason.SPEC_CONTRADICTION
     assert "INTERTIE_DATA_A_B" in str(caught.value)
 
 
-def test_data_do_not_land_on_a_file_or_over_the_disk() -> None:
+def test_inputs_must_not_collide_with_files_or_exceed_disk() -> None:
     run = RunSpec(command=("true",), files=(FileRef(path="data/corpus", sha256=SHA, size=1),))
-    with pytest.raises(CallerError, match="given twice"):
+    with pytest.raises(CallerError, match="listed twice"):
         validate(TaskSpec(run=run, data=(item(),)))
     with pytest.raises(CallerError, match=r"resources\.disk"):
-        validate(having(item(size=2 << 30), resources=Resources(disk=1 << 30)))
+        validate(with_data(item(size=2 << 30), resources=Resources(disk=1 << 30)))
 
 
-def test_only_a_digest_of_64_digits_names_a_blob() -> None:
+def test_blob_uri_requires_64_digit_digest() -> None:
     assert digest_of(item()) == SHA
     assert digest_of(item(uri=f"sha256:{SHA}x")) == digest_of(item(uri=SHA)) == ""
 
 
-def test_each_different_remedy_is_told_once() -> None:
-    wrong = having(item(uri="s3://a"), item("b", uri="s3://b"))
+def test_duplicate_remedies_are_reported_once() -> None:
+    invalid = with_data(item(uri="s3://a"), item("b", uri="s3://b"))
     with pytest.raises(CallerError) as caught:
-        validate(changed(wrong, latency=Latency(origin="1,2", max_rtt=5)))
-    assert caught.value.remedy.count("Write file:PATH") == 1
+        validate(changed(invalid, latency=Latency(origin="1,2", max_rtt=5)))
+    assert caught.value.remedy.count("Use file:PATH") == 1
     assert "Set latency.allow_estimated" in caught.value.remedy

@@ -1,4 +1,4 @@
-"""Manifests of training checkpoints: one form, and nothing dangerous in them."""
+"""Manifests have one canonical encoding and reject unsafe entries."""
 
 import hashlib
 import json
@@ -39,7 +39,7 @@ def body(**changes: Any) -> bytes:
 
 
 @given(MANIFESTS)
-def test_a_manifest_comes_back_with_its_files_in_order(manifest: Manifest) -> None:
+def test_manifest_round_trips_sorted_by_path(manifest: Manifest) -> None:
     again = decode_manifest(encode_manifest(manifest))
     assert again.provisional == manifest.provisional
     assert again.files == tuple(sorted(manifest.files, key=lambda ref: ref.path))
@@ -47,12 +47,12 @@ def test_a_manifest_comes_back_with_its_files_in_order(manifest: Manifest) -> No
 
 
 @given(MANIFESTS)
-def test_equal_checkpoints_have_equal_bytes_whatever_the_order_of_files(manifest: Manifest) -> None:
+def test_encoding_is_independent_of_file_order(manifest: Manifest) -> None:
     turned = Manifest(provisional=manifest.provisional, files=manifest.files[::-1])
     assert encode_manifest(manifest) == encode_manifest(turned)
 
 
-def test_the_bytes_of_a_manifest_are_fixed_for_ever() -> None:
+def test_encoding_is_stable() -> None:
     files = (FileRef(path="model.npz", sha256=SHA, size=3, mode=0o644),)
     assert encode_manifest(Manifest(files=files)) == (
         b'{"files":[{"mode":420,"path":"model.npz","sha256":"' + SHA.encode() + b'","size":3}],'
@@ -85,13 +85,13 @@ def test_the_bytes_of_a_manifest_are_fixed_for_ever() -> None:
         (body(mode=0o4755), "manifest.files[0].mode"),
     ],
 )
-def test_what_is_no_manifest_is_refused_by_field(data: bytes, field: str) -> None:
+def test_invalid_manifest_reports_its_field(data: bytes, field: str) -> None:
     with pytest.raises(CallerError) as caught:
         decode_manifest(data)
     assert caught.value.fields[0].field == field
 
 
-def test_two_files_with_one_path_are_refused() -> None:
+def test_duplicate_paths_are_rejected() -> None:
     entry = {"mode": 420, "path": "a", "sha256": SHA, "size": 3}
-    with pytest.raises(CallerError, match="given twice"):
+    with pytest.raises(CallerError, match="listed twice"):
         decode_manifest(body(files=[entry, entry]))

@@ -1,7 +1,7 @@
-"""Names and identifiers, as the contract fixes them."""
+"""Resource names, task IDs and shard assignment."""
 
+import uuid
 from collections import Counter
-from typing import Any
 
 import pytest
 from hypothesis import given
@@ -23,16 +23,14 @@ UUID = "01890a5d-ac96-774b-bcce-b302099a8057"
 PROJECTS = st.from_regex(r"[a-z][a-z0-9-]{1,62}", fullmatch=True)
 
 
-def test_the_shard_of_a_request_never_changes() -> None:
+def test_shard_function_is_stable() -> None:
     assert SHARDS == 64
     assert shard_of("vision", UUID) == 23
     assert shard_of("vision", UUID, 7) == 4
 
 
 @given(PROJECTS, st.uuids())
-def test_a_retried_create_reaches_the_same_shard_which_the_id_carries(
-    project: str, request: Any
-) -> None:
+def test_task_id_encodes_its_shard(project: str, request: uuid.UUID) -> None:
     shard = shard_of(project, str(request))
     assert 0 <= shard < SHARDS
     assert shard_of_id(task_id(shard, UUID)) == shard
@@ -45,20 +43,20 @@ def test_requests_spread_evenly_over_the_shards() -> None:
     assert max(counts.values()) < 150
 
 
-def test_the_order_of_ids_is_the_order_in_time_whatever_the_shard() -> None:
+def test_ids_sort_by_time_across_shards() -> None:
     later = "01890a5e" + UUID[8:]
     assert order_of_id(task_id(63, UUID)) < order_of_id(task_id(0, later))
 
 
 @given(PROJECTS, st.integers(0, SHARDS - 1), st.uuids(), st.integers(1, 999_999))
-def test_names_come_back_equal_from_their_text(project: str, shard: int, uuid: Any, n: int) -> None:
-    name = TaskName(project, task_id(shard, str(uuid)))
+def test_names_round_trip(project: str, shard: int, id_: uuid.UUID, n: int) -> None:
+    name = TaskName(project, task_id(shard, str(id_)))
     assert TaskName.parse(str(name)) == name
     assert name.shard == shard
     assert RunName.parse(str(RunName(name, n))) == RunName(name, n)
 
 
-def test_a_resource_is_meant_by_its_id_or_by_its_full_name() -> None:
+def test_full_name_accepts_id_or_full_name() -> None:
     assert full_name("regions", "eu") == full_name("regions", "regions/eu") == "regions/eu"
 
 
@@ -76,13 +74,13 @@ def test_a_resource_is_meant_by_its_id_or_by_its_full_name() -> None:
         f"projects/vision/tasks/09-{UUID}/runs/1",
     ],
 )
-def test_what_is_no_name_of_a_task_is_refused_by_field(text: str) -> None:
+def test_malformed_task_name_is_rejected(text: str) -> None:
     with pytest.raises(CallerError) as caught:
         TaskName.parse(text, "parent")
     assert caught.value.fields[0].field == "parent"
 
 
 @pytest.mark.parametrize("n", ["0", "01", "-1", "1000000", "x", ""])
-def test_runs_are_numbered_from_one(n: str) -> None:
+def test_invalid_run_number_is_rejected(n: str) -> None:
     with pytest.raises(CallerError):
         RunName.parse(f"projects/vision/tasks/09-{UUID}/runs/{n}")

@@ -1,4 +1,4 @@
-"""The transition tables are total, reach every state, and end where the contract says."""
+"""The transition tables are complete, reach every state and have the expected final states."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -34,7 +34,7 @@ def reach(table: Mapping[Any, frozenset[Any]], start: object) -> set[object]:
 
 
 @pytest.mark.parametrize(("states", "table", "first"), TABLES)
-def test_a_table_has_a_line_for_each_state_and_names_no_other(
+def test_table_covers_exactly_its_states(
     states: Any, table: Mapping[Any, frozenset[Any]], first: object
 ) -> None:
     assert set(table) == set(states)
@@ -43,14 +43,14 @@ def test_a_table_has_a_line_for_each_state_and_names_no_other(
 
 
 @pytest.mark.parametrize(("states", "table", "first"), TABLES)
-def test_every_state_can_be_reached_from_the_first(
+def test_every_state_is_reachable(
     states: Any, table: Mapping[Any, frozenset[Any]], first: object
 ) -> None:
     assert reach(table, first) == set(states)
 
 
 @pytest.mark.parametrize(("states", "table", "first"), TABLES)
-def test_every_state_can_still_come_to_an_end(
+def test_every_state_can_reach_a_final_state(
     states: Any, table: Mapping[Any, frozenset[Any]], first: object
 ) -> None:
     final = {state for state in states if not table[state]}
@@ -59,23 +59,23 @@ def test_every_state_can_still_come_to_an_end(
     assert all(reach(table, state) & final for state in states)
 
 
-def test_a_final_state_of_a_task_is_never_left() -> None:
+def test_final_task_states_have_no_transitions() -> None:
     assert {s for s, after in TASK_TRANSITIONS.items() if not after} == TASK_FINAL
     with pytest.raises(AssertionError, match="SUCCEEDED -> RUNNING"):
         check_task(TaskState.SUCCEEDED, TaskState.RUNNING)
     check_task(TaskState.PENDING, TaskState.ASSIGNED)
 
 
-def test_a_task_that_is_being_cancelled_never_runs_again() -> None:
+def test_cancelling_leads_only_to_final_states() -> None:
     assert TASK_TRANSITIONS[TaskState.CANCELLING] <= TASK_FINAL
 
 
-def test_a_task_waits_for_a_region_before_it_can_be_cancelled_at_once() -> None:
+def test_cancelled_is_reached_only_from_inactive_states() -> None:
     waiting = {TaskState.PENDING, TaskState.HELD, TaskState.CANCELLING}
     assert {s for s, after in TASK_TRANSITIONS.items() if TaskState.CANCELLED in after} == waiting
 
 
-def test_a_run_that_ended_never_goes_on() -> None:
+def test_ended_run_cannot_restart() -> None:
     check_run(RunState.ENDED, RunState.ENDED)
     check_run(RunState.RUNNING, RunState.QUEUED)
     with pytest.raises(AssertionError, match="ENDED -> RUNNING"):

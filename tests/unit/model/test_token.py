@@ -1,4 +1,4 @@
-"""Tokens: an order that only grows."""
+"""Ordering and parsing of fencing tokens."""
 
 import pytest
 from hypothesis import given
@@ -20,7 +20,7 @@ def test_tokens_compare_by_generation_then_epoch_then_sub_epoch(one: Token, othe
 
 
 @given(TOKENS)
-def test_the_next_token_and_the_next_epoch_replace_the_present_one(token: Token) -> None:
+def test_next_token_and_epoch_are_greater(token: Token) -> None:
     assert token < token.next()
     assert token.next() < Token(token.epoch.next(), 0)
     restored = Epoch(token.epoch.generation + 1, 0)
@@ -28,7 +28,7 @@ def test_the_next_token_and_the_next_epoch_replace_the_present_one(token: Token)
 
 
 @given(TOKENS)
-def test_a_token_comes_back_equal_from_its_text(token: Token) -> None:
+def test_token_round_trips(token: Token) -> None:
     assert Token.parse(str(token)) == token
 
 
@@ -36,6 +36,6 @@ def test_a_token_comes_back_equal_from_its_text(token: Token) -> None:
     "text",
     ["", "1", "1-2", "1.2", "-1-2.3", "1-2.3.4", "1-2.x", "1-²1.1", "1" * 17],
 )
-def test_what_is_no_token_is_refused(text: str) -> None:
+def test_malformed_token_is_rejected(text: str) -> None:
     with pytest.raises(CallerError, match=r"GENERATION-N\.SUB"):
         Token.parse(text)

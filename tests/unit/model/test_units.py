@@ -1,4 +1,4 @@
-"""Sizes, durations and shares as people write them."""
+"""Parsing and formatting of sizes, durations and fractions."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -37,7 +37,7 @@ PARSERS = [parse_bytes, parse_millis, parse_milli]
         (0, 0),
     ],
 )
-def test_a_size_is_read_exactly(text: str | int, size: int) -> None:
+def test_size_is_parsed_exactly(text: str | int, size: int) -> None:
     assert parse_bytes(text) == size
 
 
@@ -55,14 +55,14 @@ def test_a_size_is_read_exactly(text: str | int, size: int) -> None:
         (0, 0),
     ],
 )
-def test_a_duration_is_read_exactly(text: str | int, ms: int) -> None:
+def test_duration_is_parsed_exactly(text: str | int, ms: int) -> None:
     assert parse_millis(text) == ms
 
 
 @pytest.mark.parametrize(
     ("text", "milli"), [("1", 1000), (2, 2000), ("0.5", 500), (0.5, 500), ("1500m", 1500)]
 )
-def test_a_share_is_read_exactly(text: str | float, milli: int) -> None:
+def test_fraction_is_parsed_exactly(text: str | float, milli: int) -> None:
     assert parse_milli(text) == milli
 
 
@@ -87,14 +87,14 @@ def test_a_share_is_read_exactly(text: str | float, milli: int) -> None:
         "1" * 65,
     ],
 )
-def test_what_is_no_plain_number_is_refused(parse: Callable[..., int], text: str) -> None:
+def test_malformed_number_is_rejected(parse: Callable[..., int], text: str) -> None:
     with pytest.raises(CallerError):
         parse(text)
 
 
 @pytest.mark.parametrize("parse", PARSERS)
 @pytest.mark.parametrize("value", [True, -1, float("nan"), float("inf")])
-def test_what_only_looks_like_a_number_to_python_is_refused(
+def test_bool_negative_and_non_finite_values_are_rejected(
     parse: Callable[..., int], value: float
 ) -> None:
     with pytest.raises(CallerError):
@@ -110,10 +110,10 @@ def test_what_only_looks_like_a_number_to_python_is_refused(
         (parse_bytes, "5Q", "units are B, KiB"),
         (parse_millis, "5S", "did you mean s?"),
         (parse_millis, "5min", "did you mean m"),
-        (parse_milli, "2cores", "no unit 'cores'"),
+        (parse_milli, "2cores", "unknown unit 'cores'"),
     ],
 )
-def test_an_unknown_unit_names_the_nearest(parse: Callable[..., int], text: str, hint: str) -> None:
+def test_unknown_unit_suggests_a_valid_one(parse: Callable[..., int], text: str, hint: str) -> None:
     with pytest.raises(CallerError) as caught:
         parse(text, "resources.x")
     assert hint in caught.value.message
@@ -129,20 +129,18 @@ def test_an_unknown_unit_names_the_nearest(parse: Callable[..., int], text: str,
         (parse_milli, "0.0001"),
     ],
 )
-def test_what_is_no_whole_number_of_the_base_unit_is_never_rounded(
-    parse: Callable[..., int], text: str
-) -> None:
-    with pytest.raises(CallerError, match="no whole number of"):
+def test_fractional_base_unit_is_rejected(parse: Callable[..., int], text: str) -> None:
+    with pytest.raises(CallerError, match="not a whole number of"):
         parse(text)
 
 
 @pytest.mark.parametrize("text", ["30m1h", "1s1s", "1s5", "5m 1s"])
-def test_the_parts_of_a_duration_go_from_long_to_short_each_once(text: str) -> None:
+def test_duration_units_must_be_ordered_and_unique(text: str) -> None:
     with pytest.raises(CallerError):
         parse_millis(text)
 
 
-def test_a_bare_number_is_no_duration() -> None:
+def test_duration_requires_a_unit() -> None:
     with pytest.raises(CallerError, match="90"):
         parse_millis(90)
 
@@ -150,35 +148,35 @@ def test_a_bare_number_is_no_duration() -> None:
 @pytest.mark.parametrize(
     ("parse", "text"), [(parse_bytes, "9999999PiB"), (parse_millis, "99999999999999d")]
 )
-def test_a_value_beyond_64_bits_is_refused(parse: Callable[..., int], text: str) -> None:
+def test_value_beyond_64_bits_is_rejected(parse: Callable[..., int], text: str) -> None:
     with pytest.raises(CallerError, match="out of range"):
         parse(text)
     assert MAX_VALUE == 2**63 - 1
 
 
 @given(COUNTS)
-def test_a_printed_size_reads_back_as_the_same_number(size: int) -> None:
+def test_size_round_trips(size: int) -> None:
     assert parse_bytes(format_bytes(size)) == size
 
 
 @given(COUNTS)
-def test_a_printed_duration_reads_back_as_the_same_number(ms: int) -> None:
+def test_duration_round_trips(ms: int) -> None:
     assert parse_millis(format_millis(ms)) == ms
 
 
 @given(COUNTS)
-def test_a_printed_share_reads_back_as_the_same_number(milli: int) -> None:
+def test_fraction_round_trips(milli: int) -> None:
     assert parse_milli(format_milli(milli)) == milli
 
 
-def test_numbers_are_printed_as_people_write_them() -> None:
+def test_values_are_formatted_readably() -> None:
     assert format_bytes(3 << 29) == "1536MiB"
     assert format_millis(5_400_000) == "1h30m"
     assert format_milli(1500) == "1.5"
 
 
 @given(st.text(max_size=12))
-def test_any_text_is_read_or_refused_and_nothing_else(text: str) -> None:
+def test_arbitrary_text_is_parsed_or_rejected(text: str) -> None:
     for parse in PARSERS:
         with suppress(CallerError):
             assert 0 <= parse(text) <= MAX_VALUE

@@ -1,4 +1,4 @@
-"""Verdicts by a policy: the fast evaluator against the dumb one, and the cases that people read."""
+"""Residency decisions: examples, and a comparison with the reference evaluator."""
 
 import random
 
@@ -6,10 +6,19 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from intertie.model.days import day_of
 from intertie.model.spec import DataItem, Residency, TransferBasis
-from intertie.residency import NONE, Policy, Stop, TransferRule, Zone, decide, may_leave, want
-from intertie.residency.days import day_of
-from intertie.residency.paths import allowed
+from intertie.residency import (
+    EMPTY_POLICY,
+    Hop,
+    Policy,
+    TransferRule,
+    Zone,
+    build_constraints,
+    check_egress,
+    decide,
+)
+from intertie.residency.paths import check_path_bounds
 from tests.support.residency_reference import random_cases, random_path, reference_decision
 
 CASES = 20_000
@@ -32,13 +41,13 @@ POLICY = Policy(
 DAY = "2026-12-01"
 
 
-def test_the_fast_and_the_dumb_evaluator_agree_on_generated_cases() -> None:
+def test_evaluator_matches_reference_on_random_cases() -> None:
     allowed_count = 0
-    for policy, wanted, path, on in random_cases(random.Random(7), CASES):
-        fast = decide(policy, wanted, path, on)
-        assert (fast.allowed, fast.rule) == reference_decision(policy, wanted, path, on), (
+    for policy, constraints, path, on in random_cases(random.Random(7), CASES):
+        fast = decide(policy, constraints, path, on)
+        assert (fast.allowed, fast.rule) == reference_decision(policy, constraints, path, on), (
             policy.to_fields(),
-            wanted,
+            constraints,
             path,
             on,
         )
@@ -47,96 +56,104 @@ def test_the_fast_and_the_dumb_evaluator_agree_on_generated_cases() -> None:
 
 
 @given(st.integers(0, 2**32))
-def test_without_a_policy_bounds_mean_what_they_meant_as_paths(seed: int) -> None:
+def test_empty_policy_matches_path_check(seed: int) -> None:
     rng = random.Random(seed)
     path = random_path(rng)
     within, banned = (random_path(rng),), (random_path(rng),)
-    asked = want(Residency(within=within, not_within=banned))
-    assert decide(NONE, asked, path) == allowed(path, within, banned)
+    constraints = build_constraints(Residency(within=within, not_within=banned))
+    assert decide(EMPTY_POLICY, constraints, path) == check_path_bounds(path, within, banned)
 
 
-def test_a_zone_is_its_members_and_what_lies_below_them() -> None:
-    asked = want(Residency(within=("EU",)))
-    ruling = decide(POLICY, asked, "DE/DE-HE/fra1")
-    assert (ruling.allowed, ruling.rule) == (True, "within EU")
-    assert not decide(POLICY, asked, "US").allowed
+def test_zone_covers_its_members_and_their_descendants() -> None:
+    constraints = build_constraints(Residency(within=("EU",)))
+    decision = decide(POLICY, constraints, "DE/DE-HE/fra1")
+    assert (decision.allowed, decision.rule) == (True, "within EU")
+    assert not decide(POLICY, constraints, "US").allowed
 
 
 @pytest.mark.parametrize("field", ["within", "not_within"])
-def test_a_zone_that_the_policy_lacks_is_refused_by_name(field: str) -> None:
+def test_unknown_zone_is_denied(field: str) -> None:
     gone = ("gone-zone",)
     residency = Residency(within=gone) if field == "within" else Residency(not_within=gone)
-    asked = want(residency)
-    ruling = decide(POLICY, asked, "DE")
-    assert not ruling.allowed
-    assert "no zone 'gone-zone'" in ruling.reason
+    constraints = build_constraints(residency)
+    decision = decide(POLICY, constraints, "DE")
+    assert not decision.allowed
+    assert "no zone 'gone-zone'" in decision.reason
 
 
-def test_a_place_that_is_not_known_is_no_place_for_a_restricted_task() -> None:
-    assert decide(POLICY, want(Residency(within=("EU",))), "").rule == "jurisdiction"
-    assert decide(POLICY, want(Residency()), "").allowed
+def test_invalid_location_is_denied_for_restricted_task() -> None:
+    assert decide(POLICY, build_constraints(Residency(within=("EU",))), "").rule == "jurisdiction"
+    assert decide(POLICY, build_constraints(Residency()), "").allowed
 
 
-def test_no_rule_is_a_refusal() -> None:
-    asked = want(Residency(data_class="personal"), (DataItem(name="d", at=("US",)),))
-    assert decide(POLICY, asked, "DE").rule == "no transfer rule"
+def test_transfer_without_rule_is_denied() -> None:
+    constraints = build_constraints(
+        Residency(data_class="personal"), (DataItem(name="d", at=("US",)),)
+    )
+    assert decide(POLICY, constraints, "DE").rule == "no transfer rule"
 
 
-def test_a_basis_must_be_claimed_with_its_reference_and_must_not_be_over() -> None:
-    def ruled(basis: TransferBasis, on: str = DAY) -> str:
-        asked = want(
+def test_basis_needs_reference_and_must_not_be_expired() -> None:
+    def denial_reason(basis: TransferBasis, on: str = DAY) -> str:
+        constraints = build_constraints(
             Residency(data_class="personal", transfer_basis=basis),
             (DataItem(name="d", at=("DE",)),),
         )
-        ruling = decide(POLICY, asked, "US", on)
-        return "" if ruling.allowed else ruling.reason
+        decision = decide(POLICY, constraints, "US", on)
+        return "" if decision.allowed else decision.reason
 
-    assert "needs transfer_basis.basis scc" in ruled(TransferBasis())
-    assert "needs transfer_basis.reference" in ruled(TransferBasis(basis="scc"))
+    assert "needs transfer_basis.basis scc" in denial_reason(TransferBasis())
+    assert "needs transfer_basis.reference" in denial_reason(TransferBasis(basis="scc"))
     good = TransferBasis(basis="scc", reference="contract 7", expires="2026-12-01")
-    assert not ruled(good)
-    assert "expired on 2026-12-01" in ruled(good, "2026-12-02")
-    assert "expired on 2027-01-01" in ruled(TransferBasis(basis="scc", reference="c"), "2027-01-02")
+    assert not denial_reason(good)
+    assert "expired on 2026-12-01" in denial_reason(good, "2026-12-02")
+    assert "expired on 2027-01-01" in denial_reason(
+        TransferBasis(basis="scc", reference="c"), "2027-01-02"
+    )
 
 
-def test_a_place_known_only_roughly_may_be_in_what_is_excepted() -> None:
+def test_imprecise_location_matches_exceptions() -> None:
     basis = TransferBasis(basis="scc", reference="contract 7")
-    asked = want(
+    constraints = build_constraints(
         Residency(data_class="personal", transfer_basis=basis), (DataItem(name="d", at=("DE",)),)
     )
-    assert decide(POLICY, asked, "CN/CN-SH", DAY).allowed
-    assert not decide(POLICY, asked, "CN/CN-JS", DAY).allowed
-    assert not decide(POLICY, asked, "CN/CN-JS/park/hall", DAY).allowed
+    assert decide(POLICY, constraints, "CN/CN-SH", DAY).allowed
+    assert not decide(POLICY, constraints, "CN/CN-JS", DAY).allowed
+    assert not decide(POLICY, constraints, "CN/CN-JS/park/hall", DAY).allowed
 
 
-def test_one_copy_that_may_come_is_enough() -> None:
-    asked = want(Residency(data_class="personal"), (DataItem(name="d", at=("US", "FR")),))
-    assert decide(POLICY, asked, "DE").rule == "transfer eu"
+def test_one_transferable_copy_is_enough() -> None:
+    constraints = build_constraints(
+        Residency(data_class="personal"), (DataItem(name="d", at=("US", "FR")),)
+    )
+    assert decide(POLICY, constraints, "DE").rule == "transfer eu"
 
 
-def test_a_copy_at_a_region_that_is_not_known_lets_nothing_with_a_class_come() -> None:
+def test_classified_copy_in_unknown_region_is_denied() -> None:
     items = (DataItem(name="d", at=("fra-1",)),)
-    classed = Residency(data_class="personal")
-    assert not decide(POLICY, want(classed, items), "DE").allowed
-    assert decide(POLICY, want(classed, items, {"fra-1": "FR"}), "DE").allowed
+    classified = Residency(data_class="personal")
+    assert not decide(POLICY, build_constraints(classified, items), "DE").allowed
+    assert decide(POLICY, build_constraints(classified, items, {"fra-1": "FR"}), "DE").allowed
 
 
-def test_bytes_leave_only_for_stops_that_are_declared_and_within() -> None:
-    asked = want(Residency(within=("EU",)))
-    good = [Stop("relay", "FR"), Stop("reader", "DE/DE-HE")]
-    assert may_leave(POLICY, asked, "DE", good, DAY).allowed
-    undeclared = may_leave(POLICY, asked, "DE", [good[0], Stop("reader", "")], DAY)
+def test_egress_requires_declared_hops_within_bounds() -> None:
+    constraints = build_constraints(Residency(within=("EU",)))
+    good = [Hop("relay", "FR"), Hop("reader", "DE/DE-HE")]
+    assert check_egress(POLICY, constraints, "DE", good, DAY).allowed
+    undeclared = check_egress(POLICY, constraints, "DE", [good[0], Hop("reader", "")], DAY)
     assert (undeclared.allowed, undeclared.rule) == (False, "undeclared reader")
-    abroad = may_leave(POLICY, asked, "DE", [Stop("relay", "US"), good[1]], DAY)
+    abroad = check_egress(POLICY, constraints, "DE", [Hop("relay", "US"), good[1]], DAY)
     assert (abroad.allowed, abroad.rule) == (False, "within EU")
-    assert may_leave(POLICY, want(Residency()), "DE", [Stop("reader", "")], DAY).allowed
+    assert check_egress(
+        POLICY, build_constraints(Residency()), "DE", [Hop("reader", "")], DAY
+    ).allowed
 
 
-def test_results_are_of_the_class_of_their_inputs() -> None:
+def test_outputs_inherit_input_data_classes() -> None:
     items = (DataItem(name="d", at=("DE",), data_class="personal"),)
-    asked = want(Residency(), items)
-    assert may_leave(POLICY, asked, "DE", [Stop("reader", "FR")], DAY).allowed
-    assert not may_leave(POLICY, asked, "DE", [Stop("reader", "US")], DAY).allowed
+    constraints = build_constraints(Residency(), items)
+    assert check_egress(POLICY, constraints, "DE", [Hop("reader", "FR")], DAY).allowed
+    assert not check_egress(POLICY, constraints, "DE", [Hop("reader", "US")], DAY).allowed
 
 
 @pytest.mark.parametrize(
@@ -149,5 +166,5 @@ def test_results_are_of_the_class_of_their_inputs() -> None:
         (4_107_542_400_000, "2100-03-01"),
     ],
 )
-def test_the_day_of_an_instant_is_the_utc_day(utc_ms: int, day: str) -> None:
+def test_day_of_returns_utc_date(utc_ms: int, day: str) -> None:
     assert day_of(utc_ms) == day

@@ -12,7 +12,7 @@ from intertie.metering.cursor import Cursor
 from intertie.metering.log.checkpoint import Checkpoint, sign
 from intertie.metering.log.merkle import CompactRange, leaf_hash
 from intertie.metering.log.note import Signer
-from intertie.metering.verify import Hidden, Leaf
+from intertie.metering.verify import HiddenLeaf, Leaf
 from intertie.sdk.metering.directory import LogDirectory, logs_in
 
 ORIGIN = "fed.example/region/r1/metering"
@@ -21,7 +21,7 @@ LOG = Signer.from_seed(ORIGIN, b"\x01" * 32)
 
 def leaf(n: int) -> Leaf:
     data = b'{"n":%d}' % n
-    return Hidden(leaf_hash(data)) if n % 7 == 3 else data
+    return HiddenLeaf(leaf_hash(data)) if n % 7 == 3 else data
 
 
 def digest(leaf: Leaf) -> bytes:
@@ -79,7 +79,7 @@ def test_a_directory_that_lost_entries_says_to_pull_anew(tmp_path: Path) -> None
 def test_the_hash_of_a_hidden_leaf_stands_for_it(tmp_path: Path) -> None:
     log = LogDirectory(tmp_path, ORIGIN)
     log.begin(log.cursor())
-    log.write([Hidden(sha256(b"x").digest())])
+    log.write([HiddenLeaf(sha256(b"x").digest())])
     tree = CompactRange().extend([sha256(b"x").digest()])
     log.reach(Cursor(ORIGIN, tree, sign(Checkpoint(ORIGIN, 1, tree.root()), LOG)))
-    assert list(log.leaves()) == [Hidden(sha256(b"x").digest())]
+    assert list(log.leaves()) == [HiddenLeaf(sha256(b"x").digest())]

@@ -179,7 +179,7 @@ def test_a_field_like_no_other_lists_those_that_exist() -> None:
         ("name: a", "run", "must be given"),
         ("run: {command: [a], timeout: 90}", "run.timeout", "90"),
         ("run: {command: [a], timeout: 1:30}", "run.timeout", "not a duration"),
-        ("run: {command: [a], timeout: 5min}", "run.timeout", "no unit 'min'"),
+        ("run: {command: [a], timeout: 5min}", "run.timeout", "unknown unit 'min'"),
         ("run: {command: [a], env: {A: 1}}", "run.env.A", 'write "1" in quotes'),
         ("run: {command: [a], files: [{path: a, mode: 0644}]}", "run.files[0].mode", "0644"),
         ("5", "spec", "must have fields"),
@@ -210,12 +210,12 @@ def test_a_contradiction_names_the_line_of_the_field_at_fault() -> None:
     )
     assert error.reason is Reason.SPEC_CONTRADICTION
     assert "task.yaml:2: run.command: has 2 strings" in str(error)
-    assert "task.yaml:5: placement.only: eu is in placement.never too" in str(error)
+    assert "task.yaml:5: placement.only: eu is also in placement.never" in str(error)
 
 
 def test_a_field_that_is_not_served_says_what_to_do_instead() -> None:
     found = faults(RUN + "gang: {nodes: 2, rdma: true}\n")
-    assert "is not served by this version" in found["gang.rdma"]
+    assert "is not supported by this version" in found["gang.rdma"]
 
 
 @pytest.mark.parametrize(

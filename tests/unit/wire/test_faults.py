@@ -179,7 +179,7 @@ def test_a_pair_with_a_field_on_one_side_only_is_never_built() -> None:
     class Check(Value, frozen=True):
         name: str
 
-    with pytest.raises(AssertionError, match="'have', 'holds', 'need'"):
+    with pytest.raises(AssertionError, match="'have', 'need', 'passed'"):
         mapper(Check, task_pb2.Check)
 
 

@@ -23,7 +23,7 @@ from federation.domain.routing.vectorized.columns import NO_KIND, NOWHERE, Colum
 from federation.domain.routing.vectorized.ratings import Ratings
 from federation.domain.routing.vectorized.slices import BIT, HOLDS, Bits, Flags, Rows, Slice
 from federation.domain.routing.weights import Floats
-from intertie.residency import Want, day_of, decide
+from intertie.residency import Constraints, day_of, decide
 
 KEPT_CELLS = 8_000_000
 """Regions times classes whose sets are kept; the set that was used longest ago goes first."""
@@ -73,7 +73,7 @@ class Candidates:
     def __init__(self, columns: Columns) -> None:
         self._columns = columns
         self._sets: OrderedDict[SchedulingClass, CandidateSet] = OrderedDict()
-        self._places: dict[Want, Flags] = {}
+        self._places: dict[Constraints, Flags] = {}
         self._placed_by = ("", "")
         self.ratings = Ratings(columns)
         self._shared: dict[int, Slice] = {}
@@ -239,7 +239,7 @@ class Candidates:
         bandwidth = self.ratings.bandwidths(facts)[rows]
         return weights.gravity(moved[rows], bandwidth, float(scheduling_class.work.ms))
 
-    def _allowed(self, want: Want, facts: Facts) -> Flags:
+    def _allowed(self, want: Constraints, facts: Facts) -> Flags:
         """Which of the numbered places a want allows, by the policy of now and on this day."""
         policy, day = facts.policy, day_of(facts.now.utc_ms)
         if (policy.sha256, day) != self._placed_by:

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class AgentSessionServiceStub(object):
-    """Links of agents. Callers: nodes of the region.
+    """Sessions of agents. Callers: nodes of the region.
     """
 
     def __init__(self, channel):
@@ -43,11 +43,11 @@ class AgentSessionServiceStub(object):
 
 
 class AgentSessionServiceServicer(object):
-    """Links of agents. Callers: nodes of the region.
+    """Sessions of agents. Callers: nodes of the region.
     """
 
     def Attach(self, request_iterator, context):
-        """Attaches an agent for as long as the stream lives. The first message is a hello on both sides.
+        """Opens a session that lasts as long as the stream. Each side sends a hello message first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -70,7 +70,7 @@ def add_AgentSessionServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class AgentSessionService(object):
-    """Links of agents. Callers: nodes of the region.
+    """Sessions of agents. Callers: nodes of the region.
     """
 
     @staticmethod

@@ -26,8 +26,8 @@ if _version_not_supported:
 
 
 class AuditServiceStub(object):
-    """Who did what, and the chained logs of everything that changed. A replica and a regional scheduler
-    each serve their own. Callers: admins; of a region its operators.
+    """Reads the audit log and the hash-chained change logs. The federation and each regional scheduler
+    serve their own. Callers: administrators, or the operators of the region.
     """
 
     def __init__(self, channel):
@@ -54,27 +54,27 @@ class AuditServiceStub(object):
 
 
 class AuditServiceServicer(object):
-    """Who did what, and the chained logs of everything that changed. A replica and a regional scheduler
-    each serve their own. Callers: admins; of a region its operators.
+    """Reads the audit log and the hash-chained change logs. The federation and each regional scheduler
+    serve their own. Callers: administrators, or the operators of the region.
     """
 
     def ListAuditEntries(self, request, context):
-        """Lists entries of the audit log, oldest first.
+        """Lists audit entries, oldest first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ExportLogs(self, request, context):
-        """Sends all chained logs, one after the other, the audit log first.
+        """Streams all chained logs, starting with the audit log.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ExchangeHeads(self, request, context):
-        """Tells a region where the federation's audit log stands, and the other way round: each writes
-        the other's down, so that neither can rewrite its own unseen. Callers: regions.
+        """Exchanges audit log heads between a region and the federation. Each side records the other's
+        head, so that neither can rewrite its log undetected. Callers: regions.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -107,8 +107,8 @@ def add_AuditServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class AuditService(object):
-    """Who did what, and the chained logs of everything that changed. A replica and a regional scheduler
-    each serve their own. Callers: admins; of a region its operators.
+    """Reads the audit log and the hash-chained change logs. The federation and each regional scheduler
+    serve their own. Callers: administrators, or the operators of the region.
     """
 
     @staticmethod

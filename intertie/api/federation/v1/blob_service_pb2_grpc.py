@@ -26,8 +26,8 @@ if _version_not_supported:
 
 
 class BlobServiceStub(object):
-    """Blobs by SHA-256. Served by the federation (callers: clients, regions) and by each region
-    (callers: its nodes), over their own blob roots.
+    """Stores blobs by SHA-256. The federation (callers: clients, regions) and each region (callers: its
+    nodes) serve their own blob store.
     """
 
     def __init__(self, channel):
@@ -54,19 +54,19 @@ class BlobServiceStub(object):
 
 
 class BlobServiceServicer(object):
-    """Blobs by SHA-256. Served by the federation (callers: clients, regions) and by each region
-    (callers: its nodes), over their own blob roots.
+    """Stores blobs by SHA-256. The federation (callers: clients, regions) and each region (callers: its
+    nodes) serve their own blob store.
     """
 
     def UploadBlob(self, request_iterator, context):
-        """Uploads a blob, from the offset that the server names on.
+        """Uploads a blob. To resume an upload, start at the size that StatBlobs reports.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def StatBlobs(self, request, context):
-        """Says which blobs exist, and how much of an unfinished upload is there.
+        """Reports which blobs exist and how far unfinished uploads have progressed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -106,8 +106,8 @@ def add_BlobServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class BlobService(object):
-    """Blobs by SHA-256. Served by the federation (callers: clients, regions) and by each region
-    (callers: its nodes), over their own blob roots.
+    """Stores blobs by SHA-256. The federation (callers: clients, regions) and each region (callers: its
+    nodes) serve their own blob store.
     """
 
     @staticmethod

@@ -27,10 +27,10 @@ if _version_not_supported:
 
 
 class EnrollmentServiceStub(object):
-    """Identities of the federation. Callers: admins, people, joining regions.
+    """Manages the identities of the federation. Callers: administrators, users and joining regions.
 
-    RequestJoin and GetJoin are served on a port of their own to peers without a certificate: the
-    token is what they are let in by, and its hash of the root's key is how they know the server.
+    RequestJoin and GetJoin are served on a separate port that needs no client certificate. The token
+    authenticates the caller, and the root key hash in the token authenticates the server.
     """
 
     def __init__(self, channel):
@@ -77,56 +77,56 @@ class EnrollmentServiceStub(object):
 
 
 class EnrollmentServiceServicer(object):
-    """Identities of the federation. Callers: admins, people, joining regions.
+    """Manages the identities of the federation. Callers: administrators, users and joining regions.
 
-    RequestJoin and GetJoin are served on a port of their own to peers without a certificate: the
-    token is what they are let in by, and its hash of the root's key is how they know the server.
+    RequestJoin and GetJoin are served on a separate port that needs no client certificate. The token
+    authenticates the caller, and the root key hash in the token authenticates the server.
     """
 
     def CreateJoinToken(self, request, context):
-        """Makes a join token. Its secret is in the answer and nowhere else.
+        """Creates a join token. Only this response contains its secret.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RequestJoin(self, request, context):
-        """Redeems a token for the key of a CSR, whose names are ignored.
+        """Redeems a join token for a certificate. Only the public key of the CSR is used.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetJoin(self, request, context):
-        """Returns a join to whoever has its token.
+        """Returns a join request to the holder of its token.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RenewCertificate(self, request, context):
-        """Issues a fresh certificate to the caller, whose present one must be the newest.
+        """Issues a new certificate to the caller, who must present its latest certificate.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RevokeIdentity(self, request, context):
-        """Bans an identity or one certificate, at once and for open streams too.
+        """Bans an identity or a certificate immediately, including on open streams.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListIdentities(self, request, context):
-        """Lists what was issued, in the order of the SPIFFE IDs.
+        """Lists the issued identities, ordered by SPIFFE ID.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WhoAmI(self, request, context):
-        """Says who the caller is.
+        """Returns the caller's identity.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -179,10 +179,10 @@ def add_EnrollmentServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class EnrollmentService(object):
-    """Identities of the federation. Callers: admins, people, joining regions.
+    """Manages the identities of the federation. Callers: administrators, users and joining regions.
 
-    RequestJoin and GetJoin are served on a port of their own to peers without a certificate: the
-    token is what they are let in by, and its hash of the root's key is how they know the server.
+    RequestJoin and GetJoin are served on a separate port that needs no client certificate. The token
+    authenticates the caller, and the root key hash in the token authenticates the server.
     """
 
     @staticmethod

@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class PolicyServiceStub(object):
-    """The residency policy: where tasks and their data may be. Callers: everybody reads, admins set.
+    """Manages the residency policy, which defines where tasks and their data may be. Every
+    authenticated caller may read it. Only administrators may change it.
     """
 
     def __init__(self, channel):
@@ -58,32 +59,33 @@ class PolicyServiceStub(object):
 
 
 class PolicyServiceServicer(object):
-    """The residency policy: where tasks and their data may be. Callers: everybody reads, admins set.
+    """Manages the residency policy, which defines where tasks and their data may be. Every
+    authenticated caller may read it. Only administrators may change it.
     """
 
     def GetPolicy(self, request, context):
-        """Returns the policy that holds, or an earlier version.
+        """Returns the current policy or an earlier version.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetPolicy(self, request, context):
-        """Replaces the policy; ABORTED if it was replaced since the etag was read.
+        """Replaces the policy. Fails with ABORTED if the etag is out of date.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListPolicyVersions(self, request, context):
-        """Lists versions, the newest first.
+        """Lists policy versions, newest first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RehearsePolicy(self, request, context):
-        """Says which live tasks a policy would treat otherwise than the one that holds. Changes nothing.
+        """Dry run: reports how a proposed policy would affect active tasks.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -121,7 +123,8 @@ def add_PolicyServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class PolicyService(object):
-    """The residency policy: where tasks and their data may be. Callers: everybody reads, admins set.
+    """Manages the residency policy, which defines where tasks and their data may be. Every
+    authenticated caller may read it. Only administrators may change it.
     """
 
     @staticmethod

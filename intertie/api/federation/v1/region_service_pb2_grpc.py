@@ -28,7 +28,8 @@ if _version_not_supported:
 
 
 class RegionServiceStub(object):
-    """Regions of the federation. Callers: operators, admins; everybody may read.
+    """Manages regions. Callers: operators and administrators. Every authenticated caller may read
+    regions.
     """
 
     def __init__(self, channel):
@@ -115,7 +116,8 @@ class RegionServiceStub(object):
 
 
 class RegionServiceServicer(object):
-    """Regions of the federation. Callers: operators, admins; everybody may read.
+    """Manages regions. Callers: operators and administrators. Every authenticated caller may read
+    regions.
     """
 
     def GetRegion(self, request, context):
@@ -126,57 +128,56 @@ class RegionServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListRegions(self, request, context):
-        """Lists regions in the order of their ids.
+        """Lists regions, ordered by ID.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListRtts(self, request, context):
-        """Lists round trips between regions, also of pairs that nobody measured.
+        """Lists round-trip times between regions, including unmeasured pairs.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListJoinRequests(self, request, context):
-        """Lists who asked to join, the newest first.
+        """Lists join requests, newest first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ApproveJoinRequest(self, request, context):
-        """Accepts a region: its CA is certified, and it may attach.
+        """Approves a region and issues its CA certificate.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RejectJoinRequest(self, request, context):
-        """Refuses a region; its name is free again.
+        """Rejects a region and releases its name.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CordonRegion(self, request, context):
-        """Sends a region no new tasks; what runs there goes on.
+        """Stops assigning new tasks to a region. Existing runs continue.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def UncordonRegion(self, request, context):
-        """Sends a region tasks again.
+        """Resumes assigning tasks to a region.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CreateDrain(self, request, context):
-        """Sends a region no new tasks and moves away what runs there. The drain goes on without its
-        caller.
+        """Cordons a region and moves its runs away. The drain continues after the call returns.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -190,35 +191,35 @@ class RegionServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListDrains(self, request, context):
-        """Lists drains of a region, the newest first.
+        """Lists the drains of a region, newest first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CancelDrain(self, request, context):
-        """Ends a drain half-way; the region stays cordoned.
+        """Cancels a drain. The region stays cordoned.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RemoveRegion(self, request, context):
-        """Forgets a region for ever; its name is never given again.
+        """Removes a region permanently. Its name cannot be reused.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetCircuitBreaker(self, request, context):
-        """Says whether the guard against mass expiry holds reassignments between regions.
+        """Returns whether the circuit breaker has paused rescheduling between regions.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AcknowledgeCircuitBreaker(self, request, context):
-        """Lets what the guard holds move: the silent regions are dead indeed.
+        """Confirms that the unreachable regions are down, and resumes rescheduling.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -311,7 +312,8 @@ def add_RegionServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class RegionService(object):
-    """Regions of the federation. Callers: operators, admins; everybody may read.
+    """Manages regions. Callers: operators and administrators. Every authenticated caller may read
+    regions.
     """
 
     @staticmethod

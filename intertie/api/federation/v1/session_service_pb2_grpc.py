@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class FederationSessionServiceStub(object):
-    """Links of regions. Callers: regions.
+    """Sessions of regions. Callers: regional schedulers.
     """
 
     def __init__(self, channel):
@@ -43,11 +43,11 @@ class FederationSessionServiceStub(object):
 
 
 class FederationSessionServiceServicer(object):
-    """Links of regions. Callers: regions.
+    """Sessions of regions. Callers: regional schedulers.
     """
 
     def Attach(self, request_iterator, context):
-        """Attaches a region for as long as the stream lives. The first message is a hello on both sides.
+        """Opens a session that lasts as long as the stream. Each side sends a hello message first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -70,7 +70,7 @@ def add_FederationSessionServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class FederationSessionService(object):
-    """Links of regions. Callers: regions.
+    """Sessions of regions. Callers: regional schedulers.
     """
 
     @staticmethod

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class StatusServiceStub(object):
-    """How a replica or a regional scheduler is; each serves it of itself. Callers: people, operators.
+    """Reports the health of a federation replica or regional scheduler. Callers: users and operators.
     """
 
     def __init__(self, channel):
@@ -43,11 +43,11 @@ class StatusServiceStub(object):
 
 
 class StatusServiceServicer(object):
-    """How a replica or a regional scheduler is; each serves it of itself. Callers: people, operators.
+    """Reports the health of a federation replica or regional scheduler. Callers: users and operators.
     """
 
     def GetStatus(self, request, context):
-        """Says how this process is, condition by condition.
+        """Returns the health conditions of the process that serves the call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -70,7 +70,7 @@ def add_StatusServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class StatusService(object):
-    """How a replica or a regional scheduler is; each serves it of itself. Callers: people, operators.
+    """Reports the health of a federation replica or regional scheduler. Callers: users and operators.
     """
 
     @staticmethod

@@ -27,7 +27,7 @@ if _version_not_supported:
 
 
 class TaskServiceStub(object):
-    """Tasks of the caller's project. Callers: clients.
+    """Manages the tasks of the caller's project. Callers: clients.
     """
 
     def __init__(self, channel):
@@ -129,26 +129,26 @@ class TaskServiceStub(object):
 
 
 class TaskServiceServicer(object):
-    """Tasks of the caller's project. Callers: clients.
+    """Manages the tasks of the caller's project. Callers: clients.
     """
 
     def CreateTask(self, request, context):
-        """Submits one task (or one array). Durable when it returns.
+        """Submits a task or an array of tasks. The task is durably stored when the call returns.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BatchCreateTasks(self, request, context):
-        """Submits many tasks; each item succeeds or fails by itself.
+        """Submits several tasks. Each item succeeds or fails independently.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CheckResidency(self, request, context):
-        """Fails with RESIDENCY_VIOLATION if a replica may not have the payload of a task. For a task with
-        residency bounds or a data class, call it before UploadBlob and CreateTask.
+        """Fails with RESIDENCY_VIOLATION if a replica is not allowed to store the task's payload. If the
+        task has residency constraints or a data class, call this before UploadBlob and CreateTask.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -169,36 +169,38 @@ class TaskServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CancelTask(self, request, context):
-        """Asks that a task end; returns at once, the task is CANCELLING until its region confirms.
+        """Cancels a task and returns immediately. The task is CANCELLING until its region confirms the
+        stop.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RetryTask(self, request, context):
-        """Restarts a FAILED or HELD task from its checkpoint, or lifts the exclusions of a PENDING one.
+        """Restarts a FAILED or HELD task from its checkpoint, or clears the exclusions of a PENDING task.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def FenceRun(self, request, context):
-        """Vouches that no process of a task's newest run lives, so that it may be placed again. Refused
-        while anything says that it may live. Callers: administrators.
+        """Force-fences the latest run of a task: the caller attests that its processes are dead, so that
+        the task can be rescheduled. Fails if there is evidence that the run is alive. Callers:
+        administrators.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PlanTask(self, request, context):
-        """Says per region what would happen to a spec.
+        """Evaluates a spec against every region without submitting it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ExplainTask(self, request, context):
-        """Says per region why a task runs, waits or cannot run.
+        """Explains for each region why an existing task runs, waits or cannot run there.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -212,7 +214,7 @@ class TaskServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def WatchTasks(self, request, context):
-        """Streams changes of tasks from a resume token on.
+        """Streams task changes. A resume token continues an interrupted stream.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -240,14 +242,14 @@ class TaskServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListTaskOutputs(self, request, context):
-        """Lists the results of a task.
+        """Lists the output files of a task.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ReadTaskOutput(self, request, context):
-        """Streams one result.
+        """Streams an output file.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -363,7 +365,7 @@ def add_TaskServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class TaskService(object):
-    """Tasks of the caller's project. Callers: clients.
+    """Manages the tasks of the caller's project. Callers: clients.
     """
 
     @staticmethod

@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class MeteringServiceStub(object):
-    """Metering logs of regions. Callers: billing reads, regions push their own.
+    """Mirrors and witnesses the metering logs of regions. Callers: billing systems read, and each
+    region pushes its own log.
     """
 
     def __init__(self, channel):
@@ -88,7 +89,8 @@ class MeteringServiceStub(object):
 
 
 class MeteringServiceServicer(object):
-    """Metering logs of regions. Callers: billing reads, regions push their own.
+    """Mirrors and witnesses the metering logs of regions. Callers: billing systems read, and each
+    region pushes its own log.
     """
 
     def PullEntries(self, request, context):
@@ -113,14 +115,14 @@ class MeteringServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def GetWitnessed(self, request, context):
-        """Returns what the witness has last cosigned for an origin (empty if nothing).
+        """Returns the latest checkpoint that the witness cosigned for a log.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AddLogCheckpoint(self, request, context):
-        """The witness's add-checkpoint call (C2SP tlog-witness), body for body.
+        """Asks the witness to cosign a checkpoint. Wraps the add-checkpoint call of C2SP tlog-witness.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -134,7 +136,7 @@ class MeteringServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def GetGrants(self, request, context):
-        """Returns grants that records cite, signed by the federation, for verifying caps offline.
+        """Returns the signed grants that records refer to, so that usage limits can be verified offline.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -148,15 +150,14 @@ class MeteringServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def GetPriceLists(self, request, context):
-        """Returns price lists under the federation's signature: those that hold now, or one by its
-        version.
+        """Returns signed price lists: all current lists, or one version.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetStatement(self, request, context):
-        """Returns the statement of a payer, made from cosigned records only.
+        """Returns a payer's statement, computed from cosigned records only.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -224,7 +225,8 @@ def add_MeteringServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class MeteringService(object):
-    """Metering logs of regions. Callers: billing reads, regions push their own.
+    """Mirrors and witnesses the metering logs of regions. Callers: billing systems read, and each
+    region pushes its own log.
     """
 
     @staticmethod

@@ -28,9 +28,9 @@ if _version_not_supported:
 
 
 class EnrollmentServiceStub(object):
-    """Identities of the region's own trust domain. Callers: the operator, nodes.
+    """Manages the identities in the region's trust domain. Callers: the operator and nodes.
 
-    Enroll is served on a port of its own to peers without a certificate.
+    Enroll is served on a separate port that needs no client certificate.
     """
 
     def __init__(self, channel):
@@ -77,55 +77,55 @@ class EnrollmentServiceStub(object):
 
 
 class EnrollmentServiceServicer(object):
-    """Identities of the region's own trust domain. Callers: the operator, nodes.
+    """Manages the identities in the region's trust domain. Callers: the operator and nodes.
 
-    Enroll is served on a port of its own to peers without a certificate.
+    Enroll is served on a separate port that needs no client certificate.
     """
 
     def CreateNodeToken(self, request, context):
-        """Makes a token by which nodes join. Its secret is in the answer and nowhere else.
+        """Creates a join token for nodes. Only this response contains its secret.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListNodeTokens(self, request, context):
-        """Lists the tokens that were not forgotten yet, the newest first.
+        """Lists the tokens that have not been purged, newest first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RevokeNodeToken(self, request, context):
-        """Takes a token back; nodes that have joined by it stay.
+        """Revokes a token. Nodes that already joined with it are not affected.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Enroll(self, request, context):
-        """Redeems a token for the key of a CSR, whose names are ignored.
+        """Redeems a join token for a certificate. Only the public key of the CSR is used.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Renew(self, request, context):
-        """Issues a fresh certificate to the caller, whose present one must be the newest.
+        """Issues a new certificate to the caller, who must present its latest certificate.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RevokeIdentity(self, request, context):
-        """Bans a node, an operator, or one certificate: open streams are cut, new calls refused.
+        """Bans a node, an operator or a certificate. Open streams are closed and new calls are rejected.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListBans(self, request, context):
-        """Lists the bans of the region's own, the newest first.
+        """Lists the bans that this region created, newest first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -178,9 +178,9 @@ def add_EnrollmentServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class EnrollmentService(object):
-    """Identities of the region's own trust domain. Callers: the operator, nodes.
+    """Manages the identities in the region's trust domain. Callers: the operator and nodes.
 
-    Enroll is served on a port of its own to peers without a certificate.
+    Enroll is served on a separate port that needs no client certificate.
     """
 
     @staticmethod

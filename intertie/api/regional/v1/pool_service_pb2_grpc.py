@@ -28,7 +28,7 @@ if _version_not_supported:
 
 
 class PoolServiceStub(object):
-    """The pool. Callers: the region's operator.
+    """Manages the nodes, runs and lending policy of a pool. Callers: the region's operator.
     """
 
     def __init__(self, channel):
@@ -130,11 +130,11 @@ class PoolServiceStub(object):
 
 
 class PoolServiceServicer(object):
-    """The pool. Callers: the region's operator.
+    """Manages the nodes, runs and lending policy of a pool. Callers: the region's operator.
     """
 
     def ListNodes(self, request, context):
-        """Lists nodes in the order of their ids.
+        """Lists nodes, ordered by ID.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -148,29 +148,29 @@ class PoolServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def RemoveNode(self, request, context):
-        """Declares that a node is dead and stays away: what ran there is over and may run elsewhere.
+        """Removes a dead node permanently. Its runs end and may be rescheduled.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def QuarantineNode(self, request, context):
-        """Sets a node aside: it gets no new work.
+        """Quarantines a node, so that it receives no new runs.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ReleaseNode(self, request, context):
-        """Gives a node that was set aside work again.
+        """Releases a node from quarantine.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def FenceRun(self, request, context):
-        """Vouches that no process of a run lives, so that it may be placed again. Refused while anything
-        says that it may live.
+        """Force-fences a run: the caller attests that its processes are dead, so that it can be
+        rescheduled. Fails if there is evidence that the run is alive.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -184,42 +184,42 @@ class PoolServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CreateNativeTask(self, request, context):
-        """Submits a task of the region's own, which no federation sees or bills.
+        """Submits a native task, which the federation neither sees nor bills.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def EvictRun(self, request, context):
-        """Stops one run: it ends EVICTED and, if it is a guest's, returns to the federation.
+        """Evicts a run. It ends as EVICTED, and a guest task returns to the federation.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CreateAdjustment(self, request, context):
-        """Corrects usage by a new record; nothing is edited.
+        """Corrects recorded usage by appending an adjustment record. Existing records never change.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetLendingPolicy(self, request, context):
-        """Returns what the region lends.
+        """Returns the lending policy.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetLendingPolicy(self, request, context):
-        """Replaces what the region lends; guests above it are given notice.
+        """Replaces the lending policy. Guest runs that exceed it are stopped after the notice period.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CreateReclaim(self, request, context):
-        """Takes an amount back from guests, within a deadline.
+        """Reclaims resources from guest runs within a deadline.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -233,28 +233,28 @@ class PoolServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListReclaims(self, request, context):
-        """Lists reclaims, the newest first.
+        """Lists reclaims, newest first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CancelReclaim(self, request, context):
-        """Ends a reclaim: the amount is lent again.
+        """Ends a reclaim, so that its resources are lent again.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetCircuitBreaker(self, request, context):
-        """Says whether the guard against mass expiry holds runs of silent nodes.
+        """Returns whether the circuit breaker has paused the rescheduling of runs on unreachable nodes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AcknowledgeCircuitBreaker(self, request, context):
-        """Lets what the guard holds move: the silent nodes are dead indeed.
+        """Confirms that the unreachable nodes are down, and resumes rescheduling.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -362,7 +362,7 @@ def add_PoolServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class PoolService(object):
-    """The pool. Callers: the region's operator.
+    """Manages the nodes, runs and lending policy of a pool. Callers: the region's operator.
     """
 
     @staticmethod

@@ -10,7 +10,7 @@ from typing import Any
 from intertie.model.agent_session import StartRun
 from intertie.model.spec import Residency, TaskSpec
 from intertie.model.task import Task
-from intertie.residency.paths import allowed
+from intertie.residency.paths import check_path_bounds
 from intertie.twin.checkers.base import Checker
 from intertie.twin.engine.history import Committed, MessageSent, NodeJoined, ProcessEvent
 
@@ -65,6 +65,6 @@ class ResidencyChecker(Checker):
         if residency is None:
             return  # Native tasks have no residency constraints.
         site = self._sites[node]
-        if not allowed(site, residency.within, residency.not_within).allowed:
+        if not check_path_bounds(site, residency.within, residency.not_within).allowed:
             text = f"{task} is restricted to {residency.within}, excluding {residency.not_within},"
             self.fail("I7", at_ms, f"{text} but reached {site}")

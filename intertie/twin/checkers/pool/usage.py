@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from intertie.metering.rids import stands_once
+from intertie.metering.rids import unique_key
 from intertie.model.pool import NodeCapability
 from intertie.model.token import Token
 from intertie.twin.checkers.base import Checker
@@ -59,7 +59,7 @@ class UsageChecker(Checker):
         for rid, body in surviving.items():
             self._check_record(entry.at_ms, rid, body)
         self._logged = {
-            stands_once(r) for r, body in surviving.items() if body["region"] == entry.host
+            unique_key(r) for r, body in surviving.items() if body["region"] == entry.host
         }
 
     def _on_node_joined(self, entry: NodeJoined) -> None:
@@ -80,7 +80,7 @@ class UsageChecker(Checker):
             self._logged.clear()
 
     def _check_record(self, at_ms: int, rid: str, body: Mapping[str, Any]) -> None:
-        if stands_once(rid) in self._logged:
+        if unique_key(rid) in self._logged:
             return
         before = self._records.setdefault(rid, body)
         if before is not body and before != body:

@@ -1,6 +1,6 @@
-// Checks a metering log with golang.org/x/mod/sumdb: note verifies the signatures of the log, tlog
-// the proofs. Reads one JSON object from standard input; exits non-zero at the first thing that does
-// not hold. It must not be told any hash that it can compute.
+// Checks a metering log with golang.org/x/mod/sumdb: package note verifies the signatures, and tlog
+// verifies the proofs. Reads one JSON object from standard input and exits non-zero at the first
+// failed check. It computes hashes itself wherever possible instead of trusting the input.
 package main
 
 import (

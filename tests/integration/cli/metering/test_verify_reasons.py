@@ -18,7 +18,7 @@ from intertie.metering.grant import Grant, sign_grants
 from intertie.metering.log.checkpoint import Checkpoint, cosign, sign
 from intertie.metering.log.merkle import CompactRange
 from intertie.metering.log.note import Signer
-from intertie.metering.log.trust import Trust, print_trust
+from intertie.metering.log.trust import Trust, format_trust
 from intertie.metering.observation import Observation
 from intertie.model.meters import HOUR_MS
 from intertie.sdk.metering.directory import LogDirectory
@@ -83,7 +83,7 @@ class Log:
         directory.reach(Cursor(ORIGIN, tree, signed))
         policy = path / "trust.policy"
         trust = Trust((self.log.key,), {"w": self.witness.key}, {}, "w")
-        policy.write_text(print_trust(trust))
+        policy.write_text(format_trust(trust))
         (path / "grant.keys").write_text(f"grant-key {GRANTS.key.public.hex()}\n")
         (path / "grants").mkdir()
         (found,) = sign_grants([self.grant.encode()], GRANTS)

@@ -135,7 +135,7 @@ async def test_contradictory_residency_is_rejected(
     at_odds = make_create(residency=Residency(within=("DE",), not_within=("EEA",)))
     rejection = await refusal_of(tasks.CreateTask(at_odds))
     assert rejection.reason is Reason.SPEC_CONTRADICTION
-    assert "all of DE lies in residency.not_within" in rejection.message
+    assert "residency.not_within excludes all of DE" in rejection.message
 
 
 async def test_region_receives_the_policy_and_grants_cite_it(

@@ -75,7 +75,7 @@ def test_three_of_five_silent_regions_move_nothing(
     harness.advance(15)
     assert _states(harness, placed[:3]) == [TaskState.UNKNOWN] * 3
     status = _status(harness)
-    assert status.reason == "3 of 5 fell silent within one lease"
+    assert status.reason == "3 of 5 became unreachable within one lease"
     assert (status.unreachable, status.held) == (REGIONS[:3], 3)
     harness.check_invariants()
 

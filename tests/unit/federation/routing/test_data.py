@@ -64,7 +64,7 @@ def test_classed_data_do_not_leave_a_federation_that_declared_no_place(
     (verdict,) = verdicts(harness, with_data(make_spec(), data_class="personal")).values()
     failed = [check for check in verdict.checks if not check.passed]
     assert [check.name for check in failed] == ["residency"]
-    assert "'the federation' is not known" in failed[0].have
+    assert "invalid location 'the federation'" in failed[0].have
 
 
 def test_an_assignment_says_where_its_data_are_for_the_region_to_judge(

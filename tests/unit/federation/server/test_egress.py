@@ -11,7 +11,7 @@ from intertie.model.inputs import digest_of
 from intertie.model.spec import DataItem, Residency
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import parse
-from intertie.residency import NONE, Policy, TransferRule
+from intertie.residency import EMPTY_POLICY, Policy, TransferRule
 from intertie.transport.call import set_forwarder_jurisdiction
 from tests.support.clock import FakeClock
 from tests.support.federation import CoreHarness, make_spec
@@ -24,7 +24,7 @@ WITHIN = Residency(within=("DE",))
 A = "a" * 64
 
 
-def egress(link: str | None = None, policy: Policy = NONE) -> Egress:
+def egress(link: str | None = None, policy: Policy = EMPTY_POLICY) -> Egress:
     return Egress(
         relay="DE/DE-HE",
         readers={"demo": "DE"},

@@ -1,4 +1,4 @@
-"""The fast reader against the plain one: same records, same refusals."""
+"""The fast record reader agrees with the reference parser."""
 
 from collections.abc import Callable
 from typing import Any
@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from intertie.metering import records
-from intertie.metering.audit.reader import MAX_SHAPES, RecordReader
-from intertie.metering.faults import MeteringError
-from tests.support.metering import World
+from intertie.metering.audit.reader import MAX_PATTERNS, RecordReader
+from intertie.metering.errors import MeteringError
+from tests.support.metering import LogBuilder
 
 TEXTS = st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=8)
 
@@ -17,33 +17,29 @@ TEXTS = st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=8
 def outcome(read: Callable[[bytes], Any], leaf: bytes) -> object:
     try:
         return list(read(leaf).items())
-    except MeteringError as fault:
-        return fault.fault
+    except MeteringError as exc:
+        return exc.code
 
 
 @given(data=st.data())
-def test_both_readers_say_the_same_of_any_leaf(
-    data: st.DataObject, make_world: Callable[[], Any]
-) -> None:
-    world = make_world()
+def test_readers_agree_on_mutated_bytes(data: st.DataObject) -> None:
+    builder = LogBuilder()
     reader = RecordReader()
-    leaf = records.seal(world.usage(), seq=0, recorded_ms=1, salt="0" * 32)
+    leaf = records.seal(builder.usage(), seq=0, recorded_ms=1, salt="0" * 32)
     assert reader.read(leaf) == records.parse_record(leaf)
     for _ in range(4):
         at = data.draw(st.integers(0, len(leaf)))
         end = data.draw(st.integers(at, min(at + 3, len(leaf))))
         middle = data.draw(TEXTS.map(str.encode) | st.binary(max_size=2))
-        bent = leaf[:at] + middle + leaf[end:]
-        assert outcome(reader.read, bent) == outcome(records.parse_record, bent)
+        modified = leaf[:at] + middle + leaf[end:]
+        assert outcome(reader.read, modified) == outcome(records.parse_record, modified)
 
 
 @given(data=st.data())
-def test_both_readers_say_the_same_of_any_value(
-    data: st.DataObject, make_world: Callable[[], Any]
-) -> None:
-    world = make_world()
+def test_readers_agree_on_mutated_values(data: st.DataObject) -> None:
+    builder = LogBuilder()
     reader = RecordReader()
-    body = world.usage() | {"model": "H200", "class": "spot"}
+    body = builder.usage() | {"model": "H200", "class": "spot"}
     reader.read(records.seal(body, seq=0, recorded_ms=1, salt="0" * 32))
     name = data.draw(st.sampled_from(sorted(body)))
     value = data.draw(
@@ -53,14 +49,14 @@ def test_both_readers_say_the_same_of_any_value(
     assert outcome(reader.read, leaf) == outcome(records.parse_record, leaf)
 
 
-def test_shapes_are_remembered_up_to_a_limit(world: World) -> None:
+def test_pattern_cache_is_bounded(builder: LogBuilder) -> None:
     reader = RecordReader()
     names = ["model", "isolation", "class", "evidence_sha256"]
     for mask in range(16):
         extra = {name: "ab" * 32 for bit, name in enumerate(names) if mask >> bit & 1}
-        leaf = records.seal(world.usage() | extra, seq=0, recorded_ms=1, salt="0" * 32)
+        leaf = records.seal(builder.usage() | extra, seq=0, recorded_ms=1, salt="0" * 32)
         for _ in range(2):
             assert reader.read(leaf) == records.parse_record(leaf)
-    assert len(reader._forms) == MAX_SHAPES
+    assert len(reader._patterns) == MAX_PATTERNS
     heartbeat = records.seal(records.heartbeat("r1", 1), seq=0, recorded_ms=1, salt="0" * 32)
     assert reader.read(heartbeat) == records.parse_record(heartbeat)

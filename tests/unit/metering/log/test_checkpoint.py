@@ -1,10 +1,10 @@
-"""Log checkpoints: three lines and no more."""
+"""Parsing and signing of log checkpoints."""
 
 from collections.abc import Callable
 
 import pytest
 
-from intertie.metering.faults import Fault, MeteringError
+from intertie.metering.errors import ErrorCode, MeteringError
 from intertie.metering.log import checkpoint
 from intertie.metering.log.checkpoint import Checkpoint
 from intertie.metering.log.merkle import EMPTY_ROOT
@@ -24,11 +24,11 @@ def test_a_checkpoint_round_trips() -> None:
     "size",
     ["03", "+3", "-3", "1_000", " 3", "3 ", "\u0663", "3.0", "0x3", "", "9223372036854775808"],
 )
-def test_sizes_have_one_spelling(size: str) -> None:
+def test_non_canonical_size_is_rejected(size: str) -> None:
     text = GOOD.text().replace(b"\n3\n", f"\n{size}\n".encode())
     with pytest.raises(MeteringError, match="size") as caught:
         Checkpoint.parse(text)
-    assert caught.value.fault is Fault.BAD_NOTE
+    assert caught.value.code is ErrorCode.BAD_NOTE
 
 
 @pytest.mark.parametrize(
@@ -45,13 +45,13 @@ def test_sizes_have_one_spelling(size: str) -> None:
         lambda text: b"one line\n",
     ],
 )
-def test_other_texts_are_refused(change: Callable[[bytes], bytes]) -> None:
+def test_malformed_checkpoint_is_rejected(change: Callable[[bytes], bytes]) -> None:
     with pytest.raises(MeteringError) as caught:
         Checkpoint.parse(change(GOOD.text()))
-    assert caught.value.fault is Fault.BAD_NOTE
+    assert caught.value.code is ErrorCode.BAD_NOTE
 
 
-def test_only_lines_are_added_to_a_signed_checkpoint() -> None:
+def test_add_lines_accepts_only_signature_lines() -> None:
     log = Signer.from_seed("example.com/log", b"\x01" * 32)
     other = Signer.from_seed("example.com/w", b"\x02" * 32, 4)
     signed = checkpoint.sign(GOOD, log)

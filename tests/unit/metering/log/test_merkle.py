@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from intertie.metering.faults import Fault, MeteringError
+from intertie.metering.errors import ErrorCode, MeteringError
 from intertie.metering.log import merkle
 from intertie.metering.log.merkle import EMPTY_ROOT, CompactRange, leaf_hash
 
@@ -16,7 +16,7 @@ HASHES = [leaf_hash(leaf) for leaf in LEAVES]
 
 
 def naive_root(leaves: list[bytes]) -> bytes:
-    """RFC 6962, section 2.1, as it is written."""
+    """Literal implementation of RFC 6962, section 2.1."""
     if not leaves:
         return sha256(b"").digest()
     if len(leaves) == 1:
@@ -32,9 +32,7 @@ NODE = merkle.nodes_of(HASHES)
 
 
 @given(st.lists(st.binary(max_size=8), max_size=70), st.integers(0, 70))
-def test_a_compact_range_has_the_root_of_rfc_6962_however_it_is_cut(
-    leaves: list[bytes], cut: int
-) -> None:
+def test_compact_range_root_is_independent_of_batching(leaves: list[bytes], cut: int) -> None:
     whole = CompactRange().absorb(leaves)
     assert whole.root() == naive_root(leaves)
     assert CompactRange().absorb(leaves[:cut]).absorb(leaves[cut:]) == whole
@@ -47,7 +45,7 @@ def test_a_compact_range_must_fit_its_size() -> None:
             CompactRange(size, tuple(hashes))
 
 
-def test_every_inclusion_proof_holds_and_no_other() -> None:
+def test_only_correct_inclusion_proofs_verify() -> None:
     for size in range(1, SIZES + 1):
         for index in range(size):
             proof = merkle.inclusion_proof(NODE, index, size)
@@ -59,14 +57,14 @@ def test_every_inclusion_proof_holds_and_no_other() -> None:
                 merkle.verify_inclusion(HASHES[index], wrong, size, ROOTS[size], proof)
 
 
-def test_the_proofs_of_all_leaves_are_those_of_each() -> None:
+def test_batch_proofs_equal_single_proofs() -> None:
     for size in range(1, SIZES + 1):
         root, paths = merkle.inclusion_proofs(HASHES[:size])
         assert root == ROOTS[size]
         assert paths == [merkle.inclusion_proof(NODE, index, size) for index in range(size)]
 
 
-def test_every_consistency_proof_holds_and_no_other() -> None:
+def test_only_correct_consistency_proofs_verify() -> None:
     for new in range(SIZES + 1):
         for old in range(new + 1):
             proof = merkle.consistency_proof(NODE, old, new)
@@ -80,7 +78,7 @@ def test_every_consistency_proof_holds_and_no_other() -> None:
 
 
 @given(st.data())
-def test_a_changed_proof_does_not_hold(data: st.DataObject) -> None:
+def test_modified_proof_is_rejected(data: st.DataObject) -> None:
     new = data.draw(st.integers(3, SIZES))
     old = data.draw(st.integers(1, new - 1))
     proof = merkle.consistency_proof(NODE, old, new)
@@ -95,16 +93,16 @@ def test_a_changed_proof_does_not_hold(data: st.DataObject) -> None:
     for changed in changes:
         with pytest.raises(MeteringError) as caught:
             merkle.verify_consistency(old, ROOTS[old], new, ROOTS[new], changed)
-        assert caught.value.fault is Fault.BAD_PROOF
+        assert caught.value.code is ErrorCode.BAD_PROOF
     index = data.draw(st.integers(0, new - 1))
     path = merkle.inclusion_proof(NODE, index, new)
     for longer in ([*path, flipped], path[:-1]):
         with pytest.raises(MeteringError) as caught:
             merkle.verify_inclusion(HASHES[index], index, new, ROOTS[new], longer)
-        assert caught.value.fault is Fault.BAD_PROOF
+        assert caught.value.code is ErrorCode.BAD_PROOF
 
 
-def test_impossible_positions_are_refused() -> None:
+def test_invalid_positions_are_rejected() -> None:
     with pytest.raises(MeteringError, match="index below 3"):
         merkle.verify_inclusion(HASHES[0], 3, 3, ROOTS[3], [])
     with pytest.raises(MeteringError, match="index below 3"):

@@ -1,4 +1,4 @@
-"""Signed notes: what is read, what is refused, and the traps of Python's own readers."""
+"""Parsing and verification of signed notes."""
 
 import base64
 
@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from intertie.metering.faults import Fault, MeteringError
+from intertie.metering.errors import ErrorCode, MeteringError
 from intertie.metering.log import note
 from intertie.metering.log.note import Key, Note, Signer
 
@@ -17,10 +17,10 @@ WITNESS = Signer.from_seed("example.com/w", b"\x09" * 32, note.ED25519_COSIGNATU
 NOTE = note.assemble(TEXT, [SIGNER.sign_line(TEXT)])
 
 
-def refused(data: bytes, match: str) -> None:
+def assert_rejected(data: bytes, match: str) -> None:
     with pytest.raises(MeteringError, match=match) as caught:
         Note.parse(data)
-    assert caught.value.fault is Fault.BAD_NOTE
+    assert caught.value.code is ErrorCode.BAD_NOTE
 
 
 def test_a_note_is_split_at_its_last_blank_line() -> None:
@@ -44,20 +44,20 @@ def test_a_known_name_with_another_key_id_is_unknown() -> None:
     assert Note.parse(NOTE).verified([twin.key]) == []
 
 
-def test_sixteen_signatures_are_read_and_a_hundred_and_one_are_refused() -> None:
+def test_signature_count_is_limited_to_100() -> None:
     line = OTHER.sign_line(TEXT)
     assert len(Note.parse(note.assemble(TEXT, [line] * 16)).signatures) == 16
     assert len(Note.parse(note.assemble(TEXT, [line] * 100)).signatures) == 100
-    refused(note.assemble(TEXT, [line] * 101), "101 signatures")
+    assert_rejected(note.assemble(TEXT, [line] * 101), "101 signatures")
 
 
-def test_one_signature_a_key_is_given_back_and_it_is_the_last() -> None:
+def test_last_signature_of_a_key_is_returned() -> None:
     lines = [WITNESS.cosign_line(TEXT, 5), WITNESS.cosign_line(TEXT, 9)]
     found = Note.parse(note.assemble(TEXT, lines)).verified([WITNESS.key])
     assert [signature.time_s for _, signature in found] == [9]
 
 
-def test_a_cosignature_covers_its_instant() -> None:
+def test_cosignature_covers_its_timestamp() -> None:
     line = WITNESS.cosign_line(TEXT, 5)
     signature = note.parse_line(line.decode()[:-1])
     later = note.Signature(
@@ -68,27 +68,27 @@ def test_a_cosignature_covers_its_instant() -> None:
     assert not note.is_valid(WITNESS.key, note.Signature("w", b"abcd", b"short"), TEXT)
 
 
-def test_text_that_is_no_note_is_refused() -> None:
+def test_malformed_note_is_rejected() -> None:
     line = SIGNER.sign_line(TEXT)
-    refused(b"", "blank line")
-    refused(TEXT, "blank line")
-    refused(TEXT + b"\n", "signature lines")
-    refused(NOTE[:-1], "signature lines")
-    refused(NOTE + b"\n", "signature lines|signature line")
-    refused(b"x" * (note.MAX_NOTE_BYTES + 1), "at most")
-    refused(b"\xff" + NOTE, "not UTF-8 at byte 0")
-    refused(NOTE.replace(b"body", b"bo\x00y"), "control character")
-    refused(NOTE.replace(b"body\n", b"body\r\n"), "control character")
-    refused(TEXT + b"\n" + line + b"junk\n", "signature line")
+    assert_rejected(b"", "blank line")
+    assert_rejected(TEXT, "blank line")
+    assert_rejected(TEXT + b"\n", "signature lines")
+    assert_rejected(NOTE[:-1], "signature lines")
+    assert_rejected(NOTE + b"\n", "signature lines|signature line")
+    assert_rejected(b"x" * (note.MAX_NOTE_BYTES + 1), "at most")
+    assert_rejected(b"\xff" + NOTE, "not UTF-8 at byte 0")
+    assert_rejected(NOTE.replace(b"body", b"bo\x00y"), "control character")
+    assert_rejected(NOTE.replace(b"body\n", b"body\r\n"), "control character")
+    assert_rejected(TEXT + b"\n" + line + b"junk\n", "signature line")
 
 
-def test_a_line_separator_of_unicode_is_text_and_not_a_line_end() -> None:
+def test_unicode_line_separator_does_not_end_a_line() -> None:
     text = "a\u2028b\u0085c\n".encode()
     received = Note.parse(note.assemble(text, [SIGNER.sign_line(text)]))
     assert received.text == text
     assert received.verified([SIGNER.key])
     split = NOTE.decode().replace("log ", "log\u2028 ")
-    refused(split.encode(), "key name")
+    assert_rejected(split.encode(), "key name")
 
 
 @pytest.mark.parametrize(
@@ -111,31 +111,31 @@ def test_a_line_separator_of_unicode_is_text_and_not_a_line_end() -> None:
         "\u2014 example.com/log AA-_AAA=",
     ],
 )
-def test_other_signature_lines_are_refused(line: str) -> None:
-    refused(TEXT + b"\n" + line.encode() + b"\n", "key name|signature|base64")
+def test_malformed_signature_line_is_rejected(line: str) -> None:
+    assert_rejected(TEXT + b"\n" + line.encode() + b"\n", "key name|signature|base64")
 
 
-def test_base64_with_bits_in_its_padding_is_refused() -> None:
+def test_base64_with_padding_bits_is_rejected() -> None:
     line = SIGNER.sign_line(TEXT).decode()
     assert line.endswith("=\n"), "68 bytes leave pad bits"
     alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
-    bent = line[:-3] + alphabet[alphabet.index(line[-3]) + 1] + "=\n"
-    encoded = bent.split(" ")[2][:-1]
+    modified = line[:-3] + alphabet[alphabet.index(line[-3]) + 1] + "=\n"
+    encoded = modified.split(" ")[2][:-1]
     assert base64.b64decode(encoded, validate=True) == base64.b64decode(line.split(" ")[2])
-    refused(TEXT + b"\n" + bent.encode(), "not the one spelling")
+    assert_rejected(TEXT + b"\n" + modified.encode(), "not canonical base64")
 
 
 @given(st.integers(0, len(NOTE) - 1), st.integers(1, 255))
-def test_no_flipped_byte_goes_unnoticed(at: int, mask: int) -> None:
-    bent = NOTE[:at] + bytes([NOTE[at] ^ mask]) + NOTE[at + 1 :]
+def test_any_flipped_byte_is_detected(at: int, mask: int) -> None:
+    modified = NOTE[:at] + bytes([NOTE[at] ^ mask]) + NOTE[at + 1 :]
     try:
-        found = Note.parse(bent).verified([SIGNER.key])
+        found = Note.parse(modified).verified([SIGNER.key])
     except MeteringError:
         found = []
     assert found == []
 
 
-def test_vkeys_round_trip_and_others_are_refused() -> None:
+def test_vkeys_round_trip_and_malformed_ones_are_rejected() -> None:
     for signer in (SIGNER, WITNESS):
         assert Key.parse(signer.key.vkey) == signer.key
         assert signer.key.fingerprint.startswith("SHA256:")
@@ -158,7 +158,7 @@ def test_vkeys_round_trip_and_others_are_refused() -> None:
             Key.parse(vkey)
 
 
-def test_upper_case_key_ids_are_refused() -> None:
+def test_uppercase_key_id_is_rejected() -> None:
     for seed in range(1, 20):
         key = Signer.from_seed("n", bytes([seed]) * 32).key
         if key.id.hex() != key.id.hex().upper():
@@ -168,6 +168,6 @@ def test_upper_case_key_ids_are_refused() -> None:
     raise AssertionError("no key id with a letter was found")
 
 
-def test_secrets_do_not_show() -> None:
+def test_repr_omits_the_secret() -> None:
     assert "rivate" not in repr(SIGNER)
     assert ("07" * 8) not in repr(SIGNER)

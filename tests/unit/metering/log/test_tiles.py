@@ -1,4 +1,4 @@
-"""Tiles: the tree cut into files, and proofs made from them."""
+"""Tile layout, and proofs computed from stored tiles."""
 
 from dataclasses import dataclass, field
 
@@ -6,14 +6,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from intertie.metering.faults import MeteringError
+from intertie.metering.errors import MeteringError
 from intertie.metering.log import merkle
 from intertie.metering.log.merkle import CompactRange, leaf_hash
 from intertie.metering.log.tiles import (
     Tile,
     TileWrite,
     TreeEdge,
-    bundle,
+    encode_bundle,
     load_edge,
     parse_bundle,
     parse_path,
@@ -26,7 +26,7 @@ HASHES = [leaf_hash(b"%d" % n) for n in range(1_100)]
 
 @dataclass
 class Stored:
-    """Tiles as a region stores them: one row a tile, the widest wins."""
+    """In-memory tile store. A wider tile replaces a narrower one."""
 
     rows: dict[tuple[int, int], bytes] = field(default_factory=dict)
 
@@ -44,9 +44,7 @@ class Stored:
 
 @settings(max_examples=25)
 @given(st.lists(st.integers(0, 400), min_size=1, max_size=4), st.data())
-def test_tiles_give_the_same_tree_however_leaves_arrive(
-    steps: list[int], data: st.DataObject
-) -> None:
+def test_tree_is_independent_of_batching(steps: list[int], data: st.DataObject) -> None:
     store, edge, size = Stored(), TreeEdge(), 0
     for step in steps:
         step = min(step, len(HASHES) - size)
@@ -121,12 +119,12 @@ def test_each_tile_has_one_path(tile: Tile, path: str) -> None:
         "",
     ],
 )
-def test_other_paths_are_refused(path: str) -> None:
+def test_non_canonical_path_is_rejected(path: str) -> None:
     with pytest.raises(MeteringError):
         parse_path(path)
 
 
-def test_a_tile_that_is_cut_short_is_named() -> None:
+def test_truncated_tile_is_reported_by_path() -> None:
     store = Stored({(0, 0): HASHES[0]})
     with pytest.raises(MeteringError, match=r"tile/0/000\.p/3: expected 96 bytes, got 32"):
         stored_nodes(store, 3)(0, 1)
@@ -134,12 +132,12 @@ def test_a_tile_that_is_cut_short_is_named() -> None:
 
 @given(st.lists(st.binary(max_size=300), max_size=6))
 def test_entry_bundles_round_trip(leaves: list[bytes]) -> None:
-    assert parse_bundle(bundle(leaves)) == leaves
+    assert parse_bundle(encode_bundle(leaves)) == leaves
 
 
-def test_broken_entry_bundles_are_refused() -> None:
-    for data in (b"\x00", b"\x00\x05abc", bundle([b"x"])[:-1]):
-        with pytest.raises(MeteringError, match="cut short"):
+def test_malformed_entry_bundle_is_rejected() -> None:
+    for data in (b"\x00", b"\x00\x05abc", encode_bundle([b"x"])[:-1]):
+        with pytest.raises(MeteringError, match="truncated"):
             parse_bundle(data)
     with pytest.raises(MeteringError, match="257 entries"):
         parse_bundle(b"\x00\x00" * 257)

@@ -1,22 +1,20 @@
-"""The trust file: its lines, its quorum, and what it vouches for."""
-
-from typing import Any
+"""Parsing of trust files, and quorum checks of checkpoints."""
 
 import pytest
 
 from intertie.errors import IntertieError
-from intertie.metering.faults import Fault, MeteringError
+from intertie.metering.errors import ErrorCode, MeteringError
 from intertie.metering.log import checkpoint
 from intertie.metering.log.checkpoint import Checkpoint
 from intertie.metering.log.note import Signer
-from intertie.metering.log.trust import open_checkpoint, parse_trust, print_trust
+from intertie.metering.log.trust import format_trust, open_checkpoint, parse_trust
 
 ORIGIN = "fed.example/region/r1/metering"
 LOG = Signer.from_seed(ORIGIN, b"\x01" * 32)
 OLD = Signer.from_seed(ORIGIN, b"\x02" * 32)
 W = [Signer.from_seed(f"w{n}.example", bytes([16 + n]) * 32, 4) for n in range(4)]
 FILE = f"""\
-# who may be believed
+# trusted keys
 log {OLD.key.vkey}
 log {LOG.key.vkey} https://log.example/r1
 
@@ -40,8 +38,8 @@ def test_a_trust_file_round_trips() -> None:
     trust = parse_trust(FILE)
     assert trust.log_keys(ORIGIN) == (OLD.key, LOG.key)
     assert trust.groups["either"].members == ("two", "c")
-    assert parse_trust(print_trust(trust)) == trust
-    printed = print_trust(trust, fingerprints=True)
+    assert parse_trust(format_trust(trust)) == trust
+    printed = format_trust(trust, fingerprints=True)
     assert f"# current key of {ORIGIN}  {LOG.key.fingerprint}" in printed
     assert f"# old key of {ORIGIN}  {OLD.key.fingerprint}" in printed
     assert f"# witness a  {W[0].key.fingerprint}" in printed
@@ -52,7 +50,7 @@ def test_a_trust_file_round_trips() -> None:
     ("cosigned", "met"),
     [("", False), ("a", False), ("ab", True), ("c", True), ("bc", True), ("d", False)],
 )
-def test_the_quorum_decides_whether_a_checkpoint_holds(cosigned: str, met: bool) -> None:
+def test_checkpoint_needs_a_quorum(cosigned: str, met: bool) -> None:
     trust = parse_trust(FILE)
     assert trust.is_met(cosigned) is met
     data = signed(*(W["abcd".index(name)] for name in cosigned))
@@ -62,10 +60,10 @@ def test_the_quorum_decides_whether_a_checkpoint_holds(cosigned: str, met: bool)
     else:
         with pytest.raises(MeteringError, match="expected quorum either") as caught:
             open_checkpoint(data, trust)
-        assert caught.value.fault is Fault.QUORUM_NOT_MET
+        assert caught.value.code is ErrorCode.QUORUM_NOT_MET
 
 
-def test_no_quorum_is_met_by_nobody() -> None:
+def test_quorum_none_needs_no_cosignature() -> None:
     trust = parse_trust(f"log {LOG.key.vkey}\nquorum none\n")
     assert open_checkpoint(signed(), trust).cosignatures == ()
     assert parse_trust("quorum none").log_keys(ORIGIN) == ()
@@ -84,24 +82,24 @@ def test_old_keys_still_verify() -> None:
     assert open_checkpoint(signed(W[2]), trust).log_key == LOG.key
 
 
-def test_each_way_to_fail_has_its_word() -> None:
+def test_each_failure_has_its_error_code() -> None:
     trust = parse_trust(FILE)
-    stranger = Signer.from_seed(ORIGIN, b"\x09" * 32)
+    untrusted = Signer.from_seed(ORIGIN, b"\x09" * 32)
     elsewhere = Signer.from_seed("fed.example/region/r2/metering", b"\x01" * 32)
     bad_log = signed(W[2]).replace(b"\n3\n", b"\n4\n")
     good = signed(W[2])
     at = good.rindex(b" ") + 20
     bad_witness = good[:at] + (b"A" if good[at : at + 1] != b"A" else b"B") + good[at + 1 :]
-    for data, fault in [
-        (b"junk", Fault.BAD_NOTE),
-        (signed(W[2], log=elsewhere), Fault.UNKNOWN_ORIGIN),
-        (signed(W[2], log=stranger), Fault.BAD_LOG_SIG),
-        (bad_log, Fault.BAD_LOG_SIG),
-        (bad_witness, Fault.BAD_NOTE),
+    for data, code in [
+        (b"junk", ErrorCode.BAD_NOTE),
+        (signed(W[2], log=elsewhere), ErrorCode.UNKNOWN_ORIGIN),
+        (signed(W[2], log=untrusted), ErrorCode.BAD_LOG_SIG),
+        (bad_log, ErrorCode.BAD_LOG_SIG),
+        (bad_witness, ErrorCode.BAD_NOTE),
     ]:
         with pytest.raises(MeteringError) as caught:
             open_checkpoint(data, trust)
-        assert caught.value.fault is fault
+        assert caught.value.code is code
 
 
 @pytest.mark.parametrize(
@@ -128,8 +126,7 @@ def test_each_way_to_fail_has_its_word() -> None:
         ("trust everybody\n", "line 1"),
     ],
 )
-def test_a_wrong_line_is_named(text: str, line: str) -> None:
+def test_invalid_line_is_reported_by_number(text: str, line: str) -> None:
     with pytest.raises(IntertieError) as caught:
         parse_trust(text)
-    fields: Any = caught.value.fields
-    assert fields[0].field == line
+    assert caught.value.fields[0].field == line

@@ -1,4 +1,4 @@
-"""The worked vector, byte for byte: formats that other implementations must agree with."""
+"""Golden vector for the formats that other implementations must reproduce byte for byte."""
 
 import base64
 from pathlib import Path
@@ -15,7 +15,7 @@ from intertie.metering.log.receipt import Receipt, check_receipt
 from intertie.metering.log.tiles import (
     Tile,
     TreeEdge,
-    bundle,
+    encode_bundle,
     parse_bundle,
     parse_path,
     tiles_after_append,
@@ -82,7 +82,7 @@ def test_checkpoints_are_signed_byte_for_byte(
     assert opened.cosignatures == (("w", TIME_S),)
 
 
-def test_proofs_are_those_of_the_vector(vector: dict[str, Any]) -> None:
+def test_proofs_match_the_vector(vector: dict[str, Any]) -> None:
     hashes = [bytes.fromhex(text) for text in vector["leaf_hashes"]]
     node = merkle.nodes_of(hashes)
     consistency = merkle.consistency_proof(node, 2, 3)
@@ -106,7 +106,7 @@ def test_add_checkpoint_is_cosigned(vector: dict[str, Any], log: Signer, cosigne
     assert decision.state.signed.decode() == vector["checkpoint_size3_cosigned"]
 
 
-def test_the_receipt_is_byte_for_byte(
+def test_receipt_matches_the_vector(
     vector: dict[str, Any], leaves: list[bytes], trust: Trust
 ) -> None:
     proof = tuple(bytes.fromhex(text) for text in vector["inclusion_1_3"])
@@ -119,9 +119,9 @@ def test_the_receipt_is_byte_for_byte(
     assert (checked.record, checked.index) == (leaves[1], 1)
 
 
-def test_tiles_and_entries_are_byte_for_byte(vector: dict[str, Any], leaves: list[bytes]) -> None:
-    assert bundle(leaves).hex() == vector["entry_bundle_hex"]
-    assert parse_bundle(bundle(leaves)) == leaves
+def test_tiles_and_entries_match_the_vector(vector: dict[str, Any], leaves: list[bytes]) -> None:
+    assert encode_bundle(leaves).hex() == vector["entry_bundle_hex"]
+    assert parse_bundle(encode_bundle(leaves)) == leaves
     _, writes = tiles_after_append(TreeEdge(), [merkle.leaf_hash(leaf) for leaf in leaves])
     assert [write.tile.path() for write in writes] == [vector["tile_path"]]
     assert writes[0].data.hex() == "".join(vector["leaf_hashes"])
@@ -129,7 +129,7 @@ def test_tiles_and_entries_are_byte_for_byte(vector: dict[str, Any], leaves: lis
     assert parse_path(vector["entries_path"]) == Tile(-1, 0, 3)
 
 
-def test_note_is_read_as_received(vector: dict[str, Any]) -> None:
+def test_note_of_the_vector_is_parsed(vector: dict[str, Any]) -> None:
     received = Note.parse(vector["checkpoint_size3_cosigned"].encode())
     assert [line.name for line in received.signatures] == [
         vector["origin"],

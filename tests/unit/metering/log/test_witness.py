@@ -1,4 +1,4 @@
-"""The witness: every answer that C2SP tlog-witness and metering.md name."""
+"""Every witness response that C2SP tlog-witness specifies."""
 
 from dataclasses import replace
 from hashlib import sha256
@@ -6,7 +6,7 @@ from hashlib import sha256
 import pytest
 
 from intertie.errors import IntertieError, Reason
-from intertie.metering.faults import MeteringError
+from intertie.metering.errors import MeteringError
 from intertie.metering.log import checkpoint, merkle, note
 from intertie.metering.log.checkpoint import Checkpoint
 from intertie.metering.log.merkle import EMPTY_ROOT, CompactRange
@@ -63,7 +63,7 @@ def test_an_origin_without_state_starts_empty() -> None:
     assert (empty.status, empty.state.root) == (200, EMPTY_ROOT)
 
 
-def test_another_old_size_is_answered_with_the_latest() -> None:
+def test_wrong_old_size_is_409() -> None:
     state = WitnessState(3, root(3))
     for old in (0, 2, 4):
         decision = answer(state, request(old, 8))
@@ -99,18 +99,18 @@ def test_malformed_requests_are_400(body: bytes) -> None:
         assert decision.state == state
 
 
-def test_unknown_origins_are_404_and_strangers_403() -> None:
+def test_unknown_origin_is_404_and_untrusted_key_is_403() -> None:
     elsewhere = Signer.from_seed("fed.example/region/r9/metering", b"\x01" * 32)
-    stranger = Signer.from_seed(ORIGIN, b"\x07" * 32)
+    untrusted = Signer.from_seed(ORIGIN, b"\x07" * 32)
     assert answer(WitnessState(), build_request(0, [], signed(3, elsewhere))).status == 404
-    assert answer(WitnessState(), build_request(0, [], signed(3, stranger))).status == 403
-    bent = signed(3).replace(b"\n3\n", b"\n4\n")
-    assert answer(WitnessState(), build_request(0, [], bent)).status == 403
+    assert answer(WitnessState(), build_request(0, [], signed(3, untrusted))).status == 403
+    modified = signed(3).replace(b"\n3\n", b"\n4\n")
+    assert answer(WitnessState(), build_request(0, [], modified)).status == 403
 
 
-def test_strangers_beside_the_log_are_ignored() -> None:
-    stranger = Signer.from_seed("s.example", b"\x07" * 32)
-    body = build_request(0, [], signed(3) + stranger.sign_line(b"whatever\n"))
+def test_unknown_extra_signatures_are_ignored() -> None:
+    untrusted = Signer.from_seed("s.example", b"\x07" * 32)
+    body = build_request(0, [], signed(3) + untrusted.sign_line(b"whatever\n"))
     decision = answer(WitnessState(), body)
     assert decision.status == 200
     assert len(Note.parse(decision.state.signed).signatures) == 3
@@ -137,28 +137,28 @@ def test_requests_round_trip_byte_for_byte() -> None:
     assert build_request(parsed.old, parsed.proof, parsed.signed) == request(3, 8)
 
 
-def test_after_a_restore_its_own_larger_cosignature_is_adopted() -> None:
+def test_restored_witness_adopts_its_larger_cosignature() -> None:
     restored = WitnessState(3, root(3))
     seen = checkpoint.cosign(signed(8), OWN, 900)
     state = adopt(restored, seen, [LOG.key], OWN.key)
     assert state == WitnessState(8, root(8), seen)
     assert adopt(state, checkpoint.cosign(signed(5), OWN, 1), [LOG.key], OWN.key) == state
     assert adopt(restored, signed(8), [LOG.key], OWN.key) == restored
-    stranger = Signer.from_seed(ORIGIN, b"\x07" * 32)
-    assert adopt(restored, seen, [stranger.key], OWN.key) == restored
+    untrusted = Signer.from_seed(ORIGIN, b"\x07" * 32)
+    assert adopt(restored, seen, [untrusted.key], OWN.key) == restored
     decision = answer(restored, build_request(3, merkle.consistency_proof(NODE, 3, 8), seen))
     assert (decision.status, decision.body, decision.state) == (409, b"8\n", state)
 
 
-def test_its_own_cosignature_under_another_root_is_a_fork_alarm() -> None:
+def test_own_cosignature_on_another_root_is_a_fork() -> None:
     state = WitnessState(8, root(8))
     other = checkpoint.cosign(signed(8, of=b"\x66" * 32), OWN, 900)
-    with pytest.raises(IntertieError, match="two roots of size 8") as caught:
+    with pytest.raises(IntertieError, match="two different roots of size 8") as caught:
         adopt(state, other, [LOG.key], OWN.key)
     assert caught.value.reason is Reason.LOG_FORK
 
 
-def test_a_forged_own_cosignature_is_refused() -> None:
+def test_forged_own_cosignature_is_rejected() -> None:
     forged = replace(Note.parse(checkpoint.cosign(signed(8), OWN, 900)).signatures[1])
     line = note.Signature(forged.name, forged.key_id, b"\0" * 72).line()
     state = WitnessState(3, root(3))

@@ -10,7 +10,7 @@ from intertie.model.pool import ResourceRequest
 from intertie.model.spec import DataItem, Residency, TaskSpec
 from intertie.model.states import Outcome
 from intertie.residency import NO_POLICY, OnDeny, Policy, TransferRule, Zone
-from intertie.residency.reading import decode_policy
+from intertie.residency.parser import decode_policy
 from intertie.store.codec import decoder, encode
 from intertie.values import changed
 from regional.domain.admission.residency import ONLY, POLICY, KnownPolicy

@@ -1,4 +1,4 @@
-"""The day of an instant, as text that compares: rules and bases expire at the end of a UTC day."""
+"""UTC dates as sortable strings. Pure packages must not import `datetime`."""
 
 from functools import lru_cache
 
@@ -6,13 +6,13 @@ _DAY_MS = 86_400_000
 
 
 def day_of(utc_ms: int) -> str:
-    """`YYYY-MM-DD` of milliseconds since 1970."""
+    """Return the UTC date of a Unix timestamp as `YYYY-MM-DD`."""
     return _date(utc_ms // _DAY_MS)
 
 
 @lru_cache(maxsize=64)
 def _date(day: int) -> str:
-    """The date of a day since 1970 (civil from days, H. Hinnant's algorithm)."""
+    """Convert days since 1970 to a date, using H. Hinnant's `civil_from_days` algorithm."""
     era, of_era = divmod(day + 719_468, 146_097)
     year_of_era = (of_era - of_era // 1_460 + of_era // 36_524 - of_era // 146_096) // 365
     of_year = of_era - (365 * year_of_era + year_of_era // 4 - year_of_era // 100)

@@ -1,4 +1,4 @@
-"""Policy files: what they mean, what is wrong with them and where, and their canonical bytes."""
+"""Parsing, validation and canonical encoding of policy files."""
 
 from pathlib import Path
 
@@ -6,9 +6,9 @@ import pytest
 
 from intertie.errors import CallerError
 from intertie.model.spec import DataItem, Residency, RunSpec, TaskSpec
-from intertie.residency import NO_POLICY, NONE, OnDeny
-from intertie.residency.areas import check_against
-from intertie.residency.reading import decode_policy
+from intertie.residency import EMPTY_POLICY, NO_POLICY, OnDeny
+from intertie.residency.parser import decode_policy
+from intertie.residency.spec_checks import check_against
 from intertie.sdk.policy.file import (
     dump_policy,
     judge,
@@ -22,43 +22,43 @@ EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "message"),
     [
         ("zones: {EU: [DE, FRA]}", "policy.yaml:1: zones.EU[1]: 'FRA' is not a jurisdiction path"),
         ("zones:\n  EU: [XX]", "policy.yaml:2: zones.EU[0]: XX: ISO 3166-1 has no country XX"),
         ("zones: {EU: [DE], A: [EUU]}", "the nearest is EU"),
-        ("zones: {CN: [DE]}", "CN is a country"),
-        ("zones: {E U: [DE]}", "a zone is called like EU"),
-        ("zonse: {}", "there is no such field; the nearest is zones"),
+        ("zones: {CN: [DE]}", "CN is an ISO 3166-1 country"),
+        ("zones: {E U: [DE]}", "a zone name may contain"),
+        ("zonse: {}", "unknown field; the nearest is zones"),
         (
             "data_classes: {personal: x}\ntransfers:\n- {name: a, data: personel, from: DE, to: D}",
-            "policy.yaml:3: transfers[0].data[0]: there is no data class 'personel'; the nearest is"
+            "policy.yaml:3: transfers[0].data[0]: unknown data class 'personel'; the nearest is"
             " personal",
         ),
-        ("transfers: [{name: a}]", "transfers[0].from: must be given"),
+        ("transfers: [{name: a}]", "transfers[0].from: is required"),
         ("transfers: {}", "must be a list"),
-        ("zones: []", "must be names with values"),
+        ("zones: []", "must be a mapping"),
         (
             "data_classes: {p: x}\ntransfers:\n- {name: a, data: p, from: DE, to: DE, expires: no}",
-            "policy.yaml:3: transfers[0].expires: 'no' is no day",
+            "policy.yaml:3: transfers[0].expires: 'no' is not a date",
         ),
         (
             "data_classes: {p: x}\ntransfers:\n- {name: a, data: p, from: DE, to: DE}\n"
             "- {name: a, data: p, from: DE, to: DE}",
-            "policy.yaml:4: transfers[1].name: there is a rule 'a' already",
+            "policy.yaml:4: transfers[1].name: the rule name 'a' is already used",
         ),
         ("zones: {A: [DE], A: [FR]}", "policy.yaml:1"),
         ("on_deny: mvoe", "on_deny: must be one of keep, move, stop; the nearest is move"),
         ("on_deny: [move]", "on_deny: must be one of keep, move, stop"),
     ],
 )
-def test_a_fault_names_its_line_its_path_and_the_nearest(text: str, told: str) -> None:
+def test_error_reports_line_path_and_suggestion(text: str, message: str) -> None:
     with pytest.raises(CallerError) as caught:
         parse_policy(text.encode())
-    assert told in str(caught.value)
+    assert message in str(caught.value)
 
 
-def test_what_is_done_with_runs_that_are_denied_is_part_of_the_policy() -> None:
+def test_on_deny_is_part_of_the_policy() -> None:
     kept, moved = (
         parse_policy(text) for text in (b"zones: {A: [DE]}\n", b"zones: {A: [DE]}\non_deny: move\n")
     )
@@ -70,39 +70,39 @@ def test_what_is_done_with_runs_that_are_denied_is_part_of_the_policy() -> None:
     assert parse_policy(b"on_deny: stop\n").is_set
 
 
-def test_zones_may_name_zones_that_are_written_before() -> None:
+def test_zone_may_include_earlier_zones() -> None:
     policy = parse_policy(b'zones: {EU: [DE, FR], EEA: [EU, IS, "NO"]}')
     assert {zone.name: zone.paths for zone in policy.zones}["EEA"] == ("DE", "FR", "IS", "NO")
 
 
-def test_canonical_bytes_and_the_written_file_give_the_same_policy_and_digest() -> None:
+def test_policy_round_trips_through_bytes_and_file() -> None:
     policy = load_policy(EXAMPLES / "policy.yaml")
     assert decode_policy(policy.canonical) == policy
     assert parse_policy(dump_policy(policy).encode()) == policy
     assert policy.sha256 != NO_POLICY
 
 
-def test_no_bytes_are_no_policy_and_other_forms_of_the_bytes_are_refused() -> None:
-    assert decode_policy(b"") is NONE
-    assert NONE.sha256 == NO_POLICY
+def test_empty_bytes_are_empty_policy_and_non_canonical_bytes_are_rejected() -> None:
+    assert decode_policy(b"") is EMPTY_POLICY
+    assert EMPTY_POLICY.sha256 == NO_POLICY
     for data in (b"{", b"[]", b'{"zones": {}}', b"[" * 100_000):
         with pytest.raises(CallerError):
             decode_policy(data)
 
 
-def test_the_example_says_what_its_cases_expect() -> None:
+def test_example_policy_passes_its_cases() -> None:
     cases = load_cases(EXAMPLES / "policy-cases.yaml")
     judged = judge(load_policy(EXAMPLES / "policy.yaml"), cases, "2026-12-01")
     assert len(judged) > 20
     assert [each.number for each in judged if not each.holds] == []
 
 
-def test_a_policy_of_five_thousand_lines_is_read() -> None:
+def test_policy_with_5000_rules_is_parsed() -> None:
     rules = "\n".join(f"- {{name: r{i}, data: p, from: DE, to: DE}}" for i in range(5_000))
     assert len(parse_policy(f"data_classes: {{p: x}}\ntransfers:\n{rules}".encode()).rules) == 5_000
 
 
-def test_the_schema_knows_each_field_of_a_rule() -> None:
+def test_schema_lists_every_rule_field() -> None:
     rule = policy_schema()["properties"]["transfers"]["items"]["properties"]
     assert set(rule) == {"name", "data", "from", "to", "except", "basis", "reference", "expires"}
 
@@ -112,9 +112,9 @@ def _spec(residency: Residency, *items: DataItem) -> TaskSpec:
 
 
 @pytest.mark.parametrize(
-    ("spec", "told"),
+    ("spec", "message"),
     [
-        (_spec(Residency(within=("EEAA",))), "residency.within[0]: there is no zone 'EEAA'"),
+        (_spec(Residency(within=("EEAA",))), "residency.within[0]: 'EEAA' is neither a zone"),
         (_spec(Residency(not_within=("EEAA",))), "the nearest is EEA"),
         (_spec(Residency(data_class="personl")), "the nearest is personal"),
         (
@@ -123,16 +123,16 @@ def _spec(residency: Residency, *items: DataItem) -> TaskSpec:
         ),
         (
             _spec(Residency(within=("EU",), not_within=("EEA",))),
-            "residency.within[0]: all of EU lies in residency.not_within",
+            "residency.within[0]: residency.not_within excludes all of EU",
         ),
     ],
 )
-def test_a_spec_that_names_what_the_policy_lacks_is_refused(spec: TaskSpec, told: str) -> None:
+def test_spec_with_unknown_zone_or_class_is_rejected(spec: TaskSpec, message: str) -> None:
     with pytest.raises(CallerError) as caught:
         check_against(load_policy(EXAMPLES / "policy.yaml"), spec)
-    assert told in str(caught.value)
+    assert message in str(caught.value)
 
 
-def test_a_spec_that_speaks_the_language_of_the_policy_is_accepted() -> None:
+def test_spec_with_known_zones_and_classes_is_accepted() -> None:
     spec = _spec(Residency(within=("EEA", "CN/CN-JS"), not_within=("DE",), data_class="personal"))
     check_against(load_policy(EXAMPLES / "policy.yaml"), spec)

@@ -1,4 +1,4 @@
-"""Shapes of demand per variant, and what a kind of task implies."""
+"""Resource requests per variant, and the defaults of task kinds."""
 
 from intertie.model.pool import ResourceRequest
 from intertie.model.spec import (
@@ -25,7 +25,7 @@ RESOURCES = Resources(
 SPEC = TaskSpec(run=RunSpec(command=("a",)), resources=RESOURCES)
 
 
-def test_the_shape_of_a_spec_is_what_it_takes_from_one_node() -> None:
+def test_spec_without_variants_has_one_request() -> None:
     assert resource_requests(SPEC) == (
         ResourceRequest(
             cpu=4000,
@@ -40,7 +40,7 @@ def test_the_shape_of_a_spec_is_what_it_takes_from_one_node() -> None:
     )
 
 
-def test_with_variants_there_is_a_shape_for_each_in_their_order_and_none_for_the_base() -> None:
+def test_each_variant_has_its_own_request() -> None:
     small = Resources(cpu=500)
     variants = (
         Variant(when=When(vendor=("amd",), software=("rocm>=6",))),
@@ -53,7 +53,7 @@ def test_with_variants_there_is_a_shape_for_each_in_their_order_and_none_for_the
     assert (first, second) == (resource_request(spec, 0), resource_request(spec, 1))
 
 
-def test_conditions_of_a_variant_narrow_what_its_resources_allow() -> None:
+def test_variant_conditions_narrow_the_request() -> None:
     variant = Variant(when=When(architecture=("arm64",)))
     spec = changed(SPEC, run=changed(SPEC.run, variants=(variant,)))
     assert resource_requests(spec)[0].architectures == ("arm64",)
@@ -61,7 +61,7 @@ def test_conditions_of_a_variant_narrow_what_its_resources_allow() -> None:
     assert resource_requests(anywhere)[0].architectures == ("arm64",)
 
 
-def test_training_saves_its_state_every_ten_minutes_unless_it_says_otherwise() -> None:
+def test_training_enables_checkpointing_by_default() -> None:
     every = CheckpointSpec(interval=CHECKPOINT_INTERVAL_MS)
     assert with_defaults(changed(SPEC, kind=Kind.TRAINING)).checkpoint == every
     assert with_defaults(changed(SPEC, kind=Kind.FINE_TUNING)).checkpoint == every
@@ -69,13 +69,13 @@ def test_training_saves_its_state_every_ten_minutes_unless_it_says_otherwise() -
     assert with_defaults(changed(SPEC, kind=Kind.TRAINING, checkpoint=own)).checkpoint == own
 
 
-def test_a_checkpoint_block_without_an_interval_gets_one_for_every_kind() -> None:
+def test_checkpoint_interval_has_a_default() -> None:
     block = CheckpointSpec(size=5)
     filled = with_defaults(changed(SPEC, checkpoint=block)).checkpoint
     assert filled == CheckpointSpec(size=5, interval=CHECKPOINT_INTERVAL_MS)
 
 
-def test_nothing_is_implied_for_other_kinds_and_a_second_time() -> None:
+def test_defaults_are_idempotent_and_skip_other_kinds() -> None:
     assert with_defaults(SPEC) is SPEC
     assert with_defaults(changed(SPEC, kind=Kind.BATCH_INFERENCE)).checkpoint is None
     once = with_defaults(changed(SPEC, kind=Kind.TRAINING))

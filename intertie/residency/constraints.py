@@ -1,0 +1,92 @@
+"""The residency constraints of a task: its bounds and the inputs that must be transferred.
+
+They contain only the parts of a spec that affect a decision, so similar tasks can share one.
+"""
+
+from collections.abc import Mapping, Sequence
+from functools import lru_cache
+
+from intertie.model.inputs import FEDERATION, digest_of
+from intertie.model.spec import DataItem, Residency, TaskSpec, TransferBasis
+from intertie.values import Value
+
+_NO_BASIS = TransferBasis()
+
+
+class Source(Value, frozen=True):
+    """An input with a data class.
+
+    It can be transferred from `places`. `copies` are locations that already have it and need no
+    transfer.
+    """
+
+    name: str
+    places: tuple[str, ...]
+    data_class: str
+    copies: tuple[str, ...] = ()
+
+
+class Constraints(Value, frozen=True):
+    """Residency constraints of a task. The submitter claims `basis` for all transfers."""
+
+    within: tuple[str, ...] = ()
+    not_within: tuple[str, ...] = ()
+    data_class: str = ""
+    basis: TransferBasis = _NO_BASIS
+    sources: tuple[Source, ...] = ()
+    allow_relay: bool = False
+
+    @property
+    def is_restricted(self) -> bool:
+        """Whether the task has any constraint. Data of unrestricted tasks may go anywhere."""
+        classified = any(source.data_class for source in self.sources)
+        return bool(self.within or self.not_within or self.data_class or classified)
+
+
+UNCONSTRAINED = Constraints()
+
+
+def constraints_of(spec: TaskSpec, regions: Mapping[str, str] | None = None) -> Constraints:
+    """Return the constraints of a spec. `regions` maps region IDs to jurisdiction paths."""
+    if not (spec.data or spec.model_weights):  # fast path: most tasks have no inputs
+        return _cached_constraints(spec.residency, ())
+    return build_constraints(spec.residency, (*spec.data, *spec.model_weights), regions)
+
+
+def build_constraints(
+    residency: Residency, items: Sequence[DataItem] = (), regions: Mapping[str, str] | None = None
+) -> Constraints:
+    """Build constraints from the parts of a spec.
+
+    A blob is always transferred from the federation, even if regions have copies. An unknown
+    region, or a federation without a declared jurisdiction, keeps its name instead of a path. That
+    is an invalid location, so classified data cannot be transferred from it.
+    """
+    if not items:
+        return _cached_constraints(residency, ())
+    known = regions or {}
+    sources = tuple(
+        _source(item, data_class, known)
+        for item in items
+        if (item.at or digest_of(item)) and (data_class := item.data_class or residency.data_class)
+    )
+    return _cached_constraints(residency, sources)
+
+
+def _source(item: DataItem, data_class: str, known: Mapping[str, str]) -> Source:
+    copies = tuple(known.get(place, place) for place in item.at)
+    if not digest_of(item):
+        return Source(item.name, copies, data_class)
+    return Source(item.name, (known.get(FEDERATION, FEDERATION),), data_class, copies)
+
+
+@lru_cache(maxsize=10_000)
+def _cached_constraints(residency: Residency, sources: tuple[Source, ...]) -> Constraints:
+    return Constraints(
+        residency.within,
+        residency.not_within,
+        residency.data_class,
+        residency.transfer_basis,
+        sources,
+        residency.allow_relay,
+    )
