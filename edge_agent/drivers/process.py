@@ -25,9 +25,9 @@ from edge_agent.drivers.supervisor_session import SupervisorSession
 from edge_agent.staging.directories import Directories, RunDirectories
 from edge_agent.staging.tree_pool import TreePool
 from edge_agent.supervisor import protocol
-from edge_agent.supervisor.protocol import Body, ProtocolError
+from edge_agent.supervisor.protocol import ProtocolError
 from edge_agent.supervisor.report import RunView
-from edge_agent.supervisor.spec import MAX_MS, Limits, StartSpec
+from edge_agent.supervisor.spec import Limits, StartSpec
 from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
 from intertie.model.pool import Device
@@ -167,13 +167,7 @@ class ProcessDriver(TaskDriver):
 
     async def _stop(self, request: StopProcess, client: SupervisorClient) -> None:
         try:
-            body = await client.request(
-                "stop",
-                **_run_fields(request.key, request.n),
-                reason=request.reason,
-                notice_ms=0,
-                grace_ms=min(max(request.notice_ms, 0), MAX_MS),
-            )
+            body = await client.request("stop", **translate.stop_fields(request))
         except ProtocolError as error:
             if error.reason == protocol.NOT_FOUND:
                 self._post(StopTargetMissing(request.key))
@@ -183,7 +177,7 @@ class ProcessDriver(TaskDriver):
             self._supervisor.post_update(RunView.from_body(body))
 
     async def _stats(self, request: MeasureUsage, client: SupervisorClient) -> None:
-        body = await client.request("usage", **_run_fields(request.key, request.n))
+        body = await client.request("usage", **translate.run_fields(request.key, request.n))
         self._post(translate.to_usage_measured(request.key, body))
 
     async def _extend_deadline(self, request: ExtendDeadline, client: SupervisorClient) -> None:
@@ -194,9 +188,4 @@ class ProcessDriver(TaskDriver):
         )
 
     async def _destroy(self, request: PurgeRun, client: SupervisorClient) -> None:
-        await client.request("purge", **_run_fields(request.key, request.n))
-
-
-def _run_fields(key: RunKey, n: int) -> Body:
-    token = translate.supervisor_token(key.token)
-    return {"run": translate.run_name(key.task, n), "token": list(token)}
+        await client.request("purge", **translate.run_fields(request.key, request.n))

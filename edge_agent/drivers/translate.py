@@ -6,12 +6,19 @@ an observed fact, and its value is a description for users.
 
 from collections.abc import Mapping
 
-from edge_agent.domain.events import Process, ProcessEnd, RunKey, StartRejected, UsageMeasured
+from edge_agent.domain.events import (
+    Process,
+    ProcessEnd,
+    RunKey,
+    StartRejected,
+    StopProcess,
+    UsageMeasured,
+)
 from edge_agent.supervisor import protocol, report
 from edge_agent.supervisor.protocol import Body, ProtocolError
 from edge_agent.supervisor.report import Ended, RunView, StartFailure
+from edge_agent.supervisor.spec import MAX_MS, task_of
 from edge_agent.supervisor.spec import Token as SupervisorToken
-from edge_agent.supervisor.spec import task_of
 from intertie.model.token import Epoch, Token
 from intertie.ports import NS_PER_MS
 
@@ -43,6 +50,21 @@ def run_name(task: str, n: int) -> str:
 def supervisor_token(token: Token) -> SupervisorToken:
     """Convert a fencing token to the supervisor's type."""
     return SupervisorToken(token.epoch.generation, token.epoch.n, token.sub)
+
+
+def run_fields(key: RunKey, n: int) -> Body:
+    """Return the request fields that identify a run."""
+    return {"run": run_name(key.task, n), "token": list(supervisor_token(key.token))}
+
+
+def stop_fields(request: StopProcess) -> Body:
+    """Return the fields of a stop request: SIGTERM now, and SIGKILL after the notice period."""
+    return {
+        **run_fields(request.key, request.n),
+        "reason": request.reason,
+        "notice_ms": 0,
+        "grace_ms": min(max(request.notice_ms, 0), MAX_MS),
+    }
 
 
 def to_run_key(view: RunView) -> RunKey:

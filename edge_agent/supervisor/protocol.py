@@ -45,7 +45,7 @@ SHUTTING_DOWN: Final = "SHUTTING_DOWN"
 Body = dict[str, Any]
 
 
-class ProtocolError(Exception):  # noqa: N818 - blame is in the reason: the peer's or the world's
+class ProtocolError(Exception):
     """A rejected request, with a reason code from this module and the invalid field, if any."""
 
     def __init__(self, reason: str, message: str, field: str = "") -> None:

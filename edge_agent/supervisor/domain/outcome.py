@@ -7,7 +7,7 @@ from typing import Final
 
 from edge_agent.supervisor.domain.events import FinalStats as FinalFacts
 from edge_agent.supervisor.domain.record import Run
-from edge_agent.supervisor.report import BY_DISK, BY_MEMORY, BY_SELF, Ended
+from edge_agent.supervisor.report import BY_DISK, BY_LOST, BY_MEMORY, BY_SELF, ENDED, Ended, Usage
 
 SIGXFSZ: Final = 25
 
@@ -38,6 +38,21 @@ def build_outcome(run: Run, final: FinalFacts, now: int) -> Ended:
         stdout_bytes=final.stdout_bytes,
         stderr_bytes=final.stderr_bytes,
     )
+
+
+def mark_lost(run: Run, usage: Usage, now: int, *, unkillable: bool) -> Run:
+    """End a run that an earlier supervisor left unfinished."""
+    ended = Ended(
+        by=BY_LOST,
+        boot_ns=now,
+        reason="the supervisor died",
+        oom="kernel" if usage.oom_kills else None,
+        oom_kills=usage.oom_kills or 0,
+        unkillable=unkillable,
+        cpu_ns=usage.cpu_ns,
+        max_rss_bytes=usage.memory_peak_bytes,
+    )
+    return run._replace(state=ENDED, by=BY_LOST, unkillable=unkillable, ended=ended)
 
 
 def _peak(group: int | None, first_process: int) -> int:

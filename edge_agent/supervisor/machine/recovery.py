@@ -17,11 +17,12 @@ import signal
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
+from edge_agent.supervisor.domain.outcome import mark_lost
 from edge_agent.supervisor.domain.record import Run
 from edge_agent.supervisor.machine import linux, members, tmpdir
 from edge_agent.supervisor.machine.cgroup import Backend, Group
 from edge_agent.supervisor.machine.members import RunIdentity
-from edge_agent.supervisor.report import BY_LOST, ENDED, Ended, Usage
+from edge_agent.supervisor.report import ENDED, Usage
 
 PAUSE_S: Final = 0.005
 _WAITED_SIGNALS: Final = (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT)
@@ -117,22 +118,8 @@ def recover(
             tmpdir.remove_link(run.mark)
             group = groups.get(run.mark)
             usage = group.usage() if group else Usage()
-            lost.append(_lost(run, usage, clock(), unkillable=left > 0))
+            lost.append(mark_lost(run, usage, clock(), unkillable=left > 0))
     for group in groups.values():
         group.remove()
     ended = {run.mark: run for run in lost}
     return [ended.get(run.mark, run) for run in runs], lost
-
-
-def _lost(run: Run, usage: Usage, now: int, *, unkillable: bool) -> Run:
-    ended = Ended(
-        by=BY_LOST,
-        boot_ns=now,
-        reason="the supervisor died",
-        oom="kernel" if usage.oom_kills else None,
-        oom_kills=usage.oom_kills or 0,
-        unkillable=unkillable,
-        cpu_ns=usage.cpu_ns,
-        max_rss_bytes=usage.memory_peak_bytes,
-    )
-    return run._replace(state=ENDED, by=BY_LOST, unkillable=unkillable, ended=ended)

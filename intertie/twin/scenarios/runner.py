@@ -245,10 +245,10 @@ class ScenarioRunner:
     def _do_show(self, _: list[str], __: Options) -> None:
         for name in sorted(self._names):
             running = [
-                f"{machine.host.name}@{key.token}"
+                f"{machine.host.name}@{process.key.token}"
                 for machine in self._cluster.machines.values()
-                for key in machine.supervisor.living
-                if key.task.endswith(self._names[name])
+                for process in machine.supervisor.kernel.running
+                if process.key.task.endswith(self._names[name])
             ]
             state = self._states.get(name, "native")
             self._output.append(f"{name}: {state}; processes: {', '.join(running) or 'none'}")

@@ -216,10 +216,8 @@ class AgentService:
         match effect:
             case ToRegion(session=session, message=message):
                 self._send(session, message)
-            case StartProcess() | StopProcess() | MeasureUsage():
+            case StartProcess() | StopProcess() | MeasureUsage() | ExtendDeadline():
                 self.supervisor.request(effect)
-            case ExtendDeadline(deadline_ns=deadline_ns):
-                self.supervisor.extend(deadline_ns)
             case Stage(key=key):
                 self._start_operation(
                     key, 20 + 300 * self.host.rng.random(), self._finish_staging, effect
@@ -234,7 +232,7 @@ class AgentService:
                 self._operations.pop(key, None)
             case PurgeRun(key=key):
                 self._operations.pop(key, None)
-                self.supervisor.forget(key)
+                self.supervisor.request(effect)
             case _:
                 raise AssertionError(f"unknown effect {type(effect).__name__}")
 
@@ -264,9 +262,9 @@ class AgentService:
         self.host.push(Staged(key=stage.key, resumed_step=step))
 
     def _finish_checkpoint_scan(self, scan: TakeSnapshot) -> None:
-        saved = self.supervisor.newest_step(scan.key, scan.above_step)
+        saved = self.supervisor.kernel.newest_checkpoint(scan.key, scan.above_step)
         self.host.push(SnapshotTaken(key=scan.key, saved=saved))
 
     def _finish_collection(self, collect: Collect) -> None:
-        saved = self.supervisor.newest_step(collect.key, collect.snapshot.above_step)
+        saved = self.supervisor.kernel.newest_checkpoint(collect.key, collect.snapshot.above_step)
         self.host.push(Collected(key=collect.key, saved=saved))

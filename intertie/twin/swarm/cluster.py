@@ -18,6 +18,7 @@ from intertie.twin.engine.recorder import Recorder
 from intertie.twin.replicas.replica_set import ReplicaSet
 from intertie.twin.services.agent import AgentService
 from intertie.twin.services.federation import FEDERATION, FederationService
+from intertie.twin.services.processes import Kernel
 from intertie.twin.services.region import RegionService
 from intertie.twin.services.supervisor import Supervisor
 from intertie.twin.services.workload import Behaviour, sample_behaviour
@@ -149,9 +150,8 @@ class Cluster:
 
     def _add_node(self, region: RegionService, plan: NodePlan) -> None:
         host = self._host(plan.id, plan.ppm, plan.offset_ms)
-        supervisor = Supervisor(
-            host, region.region, self._behaviour_of, self.recorder, kill_ms=KILL_MS
-        )
+        kernel = Kernel(host, region.region, self._behaviour_of, self.recorder)
+        supervisor = Supervisor(host, kernel, kill_ms=KILL_MS)
         capability = _capability(plan)
         agent = AgentService(
             host,

@@ -116,12 +116,12 @@ def _suspend(cluster: Cluster, fault: Fault) -> Undo:
     suspended_ns = cluster.loop.now_ns
     host.freeze()
     if machine is not None:
-        machine.supervisor.freeze()
+        machine.supervisor.kernel.suspend()
 
     def undo() -> None:
         host.clock.on_resume(cluster.loop.now_ns - suspended_ns)
         if machine is not None:
-            machine.supervisor.thaw()
+            machine.supervisor.resume()
         host.thaw()
 
     return undo
@@ -149,24 +149,24 @@ def _power_loss(cluster: Cluster, fault: Fault) -> Undo:
 
 
 def _supervisor_crash(cluster: Cluster, fault: Fault) -> Undo:
-    cluster.machines[fault.target].supervisor.die()
+    cluster.machines[fault.target].supervisor.crash()
     return _no_op
 
 
 def _unkillable(cluster: Cluster, fault: Fault) -> Undo:
     """Make processes hang in the kernel so that kills have no effect (breaks assumption C3)."""
-    supervisor = cluster.machines[fault.target].supervisor
-    supervisor.is_stuck = True
-    return supervisor.unstick
+    kernel = cluster.machines[fault.target].supervisor.kernel
+    kernel.is_hung = True
+    return kernel.end_hang
 
 
 def _faulty_node(cluster: Cluster, fault: Fault) -> Undo:
     """Make every new run on the node fail quickly, as with a full disk."""
-    supervisor = cluster.machines[fault.target].supervisor
-    supervisor.is_sick = True
+    kernel = cluster.machines[fault.target].supervisor.kernel
+    kernel.is_faulty = True
 
     def undo() -> None:
-        supervisor.is_sick = False
+        kernel.is_faulty = False
 
     return undo
 

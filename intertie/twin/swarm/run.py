@@ -93,7 +93,7 @@ def _heal(cluster: Cluster, injector: Injector) -> None:
     """
     injector.heal()
     for name, machine in cluster.machines.items():
-        if machine.supervisor.needs_boot and not machine.is_off:
+        if machine.supervisor.needs_reboot and not machine.is_off:
             KINDS["power_loss"](
                 cluster, Fault(kind="power_loss", at_ms=cluster.loop.now_ms, target=name)
             )()

@@ -115,7 +115,7 @@ def _add_faults(rng: random.Random, plan: Plan, kind: str, targets: list[str], m
 _VARIATIONS: dict[str, tuple[float, *tuple[Variation, ...]]] = {
     "crowd": (0.15, _request_burst),
     "services": (0.25, _long_running_tasks),
-    "faulty_node": (0.2, _faulty_nodes),
+    "sick": (0.2, _faulty_nodes),
     "suspected": (0.15, _quarantine),
     "frozen owner": (0.5, _leader_pause),
     "taken back": (0.15, _reclaims, _long_running_tasks),
@@ -134,4 +134,8 @@ _VARIATIONS: dict[str, tuple[float, *tuple[Variation, ...]]] = {
     ),
     "region restored": (0.09, restores.add_region_restore),
 }
-"""For each variation: its probability, and the functions that apply it."""
+"""For each variation: its probability, and the functions that apply it.
+
+The key only seeds the variation's random stream. Changing it changes the plans, and with them the
+seeds that detect each mutant.
+"""

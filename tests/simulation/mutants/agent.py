@@ -87,4 +87,28 @@ MUTANTS = (
             ),
         ),
     ),
+    Mutant(
+        "supervisor_ignores_deadline",
+        "The supervisor stops a `move` run at its lease deadline",
+        ("I2a", "I2b"),
+        (
+            Cut(
+                "edge_agent.supervisor.domain.record:Run.next_deadline",
+                "else self.deadline_at",
+                "else None",
+            ),
+        ),
+    ),
+    Mutant(
+        "supervisor_delays_kill_at_deadline",
+        "At a lease deadline, the grace period is limited to half of T_kill",
+        ("I2a", "I2b"),
+        (
+            Cut(
+                "edge_agent.supervisor.domain.record:Run.lease_kill_at",
+                "t_kill_ns // 2",
+                "10 * t_kill_ns",
+            ),
+        ),
+    ),
 )

@@ -85,4 +85,6 @@ DETECTIONS: Mapping[str, Detection] = {
     "start_force_fenced_run": Detection("I2a", "force_fenced_run_never_restarts"),
     "never_close_run": Detection("L3", "short_partition_reschedules_nothing"),
     "repeat_unkillable_report": Detection("L4", "unkillable_run_keeps_its_resources"),
+    "supervisor_ignores_deadline": Detection("I2a", "node_partition"),
+    "supervisor_delays_kill_at_deadline": Detection("I2a", "node_partition"),
 }
