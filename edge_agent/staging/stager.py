@@ -17,8 +17,7 @@ from edge_agent.staging.directories import Directories
 from edge_agent.staging.tree_pool import TreePool
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.agent_session import StartRun
-from intertie.model.checkpoint import merge_trees
-from intertie.model.manifest import MAX_BYTES, decode_manifest
+from intertie.model.manifest import MAX_BYTES, decode_manifest, merge_trees
 from intertie.model.spec import FileRef
 from intertie.model.task import CheckpointRef, Snapshot
 from intertie.telemetry.logs import logger

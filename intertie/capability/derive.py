@@ -27,15 +27,15 @@ PRIOR_HOURS = 720.0
 
 @dataclass(frozen=True, slots=True)
 class NodeHistory:
-    """Failure history of a node: `faults` caused by the node in `hours` of observation."""
+    """Failure history of a node: `failures` caused by the node in `hours` of observation."""
 
     hours: float = 0.0
-    faults: float = 0.0
+    failures: float = 0.0
 
     @property
     def rate(self) -> float:
         """Expected failures per hour, combining the prior and the history (Gamma-Poisson)."""
-        return (PRIOR_RATE * PRIOR_HOURS + self.faults) / (PRIOR_HOURS + self.hours)
+        return (PRIOR_RATE * PRIOR_HOURS + self.failures) / (PRIOR_HOURS + self.hours)
 
     def survival_probability(self, hours: float) -> float:
         """Return the probability of no failure within `hours`."""
@@ -70,7 +70,7 @@ def _interconnect(facts: _NodeFacts) -> str:
         return "none"
     level = TAGS["interconnect"].type
     assert isinstance(level, Level), "interconnect is defined as a Level"
-    return min((d.link or "pcie" for d in devices), key=lambda word: level.rank(word) or 0)
+    return min((d.link or "pcie" for d in devices), key=lambda link: level.rank(link) or 0)
 
 
 def _architecture(facts: _NodeFacts) -> str:

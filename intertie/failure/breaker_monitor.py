@@ -60,16 +60,16 @@ class BreakerMonitor:
         if trip is None:
             self.deadline = None
             reason = "enough members are back, or no runs are held any longer"
-            return CircuitBreakerChanged(frozen=False, reason=reason) if was_open else None
+            return CircuitBreakerChanged(is_open=False, reason=reason) if was_open else None
         self.deadline = now.boot_ns + _POLL_INTERVAL_NS
-        return None if was_open else CircuitBreakerChanged(frozen=True, reason=trip.reason)
+        return None if was_open else CircuitBreakerChanged(is_open=True, reason=trip.reason)
 
     def acknowledge(self, actor: str, reason: str) -> CircuitBreakerChanged | None:
         """Close the breaker for an operator. Return the effect to emit, or None if not open."""
         if not self._breaker.acknowledge():
             return None
         self.deadline = None
-        return CircuitBreakerChanged(frozen=False, reason=f"{actor} acknowledged it: {reason}")
+        return CircuitBreakerChanged(is_open=False, reason=f"{actor} acknowledged it: {reason}")
 
     def status(self, now: Now) -> CircuitBreakerStatus:
         """Return the state of the breaker for operators."""
@@ -78,7 +78,7 @@ class BreakerMonitor:
             return CircuitBreakerStatus()
         release_ns = self._breaker.deadline
         return CircuitBreakerStatus(
-            frozen=True,
+            is_open=True,
             reason=trip.reason,
             since_ms=now.utc_ms - (now.boot_ns - trip.since_ns) // _NS_PER_MS,
             unreachable=tuple(sorted(self._lease_expiries())),

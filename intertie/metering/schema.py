@@ -25,8 +25,8 @@ SPAN = ("first_seq", "last_seq")
 CAUSES = ("owner", "region", "federation", "task", "submitter")
 
 
-def _one_of(words: Iterable[object]) -> re.Pattern[str]:
-    return re.compile("|".join(re.escape(str(suffix)) for suffix in words))
+def _one_of(choices: Iterable[object]) -> re.Pattern[str]:
+    return re.compile("|".join(re.escape(str(suffix)) for suffix in choices))
 
 
 MAX_TEXT = 512

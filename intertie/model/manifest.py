@@ -11,6 +11,7 @@ import hashlib
 import json
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate
 from typing import Any
 
 import msgspec
@@ -122,3 +123,16 @@ def entry_errors(ref: FileRef, *, hashed: bool = True) -> Iterator[tuple[str, st
         yield "mtime_ns", f"{ref.mtime_ns} is out of range"
     if not 0 < ref.mode <= 0o777:
         yield "mode", f"{ref.mode:#o} is not between 0o1 and 0o777"
+
+
+def merge_trees(trees: Iterable[Sequence[FileRef]]) -> list[FileRef]:
+    """Return the union of trees, sorted by path. Where paths conflict, the earlier tree wins."""
+    merged: dict[str, FileRef] = {}
+    directories: set[str] = set()
+    for entry in sorted((e for tree in trees for e in tree), key=lambda e: e.directory):
+        parents = set(accumulate(entry.path.split("/")[:-1], "{}/{}".format))
+        below_a_file = any(p in merged and not merged[p].directory for p in parents)
+        if entry.path not in merged and entry.path not in directories and not below_a_file:
+            merged[entry.path] = entry
+            directories |= parents
+    return [merged[path] for path in sorted(merged.keys() - directories)]

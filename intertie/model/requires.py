@@ -90,8 +90,8 @@ def parse_requirement(text: str) -> Requirement:
 
 def _from_match(match: re.Match[str]) -> Requirement:
     if match["words"]:
-        words = tuple(word.strip() for word in match["words"].split(","))
-        return Requirement(match["name"], "in", words)
+        allowed = tuple(value.strip() for value in match["words"].split(","))
+        return Requirement(match["name"], "in", allowed)
     if match["op"]:
         op = "==" if match["op"] == "=" else match["op"]
         return Requirement(match["name"], op, (match["value"],))
@@ -102,10 +102,10 @@ def _value_error(name: str, tag: Tag, value: str) -> str:
     match tag.type:
         case Flag():
             known: tuple[str, ...] = ("true", "false")
-        case Choice(words=words):
-            known = words
+        case Choice(values=allowed):
+            known = allowed
         case Level() as level:
-            known = level.words
+            known = level.values
         case Number(unit=unit):
             fits = _NUMBER.fullmatch(value)
             return "" if fits else f"{name} must be a number of {unit}, for example {name}>=100"

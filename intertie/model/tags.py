@@ -24,7 +24,7 @@ class Number(Value, frozen=True):
 class Choice(Value, frozen=True):
     """One of a set of unordered values."""
 
-    words: tuple[str, ...]
+    values: tuple[str, ...]
 
 
 class Level(Value, frozen=True):
@@ -32,14 +32,14 @@ class Level(Value, frozen=True):
 
     ranks: tuple[tuple[str, ...], ...]
 
-    def rank(self, word: str) -> int | None:
+    def rank(self, value: str) -> int | None:
         """Return the rank of a value, or None if it is unknown."""
-        return next((i for i, words in enumerate(self.ranks) if word in words), None)
+        return next((i for i, values in enumerate(self.ranks) if value in values), None)
 
     @property
-    def words(self) -> tuple[str, ...]:
+    def values(self) -> tuple[str, ...]:
         """All values, lowest rank first."""
-        return tuple(word for words in self.ranks for word in words)
+        return tuple(value for values in self.ranks for value in values)
 
 
 class Word(Value, frozen=True):
@@ -90,7 +90,7 @@ TAGS: Mapping[str, Tag] = {
 }
 
 
-def suggestion(word: str, known: Mapping[str, object] | tuple[str, ...]) -> str:
+def suggestion(value: str, known: Mapping[str, object] | tuple[str, ...]) -> str:
     """Return a message suffix that suggests the closest known value, or "" if none is close."""
-    near = difflib.get_close_matches(word, list(known), n=1, cutoff=0.5)
+    near = difflib.get_close_matches(value, list(known), n=1, cutoff=0.5)
     return f"; the nearest is {near[0]}" if near else ""

@@ -20,7 +20,7 @@ _NO_DIGEST = "0" * 64
 def without_payload(spec: TaskSpec) -> TaskSpec:
     """Reduce a packed spec to its routing metadata. The result is valid and is routed the same.
 
-    Digests are replaced too: the digest of a short file reveals its content to whoever can guess.
+    Digests are replaced too: the digest of a short file lets anyone confirm a guessed content.
     """
     run = RunSpec(
         command=("-",),

@@ -5,7 +5,7 @@ SHA-256.
 """
 
 import json
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from enum import StrEnum
 from functools import cached_property
 from hashlib import sha256
@@ -72,10 +72,6 @@ class Policy:
     rules: tuple[TransferRule, ...] = ()
     description: str = ""
     on_deny: OnDeny = OnDeny.KEEP
-    _zone_names: frozenset[str] = field(init=False, repr=False)
-
-    def __post_init__(self) -> None:
-        object.__setattr__(self, "_zone_names", frozenset(zone.name for zone in self.zones))
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Policy) and other.sha256 == self.sha256
@@ -102,10 +98,6 @@ class Policy:
     def is_set(self) -> bool:
         """Whether the policy has any content."""
         return self.sha256 != NO_POLICY
-
-    def has_zone(self, name: str) -> bool:
-        """Return whether the zone exists."""
-        return name in self._zone_names
 
     def to_fields(self) -> dict[str, Any]:
         """Return the policy in the structure of a policy file, omitting empty optional fields."""

@@ -10,8 +10,8 @@ _log = logger(__name__)
 
 def report_circuit_breaker(metrics: Metrics, change: CircuitBreakerChanged) -> None:
     """Log the change and set the gauge. A pause also raises an alarm."""
-    metrics.gauge(RESCHEDULING_PAUSED).set(change.frozen)
-    if change.frozen:
+    metrics.gauge(RESCHEDULING_PAUSED).set(change.is_open)
+    if change.is_open:
         metrics.counter(ALARMS, "rescheduling_paused").inc()
         _log.error("ALARM: the circuit breaker paused rescheduling", problem=change.reason)
     else:

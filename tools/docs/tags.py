@@ -34,7 +34,7 @@ def values(tag: Tag) -> str:
     match tag.type:
         case Flag():
             return "`true`, `false`"
-        case Choice(words=words):
+        case Choice(values=words):
             return ", ".join(f"`{word}`" for word in words)
         case Level(ranks=ranks):
             return " < ".join(" = ".join(f"`{word}`" for word in words) for words in ranks)

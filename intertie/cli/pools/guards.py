@@ -16,14 +16,14 @@ Why = Annotated[str, typer.Option("--reason", help="How you know that they are d
 GUARD: View[CircuitBreakerStatus] = View(
     "guards",
     (
-        Column("GUARD", lambda guard: "FROZEN" if guard.frozen else "watching"),
+        Column("GUARD", lambda guard: "FROZEN" if guard.is_open else "watching"),
         Column("FOR", lambda guard: age(guard.since_ms)),
         Column("HELD", lambda guard: str(guard.held)),
         Column("SILENT", lambda guard: ", ".join(guard.unreachable)),
         Column("WHY", lambda guard: guard.reason),
         Column("LETS GO", lambda guard: _lets_go(guard)),
     ),
-    lambda guard: "frozen" if guard.frozen else "watching",
+    lambda guard: "frozen" if guard.is_open else "watching",
     json_of,
 )
 
@@ -32,7 +32,7 @@ nodes = typer.Typer(no_args_is_help=True, help="The guard over the nodes of your
 
 
 def _lets_go(guard: CircuitBreakerStatus) -> str:
-    if not guard.frozen:
+    if not guard.is_open:
         return ""
     slowly = f"1% a second in {left(guard.next_ms)}" if guard.next_ms else "1% a second"
     return f"when half are back, by ack, or {slowly}"

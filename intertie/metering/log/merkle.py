@@ -76,15 +76,15 @@ class CompactRange:
         return root
 
 
-def subtree_root(node: NodeReader, begin: int, end: int) -> bytes:
-    """Return MTH(D[begin:end]) where `begin` is a multiple of a power of two >= end - begin."""
-    assert begin < end, "the subtree must not be empty"
-    assert begin % (1 << (end - begin - 1).bit_length()) == 0, f"[{begin}, {end}) is not aligned"
+def subtree_root(node: NodeReader, start: int, end: int) -> bytes:
+    """Return MTH(D[begin:end]) where `start` is a multiple of a power of two >= end - begin."""
+    assert start < end, "the subtree must not be empty"
+    assert start % (1 << (end - start - 1).bit_length()) == 0, f"[{start}, {end}) is not aligned"
     parts: list[bytes] = []
-    while begin < end:
-        height = (end - begin).bit_length() - 1
-        parts.append(node(height, begin >> height))
-        begin += 1 << height
+    while start < end:
+        height = (end - start).bit_length() - 1
+        parts.append(node(height, start >> height))
+        start += 1 << height
     root = parts.pop()
     while parts:
         root = node_hash(parts.pop(), root)
@@ -94,16 +94,16 @@ def subtree_root(node: NodeReader, begin: int, end: int) -> bytes:
 def inclusion_proof(node: NodeReader, index: int, size: int) -> list[bytes]:
     """Return PATH(index, D[size]) (RFC 6962, section 2.1.1), nearest sibling first."""
     assert 0 <= index < size, f"leaf {index} is not in a tree of {size}"
-    begin, end, path = 0, size, []
-    while end - begin > 1:
-        split = begin + _split(end - begin)
+    start, end, path = 0, size, []
+    while end - start > 1:
+        split = start + _split(end - start)
         if index < split:
             path.append(subtree_root(node, split, end))
             end = split
         else:
-            path.append(subtree_root(node, begin, split))
-            begin = split
-    assert begin == index, "the path ends at the leaf"
+            path.append(subtree_root(node, start, split))
+            start = split
+    assert start == index, "the path ends at the leaf"
     assert len(path) <= size.bit_length(), "the path is longer than the tree height"
     path.reverse()
     return path
@@ -129,17 +129,17 @@ def consistency_proof(node: NodeReader, old: int, new: int) -> list[bytes]:
     assert 0 <= old <= new, f"a tree of {new} does not extend one of {old}"
     if old in (0, new):
         return []
-    begin, end, path, whole = 0, new, [], True
+    start, end, path, whole = 0, new, [], True
     while old != end:
-        split = begin + _split(end - begin)
+        split = start + _split(end - start)
         if old <= split:
             path.append(subtree_root(node, split, end))
             end = split
         else:
-            path.append(subtree_root(node, begin, split))
-            begin, whole = split, False
+            path.append(subtree_root(node, start, split))
+            start, whole = split, False
     if not whole:
-        path.append(subtree_root(node, begin, end))
+        path.append(subtree_root(node, start, end))
     assert 0 < len(path) <= new.bit_length() + 1, "the proof is too long for the tree"
     path.reverse()
     return path

@@ -142,12 +142,12 @@ def load_edge(reader: TileReader, size: int) -> TreeEdge:
 
 def load_range(reader: TileReader, size: int) -> tuple[bytes, ...]:
     """Return the compact range for the first `size` leaves of a stored tree."""
-    node, begin, hashes = stored_nodes(reader, size), 0, []
+    node, start, hashes = stored_nodes(reader, size), 0, []
     for height in reversed(range(size.bit_length())):
         if size >> height & 1:
-            hashes.append(node(height, begin >> height))
-            begin += 1 << height
-    assert begin == size, "the subtrees of a range cover the tree"
+            hashes.append(node(height, start >> height))
+            start += 1 << height
+    assert start == size, "the subtrees of a range cover the tree"
     return tuple(hashes)
 
 

@@ -115,9 +115,9 @@ def parse_trust(text: str) -> Trust:
     """Parse a trust file. Raises INVALID_FIELD with the number of the invalid line."""
     reader = _Parser()
     for number, line in enumerate(text.split("\n"), start=1):
-        words = line.split("#", 1)[0].split() if not line.startswith("#") else []
-        if words:
-            reader.parse_line(f"line {number}", words)
+        tokens = line.split("#", 1)[0].split() if not line.startswith("#") else []
+        if tokens:
+            reader.parse_line(f"line {number}", tokens)
     return reader.finish()
 
 
@@ -155,8 +155,8 @@ class _Parser:
         self.used: set[str] = set()
         self.quorum = ""
 
-    def parse_line(self, where: str, words: list[str]) -> None:
-        match words:
+    def parse_line(self, where: str, tokens: list[str]) -> None:
+        match tokens:
             case ["log", vkey, *url] if len(url) < 2:
                 self._add_log(where, vkey, url)
             case ["witness", name, vkey, *url] if len(url) < 2:
@@ -166,7 +166,7 @@ class _Parser:
             case ["quorum", name]:
                 self._set_quorum(where, name)
             case _:
-                raise invalid(where, f"{' '.join(words)[:80]!r} is not a valid trust file line")
+                raise invalid(where, f"{' '.join(tokens)[:80]!r} is not a valid trust file line")
 
     def finish(self) -> Trust:
         if not self.quorum:

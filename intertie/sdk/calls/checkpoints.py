@@ -7,8 +7,7 @@ from contextlib import aclosing
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import Reason, error, invalid
-from intertie.model.checkpoint import merge_trees
-from intertie.model.manifest import MAX_BYTES, decode_manifest
+from intertie.model.manifest import MAX_BYTES, decode_manifest, merge_trees
 from intertie.model.spec import FileRef
 from intertie.model.task import Task
 from intertie.sdk.connection import Connection

@@ -169,8 +169,10 @@ def circuit_breaker(id_: str, get_status: Callable[[], CircuitBreakerStatus]) ->
                 subject=id_,
                 name="circuit breaker",
                 need="rescheduling is not paused",
-                have=f"frozen: {found.reason}; {found.held} held" if found.frozen else "not paused",
-                passed=not found.frozen,
+                have=f"frozen: {found.reason}; {found.held} held"
+                if found.is_open
+                else "not paused",
+                passed=not found.is_open,
                 runbook=RUNBOOKS["rescheduling_paused"],
             )
         ]

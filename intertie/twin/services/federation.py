@@ -188,7 +188,7 @@ class FederationService:
                 session = self._sessions.get(region)
                 if session is not None:
                     session.stream.close(1)
-            case CircuitBreakerChanged(frozen=frozen):
+            case CircuitBreakerChanged(is_open=frozen):
                 self._record_breaker(is_breaker_open=frozen)
             case FederationAlarm() | PublishMark():
                 pass

@@ -399,7 +399,7 @@ class RegionService:
                 self._close_nodes()
             case UsagePending() | Alarm():
                 pass
-            case CircuitBreakerChanged(frozen=frozen):
+            case CircuitBreakerChanged(is_open=frozen):
                 entry = BreakerEvent(self._recorder.now_ms, self.region, is_open=frozen)
                 self._recorder.add(entry)
             case _:

@@ -84,7 +84,7 @@ class NodeGuard:
             return CircuitBreakerStatus()
         drains_ns = self._guard.deadline
         return CircuitBreakerStatus(
-            frozen=True,
+            is_open=True,
             reason=frozen.reason,
             since_ms=core.now.utc_ms - (core.now.boot_ns - frozen.since_ns) // MS,
             unreachable=tuple(sorted(self._silent())),
@@ -111,4 +111,4 @@ class NodeGuard:
         if (frozen is not None) is was_frozen:
             return
         reason = frozen.reason if frozen is not None else why
-        core.emit(CircuitBreakerChanged(frozen=frozen is not None, reason=reason))
+        core.emit(CircuitBreakerChanged(is_open=frozen is not None, reason=reason))

@@ -207,7 +207,7 @@ class NodeController:
         granted = before.granted_ns if before is not None else core.started_ns
         since_ns = before.since_ns if before is not None else core.now.boot_ns
         faults = before.faults + before.unknown if before is not None else 0
-        history = NodeHistory(hours=(core.now.boot_ns - since_ns) / _HOUR_NS, faults=faults)
+        history = NodeHistory(hours=(core.now.boot_ns - since_ns) / _HOUR_NS, failures=faults)
         node = Node(
             hello,
             event.session_id,

@@ -191,8 +191,8 @@ async def test_circuit_breaker_opens_during_an_etcd_outage(
 
     async def is_frozen() -> bool:
         status = await regions.GetCircuitBreaker(region_pb.GetCircuitBreakerRequest())
-        assert not status.frozen or status.reason == "etcd does not answer us"
-        return bool(status.frozen)
+        assert not status.is_open or status.reason == "etcd does not answer us"
+        return bool(status.is_open)
 
     etcd.nodes[0].kill()
     await eu.detach()

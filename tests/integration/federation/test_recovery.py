@@ -95,7 +95,7 @@ async def test_closed_circuit_breaker_cannot_be_acknowledged(
 ) -> None:
     regions = RegionServiceStub(harness.channel(replica.address, ADMIN))
     status = await regions.GetCircuitBreaker(region_pb.GetCircuitBreakerRequest())
-    assert not status.frozen
+    assert not status.is_open
     attestation = region_pb.AcknowledgeCircuitBreakerRequest(
         reason="I looked", request_id=make_request_id(1)
     )

@@ -74,7 +74,7 @@ async def test_operator_can_force_fence_a_run_of_an_unreachable_node(
 async def test_closed_circuit_breaker_cannot_be_acknowledged(harness: RegionHarness) -> None:
     await harness.start()
     pool = harness.pool()
-    assert not (await pool.GetCircuitBreaker(pb.GetCircuitBreakerRequest())).frozen
+    assert not (await pool.GetCircuitBreaker(pb.GetCircuitBreakerRequest())).is_open
     attestation = pb.AcknowledgeCircuitBreakerRequest(reason="I looked", request_id=_id(1))
     assert (
         await refusal_of(pool.AcknowledgeCircuitBreaker(attestation))

@@ -290,6 +290,10 @@ MUTANTS = (
         "never_close_circuit_breaker",
         "The circuit breaker closes when half of the unreachable members have returned",
         ("L5", "L2"),
-        (Cut("intertie.failure.circuit_breaker:Guard._end", "self.frozen = None", "pass"),),
+        (
+            Cut(
+                "intertie.failure.circuit_breaker:CircuitBreaker._close", "self.trip = None", "pass"
+            ),
+        ),
     ),
 )

@@ -59,7 +59,7 @@ def test_unknown_model_has_no_performance_tags() -> None:
 
 def test_long_run_depends_on_failure_history() -> None:
     assert derive_tags(SMALL, NodeHistory())["long_run"] == "true"
-    bad = NodeHistory(hours=168, faults=3)
+    bad = NodeHistory(hours=168, failures=3)
     assert derive_tags(SMALL, bad)["long_run"] == "false"
     assert derive_tags(SMALL, replace(bad, hours=6_000))["long_run"] == "true"
 

@@ -85,7 +85,7 @@ def test_invalid_requirement_has_helpful_error(text: str, message: str) -> None:
 
 
 WORDS = {
-    name: tag.type.words if isinstance(tag.type, Choice | Level) else ("true", "false")
+    name: tag.type.values if isinstance(tag.type, Choice | Level) else ("true", "false")
     for name, tag in TAGS.items()
     if isinstance(tag.type, Choice | Level | Flag)
 }

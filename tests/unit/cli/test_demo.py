@@ -57,7 +57,7 @@ def test_what_a_task_of_places_names_is_in_the_plan_or_the_policy(path: Path) ->
     spec, plan = load_spec(path), read_plan(EXAMPLES / "regions.toml")
     regions = {region.id for region in plan.region}
     policy = load_policy(EXAMPLES / "policy.yaml")
-    assert all(policy.has_zone(area) for area in spec.residency.within)
+    assert set(spec.residency.within) <= {zone.name for zone in policy.zones}
     assert set(spec.placement.prefer) <= regions
     assert spec.latency is None or spec.latency.origin in regions
 

@@ -51,17 +51,17 @@ class Attestation(_message.Message):
     def __init__(self, by: _Optional[str] = ..., event_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class CircuitBreakerStatus(_message.Message):
-    __slots__ = ("frozen", "reason", "since_time", "unreachable", "held", "next_time")
-    FROZEN_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("is_open", "reason", "since_time", "unreachable", "held", "next_time")
+    IS_OPEN_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     SINCE_TIME_FIELD_NUMBER: _ClassVar[int]
     UNREACHABLE_FIELD_NUMBER: _ClassVar[int]
     HELD_FIELD_NUMBER: _ClassVar[int]
     NEXT_TIME_FIELD_NUMBER: _ClassVar[int]
-    frozen: bool
+    is_open: bool
     reason: str
     since_time: _timestamp_pb2.Timestamp
     unreachable: _containers.RepeatedScalarFieldContainer[str]
     held: int
     next_time: _timestamp_pb2.Timestamp
-    def __init__(self, frozen: bool = ..., reason: _Optional[str] = ..., since_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., unreachable: _Optional[_Iterable[str]] = ..., held: _Optional[int] = ..., next_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+    def __init__(self, is_open: bool = ..., reason: _Optional[str] = ..., since_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., unreachable: _Optional[_Iterable[str]] = ..., held: _Optional[int] = ..., next_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...

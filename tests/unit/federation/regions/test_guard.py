@@ -25,7 +25,7 @@ def _acknowledge(harness: CoreHarness) -> Any:
 
 
 def _changes(effects: list[object]) -> list[bool]:
-    return [effect.frozen for effect in effects if isinstance(effect, CircuitBreakerChanged)]
+    return [effect.is_open for effect in effects if isinstance(effect, CircuitBreakerChanged)]
 
 
 def _status(harness: CoreHarness) -> CircuitBreakerStatus:
@@ -114,7 +114,7 @@ def test_after_two_leases_they_move_one_hundredth_a_second(
     assert 0 < _states(harness, placed).count(TaskState.PENDING) < 3
     harness.advance(120)
     assert _states(harness, placed) == [TaskState.PENDING] * 5
-    assert not _status(harness).frozen
+    assert not _status(harness).is_open
 
 
 def test_a_pause_of_our_own_moves_nothing_before_what_queued_is_heard(
@@ -145,9 +145,9 @@ def test_what_etcd_says_of_us_counts_as_a_fault_of_our_own(
     harness.handle(seen)
     _lose(harness, lost)
     harness.advance(LEASE_OVER_S)
-    assert _status(harness).frozen is is_frozen
+    assert _status(harness).is_open is is_frozen
     assert (_states(harness, placed)[0] is TaskState.UNKNOWN) is is_frozen
     harness.handle(EtcdObserved())
     harness.advance(8)
-    assert not _status(harness).frozen
+    assert not _status(harness).is_open
     assert _states(harness, placed)[0] is TaskState.PENDING

@@ -15,7 +15,7 @@ NODES = ("n1", "n2", "n3", "n4", "n5")
 
 
 def _changes(out: list[object]) -> list[bool]:
-    return [effect.frozen for effect in out if isinstance(effect, CircuitBreakerChanged)]
+    return [effect.is_open for effect in out if isinstance(effect, CircuitBreakerChanged)]
 
 
 @pytest.fixture
