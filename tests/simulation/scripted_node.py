@@ -48,7 +48,7 @@ class ScriptedNode:
         return True
 
     def hello(self, *, lists_runs: bool = True) -> AgentHello:
-        """Return the hello message. `lists_runs=False` simulates one built before a start arrived."""
+        """Return the hello message. Without `lists_runs`, it predates the start commands."""
         runs = tuple(
             AgentRun(task=o.task, token=o.token, state=RunState.RUNNING)
             for o in self.runs.values()

@@ -43,6 +43,7 @@ from intertie.model.task import Run, Task, Wait
 from intertie.ports import Delete, Now, Put, ShardHead
 from intertie.runtime.effects import Fail, Reply, Request, Tick
 from intertie.runtime.runtime import LoadedRow, Runtime
+from intertie.twin.engine.loop import MS
 from intertie.wire.canonical import spec_sha256
 from regional.domain.core import RegionCore
 from regional.domain.events import (
@@ -61,7 +62,6 @@ from regional.domain.settings import Site
 from regional.domain.settings import Timing as RegionTiming
 from tests.simulation.scripted_node import ScriptedNode
 
-MS = 1_000_000
 START_MS = 1_800_000_000_000
 
 
@@ -89,7 +89,7 @@ class SingleRegion:
         for node in self.nodes.values():
             self.attach(node)
 
-    # --- Time ---
+    # --- Time ------------------------------------------------------------------------------------
 
     @property
     def now(self) -> Now:
@@ -126,7 +126,7 @@ class SingleRegion:
         self.values.append(value)
         return str(len(self.values) - 1).encode()
 
-    # --- Processes ---
+    # --- Processes -------------------------------------------------------------------------------
 
     def _start_federation(self) -> Runtime:
         def make_event(rows: Iterable[LoadedRow], now: Now) -> FederationCore:
@@ -242,7 +242,7 @@ class SingleRegion:
         node.supervisor += 1
         self.settle()
 
-    # --- Messages ---
+    # --- Messages --------------------------------------------------------------------------------
 
     def settle(self) -> None:
         """Deliver messages until both cores are idle."""
@@ -452,7 +452,7 @@ class SingleRegion:
         self._from_node(node, offer)
         self.settle()
 
-    # --- Requests and queries ---
+    # --- Requests and queries --------------------------------------------------------------------
 
     def request(
         self, make_event: Callable[[int], object], request: Request | None = None

@@ -79,7 +79,7 @@ def test_node_is_quarantined_after_different_tasks_fail_on_it(
     assert (QUARANTINED, bad) in world.region_rows
     waiting = submit(spec)
     world.run(20_000)
-    assert world.nodes_running(_name(waiting)) == [], "no work for a node that is set aside (I12)"
+    assert world.nodes_running(_name(waiting)) == [], "a quarantined node gets no work (I12)"
     world.region_request(
         lambda correlation_id: ReleaseNode(
             correlation_id=correlation_id,
@@ -103,7 +103,7 @@ def test_force_fenced_run_restarts_elsewhere_and_is_stopped_when_its_node_return
     node, [other] = world.nodes[name], [n for n in world.nodes if n != name]
     world.disconnect_node(name)
     world.run(20_000)
-    assert world.nodes_running(_name(task)) == [name], "a `stay` run moves by no silence"
+    assert world.nodes_running(_name(task)) == [name], "a `stay` run is not rescheduled"
     output = world.wait_of(task.id)
     assert output is not None
     assert "vouches" in output.next
@@ -118,7 +118,9 @@ def test_force_fenced_run_restarts_elsewhere_and_is_stopped_when_its_node_return
         )
     )
     world.run(5_000)
-    assert sorted(world.nodes_running(_name(task))) == sorted([name, other]), "the word was wrong"
+    assert sorted(world.nodes_running(_name(task))) == sorted([name, other]), (
+        "the attestation was false"
+    )
     run = world.newest_run(task.id)
     assert run.attestation is not None
     assert (run.node, run.attestation.by) == (other, "olga")

@@ -79,7 +79,7 @@ def test_resent_start_command_does_not_start_a_second_process(
     before = len(node.received)
     world.attach(node, lists_runs=False)
     again = [m for m in node.received[before:] if type(m).__name__ == "StartRun"]
-    assert len(again) == 1, "the region cannot know that the first one came"
+    assert len(again) == 1, "the first start was never acknowledged"
     world.run(5_000)
     assert _processes(world, task) == 1
     assert world.task(task.id).state is TaskState.RUNNING
@@ -106,12 +106,12 @@ def test_removed_node_gets_no_work_until_its_old_run_stops(
     more = [submit(spec) for _ in range(3)]
     world.restart_region()
     world.run(10_000)
-    assert len(node.processes) == 1, "no work beside what it still has"
+    assert len(node.processes) == 1, "no new work while the old run exists"
     node.cannot_kill = False
     world.end(name, _name(task), signal=9, evidence={"stopped": "1"}, ran_ms=10_000)
     world.run(5_000)
     assert world.nodes_running(_name(task)) == [other]
-    assert len(node.processes) > 1, "it is a node like any other again"
+    assert len(node.processes) > 1, "the node gets work again"
     assert {_processes(world, t) for t in more} == {1}
     world.end(other, _name(task), exit_code=0)
     assert world.task(task.id).state is TaskState.SUCCEEDED

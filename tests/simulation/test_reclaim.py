@@ -58,7 +58,7 @@ def test_guests_leave_by_the_deadline_and_run_again_when_the_pool_is_lent_again(
             left_ms = left_ms or passed_ms
         world.run(500)
     assert left_ms, "all guests have left before the deadline (I9)"
-    assert left_ms > 2_000, "with notice to save their work"
+    assert left_ms > 2_000, "they had time to write checkpoints"
     assert _stored_reclaim(world).state is ReclaimState.RECLAIMED
     ends = {str(end["task"]): end for end in world.records("run_end")}
     for task in tasks:
@@ -66,11 +66,11 @@ def test_guests_leave_by_the_deadline_and_run_again_when_the_pool_is_lent_again(
         assert run.outcome is Outcome.RECLAIMED
         assert end["cause"] == "owner"
         assert end["reclaimed_ms"] == end["lost_ms"] == run.reclaimed_ms > 0
-    assert ends[tasks[0].id]["useful_ms"] == 4_000, "what the checkpoint holds is not lost"
+    assert ends[tasks[0].id]["useful_ms"] == 4_000, "checkpointed work is not lost"
     assert ends[tasks[1].id]["useful_ms"] == 0
     world.run(10_000)
     assert not any(world.nodes_running(_name(task)) for task in tasks), (
-        "nothing is lent before its end"
+        "no guest runs during the reclaim"
     )
     assert {world.task(task.id).state for task in tasks} <= {TaskState.PENDING, TaskState.ASSIGNED}
     world.run(DURATION_MS + 30_000)

@@ -77,7 +77,7 @@ def test_runs_that_ended_after_the_backup_do_not_restart(
     world.run(300)
     backup = dict(world.region_rows)
     waiting = [task for task in tasks if not world.nodes_running(str(task.name))]
-    assert waiting, "some wait at the region when the copy is made"
+    assert waiting, "some tasks are queued when the backup is taken"
     cancelled = waiting[-1]
     fields = {"actor": "p", "request_id": "c", "request_digest": "d"}
     world.request(
@@ -91,7 +91,7 @@ def test_runs_that_ended_after_the_backup_do_not_restart(
     started = _started(world)
     since = _restore(world, backup)
     world.run(60_000)
-    assert _started(world) == started, "before the federation is there"
+    assert _started(world) == started, "nothing starts before the region reconnects"
     _reconnect(world, since)
     world.run(60_000)
     assert _started(world) == started
@@ -111,13 +111,13 @@ def test_runs_that_are_active_during_the_restore_continue(
     _end_all(world, tasks)
     world.run(300)
     running = [task for task in tasks if world.nodes_running(str(task.name))]
-    assert running, "some began after the copy was made"
+    assert running, "some tasks started after the backup"
     since = _restore(world, backup)
     world.run(5_000)
     _reconnect(world, since)
     _settle(world, tasks)
     assert {world.task(task.id).state for task in tasks} == {TaskState.SUCCEEDED}
-    assert _started(world) == sorted(str(task.name) for task in tasks), "each began once"
+    assert _started(world) == sorted(str(task.name) for task in tasks), "each task started once"
 
 
 @pytest.mark.parametrize("has_log", [True, False], ids=["log", "no-log"])
@@ -144,7 +144,7 @@ def test_placement_known_only_to_its_node_continues(
     world.disconnect()
     _end_all(world, tasks)
     running = [task for task in tasks if world.nodes_running(str(task.name))]
-    assert running, "they began while the federation heard nothing"
+    assert running, "some tasks started during the partition"
     _restore(world, backup)
     _reconnect(world, [])
     _settle(world, tasks)
@@ -256,7 +256,7 @@ def _start_during_partition(
     world.disconnect()
     _end_all(world, before)
     nodes = world.nodes_running(str(task.name))
-    assert nodes, "it has begun"
+    assert nodes, "the task has started"
     for node in nodes:
         world.nodes[node].is_up = False
     since = _restore(world, backup)

@@ -10,7 +10,7 @@ from intertie.twin.engine.loop import MS
 from intertie.twin.replicas.etcd import ETCD, Etcd, EtcdClient
 from intertie.twin.replicas.future import run_coroutine
 from intertie.twin.replicas.registration import Registration
-from tests.support.realtime_twin import Paced
+from tests.support.realtime_twin import RealTimeSimulation
 
 TTL_S = 5
 REGIONS = 50
@@ -20,7 +20,7 @@ class Sessions:
     """Simulated regions that each hold the key `regions/NAME/session`."""
 
     def __init__(self) -> None:
-        self.world = world = Paced()
+        self.world = world = RealTimeSimulation()
         self.etcd = Etcd(world.loop, world.network, HostClock(world.loop, ETCD), world.rng)
         self.hosts = [world.process(f"region{n}") for n in range(REGIONS)]
         self.changes = 0
@@ -67,7 +67,7 @@ def test_etcd_leader_change_expires_no_session(sessions: Sessions) -> None:
         sessions.etcd.elect()
         sessions.run(4)
     assert sessions.keys == REGIONS
-    assert sessions.changes == 0, "nobody doubted that it is held"
+    assert sessions.changes == 0, "no registration changed its state"
 
 
 def test_frozen_process_loses_its_key_and_detects_it_locally(
@@ -76,8 +76,8 @@ def test_frozen_process_loses_its_key_and_detects_it_locally(
     frozen, registration = sessions.hosts[7], sessions.held[7]
     frozen.freeze()
     sessions.run(2 * TTL_S)
-    assert sessions.keys == REGIONS - 1, "its key has ended, and no other one"
-    assert not registration.is_held, "it knows that by its own clock, before it hears anything"
+    assert sessions.keys == REGIONS - 1, "only its key has expired"
+    assert not registration.is_held, "its own clock shows the expiry"
     frozen.is_frozen = False
     assert not registration.is_held
 
@@ -93,7 +93,7 @@ def test_sessions_are_reacquired_after_a_snapshot_restore(
 
 
 def test_watch_converges_despite_lost_responses_and_compaction() -> None:
-    world = Paced()
+    world = RealTimeSimulation()
     etcd = Etcd(world.loop, world.network, HostClock(world.loop, ETCD), world.rng)
     output: list[WatchEvent] = []
     observe = output.append
@@ -119,4 +119,4 @@ def test_watch_converges_despite_lost_responses_and_compaction() -> None:
             assert not hasattr(event, "key"), "nothing was deleted"
             rows[event.entry.key] = event.entry.value
     assert rows == {entry.key: entry.value for entry in etcd.keys.listing("bans/").entries}
-    assert sum(isinstance(event, Resync) for event in output) > 1, "history was forgotten meanwhile"
+    assert sum(isinstance(event, Resync) for event in output) > 1, "compaction forced a resync"

@@ -10,7 +10,7 @@ from intertie.etcd.client import EtcdClient
 from intertie.etcd.model.memory import MemoryEtcd
 from intertie.etcd.port import Membership
 from tests.support.etcd_server import EtcdServers
-from tests.support.realtime_twin import PacedEtcd
+from tests.support.realtime_twin import RealTimeEtcd
 
 
 def _real(request: pytest.FixtureRequest) -> Membership:
@@ -26,5 +26,5 @@ def _memory(_: pytest.FixtureRequest) -> Membership:
 _KINDS: dict[str, Callable[[pytest.FixtureRequest], Membership]] = {
     "real": _real,
     "memory": _memory,
-    "simulated": lambda _: PacedEtcd(),
+    "simulated": lambda _: RealTimeEtcd(),
 }

@@ -29,10 +29,10 @@ from intertie.twin.replicas.etcd import ETCD, Etcd, EtcdClient
 from intertie.twin.replicas.future import run_coroutine
 
 T = TypeVar("T")
-TURN_S = 0.001
+POLL_S = 0.001
 
 
-class Paced:
+class RealTimeSimulation:
     """A simulation whose virtual time follows real time. `host` is its default client."""
 
     def __init__(self) -> None:
@@ -41,7 +41,7 @@ class Paced:
         self.network = Network(self.loop, self.rng, delay_ms=0.1)
         self.host = self.process("client")
         self._clock = SystemClock()
-        self._began_ns = self._clock.now().boot_ns
+        self._started_ns = self._clock.now().boot_ns
 
     def process(self, name: str) -> Host:
         """Add a client process."""
@@ -56,45 +56,47 @@ class Paced:
         host.is_up = True
         return host
 
-    async def until(self, is_over: Callable[[], object]) -> None:
+    async def until(self, condition: Callable[[], object]) -> None:
         """Advance the time until the condition is true."""
-        while not is_over():
-            self.loop.run_until(self._clock.now().boot_ns - self._began_ns)
-            if not is_over():
-                await asyncio.sleep(TURN_S)
+        while not condition():
+            self.loop.run_until(self._clock.now().boot_ns - self._started_ns)
+            if not condition():
+                await asyncio.sleep(POLL_S)
 
-    async def awaited(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def complete(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a simulator coroutine to completion, and return its result or raise its exception."""
         ended: list[T | Exception] = []
 
-        async def caught() -> T | Exception:
+        async def capture() -> T | Exception:
             try:
                 return await coroutine
             except Exception as fault:  # noqa: BLE001 - raised again below
                 return fault
 
-        run_coroutine(caught(), ended.append)
+        run_coroutine(capture(), ended.append)
         await self.until(lambda: ended)
         if isinstance(ended[0], Exception):
             raise ended[0]
         return ended[0]
 
 
-class PacedEtcd:
+class RealTimeEtcd:
     """Implements `Membership` on the simulated etcd cluster."""
 
     def __init__(self) -> None:
-        self._paced = paced = Paced()
-        etcd = Etcd(paced.loop, paced.network, HostClock(paced.loop, ETCD), paced.rng)
-        self._client = EtcdClient(etcd, paced.host)
+        self._simulation = simulation = RealTimeSimulation()
+        etcd = Etcd(
+            simulation.loop, simulation.network, HostClock(simulation.loop, ETCD), simulation.rng
+        )
+        self._client = EtcdClient(etcd, simulation.host)
 
     async def get(self, key: str) -> Entry | None:
         """See `Membership.get`."""
-        return await self._paced.awaited(self._client.get(key))
+        return await self._simulation.complete(self._client.get(key))
 
     async def list(self, prefix: str) -> Listing:
         """See `Membership.list`."""
-        return await self._paced.awaited(self._client.list(prefix))
+        return await self._simulation.complete(self._client.list(prefix))
 
     async def txn(
         self,
@@ -104,21 +106,21 @@ class PacedEtcd:
         repeatable: bool = False,
     ) -> TxnResult:
         """See `Membership.txn`."""
-        return await self._paced.awaited(
+        return await self._simulation.complete(
             self._client.txn(preconditions, operations, repeatable=repeatable)
         )
 
     async def grant(self, ttl_s: int) -> Lease:
         """See `Membership.grant`."""
-        return await self._paced.awaited(self._client.grant(ttl_s))
+        return await self._simulation.complete(self._client.grant(ttl_s))
 
     async def renew(self, lease: int, *, timeout_s: float) -> Lease:
         """See `Membership.renew`."""
-        return await self._paced.awaited(self._client.renew(lease, timeout_s=timeout_s))
+        return await self._simulation.complete(self._client.renew(lease, timeout_s=timeout_s))
 
     async def revoke(self, lease: int) -> None:
         """See `Membership.revoke`."""
-        await self._paced.awaited(self._client.revoke(lease))
+        await self._simulation.complete(self._client.revoke(lease))
 
     async def watch(self, prefix: str) -> AsyncGenerator[WatchEvent, None]:
         """See `Membership.watch`."""
@@ -127,12 +129,12 @@ class PacedEtcd:
         async def next_one() -> WatchEvent | None:
             return await anext(events, None)
 
-        while (event := await self._paced.awaited(next_one())) is not None:
+        while (event := await self._simulation.complete(next_one())) is not None:
             yield event
 
     async def compact(self, revision: int) -> None:
         """See `Membership.compact`."""
-        await self._paced.awaited(self._client.compact(revision))
+        await self._simulation.complete(self._client.compact(revision))
 
     async def close(self) -> None:
         """See `Membership.close`."""

@@ -23,41 +23,43 @@ from intertie.twin.engine.disk import Disk, Rows, wrap_body
 from intertie.twin.engine.host import Host
 from intertie.twin.replicas.database import Database, SharedStorage
 from intertie.values import changed
-from tests.support.realtime_twin import Paced
+from tests.support.realtime_twin import RealTimeSimulation
 
 
-class PacedDatabase:
+class RealTimeDatabase:
     """A simulated database that several `RealTimeStore` clients can share."""
 
     def __init__(self) -> None:
-        self.paced = Paced()
+        self.simulation = RealTimeSimulation()
         self.events: list[StoredEvent] = []
-        self.disk = Disk(self._wrote)
-        paced = self.paced
-        self.database = Database(paced.loop, paced.network, self.disk, paced.rng, lambda *_: None)
+        self.disk = Disk(self._on_commit)
+        simulation = self.simulation
+        self.database = Database(
+            simulation.loop, simulation.network, self.disk, simulation.rng, lambda *_: None
+        )
         self._clients = 0
 
-    def open(self) -> "PacedStore":
+    def open(self) -> "RealTimeStore":
         """Return a new client."""
         self._clients += 1
-        return PacedStore(self, self.paced.process(f"client{self._clients}"))
+        return RealTimeStore(self, self.simulation.process(f"client{self._clients}"))
 
-    def _wrote(self, _: Rows, events: Sequence[object]) -> None:
+    def _on_commit(self, _: Rows, events: Sequence[object]) -> None:
         self.events += [event for event in events if isinstance(event, StoredEvent)]
 
 
-class PacedStore:
+class RealTimeStore:
     """A `Store` client of the simulated database."""
 
-    def __init__(self, shared: PacedDatabase, host: Host) -> None:
+    def __init__(self, shared: RealTimeDatabase, host: Host) -> None:
         self._shared = shared
         self._session = SharedStorage(shared.database, host)
         self._is_closed = False
 
     async def acquire(self, shard: int, expected_epoch: int = 0) -> ShardHead:
         """See `Store.acquire`."""
-        head = await self._answer(
-            lambda answered: self._session.acquire(shard, expected_epoch, answered)
+        head = await self._call(
+            lambda on_response: self._session.acquire(shard, expected_epoch, on_response)
         )
         assert isinstance(head, ShardHead), "unexpected response type"
         return head
@@ -65,18 +67,18 @@ class PacedStore:
     async def commit(self, commits: Sequence[ShardCommit]) -> None:
         """See `Store.commit`."""
         self._open()
-        kept = [_kept(commit) for commit in commits]
-        if kept:
-            await self._answer(lambda answered: self._session.commit(kept, answered))
+        converted = [_to_simulated(commit) for commit in commits]
+        if converted:
+            await self._call(lambda on_response: self._session.commit(converted, on_response))
 
-    async def _answer(self, ask: Callable[[Callable[[object], None]], None]) -> object:
+    async def _call(self, ask: Callable[[Callable[[object], None]], None]) -> object:
         self._open()
-        answers: list[object] = []
-        ask(answers.append)
-        await self._shared.paced.until(lambda: answers)
-        if isinstance(answers[0], Exception):
-            raise answers[0]
-        return answers[0]
+        responses: list[object] = []
+        ask(responses.append)
+        await self._shared.simulation.until(lambda: responses)
+        if isinstance(responses[0], Exception):
+            raise responses[0]
+        return responses[0]
 
     async def get(self, shard: int, kind: str, key: str) -> bytes | None:
         """See `Store.get`."""
@@ -104,21 +106,21 @@ class PacedStore:
         descending: bool = False,
     ) -> Sequence[Row]:
         """See `Store.list_rows`."""
-        found = [
+        rows = [
             row
             for row in self._rows(kind)
             if row.scope == scope and row.ord > after and (not before or row.ord < before)
         ]
-        found.sort(key=lambda row: (row.ord, row.shard, row.key), reverse=descending)
-        return found[:limit]
+        rows.sort(key=lambda row: (row.ord, row.shard, row.key), reverse=descending)
+        return rows[:limit]
 
     async def events(
         self, shard: int, after: int, *, limit: int, key: str | None = None
     ) -> Sequence[StoredEvent]:
         """See `Store.events`."""
         self._open()
-        mine = (event for event in self._shared.events if event.shard == shard)
-        return [e for e in mine if e.seq > after and key in (None, e.key)][:limit]
+        of_shard = (event for event in self._shared.events if event.shard == shard)
+        return [e for e in of_shard if e.seq > after and key in (None, e.key)][:limit]
 
     async def last_seq(self, shard: int) -> int:
         """See `Store.last_seq`."""
@@ -143,9 +145,9 @@ class PacedStore:
         """See `Store.purge_events`."""
         newest = await self.last_seq(shard)
         old = await self.events(shard, 0, limit=limit)
-        gone = [event for event in old if event.seq <= through and event.seq < newest]
-        self._shared.events = [event for event in self._shared.events if event not in gone]
-        return len(gone)
+        purged = [event for event in old if event.seq <= through and event.seq < newest]
+        self._shared.events = [event for event in self._shared.events if event not in purged]
+        return len(purged)
 
     async def close(self) -> None:
         """See `Store.close`."""
@@ -165,7 +167,7 @@ def _key(shard: int, key: str) -> str:
     return f"{shard}/{key}"
 
 
-def _kept(commit: ShardCommit) -> ShardCommit:
+def _to_simulated(commit: ShardCommit) -> ShardCommit:
     """Convert a commit to the simulator's form, in which bodies refer to rows and events."""
     shard = commit.shard
 

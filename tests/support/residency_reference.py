@@ -105,7 +105,7 @@ def _is_below(path: str, area: str) -> bool:
     return parts[: len(prefix)] == prefix
 
 
-# --- Test case generation ---
+# --- Test case generation ------------------------------------------------------------------------
 
 
 def random_policy(rng: random.Random) -> Policy:

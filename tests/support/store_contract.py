@@ -9,7 +9,7 @@ from intertie.store.journal import JournalStore
 from intertie.store.memory import MemoryStore
 from intertie.store.open import open_store
 from tests.support.faulty_store import FaultyStore
-from tests.support.realtime_twin_store import PacedDatabase
+from tests.support.realtime_twin_store import RealTimeDatabase
 
 
 class Backend(Protocol):
@@ -63,7 +63,7 @@ class _Simulated:
     """The database that the simulator's replicas share."""
 
     def __init__(self, _: Path) -> None:
-        self._database = PacedDatabase()
+        self._database = RealTimeDatabase()
 
     def open(self) -> Store:
         return self._database.open()

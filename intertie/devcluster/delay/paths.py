@@ -30,7 +30,7 @@ class Path:
         return (self.delay_ms + self.jitter_ms * rng.random()) / 1000.0
 
     def changed(self, values: Mapping[str, Any]) -> Self:
-        """Return a copy with the fields in `values` replaced. Raise `ValueError` if one is invalid."""
+        """Return a copy with these fields replaced. Raise `ValueError` if one is invalid."""
         try:
             return replace(
                 self,

@@ -20,7 +20,7 @@ class Violation:
 
 
 class Checker:
-    """Base class. A subclass lists the IDs that it checks in `invariants`, and defines `handlers`."""
+    """Base class. A subclass lists its invariant IDs in `invariants` and defines `handlers`."""
 
     invariants: tuple[str, ...] = ()
     row_types: frozenset[type] | None = None

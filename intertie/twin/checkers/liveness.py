@@ -73,7 +73,7 @@ class LivenessChecker(Checker):
             BreakerEvent: self._on_breaker,
         }
 
-    # --- State tracking ---
+    # --- State tracking --------------------------------------------------------------------------
 
     def _on_node_joined(self, entry: NodeJoined) -> None:
         self._nodes[entry.node] = entry
@@ -120,7 +120,7 @@ class LivenessChecker(Checker):
             if isinstance(value, RegionRun):
                 self._runs[region, key] = value
 
-    # --- Final checks ---
+    # --- Final checks ----------------------------------------------------------------------------
 
     def finish(self, at_ms: int) -> None:
         """Check L1 to L5, if the faults have healed."""

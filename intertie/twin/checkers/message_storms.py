@@ -34,5 +34,5 @@ class MessageStormChecker(Checker):
         key = (entry.source, entry.target, type(entry.message), task)
         count = self._counts[key] = self._counts.get(key, 0) + 1
         if count == MAX_PER_SECOND:
-            text = f"{entry.source} sent {entry.target} {MAX_PER_SECOND} messages about {task} in one second"
+            text = f"{entry.source} sent {entry.target} {count} messages about {task} in 1 s"
             self.fail("L4", entry.at_ms, f"{text}: {type(entry.message).__name__}")

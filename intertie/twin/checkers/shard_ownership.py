@@ -45,7 +45,7 @@ class ShardOwnershipChecker(Checker):
                     self.fail("I5", entry.at_ms, _describe_conflict(newest, entry))
                 since_ms = entry.at_ms - self._fenced_ms.get(entry.process, -MIN_BACKOFF_MS)
                 if since_ms < MIN_BACKOFF_MS - DRIFT_MS:
-                    text = f"{_describe_conflict(newest, entry)}, which was fenced {since_ms} ms earlier"
+                    text = f"{_describe_conflict(newest, entry)}, fenced {since_ms} ms earlier"
                     self.fail("I5", entry.at_ms, text)
                 self._newest[entry.shard] = entry
             case "written":

@@ -36,7 +36,7 @@ class Service(Protocol):
 
     kinds: Sequence[str]
     shards: Sequence[int]
-    unseen: frozenset[str]
+    hidden_kinds: frozenset[str]
 
     def make_core(self, loaded: Iterable[LoadedRow], now: Now) -> Core:
         """Create the core from the loaded rows, and close the sessions of the previous core."""
@@ -102,7 +102,7 @@ class Host:
         self._timer_ns = self._due_ns = 0
         self._backlog: list[tuple[Callable[..., None], tuple[object, ...]]] = []
 
-    # --- Lifecycle ---
+    # --- Lifecycle -------------------------------------------------------------------------------
 
     def start(self) -> None:
         """Start the process."""
@@ -124,7 +124,10 @@ class Host:
         self._next_commits = None
         self._timer_ns = self._due_ns = 0
         self.runtime = Runtime(
-            self.service.make_core, wrap_body, hidden_kinds=self.service.unseen, max_batch=MAX_BATCH
+            self.service.make_core,
+            wrap_body,
+            hidden_kinds=self.service.hidden_kinds,
+            max_batch=MAX_BATCH,
         )
         self._ownership = ShardOwnership(
             self.service.shards, yields_to_leader=self.on_fenced is not None
@@ -163,7 +166,7 @@ class Host:
         self._wake()
 
     def call(self, callback: Callable[..., None], *arguments: object) -> None:
-        """Run a callback in the process. It is deferred if the process is frozen, dropped if down."""
+        """Run a callback. It is deferred if the process is frozen, and dropped if it is down."""
         if self.is_frozen:
             self._backlog.append((callback, arguments))
         elif self.is_up:
@@ -195,7 +198,7 @@ class Host:
         """The shard heads from the most recent acquisition."""
         return self._ownership.heads.values()
 
-    # --- Events ---
+    # --- Events ----------------------------------------------------------------------------------
 
     def push(self, event: object, request: Request | None = None) -> None:
         """Queue an event. It is dropped if the process is down."""

@@ -28,7 +28,7 @@ MAX_REORDER_MS = 5_000
 
 @dataclass(slots=True)
 class Conditions:
-    """Conditions of one direction between two hosts. All fields but `delay_ms` are probabilities."""
+    """Network conditions in one direction. All fields except `delay_ms` are probabilities."""
 
     delay_ms: float = 0.0
     loss: float = 0.0
@@ -126,7 +126,7 @@ class Stream:
         """Return whether the stream connects these two hosts."""
         return (source, target) in self._paths
 
-    # --- Messages ---
+    # --- Messages --------------------------------------------------------------------------------
 
     def send(self, index: int, message: object) -> None:
         """Send a message from an endpoint. It is dropped if that endpoint is closed."""
@@ -182,7 +182,7 @@ class Stream:
                 for message in buffered:
                     self.send(index, message)
 
-    # --- Closing ---
+    # --- Closing ---------------------------------------------------------------------------------
 
     def close(self, index: int) -> None:
         """Close an endpoint, and notify the peer unless the path is partitioned."""

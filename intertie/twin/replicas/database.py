@@ -75,7 +75,7 @@ class Database:
         self._waiting: list[_Transaction] = []
         self._outages = 0
 
-    # --- Faults ---
+    # --- Faults ----------------------------------------------------------------------------------
 
     def crash_primary(self) -> None:
         """Crash the primary. Open transactions are rolled back and get no response."""
@@ -99,7 +99,7 @@ class Database:
         is_partitioned = not self._network.is_reachable(host.name, STORE)
         return not is_partitioned and not self._outages and not self.is_full
 
-    # --- Transactions ---
+    # --- Transactions ----------------------------------------------------------------------------
 
     def run(
         self,
@@ -140,12 +140,12 @@ class Database:
                 contended |= transaction.shards
             else:
                 self._waiting.remove(transaction)
-                self._begin(transaction)
+                self._start_transaction(transaction)
 
     def _is_locked(self, shards: frozenset[int]) -> bool:
         return not self._locked.isdisjoint(shards)
 
-    def _begin(self, transaction: _Transaction) -> None:
+    def _start_transaction(self, transaction: _Transaction) -> None:
         try:
             transaction.check()
         except (FencedError, ConflictError) as error:

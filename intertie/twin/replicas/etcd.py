@@ -65,7 +65,7 @@ class Etcd:
         self._outages = 0
         loop.after(EXPIRY_CHECK_MS, self._expire_leases)
 
-    # --- Faults ---
+    # --- Faults ----------------------------------------------------------------------------------
 
     def lose_quorum(self) -> None:
         """Stop responding. Overlapping outages are counted."""
@@ -84,7 +84,7 @@ class Etcd:
         self.keys.cluster = cluster
         self.keys.extend(self._clock.boot_ns)
 
-    # --- Requests ---
+    # --- Requests --------------------------------------------------------------------------------
 
     def send(
         self, host: Host, operation: Operation[T], response: "Future[T | Exception | _Timeout]"
@@ -229,7 +229,7 @@ class EtcdClient:
 def _watch_events(
     prefix: str, position: tuple[int, int], keys: Keyspace, _: int
 ) -> tuple[tuple[int, int], list[WatchEvent]]:
-    """Return the new (cluster ID, revision) position of a watch, and the events since the old one."""
+    """Return the new (cluster ID, revision) position of a watch, and the new events."""
     cluster, revision = position
     current = (keys.cluster, keys.revision)
     changes = keys.since(prefix, revision + 1) if cluster == keys.cluster else None

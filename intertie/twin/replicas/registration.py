@@ -11,13 +11,14 @@ from intertie.etcd import lease_session
 from intertie.etcd.port import Membership
 from intertie.etcd.steps import StepExecutor
 from intertie.twin.engine.host import Host
+from intertie.twin.engine.loop import MS
 from intertie.twin.replicas.future import run_coroutine
 
 FINAL_STATES = frozenset({lease_session.State.REFUSED, lease_session.State.CLOSED})
 
 
 class Registration:
-    """Acquires and renews one key. Calls `on_change` when `is_held` or `conflict` may have changed."""
+    """Acquires and renews one key. Calls `on_change` when its state may have changed."""
 
     def __init__(
         self,
@@ -74,7 +75,7 @@ class Registration:
                 case lease_session.WakeAt(boot_ns=boot_ns):
                     self._wake_ns = boot_ns
                     left_ns = boot_ns - self._host.clock.boot_ns
-                    self._host.call_later(max(0, left_ns) / 1_000_000 + 1, self._wake, boot_ns)
+                    self._host.call_later(max(0, left_ns) / MS + 1, self._wake, boot_ns)
                 case lease_session.HeldChanged():
                     self._on_change()
                 case _:

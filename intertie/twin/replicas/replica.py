@@ -81,7 +81,7 @@ class ReplicaService(FederationService):
         host.storage = SharedStorage(database, host)
         host.on_fenced = self._step_down
 
-    # --- Leader election ---
+    # --- Leader election -------------------------------------------------------------------------
 
     def on_start(self) -> None:
         """Start as a standby."""
@@ -152,7 +152,7 @@ class ReplicaService(FederationService):
         self.host.call_later(EPOCH_CHECK_MS, self._check_epoch)
 
     def _step_down(self) -> None:
-        """Step down, because the store has fenced this replica or another one has the leader key."""
+        """Step down after being fenced by the store or losing the leader key."""
         if self._is_leader:
             self._is_leader = False
             self._advance(Deposed(self._network.loop.now_ms - self._since_ms))
@@ -185,7 +185,7 @@ class ReplicaService(FederationService):
             self.host.storage.commit([ShardCommit(head.shard, head.epoch, 0)], on_response)
         self.host.call_later(EPOCH_CHECK_MS, self._check_epoch)
 
-    # --- Requests ---
+    # --- Requests --------------------------------------------------------------------------------
 
     def handle_request(
         self, make_event: EventFactory, on_response: OnResponse, idempotency_key: IdempotencyKey
@@ -230,7 +230,7 @@ class ReplicaService(FederationService):
             return None
         return leader
 
-    # --- Sessions ---
+    # --- Sessions --------------------------------------------------------------------------------
 
     def accept(self, stream: Stream, hello: RegionHello) -> None:
         """Accept a region's session, or forward it to the leader."""
@@ -296,7 +296,7 @@ class ReplicaService(FederationService):
             forwarded.upstream.close(0)
             forwarded.region.close(1)
 
-    # --- Graceful shutdown ---
+    # --- Graceful shutdown -----------------------------------------------------------------------
 
     def stop(self) -> None:
         """Handle SIGTERM: extend the leases, stop serving, release the leader key and exit."""

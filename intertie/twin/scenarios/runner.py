@@ -105,7 +105,7 @@ class ScenarioRunner:
         self._reported += len(new)
         return self._output + [f"VIOLATED {violation}" for violation in new]
 
-    # --- Commands ---
+    # --- Commands --------------------------------------------------------------------------------
 
     def _do_federation(self, _: list[str], options: Options) -> None:
         nodes = int(options.get("nodes", "2"))
@@ -280,7 +280,7 @@ class ScenarioRunner:
         self._advance(SETTLE_MS)
         self._checkers.finish(cluster.loop.now_ms)
 
-    # --- Helpers ---
+    # --- Helpers ---------------------------------------------------------------------------------
 
     def _client_request(self, request: ClientRequest) -> None:
         self._request_count += 1

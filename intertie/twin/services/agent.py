@@ -53,7 +53,7 @@ class AgentService:
 
     kinds: Sequence[str] = (RUN, COMMAND, SAMPLE)
     shards: Sequence[int] = (SHARD,)
-    unseen: frozenset[str] = frozenset()
+    hidden_kinds: frozenset[str] = frozenset()
 
     def __init__(
         self,
@@ -84,7 +84,7 @@ class AgentService:
         self._operations: dict[RunKey, int] = {}
         self._last_operation_id = 0
 
-    # --- Process lifecycle ---
+    # --- Process lifecycle -----------------------------------------------------------------------
 
     def make_core(self, loaded: Iterable[LoadedRow], now: Now) -> Core:
         """Create the core, and reconnect to the supervisor and the region."""
@@ -109,7 +109,7 @@ class AgentService:
         if self._stream is not None:
             self._stream.close(0)
 
-    # --- Session with the region ---
+    # --- Session with the region -----------------------------------------------------------------
 
     def _connect(self) -> None:
         host, region = self.host, self._region
@@ -209,7 +209,7 @@ class AgentService:
             recorder.add(MessageSent(recorder.now_ms, self.host.name, self._region.region, message))
             self._stream.send(0, message)
 
-    # --- Effects ---
+    # --- Effects ---------------------------------------------------------------------------------
 
     def dispatch(self, effect: object) -> None:
         """Execute an effect of the core."""

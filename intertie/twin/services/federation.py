@@ -75,7 +75,7 @@ class FederationService:
         SPENT,
     )
     shards: Sequence[int] = range(SHARDS)
-    unseen = frozenset({DONE, GRANT, BLOB, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT})
+    hidden_kinds = frozenset({DONE, GRANT, BLOB, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT})
 
     def __init__(
         self, host: Host, timing: Timing, recorder: Recorder, *, is_shared: bool = False
@@ -89,7 +89,7 @@ class FederationService:
         self._is_breaker_open = False
         self._digests: dict[int, tuple[TaskSpec, str]] = {}
 
-    # --- Process lifecycle ---
+    # --- Process lifecycle -----------------------------------------------------------------------
 
     def make_core(self, loaded: Iterable[LoadedRow], now: Now) -> Core:
         """Create the core, and close all sessions so that the regions reconnect."""
@@ -130,7 +130,7 @@ class FederationService:
             cached = self._digests[id(spec)] = (spec, spec_sha256(spec))
         return cached[1]
 
-    # --- Sessions ---
+    # --- Sessions --------------------------------------------------------------------------------
 
     def accept(self, stream: Stream, hello: RegionHello) -> None:
         """Accept a region's session, unless another incarnation of the region is connected."""
@@ -173,7 +173,7 @@ class FederationService:
                     MessageReceived(session=session.session_id, region=region, message=message)  # type: ignore[arg-type] # regions send only those
                 )
 
-    # --- Effects ---
+    # --- Effects ---------------------------------------------------------------------------------
 
     def dispatch(self, effect: object) -> None:
         """Execute an effect of the core."""

@@ -29,6 +29,7 @@ from intertie.ports import Now
 from intertie.runtime.runtime import Core, LoadedRow
 from intertie.twin.engine.history import BreakerEvent, MessageSent
 from intertie.twin.engine.host import Host
+from intertie.twin.engine.loop import MS
 from intertie.twin.engine.network import Endpoint, Network, Stream
 from intertie.twin.engine.recorder import Recorder
 from intertie.twin.services.federation import FederationService
@@ -120,7 +121,7 @@ class RegionService:
         AWAITED,
     )
     shards: Sequence[int] = (SHARD,)
-    unseen = frozenset({DONE, PENDING, GRANT})
+    hidden_kinds = frozenset({DONE, PENDING, GRANT})
 
     def __init__(
         self,
@@ -160,7 +161,7 @@ class RegionService:
         """ID of the current process incarnation."""
         return f"{self.region}-{self.host.start_count}"
 
-    # --- Process lifecycle ---
+    # --- Process lifecycle -----------------------------------------------------------------------
 
     def make_core(self, loaded: Iterable[LoadedRow], now: Now) -> Core:
         """Create the core, and close all sessions so that they are opened again."""
@@ -190,7 +191,7 @@ class RegionService:
         for session in list(self._nodes.values()):
             session.stream.close(1)
 
-    # --- Session with the federation ---
+    # --- Session with the federation -------------------------------------------------------------
 
     def switch_replicas(self, replicas: Sequence[Replica]) -> Sequence[Replica]:
         """Reconnect to a different list of replicas. Return the previous list."""
@@ -313,7 +314,7 @@ class RegionService:
         )
 
     def _resync_page(self, page: str) -> ResyncPage:
-        """Return a page of open and closed guest runs. `page` is the last key of the previous page."""
+        """Return a page of open and closed guest runs. `page` is the previous page's last key."""
         disk = self.host.disk
         stored = {r.key: r.value for r in disk.load((DONE, RUN)) if isinstance(r.value, RegionRun)}
         grants = [row for row in disk.load((GRANT,)) if row.key > page][:RESYNC_PAGE_SIZE]
@@ -345,15 +346,15 @@ class RegionService:
             )
             self._stream.send(0, message)
 
-    # --- Sessions with agents ---
+    # --- Sessions with agents --------------------------------------------------------------------
 
     def accept(self, stream: Stream, hello: AgentHello) -> None:
-        """Accept an agent's session, unless another incarnation of it is still sending heartbeats."""
+        """Accept an agent's session, unless another incarnation is still sending heartbeats."""
         before = self._nodes.get(hello.node)
         now_ns = self._network.loop.now_ns
         if before is not None:
             is_alive = now_ns - before.stream.endpoints[1].last_received_ns < (
-                MAX_MISSED_HEARTBEATS * self.timing.heartbeat_ms * 1_000_000
+                MAX_MISSED_HEARTBEATS * self.timing.heartbeat_ms * MS
             )
             if before.hello.incarnation != hello.incarnation and is_alive:
                 stream.close(1)
@@ -379,7 +380,7 @@ class RegionService:
                 )
                 return
 
-    # --- Effects ---
+    # --- Effects ---------------------------------------------------------------------------------
 
     def dispatch(self, effect: object) -> None:
         """Execute an effect of the core."""

@@ -30,7 +30,7 @@ class Behaviour:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Workload:
-    """Distribution of process behaviour: a range of durations, and probabilities of misbehaviour."""
+    """Distribution of process behaviour: a range of durations, and failure probabilities."""
 
     min_duration_ms: int = 500
     max_duration_ms: int = 20_000

@@ -84,7 +84,7 @@ class Clients:
             case "cordon":
                 self._cordon(request)
 
-    # --- Users ---
+    # --- Users -----------------------------------------------------------------------------------
 
     def _submit(self, number: int, request: ClientRequest) -> None:
         assert request.spec is not None, "a submission has a spec"
@@ -145,7 +145,7 @@ class Clients:
 
         self._retry(FEDERATION, make_event, _ignore_response, (REQUESTS, f"{PROJECT}/{name}", name))
 
-    # --- Operators ---
+    # --- Operators -------------------------------------------------------------------------------
 
     def _native(self, number: int, request: ClientRequest) -> None:
         task = f"projects/{request.region}/tasks/00-01890000-{number:04x}-7000-9000-{number:012x}"
@@ -208,7 +208,7 @@ class Clients:
             request.ms, self._retry, FEDERATION, change(RegionState.ACTIVE), _ignore_response, None
         )
 
-    # --- Retries ---
+    # --- Retries ---------------------------------------------------------------------------------
 
     def _retry(
         self,

@@ -19,8 +19,6 @@ from regional.domain.failures.owner import LEADER, Leader
 Undo = Callable[[], None]
 Inject = Callable[[Cluster, Fault], Undo]
 
-MS = 1_000_000
-
 
 def _no_op() -> None:
     """Heal a fault that needs no cleanup."""

@@ -129,7 +129,7 @@ def _regions(rng: random.Random) -> tuple[RegionPlan, ...]:
     return tuple(regions)
 
 
-# --- Faults ---
+# --- Faults --------------------------------------------------------------------------------------
 
 
 def _faults(
@@ -216,7 +216,7 @@ def _permanent_fault(rng: random.Random, regions: tuple[RegionPlan, ...], safety
     return Fault(kind=kind, at_ms=at_ms, target=target, is_permanent=True)
 
 
-# --- Requests ---
+# --- Requests ------------------------------------------------------------------------------------
 
 
 def _requests(

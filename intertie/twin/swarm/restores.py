@@ -1,4 +1,4 @@
-"""Backup and restore faults. The backup is taken when the fault starts and restored when it ends."""
+"""Backup and restore faults. A backup is taken when the fault starts, and restored at its end."""
 
 import random
 from collections.abc import Callable

@@ -20,7 +20,7 @@ from intertie.ports import (
 from intertie.store.chained import ChainedStore
 from intertie.store.memory import MemoryStore
 from intertie.store.open import open_store
-from tests.support.realtime_twin_store import PacedDatabase
+from tests.support.realtime_twin_store import RealTimeDatabase
 
 _NAMES = st.sampled_from(["", "a", "b", "c", "ä"])
 _SHARDS = st.integers(0, 1)
@@ -127,7 +127,7 @@ async def test_a_history_leaves_postgres_as_it_leaves_the_reference(
 async def test_a_history_leaves_the_simulated_database_as_it_leaves_the_reference(
     steps: list[Step],
 ) -> None:
-    await _compare(PacedDatabase().open(), steps)
+    await _compare(RealTimeDatabase().open(), steps)
 
 
 async def _compare(store: Store, steps: list[Step]) -> None:

@@ -15,7 +15,7 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """Replaces `old` with `new` in the function `where` (`module:Class.method` or `module:name`)."""
+    """Replaces `old` with `new` in the function `where`, given as `module:qualified.name`."""
 
     where: str
     old: str

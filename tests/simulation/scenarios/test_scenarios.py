@@ -30,7 +30,7 @@ def test_scenario_matches_its_recorded_output(path: Path, request: pytest.Fixtur
     assert "VIOLATED" not in now, now
     if request.config.getoption("--rewrite", default=False):
         path.write_text(now, encoding="utf-8")
-    assert now == path.read_text(encoding="utf-8"), "look at it, then run with --rewrite"
+    assert now == path.read_text(encoding="utf-8"), "review the difference, then use --rewrite"
 
 
 def test_scenarios_cover_every_transition() -> None:

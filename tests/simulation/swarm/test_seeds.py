@@ -11,7 +11,7 @@ from intertie.twin.swarm.run import simulate
 def test_seed_violates_no_invariant(seed: int) -> None:
     result = simulate(generate_plan(seed))
     assert not result.violations, f"python -m intertie.twin replay {seed} --trace"
-    assert result.tasks, "somebody submits"
+    assert result.tasks, "every plan submits tasks"
 
 
 def test_same_seed_produces_the_same_history() -> None:

@@ -18,7 +18,7 @@ def test_shrink_removes_unneeded_faults_and_requests() -> None:
     with mutated(by_name(MUTANTS, "skip_run_audit_event")):
         small = shrink(plan, "I14")
         assert simulate(small).violations, "it still fails"
-    assert not small.faults, "no fault is needed to leave a record out"
+    assert not small.faults, "this mutant fails without any fault"
     assert [request.kind for request in small.requests] in (["submit"], ["native"])
 
 

@@ -35,7 +35,7 @@ def test_every_run_on_a_faulty_node_fails() -> None:
     )
     starts = [e for e in history if isinstance(e, ProcessEvent) and e.kind == "start"]
     assert not result.violations
-    assert len(starts) > 1, "a failure of the disk is tried again"
+    assert len(starts) > 1, "a disk failure is retried"
 
 
 def test_standby_takes_over_from_a_paused_leader() -> None:
@@ -83,7 +83,7 @@ def test_healing_reboots_a_node_whose_unkillable_process_outlived_its_supervisor
     )
     result = simulate(plan)
     assert not result.violations
-    assert result.ended == 1, "the first one shuns the node"
+    assert result.ended == 1, "the first task excludes the node"
 
 
 def test_all_faults_start_before_the_healing_phase() -> None:

@@ -28,7 +28,7 @@ async def check_guarantees(
 
     Args:
         ended: The final state of all acknowledged tasks. None of them may fail by itself.
-        lives: The process log (see `tests.support.process_log`).
+        process_log: The process log (see `tests.support.process_log`).
         biller: A client with a billing identity.
         directory: Destination for the pulled logs.
         trust_domain: The federation's trust domain.

@@ -102,7 +102,7 @@ def process_events(
     """Return the start and end events of a process.
 
     Args:
-        life: The lifetime from the process log.
+        lifetime: The lifetime from the process log.
         region_of: The region of each node.
         cpu: Allocated CPU in millicores.
         memory: Allocated memory in bytes.

@@ -125,7 +125,7 @@ class FakeAgent(Peer[FromRegionToAgent]):
         self.runs.clear()
         self.supervisor += "+"
 
-    # --- Actions ---
+    # --- Actions ---------------------------------------------------------------------------------
 
     def run_of(self, task: str) -> FakeAgentRun:
         """Return the newest run of a task on this node."""
@@ -196,7 +196,7 @@ class FakeAgent(Peer[FromRegionToAgent]):
         """Send any message."""
         self._out.put_nowait(message)
 
-    # --- Session ---
+    # --- Session ---------------------------------------------------------------------------------
 
     async def _run(self) -> None:
         while True:

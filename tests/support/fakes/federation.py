@@ -78,7 +78,7 @@ class FakeFederation(Peer[FromRegion], pb_grpc.FederationSessionServiceServicer)
         self._reads = PendingReads[ByteChunk]()
         self._count = 0
 
-    # --- Actions ---
+    # --- Actions ---------------------------------------------------------------------------------
 
     def send(self, region: str, message: FromFederation) -> None:
         """Send any message to a region."""
@@ -158,7 +158,7 @@ class FakeFederation(Peer[FromRegion], pb_grpc.FederationSessionServiceServicer)
         """Send a read request and return the response."""
         return await self._reads.request(lambda id_: self.send(region, changed(request, id=id_)))
 
-    # --- Queries ---
+    # --- Queries ---------------------------------------------------------------------------------
 
     def ack(self, task: str) -> AssignAck | None:
         """Return the newest acknowledgement of a task's assignment."""
@@ -175,7 +175,7 @@ class FakeFederation(Peer[FromRegion], pb_grpc.FederationSessionServiceServicer)
         """The newest offer."""
         return self.last(Offer)
 
-    # --- Session ---
+    # --- Session ---------------------------------------------------------------------------------
 
     async def Attach(
         self, request_iterator: AsyncIterator[pb.AttachRequest], context: Context

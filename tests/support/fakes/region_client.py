@@ -123,7 +123,7 @@ class FakeRegion(Peer[FromFederation]):
     _reader: "asyncio.Task[None] | None" = None
     _heartbeat_task: "asyncio.Task[None] | None" = None
 
-    # --- Session ---
+    # --- Session ---------------------------------------------------------------------------------
 
     async def attach(self) -> None:
         """Connect, send a summary and obtain a lease. Raises the federation's error, if any."""
@@ -184,7 +184,7 @@ class FakeRegion(Peer[FromFederation]):
             )
         )
 
-    # --- Runs ---
+    # --- Runs ------------------------------------------------------------------------------------
 
     async def run_of(self, task: str, n: int = 0) -> FakeRun:
         """Wait for a task's run with epoch number `n` (0 for any), and return it.
@@ -227,7 +227,7 @@ class FakeRegion(Peer[FromFederation]):
         self.runs[task] = run
         await self._send_update(run, failure)
 
-    # --- Internals ---
+    # --- Internals -------------------------------------------------------------------------------
 
     def _is_settled(self) -> bool:
         """Return whether the handshake is complete and no write is in progress.

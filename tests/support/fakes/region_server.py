@@ -137,7 +137,7 @@ class ScriptedRegion(Peer[FromAgent], pb_grpc.AgentSessionServiceServicer):
         self._incarnation = 0
         self.port = 0
 
-    # --- Lifecycle ---
+    # --- Lifecycle -------------------------------------------------------------------------------
 
     @property
     def address(self) -> str:
@@ -175,7 +175,7 @@ class ScriptedRegion(Peer[FromAgent], pb_grpc.AgentSessionServiceServicer):
             await self._server.stop(0)
             self._server = None
 
-    # --- Commands ---
+    # --- Commands --------------------------------------------------------------------------------
 
     def send(self, node: str, message: FromRegionToAgent) -> None:
         """Send one message to an attached node."""
@@ -207,7 +207,7 @@ class ScriptedRegion(Peer[FromAgent], pb_grpc.AgentSessionServiceServicer):
         read = AgentRead(id=0, task=command.task, run=command.run, stream=stream, **bounds)
         return await self._reads.request(lambda id_: self.send(node, changed(read, id=id_)))
 
-    # --- Queries ---
+    # --- Queries ---------------------------------------------------------------------------------
 
     def is_attached(self, node: str) -> bool:
         """Return whether a node has an open session."""
@@ -260,7 +260,7 @@ class ScriptedRegion(Peer[FromAgent], pb_grpc.AgentSessionServiceServicer):
         assert record.checkpoint is not None, "checked above"
         return record.checkpoint
 
-    # --- Session ---
+    # --- Session ---------------------------------------------------------------------------------
 
     async def Attach(
         self, request_iterator: AsyncIterator[pb.AttachRequest], context: Context

@@ -135,7 +135,7 @@ async def test_datagrams_are_dropped_on_partitioned_and_undefined_paths(
             await proxy.change(*direction, path)
         with pytest.raises(TimeoutError):
             await client.round_trip_s(b"lost", 0.05)
-    assert udp_echo[0].senders, "it came as far as there is a way"
+    assert udp_echo[0].senders, "the request direction was open"
     await proxy.change("b", "a", Path())
     assert await client.round_trip_s(b"found") < WAIT_TIMEOUT_S
     client.close()
@@ -169,7 +169,7 @@ async def test_buffered_bytes_are_delivered_when_the_partition_heals(
     await proxy.change("b", "a", Path(cut=True))
     response = asyncio.create_task(line.round_trip_s())
     done, _ = await asyncio.wait({response}, timeout=0.1)
-    assert not done, "the answer does not pass"
+    assert not done, "the response is blocked"
     await proxy.change("b", "a", Path())
     assert await response > 0
 

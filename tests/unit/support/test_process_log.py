@@ -15,7 +15,7 @@ def argv(log: Path, task: str, then: str) -> list[str]:
 
 
 def test_process_reports_a_running_process_of_the_same_task(tmp_path: Path) -> None:
-    log = tmp_path / "lives"
+    log = tmp_path / "processes.log"
     with subprocess.Popen(
         argv(log, "t1", "echo ready; read -r end"), stdin=PIPE, stdout=PIPE
     ) as first:
@@ -26,7 +26,7 @@ def test_process_reports_a_running_process_of_the_same_task(tmp_path: Path) -> N
         first.kill()
     lifetimes, duplicates = read_lifetimes(log)
     assert [line.split()[:3] for line in duplicates] == [["duplicate", "t1", str(first.pid)]]
-    assert sorted(life.task for life in lifetimes) == ["t1", "t1", "t2"]
+    assert sorted(each.task for each in lifetimes) == ["t1", "t1", "t2"]
     subprocess.run(argv(log, "t1", ""), check=True)
     assert len(read_lifetimes(log)[1]) == 1, "the first one is dead now"
 

@@ -73,6 +73,6 @@ async def test_consistently_fails_at_the_first_false_value() -> None:
 
 
 async def test_let_pass_requires_a_reason() -> None:
-    await let_pass(0, why="an instant of silence")
+    await let_pass(0, why="a pause")
     with pytest.raises(AssertionError, match="which fault"):
         await let_pass(0, why="")

@@ -51,10 +51,7 @@ class CapacityChecker(Checker):
         for placement, ranks in self._new_placements(entry).items():
             nodes = {run.node for run in ranks}
             if len(nodes) != ranks[0].resources.nodes:
-                text = (
-                    f"{placement} is placed on {sorted(nodes)} but needs {ranks[0].resources.nodes} "
-                    "nodes"
-                )
+                text = f"{placement} has {sorted(nodes)} but needs {ranks[0].resources.nodes} nodes"
                 self.fail("I6", entry.at_ms, text)
             for node in nodes & self._placed.keys():
                 self._check(entry.at_ms, node, self._placed[node].values(), "placed on")
@@ -109,7 +106,8 @@ class CapacityChecker(Checker):
             cpu, memory = cpu + allocation[0], memory + allocation[1]
             devices += allocation[2]
         if cpu > capability.cpu or memory > capability.memory:
-            text = f"{cpu} of {capability.cpu} cpu, {memory} of {capability.memory} bytes are {verb} {node}"
+            text = f"{cpu} of {capability.cpu} millicores and {memory} of {capability.memory} bytes"
+            text += f" are {verb} {node}"
             self.fail("I6", at_ms, text)
         if len(devices) > len(set(devices)):
             self.fail("I6", at_ms, f"devices {sorted(devices)} are {verb} {node} twice")

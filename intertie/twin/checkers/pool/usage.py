@@ -107,7 +107,7 @@ class UsageChecker(Checker):
             "accelerator.held_device_ms": len(capability.devices),
         }.get(body["meter"])
         if capacity is not None and total > (at_ms * SLACK + SLACK_MS) * capacity:
-            text = f"{body['node']} reported {total} {body['meter']} in {at_ms} ms, capacity {capacity}"
+            text = f"{body['node']} used {total} {body['meter']} in {at_ms} ms on {capacity} units"
             self.fail("I8", at_ms, text)
 
 

@@ -68,7 +68,7 @@ class DurabilityChecker(Checker):
             prefix = f"{entry.source} sent {type(entry.message).__name__}"
             self.fail("I13", entry.at_ms, f"{prefix} before it committed {missing}")
 
-    # --- Messages from the federation ---
+    # --- Messages from the federation ------------------------------------------------------------
 
     def _check_assignment(self, _: MessageSent, message: VerifiedAssignment) -> str:
         assignment = message.assignment
@@ -91,7 +91,7 @@ class DurabilityChecker(Checker):
         is_committed = getattr(record, "lease_ms", 0) >= message.lease_ms
         return "" if is_committed else f"the lease of {message.lease_ms} ms for {entry.target}"
 
-    # --- Messages from a region ---
+    # --- Messages from a region ------------------------------------------------------------------
 
     def _check_acceptance(self, entry: MessageSent, message: AssignAck) -> str:
         is_committed = self._run(entry.source, f"{message.task}@{message.epoch}") is not None
@@ -116,7 +116,7 @@ class DurabilityChecker(Checker):
                 return _missing_from_row(run, message)
         return ""
 
-    # --- Messages from an agent ---
+    # --- Messages from an agent ------------------------------------------------------------------
 
     def _check_sample(self, entry: MessageSent, message: UsageSample) -> str:
         key = f"{message.task}@{message.token}/{message.interval:08d}"
@@ -129,7 +129,7 @@ class DurabilityChecker(Checker):
         is_committed = (entry.source, f"{message.task}@{message.token}") in self._ends
         return "" if is_committed else f"the end of {message.task}"
 
-    # --- Store lookups ---
+    # --- Store lookups ---------------------------------------------------------------------------
 
     def _task(self, name: str) -> Task | None:
         id_ = name.rpartition("/")[2]

@@ -15,7 +15,7 @@ from intertie.store.open import open_store
 from intertie.store.sql.postgres.server import PostgresServer as Database
 from intertie.store.sql.postgres.store import PostgresStore
 from tests.support.fault_proxy import FaultProxy
-from tests.support.realtime_twin_store import PacedDatabase
+from tests.support.realtime_twin_store import RealTimeDatabase
 from tests.support.waiting import consistently, eventually
 
 SLOW_COMMIT = """
@@ -91,7 +91,7 @@ class _Postgres:
 
 class _Simulated:
     def __init__(self) -> None:
-        self._shared = PacedDatabase()
+        self._shared = RealTimeDatabase()
 
     async def client(self) -> Store:
         return self._shared.open()
@@ -100,12 +100,12 @@ class _Simulated:
         self._shared.database.state.commit_ms = 500.0
 
     async def committing(self) -> None:
-        await self._shared.paced.until(lambda: self._shared.database.is_committing)
+        await self._shared.simulation.until(lambda: self._shared.database.is_committing)
 
     async def lose_answer(self) -> None:
         database = self._shared.database
         database.state.unknown_rate = 1.0
-        await self._shared.paced.until(lambda: not database.is_committing)
+        await self._shared.simulation.until(lambda: not database.is_committing)
         database.state.unknown_rate = 0.0
 
     def crash(self) -> None:
