@@ -294,7 +294,7 @@ class Application(BaseApplication):
     async def _add_enrollment(
         self, commit_loop: CommitLoop, keys: Keys, join_listener: JoinListener
     ) -> None:
-        """Add EnrollmentService and RegionService, and start renewing this replica's certificate."""
+        """Add EnrollmentService and RegionService, and start certificate renewal."""
         backend = self._enrollment_backend
         assert backend is not None, "enrollment backend is not open"
         signer = None

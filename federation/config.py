@@ -150,7 +150,8 @@ class BlobSection(Section):
     retention: Millis = Field(
         default=millis("14d"),
         gt=0,
-        description="How long a blob that no live task needs is kept after it was last uploaded or requested.",
+        description="How long a blob that no live task needs is kept after it was last "
+        "uploaded or requested.",
     )
     gc_interval: Millis = Field(
         default=millis("1h"),
@@ -225,7 +226,8 @@ class ReplicasSection(Section):
     retired: tuple[str, ...] = Field(
         default=(),
         description=(
-            "IDs of replicas that were removed permanently and have lost access to the store. Every "
+            "IDs of replicas that were removed permanently and have lost access to the "
+            "store. Every "
             "other replica that ever started must satisfy a task's residency."
         ),
     )
@@ -263,8 +265,10 @@ class Config(ServiceSettings):
     jurisdiction: str = Field(
         default="",
         description=(
-            "Location of this replica, as a path such as DE/DE-HE/fra1. The replica stores payloads "
-            "and relays results, so it rejects a task whose residency excludes this path. If empty, "
+            "Location of this replica, as a path such as DE/DE-HE/fra1. The replica stores "
+            "payloads "
+            "and relays results, so it rejects a task whose residency excludes this path. "
+            "If empty, "
             "it rejects every task with a residency that does not set `residency.allow_relay`."
         ),
     )
@@ -287,7 +291,8 @@ class Config(ServiceSettings):
     )
     latencies_file: Path | None = Field(
         default=None,
-        description="JSON file of declared round-trip times between regions. They count as estimates.",
+        description="JSON file of declared round-trip times between regions. They count as "
+        "estimates.",
     )
     timing: TimingSection = TimingSection()
     limits: LimitsSection = LimitsSection()

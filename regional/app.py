@@ -132,8 +132,8 @@ class Application(BaseApplication):
         self.nodes.close_all(error(Reason.SHUTTING_DOWN, "The scheduler is stopping."))
         if self._server is not None:
             await self._server.stop(STOP_GRACE_S)
-        for session in self._clients:
-            await session.stop()
+        for client in self._clients:
+            await client.stop()
         for part in (
             self._network,
             self.publisher,
@@ -214,8 +214,8 @@ class Application(BaseApplication):
         """Make all peers reconnect, because a reloaded core has no sessions."""
         reloaded = error(Reason.STORE_UNAVAILABLE, "The scheduler reloaded its state.")
         self.nodes.close_all(reloaded)
-        for session in self._clients:
-            session.disconnect(reloaded)
+        for client in self._clients:
+            client.disconnect(reloaded)
 
     def _make_core(self, loaded: Iterable[LoadedRow], now: Now) -> RegionCore:
         config = self.config
@@ -372,8 +372,8 @@ class Application(BaseApplication):
         ]
 
     def _connect(self) -> None:
-        for session in self._clients:
-            session.start()
+        for client in self._clients:
+            client.start()
 
     # --- callbacks -------------------------------------------------------------------------------
 
@@ -391,11 +391,11 @@ class Application(BaseApplication):
                 case events.RejectNode():
                     self.nodes.reject(effect.node, effect.session_id, effect.run)
                 case events.ToFederation():
-                    for session in self._clients:
-                        session.send(effect.session_id, effect.message)
+                    for client in self._clients:
+                        client.send(effect.session_id, effect.message)
                 case events.CloseFederationSession():
-                    for session in self._clients:
-                        session.disconnect(
+                    for client in self._clients:
+                        client.disconnect(
                             error(Reason.NOT_LEADER, effect.reason), effect.session_id
                         )
                 case events.ReconnectNodes():

@@ -115,17 +115,20 @@ class FederationSection(Section):
     endpoints: Annotated[tuple[str, ...], AfterValidator(_addresses)] = Field(
         default=(),
         description=(
-            "host:port of the replicas. The region connects to the first that responds. Give several "
+            "host:port of the replicas. The region connects to the first that responds. "
+            "Give several "
             "IPv4:port addresses or one DNS name. Leave it empty for a standalone region."
         ),
     )
     grant_keys: tuple[Annotated[str, AfterValidator(_grant_key)], ...] = Field(
         default=(),
-        description="Public keys that sign grants, in hex. After a key rotation, keep the older keys too.",
+        description="Public keys that sign grants, in hex. After a key rotation, keep the "
+        "older keys too.",
     )
     witnesses: tuple[Annotated[str, AfterValidator(_witness_vkey)], ...] = Field(
         default=(),
-        description="Verifier keys (vkeys) of the witnesses. One of them must cosign the metering log.",
+        description="Verifier keys (vkeys) of the witnesses. One of them must cosign the "
+        "metering log.",
     )
 
     @property
@@ -244,7 +247,8 @@ class BeaconSection(Section):
     listen: str = Field(
         default="",
         description=(
-            "UDP host:port that echoes probes. If empty, other regions cannot measure this one, and "
+            "UDP host:port that echoes probes. If empty, other regions cannot measure this "
+            "one, and "
             "it receives no tasks that set `latency`."
         ),
     )
@@ -305,7 +309,8 @@ class Config(ServiceSettings):
     coordinates: Annotated[str, AfterValidator(_coordinates)] = Field(
         default="",
         description=(
-            "Latitude and longitude of the site, for example 50.11,8.68. Used to estimate round-trip "
+            "Latitude and longitude of the site, for example 50.11,8.68. Used to estimate "
+            "round-trip "
             "times that are not measured."
         ),
     )
@@ -313,7 +318,8 @@ class Config(ServiceSettings):
     peer_blobs: dict[str, str] = Field(
         default_factory=dict,
         description=(
-            "Blob roots of other regions that this region may read, by region. Tasks can then resume "
+            "Blob roots of other regions that this region may read, by region. Tasks can "
+            "then resume "
             "from checkpoints in those regions, even if their scheduler is down."
         ),
     )

@@ -62,7 +62,8 @@ def read_authority(config: Config) -> Authority | None:
                 f"enrollment.ca_dir: the root CA in {directory} is not the root of this replica's "
                 "certificate."
             ),
-            remedy=f"Use the CA that issued {config.identity_path}, or an intermediate of its root.",
+            remedy=f"Use the CA that issued {config.identity_path}, or an intermediate of "
+            "its root.",
             metadata={"pin": root_pin(authority.root)},
         )
     return authority

@@ -1,4 +1,4 @@
-"""Connect a replica to etcd. Write access to etcd is equivalent to administrator rights (ADR 11)."""
+"""Connect a replica to etcd. Write access to etcd gives administrator rights (ADR 11)."""
 
 import asyncio
 from collections.abc import Callable

@@ -30,7 +30,8 @@ def read_prices(file: Path | None, by_region: Mapping[str, Path]) -> Prices:
             raise error(
                 Reason.CONFIG_INVALID,
                 (
-                    f"{_setting(region)}: is in {own.currency}, but {DEFAULT_SETTING} is in {common.currency}. "
+                    f"{_setting(region)}: is in {own.currency}, but {DEFAULT_SETTING} is in "
+                    f"{common.currency}. "
                     "Routing compares prices and does not convert currencies."
                 ),
                 remedy=f"Give the region's prices in {common.currency}.",

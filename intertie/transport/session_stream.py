@@ -17,7 +17,7 @@ from intertie.transport.outbox import Outbox
 MAX_BACKLOG = 20_000
 """Queued events at which a session stops reading. gRPC flow control then slows the peer."""
 
-In = TypeVar("In", covariant=True)  # noqa: PLC0105 - reads better beside Out
+In = TypeVar("In", covariant=True)
 Out = TypeVar("Out", bound=Message)
 
 

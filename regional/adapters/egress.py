@@ -52,7 +52,8 @@ class Egress:
             Reason.RESIDENCY_VIOLATION,
             f"Logs and outputs of {run.task} may not leave {self._jurisdiction}: {ruling.reason} "
             f"(rule: {ruling.rule}).",
-            remedy="Read them from a location that the task's residency allows (docs/residency.md).",
+            remedy="Read them from a location that the task's residency allows "
+            "(docs/residency.md).",
             metadata={"rule": ruling.rule},
         )
 

@@ -142,7 +142,9 @@ async def wait_for_state(tasks: TaskServiceStub, name: str, state: str) -> task_
         task: task_pb2.Task = await tasks.GetTask(pb.GetTaskRequest(name=name))
         return task if task.state == number else None
 
-    return await eventually(poll, what=f"{name} in {state}")
+    task = await eventually(poll, what=f"{name} in {state}")
+    assert task is not None
+    return task
 
 
 async def refusal_of(call: Any) -> IntertieError:

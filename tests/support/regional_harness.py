@@ -13,6 +13,7 @@ from intertie.blobs.store import BlobStore
 from intertie.clock import SystemClock
 from intertie.config import load
 from intertie.metering.log.note import Key
+from intertie.model.federation_session import AssignAck
 from intertie.pki.authority import region_trust_pem
 from intertie.pki.load import IdentityDirectory
 from intertie.runtime.commit_loop import CommitLoop
@@ -174,6 +175,13 @@ class RegionHarness:
             lambda: self.federation.is_attached(REGION) and self.federation.summary is not None,
             what="the region attaches",
         )
+
+    async def ack(self, task: str) -> AssignAck:
+        """Wait for the region's response to an assignment."""
+        await eventually(lambda: self.federation.ack(task), what="the ack")
+        ack = self.federation.ack(task)
+        assert ack is not None
+        return ack
 
     async def close(self) -> None:
         """Stop everything that the test started."""

@@ -214,7 +214,8 @@ class Mirror:
         if uncosigned > self._max_uncosigned:
             raise error(
                 Reason.RATE_LIMITED,
-                f"entries: {origin} would have {uncosigned} entries that no log checkpoint covers; the "
+                f"entries: {origin} would have {uncosigned} entries that no log checkpoint "
+                "covers; the "
                 f"limit is {self._max_uncosigned}.",
                 remedy="Get a log checkpoint cosigned, then push the remaining entries.",
                 metadata={"limit": str(self._max_uncosigned)},

@@ -60,7 +60,8 @@ class JoinHandler:
             raise invalid_token_error(
                 "server",
                 (
-                    f"This token is for a node of region {presented.region}; use that region's endpoint."
+                    f"This token is for a node of region {presented.region}; use that "
+                    "region's endpoint."
                 ),
             )
         return await self._enrollment.registry.token(presented)

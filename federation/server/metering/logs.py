@@ -110,7 +110,7 @@ class LogDirectory:
         )
 
     def readable(self, origin: str, who: Identity) -> list[str]:
-        """Return `origin` after an access check or, if it is empty, all logs the caller may read."""
+        """Return `origin` after an access check or, if it is empty, all readable logs."""
         if origin:
             self.check_may_read(origin, who)
             return [origin]

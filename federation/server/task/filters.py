@@ -82,10 +82,10 @@ def parse_filter(text: str) -> Filter:
         at += 3
         if at >= len(tokens):
             return Filter(tuple(comparisons))
-        kind, token_text, where = tokens[at]
-        if kind != "word" or token_text != "AND":
+        kind, lexeme, where = tokens[at]
+        if kind != "word" or lexeme != "AND":
             raise _syntax_error(
-                where, f"expected AND, got {token_text!r}", "Join comparisons with AND."
+                where, f"expected AND, got {lexeme!r}", "Join comparisons with AND."
             )
         if len(comparisons) == MAX_COMPARISONS:
             raise invalid("filter", f"has more than {MAX_COMPARISONS} comparisons")

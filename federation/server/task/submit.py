@@ -379,7 +379,8 @@ def _not_uploaded(project: str, spec: TaskSpec, missing: AbstractSet[str]) -> In
         f"{field}: projects/{project} has not uploaded {sha256}{more}.",
         remedy=(
             "Give the file's path instead of its digest: `intertie submit` and the SDK's "
-            "`create_task` upload local files. Other clients must call BlobService.UploadBlob first."
+            "`create_task` upload local files. Other clients must call "
+            "BlobService.UploadBlob first."
         ),
         fields=[FieldViolation(f, "the project has not uploaded this blob") for f, _ in named],
         metadata={"sha256": sha256},

@@ -21,7 +21,7 @@ class NetworkMonitor:
         self._settings = settings
         self._clock = clock
         self._transfers = Transfers()
-        self._sessions: Callable[[], Sequence[FederationClient]] = tuple
+        self._clients: Callable[[], Sequence[FederationClient]] = tuple
         self._beacon = Beacon(clock, settings.listen, settings.max_echo_rate)
         probing = ProbeSettings(
             interval_ms=settings.interval,
@@ -32,9 +32,9 @@ class NetworkMonitor:
         )
         self._prober = Prober(clock, ids, rng, probing, self._report)
 
-    async def start(self, sessions: Callable[[], Sequence[FederationClient]]) -> None:
+    async def start(self, clients: Callable[[], Sequence[FederationClient]]) -> None:
         """Start the beacon, if configured, and the prober. `clients` returns where to report."""
-        self._sessions = sessions
+        self._clients = clients
         if self._settings.listen:
             await self._beacon.start()
         self._prober.start()
@@ -67,5 +67,5 @@ class NetworkMonitor:
             self._report(report)
 
     def _report(self, report: RttReport | BandwidthReport) -> None:
-        for session in self._sessions():
-            session.send_if_supported(BEACONS, report)
+        for client in self._clients():
+            client.send_if_supported(BEACONS, report)

@@ -182,7 +182,8 @@ def _other_supervisor_error(node: str, run: str) -> IntertieError:
             "with another state_dir."
         ),
         remedy=(
-            "Start the agent on its former machine with its former state_dir. If that is lost, stop "
+            "Start the agent on its former machine with its former state_dir. If that is "
+            "lost, stop "
             f"all tasks there and confirm it: intertie node remove {node} --it-is-dead."
         ),
         metadata={"node": node},

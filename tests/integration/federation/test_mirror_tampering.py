@@ -59,7 +59,7 @@ def read(harness: FederationHarness) -> bytes:
 async def test_statement_fails_if_an_entry_was_modified(
     harness: FederationHarness, replica: Application, billing: MeteringServiceStub
 ) -> None:
-    req = pb.GetStatementRequest(payer="demo")
+    req = pb.GetStatementRequest(payer="eu")
     await billing.GetStatement(req)
     original = read(harness)
     write(

@@ -23,8 +23,7 @@ async def test_assignment_ends_with_complete_cosigned_usage(
     agent = await harness.agent()
     await harness.wait_connected()
     task = harness.federation.assign("eu", spec).task
-    await eventually(lambda: harness.federation.ack(task), what="the ack")
-    assert harness.federation.ack(task).accepted
+    assert (await harness.ack(task)).accepted
     await eventually(
         lambda: task in harness.federation.updates
         and harness.federation.updates[task].state is RunState.RUNNING,

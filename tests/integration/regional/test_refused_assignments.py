@@ -74,8 +74,7 @@ async def test_invalid_grant_is_rejected(harness: RegionHarness, spec: TaskSpec,
     signer = harness.federation.signer
     altered = CASES[case]
     task = harness.federation.assign("eu", spec, altered=lambda a: altered(a, signer)).task
-    await eventually(lambda: harness.federation.ack(task), what="the answer")
-    ack = harness.federation.ack(task)
+    ack = await harness.ack(task)
     assert (ack.accepted, ack.reason) == (False, "GRANT_INVALID")
     assert agent.runs == {}
 
@@ -85,8 +84,7 @@ async def test_grant_of_another_task_is_rejected(harness: RegionHarness, spec: T
     await harness.wait_connected()
     other = harness.federation.new_task()
     harness.federation.assign("eu", spec, altered=lambda a: _assignment(a, task=other))
-    await eventually(lambda: harness.federation.ack(other), what="the answer")
-    assert harness.federation.ack(other).reason == "GRANT_INVALID"
+    assert (await harness.ack(other)).reason == "GRANT_INVALID"
 
 
 @pytest.mark.parametrize("corrupt", [lambda b: b[:-1], lambda b: b + b" ", lambda b: b"{}"])
@@ -98,8 +96,7 @@ async def test_non_canonical_spec_is_rejected(
     task = harness.federation.assign(
         "eu", spec, altered=lambda a: _assignment(a, spec=corrupt(a.assignment.spec))
     ).task
-    await eventually(lambda: harness.federation.ack(task), what="the answer")
-    assert harness.federation.ack(task).accepted is False
+    assert (await harness.ack(task)).accepted is False
 
 
 async def test_invalid_spec_is_rejected_despite_a_valid_grant(
@@ -114,8 +111,7 @@ async def test_invalid_spec_is_rejected_despite_a_valid_grant(
         return _resigned(_assignment(assign, spec=bad), signer, spec_sha256=digest)
 
     task = harness.federation.assign("eu", spec, altered=granted).task
-    await eventually(lambda: harness.federation.ack(task), what="the answer")
-    assert harness.federation.ack(task).reason == "INVALID_FIELD"
+    assert (await harness.ack(task)).reason == "INVALID_FIELD"
 
 
 async def test_region_checks_residency_itself(harness: RegionHarness, spec: TaskSpec) -> None:
@@ -123,8 +119,7 @@ async def test_region_checks_residency_itself(harness: RegionHarness, spec: Task
     await harness.wait_connected()
     bound = changed(spec, residency=Residency(within=("FR",)))
     task = harness.federation.assign("eu", bound).task
-    await eventually(lambda: harness.federation.ack(task), what="the answer")
-    ack = harness.federation.ack(task)
+    ack = await harness.ack(task)
     assert (ack.accepted, ack.reason) == (False, "RESIDENCY_VIOLATION")
 
 
@@ -137,7 +132,9 @@ async def test_stale_epoch_is_rejected_and_the_newer_run_continues(
     task = harness.federation.assign("eu", spec, epoch=Epoch(1, 2)).task
     await eventually(lambda: harness.federation.ack(task), what="the first answer")
     harness.federation.assign("eu", spec, task=task, epoch=Epoch(1, 1))
-    await eventually(
-        lambda: harness.federation.ack(task).reason == "STALE_TOKEN", what="the refusal"
-    )
+
+    async def is_rejected() -> bool:
+        return (await harness.ack(task)).reason == "STALE_TOKEN"
+
+    await eventually(is_rejected, what="the rejection")
     assert len(agent.runs) == 1

@@ -53,6 +53,7 @@ async def test_duplicate_node_id_is_rejected_while_the_first_agent_is_alive(
     second.incarnation = "another-process"
     second.start()
     await eventually(lambda: second.problem, what="the refusal")
+    assert second.problem is not None
     assert second.problem.reason is Reason.SESSION_TAKEN
     assert application.metrics.counter(ALARMS, "node_session_taken")._value.get() >= 1
     await consistently(lambda: first.is_attached and not second.is_attached, 0.3)
@@ -151,4 +152,5 @@ async def test_banned_node_is_disconnected(harness: RegionHarness) -> None:
     application.bans.ban(ids=[str(harness.pki.spiffe_id("eu:node/n1"))])
     await eventually(lambda: not agent.is_attached, what="the cut")
     await eventually(lambda: agent.problem, what="the reason")
+    assert agent.problem is not None
     assert agent.problem.reason is Reason.BANNED

@@ -72,7 +72,7 @@ async def test_leader_authorizes_the_original_caller(both: tuple[Replicas, str, 
     )
     assert rejection.reason is Reason.PERMISSION_DENIED
     channel = replicas.channel(replicas.address(standby), "project/else/eve")
-    forged = channel.unary_unary(
+    forged: grpc.aio.UnaryUnaryMultiCallable[pb.GetTaskRequest, bytes] = channel.unary_unary(
         "/intertie.api.federation.v1.TaskService/GetTask",
         request_serializer=pb.GetTaskRequest.SerializeToString,
     )

@@ -58,7 +58,7 @@ def test_paths_follow_from_the_state_directory(tmp_path: Path) -> None:
         ("replica=R 1", "replica: "),
         (
             "replicas.address=10.0.0.1:7443",
-            "several replicas need store, blobs, keys_dir, etcd.endpoints that they share",
+            "several replicas need a shared store, blobs, keys_dir, etcd.endpoints",
         ),
         ("metrics_port=99999", "metrics_port: "),
         ("stat_dir=x", "stat_dir: is no setting; the nearest is state_dir"),

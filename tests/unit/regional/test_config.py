@@ -93,7 +93,7 @@ def test_check_reads_the_file_and_starts_nothing(
     file = tmp_path / "region.toml"
     file.write_text(
         'region = "suzhou"\njurisdiction = "CN/CN-JS/park"\ntrust_domain = "intertie.example"\n'
-        f'state_dir = "{tmp_path / "state"}"\n[timing]\nbeat = "1s"\n'
+        f'state_dir = "{tmp_path / "state"}"\n[timing]\nheartbeat = "1s"\n'
     )
     assert main(["--config", str(file), "--check"]) == 0
     assert "valid" in capsys.readouterr().out
@@ -119,5 +119,5 @@ def test_names_among_several_replicas_are_refused_with_what_to_do() -> None:
     refusal = _refusal(federation__endpoints='["10.0.0.1:7443", "r2.example:7443"]')
     (violation,) = refusal.fields
     assert violation.field == "federation.endpoints"
-    assert "names 2 replicas" in str(refusal)
+    assert "lists 2 replicas" in str(refusal)
     assert "IPv4:port" in str(refusal)
