@@ -54,7 +54,7 @@ from intertie.model.token import Epoch
 from intertie.ports import Change, Put, ShardCommit, ShardHead, Store
 from intertie.store.codec import encode
 from intertie.store.open import open_store
-from regional.domain.core import PENDING, SHARD
+from regional.domain.rows import PENDING, SHARD
 from regional.metering.sequencer import Sequencer
 from regional.metering.signing import DurableSigner
 from regional.metering.store import LOG_SHARD, LogStore

@@ -7,6 +7,7 @@ runs in reverse order.
 import asyncio
 import random
 from collections.abc import Iterable, Sequence
+from typing import assert_never
 
 from intertie.audit.trail import AuditTrail
 from intertie.audit.wiring import Auditing
@@ -57,8 +58,18 @@ from regional.adapters.rows import DECODERS, UNCACHED_KINDS
 from regional.adapters.run_reader import RunReader
 from regional.adapters.stubs import FederationStubs
 from regional.config import Config
-from regional.domain import events
-from regional.domain.core import RUN, SHARD, RegionCore
+from regional.domain.core import RegionCore
+from regional.domain.effects import (
+    Alarm,
+    CloseFederationSession,
+    ExternalEffect,
+    ReconnectNodes,
+    RejectNode,
+    ToFederation,
+    ToNode,
+    UsagePending,
+)
+from regional.domain.rows import RUN, SHARD
 from regional.metering.publisher import Publisher
 from regional.metering.replay import LogReplayer
 from regional.metering.sequencer import Sequencer
@@ -381,43 +392,43 @@ class Application(BaseApplication):
     def _federation_name(self) -> str:
         return federation_dns_name(self.config.trust_domain)
 
-    def _dispatch(self, effects: Sequence[object], logged: Sequence[LogEntry]) -> None:
+    def _dispatch(self, effects: Sequence[ExternalEffect], logged: Sequence[LogEntry]) -> None:
         """Dispatch the core's external effects, in order, after their commit."""
         del logged
         for effect in coalesce_run_updates(effects):
             match effect:
-                case events.ToNode():
+                case ToNode():
                     self.nodes.send(effect.node, effect.session_id, effect.message)
-                case events.RejectNode():
+                case RejectNode():
                     self.nodes.reject(effect.node, effect.session_id, effect.run)
-                case events.ToFederation():
+                case ToFederation():
                     for client in self._clients:
                         client.send(effect.session_id, effect.message)
-                case events.CloseFederationSession():
+                case CloseFederationSession():
                     for client in self._clients:
                         client.disconnect(
                             error(Reason.NOT_LEADER, effect.reason), effect.session_id
                         )
-                case events.ReconnectNodes():
+                case ReconnectNodes():
                     self.nodes.close_all(error(Reason.STORE_UNAVAILABLE, effect.reason))
-                case events.UsagePending():
+                case UsagePending():
                     assert self._sequencer is not None, "sequencer is not created"
                     self._sequencer.wake()
                 case CircuitBreakerChanged():
                     report_circuit_breaker(self.metrics, effect)
-                case events.Alarm(kind=kind, message=message, node=node):
+                case Alarm(kind=kind, message=message, node=node):
                     _log.error(f"ALARM: {kind}", problem=message, node=node)
                     self._alarm(kind)
                 case _:
-                    raise AssertionError(f"unknown effect {type(effect).__name__}")
+                    assert_never(effect)
         self._update_gauges()
 
     def _update_gauges(self) -> None:
         core = self._commit_loop.runtime.core if self._commit_loop is not None else None
         if isinstance(core, RegionCore):
             self.metrics.gauge(REGION_NODES).set(len(self.nodes))
-            self.metrics.gauge(REGION_RUNS, "queued").set(core.scheduling.queued)
-            self.metrics.gauge(REGION_RUNS, "placed").set(core.running)
+            self.metrics.gauge(REGION_RUNS, "queued").set(len(core.queue))
+            self.metrics.gauge(REGION_RUNS, "placed").set(core.pool.placed_runs)
 
     def _on_append(self, state: LogState) -> None:
         self.metrics.gauge(LOG_SIZE, "sequenced").set(state.size)

@@ -9,14 +9,14 @@ from collections.abc import Sequence
 
 from intertie.model.federation_session import RunUpdate
 from intertie.model.states import RunState
-from regional.domain.events import ToFederation
+from regional.domain.effects import ExternalEffect, ToFederation
 
 _ALWAYS_SENT = frozenset({RunState.RUNNING, RunState.STOPPING, RunState.ENDED})
 
 
-def coalesce_run_updates(effects: Sequence[object]) -> Sequence[object]:
+def coalesce_run_updates(effects: Sequence[ExternalEffect]) -> Sequence[ExternalEffect]:
     """Return the effects of one commit, in order, without superseded run updates."""
-    result: list[object] = []
+    result: list[ExternalEffect] = []
     later: set[tuple[str, int]] = set()
     for effect in reversed(effects):
         if isinstance(effect, ToFederation) and isinstance(effect.message, RunUpdate):

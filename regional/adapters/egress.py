@@ -20,8 +20,9 @@ from intertie.residency import (
 )
 from intertie.residency.parser import decode_policy
 from intertie.runtime.commit_loop import CommitLoop
-from regional.domain.admission.residency import ONLY, POLICY, KnownPolicy
+from regional.domain.admission.residency import KnownPolicy
 from regional.domain.events import PolicyReceived
+from regional.domain.rows import ONLY, POLICY
 from regional.domain.runs.run import RegionRun
 
 

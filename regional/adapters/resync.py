@@ -8,7 +8,7 @@ from intertie.metering.grant import SignedGrant
 from intertie.model.federation_session import ResyncPage, ResyncRequest, ResyncRun
 from intertie.ports import Store
 from intertie.store.codec import decoder
-from regional.domain.core import DONE, GRANT, LISTED, RUN, SHARD
+from regional.domain.rows import DONE, GRANT, LISTED, RUN, SHARD
 from regional.domain.runs.gangs import build_update
 from regional.domain.runs.run import RegionRun, key_of
 
@@ -53,7 +53,7 @@ async def _describe_run(store: Store, head: RegionRun) -> ResyncRun | None:
     signed = _grant(stored) if stored is not None else _NO_GRANT
     return ResyncRun(
         update=build_update(ranks),
-        variant=head.variant,
+        variant=head.request.variant,
         grant=signed.grant,
         grant_index=signed.index,
         proof=signed.proof,

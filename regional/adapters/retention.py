@@ -15,9 +15,8 @@ from intertie.store.codec import decoder
 from intertie.store.request_ids import Retention
 from intertie.store.sweeper import Sweeper
 from regional.config import Config
-from regional.domain.core import DONE, LISTED, REQUESTS, RUN, SHARD
-from regional.domain.forgetting import PurgeRuns
-from regional.domain.nodes.fencing import UNFENCED
+from regional.domain.events import PurgeRuns
+from regional.domain.rows import DONE, LISTED, REQUESTS, RUN, SHARD, UNFENCED
 from regional.domain.runs.run import RegionRun
 
 _UNREADABLE = {Reason.NOT_FOUND, Reason.TOO_LARGE, Reason.INVALID_FIELD}
@@ -51,7 +50,7 @@ class RunRetention:
                 DONE, LISTED, after=after, before=order_at_ms(before_ms), limit=BATCH_SIZE
             )
             runs = [_decode(row.body) for row in rows]
-            expired = tuple(run.key for run in runs if run.ended_ms < before_ms)
+            expired = tuple(run.key for run in runs if run.result.ended_ms < before_ms)
             if expired:
                 await self._purge(expired)
                 purged += len(expired)
@@ -116,7 +115,7 @@ class BlobReferences:
 
 def _direct_references(run: RegionRun) -> Iterator[str]:
     """Yield the digests that a run references directly."""
-    for file in (*run.logs, *run.outputs):
+    for file in (*run.result.logs, *run.result.outputs):
         yield file.sha256
     if run.is_live:
         yield from (ref.sha256 for ref in staged_files(run.spec))

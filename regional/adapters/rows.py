@@ -6,19 +6,34 @@ from intertie.model.federation_session import HighWater
 from intertie.model.lending import Lending, Quantity, Reclaim
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.store.codec import decoder
-from regional.domain.admission.lending import LENDING, POOL, RECLAIM
-from regional.domain.admission.residency import POLICY, KnownPolicy
-from regional.domain.core import DONE, GRANT, PENDING, RUN, RegionCore
-from regional.domain.failures.owner import LEADER, Leader
-from regional.domain.nodes.fencing import UNFENCED
-from regional.domain.nodes.leases import LEASED, Leased
-from regional.domain.nodes.pool import METERED, NodeRecord
-from regional.domain.nodes.quarantine import QUARANTINED, Quarantined
-from regional.domain.nodes.removal import REMOVED, Removed
-from regional.domain.restore.in_doubt import AWAITED, Awaited
-from regional.domain.restore.reconciler import RESTORED, RestoreMarker
+from regional.domain.admission.residency import KnownPolicy
+from regional.domain.core import RegionCore
+from regional.domain.nodes.leases import LeaseDuration
+from regional.domain.nodes.pool import NodeRecord
+from regional.domain.nodes.quarantine import Quarantined
+from regional.domain.nodes.removal import Removed
+from regional.domain.restore.status import Awaited, RestoreMarker
+from regional.domain.rows import (
+    AWAITED,
+    DONE,
+    GRANT,
+    HIGH_WATER,
+    LEADER,
+    LEASED,
+    LENDING,
+    METERED,
+    PENDING,
+    POLICY,
+    POOL,
+    QUARANTINED,
+    RECLAIM,
+    REMOVED,
+    RESTORED,
+    RUN,
+    UNFENCED,
+)
 from regional.domain.runs.run import RegionRun
-from regional.domain.session import HIGH_WATER
+from regional.domain.session import Leader
 
 UNCACHED_KINDS = frozenset({DONE, PENDING, GRANT})
 """Row kinds that are written to the store but not cached in memory."""
@@ -36,7 +51,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     RESTORED: decoder(RestoreMarker),
     AWAITED: decoder(Awaited),
     METERED: decoder(NodeRecord),
-    LEASED: decoder(Leased),
+    LEASED: decoder(LeaseDuration),
 }
 
 

@@ -21,7 +21,7 @@ from intertie.store.codec import decoder
 from intertie.values import changed
 from regional.adapters.checkpoints import CheckpointIndex
 from regional.adapters.egress import Egress
-from regional.domain.core import DONE, LISTED, RUN
+from regional.domain.rows import DONE, LISTED, RUN
 from regional.domain.runs.checkpoints import newest_checkpoint
 from regional.domain.runs.run import RegionRun
 
@@ -100,7 +100,7 @@ class RunReader:
             if run.state in _ON_NODE and run.has_started:
                 return response
         if run.state is RunState.ENDED:
-            return await self._read_stored(_segments(run.logs, request.stream), request)
+            return await self._read_stored(_segments(run.result.logs, request.stream), request)
         await asyncio.sleep(min(request.wait_ms, MAX_WAIT_MS) / 1000)
         return _chunk(request, b"", max(request.offset, 0), final=False)
 
@@ -170,7 +170,7 @@ class RunReader:
                 f"Run {request.run} of {request.task} has not ended, so it has no outputs yet.",
                 remedy="Wait until the run has ended.",
             )
-        files = _segments(run.outputs, request.path)
+        files = _segments(run.result.outputs, request.path)
         if not files:
             raise error(
                 Reason.NOT_FOUND,

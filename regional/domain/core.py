@@ -1,31 +1,49 @@
-"""The region's decisions: one core for its pool, its queue and its runs.
+"""The region's state machine: wires the components together and dispatches events to them.
 
-`handle` is the only mutator. The parts each know one side: `session` and `assignments` the
-federation, `downward` the nodes, `scheduling` the queue. They meet in `change`, which makes a run's
-transition and its pending usage durable in one commit and keeps every index true.
+`RegionCore.handle` is the only way to change the state. The components are layered. The stores
+(`NodePool`, `RunStore`, `RunQueue`) come first, then the controllers that use them. Where a lower
+layer must notify a higher one, it gets a callback from here.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
+from typing import assert_never
 
-from intertie.metering import records
-from intertie.metering.grant import SignedGrant
-from intertie.metering.records import Body
-from intertie.model.federation_session import HighWater
+from intertie.model.agent_session import AgentRunUpdate, CheckpointOffer, Heartbeat, UsageSample
+from intertie.model.federation_session import (
+    CancelRun,
+    FromFederation,
+    GrantRenewal,
+    HighWater,
+    InventoryRequest,
+    LeaseGrant,
+    OfferRelease,
+    OfferRequest,
+    ResyncDone,
+    RunClosed,
+)
 from intertie.model.lending import Lending, Quantity, Reclaim
+from intertie.model.pool import Summary
 from intertie.model.states import RunState
 from intertie.ports import Now
-from intertie.runtime.effects import CheckOwnership, Erase, Record, Reserve, Tick, Write
+from intertie.runtime.effects import Tick
 from intertie.runtime.runtime import LoadedRow
 from intertie.runtime.timers import earliest
 from regional.domain.admission.assignments import Assignments
-from regional.domain.admission.lending import LENDING, POOL, RECLAIM, Lender
-from regional.domain.admission.residency import POLICY, KnownPolicy, Residence
+from regional.domain.admission.lending import Lender
+from regional.domain.admission.residency import KnownPolicy, ResidencyPolicy, enforce_policy
+from regional.domain.effects import EffectBuffer, RegionEffect
 from regional.domain.events import (
+    AcknowledgeCircuitBreaker,
+    AdjustUsage,
     Assigned,
     AssignRefused,
+    CreateNative,
+    CreateReclaim,
+    EvictRun,
     FederationConnected,
     FederationDisconnected,
     FederationMessage,
+    FenceRun,
     LogReplayed,
     NodeConnected,
     NodeDisconnected,
@@ -33,325 +51,379 @@ from regional.domain.events import (
     NoFederation,
     OperatorRequest,
     PolicyReceived,
+    PurgeRuns,
+    QuarantineNode,
+    RegionEvent,
+    ReleaseNode,
+    RemoveNode,
     RenewalSent,
     RestoreDetected,
-    UsagePending,
+    ReturnReclaim,
+    SetLending,
 )
-from regional.domain.failures.owner import LEADER, KnownOwner, Leader
-from regional.domain.forgetting import PurgeRuns, forget_runs
-from regional.domain.nodes.circuit_breaker import NodeGuard
+from regional.domain.nodes.circuit_breaker import NodeCircuitBreaker
 from regional.domain.nodes.controller import NodeController
-from regional.domain.nodes.fencing import UNFENCED, Fencing
-from regional.domain.nodes.leases import LEASED, Leased, Leases
-from regional.domain.nodes.pool import METERED, Node, NodeAllocation, NodeRecord
-from regional.domain.nodes.quarantine import QUARANTINED, Quarantine, Quarantined
-from regional.domain.nodes.removal import REMOVED, Removal, Removed
-from regional.domain.operator import Operator
-from regional.domain.restore.in_doubt import AWAITED, Awaited, Doubts
-from regional.domain.restore.reconciler import RESTORED, Restored, RestoreMarker
+from regional.domain.nodes.fencing import Fencing
+from regional.domain.nodes.force_fence import ForceFence
+from regional.domain.nodes.leases import LeaseDuration, NodeLeases
+from regional.domain.nodes.monitor import NodeMonitor
+from regional.domain.nodes.pool import NodePool, NodeRecord, node_classes
+from regional.domain.nodes.quarantine import Quarantine, Quarantined
+from regional.domain.nodes.reconciler import RunReconciler
+from regional.domain.nodes.removal import NodeRemoval, Removed
+from regional.domain.operator import RunRequests
+from regional.domain.restore.in_doubt import InDoubtRuns
+from regional.domain.restore.reconciler import RestoreReconciler
+from regional.domain.restore.status import Awaited, RestoreMarker, RestoreStatus
+from regional.domain.rows import RUN, UNFENCED
 from regional.domain.runs.budgets import BudgetTimers
-from regional.domain.runs.completion import Ends
-from regional.domain.runs.deadlines import Deadlines
-from regional.domain.runs.progress import Progress
-from regional.domain.runs.run import RegionRun, StopRequest, key_of
-from regional.domain.scheduler.loop import Scheduling
-from regional.domain.scheduler.unschedulable import Stranded
-from regional.domain.session import HIGH_WATER, FederationSession
+from regional.domain.runs.completion import RunCompletion
+from regional.domain.runs.controller import RunController
+from regional.domain.runs.deadlines import DeadlineTimers
+from regional.domain.runs.progress import RunProgress
+from regional.domain.runs.run import RegionRun, StopRequest
+from regional.domain.runs.store import RunStore
+from regional.domain.scheduler.apply import PlanApplier
+from regional.domain.scheduler.best_fit import BestFitScheduler
+from regional.domain.scheduler.loop import SchedulingLoop
+from regional.domain.scheduler.offers import Offers
+from regional.domain.scheduler.queue import RunQueue
+from regional.domain.scheduler.unschedulable import UnschedulableRuns
+from regional.domain.session import FederationSession, Leader
 from regional.domain.settings import Site, Timing
-
-SHARD = 0
-"""The shard of the pool in the region's store."""
-RUN, DONE, PENDING = "run", "done", "pending"
-"""Kinds of rows: runs that matter, runs that are closed, usage that waits for the sequencer."""
-GRANT = "grant"
-"""Kind of rows: the grant of a run as it came, for a federation that has lost it."""
-REQUESTS = "request"
-"""The space of request_ids."""
-LISTED = "runs"
-"""The scope of all runs: an operator lists them over projects, in the order of `RegionRun.ord`."""
-MS = 1_000_000
 
 
 class RegionCore:
-    """See the module's text."""
+    """The decision logic of one regional scheduler.
+
+    Args:
+        loaded: The committed rows from the store.
+        now: The time at which the scheduler starts.
+        site: The identity and limits of the region.
+        timing: Lease durations and intervals.
+    """
 
     def __init__(
         self, loaded: Iterable[LoadedRow], now: Now, *, site: Site, timing: Timing
     ) -> None:
         self.site = site
         self.timing = timing
-        self.now = now
-        self.started_ns = now.boot_ns
-        self.runs: dict[str, RegionRun] = {}
-        self.by_task: dict[str, str] = {}
-        self.nodes: dict[str, Node] = {}
-        self.held: dict[str, NodeAllocation] = {}
-        self.running = 0
-        self._out: list[object] = []
-        self._pending = 0
-        self.scheduling = Scheduling(self)
-        self.session = FederationSession(self)
-        self.owner = KnownOwner(self)
-        self.assignments = Assignments(self)
-        self.leases = Leases(self)
-        self.downward = NodeController(self)
-        self.ends = Ends(self)
-        self.progress = Progress(self)
-        self.fencing = Fencing(self)
-        self.removal = Removal(self)
-        self.quarantine = Quarantine(self)
-        self.breaker = NodeGuard(self)
-        self.stranded = Stranded(self)
-        self.restore = Restored(self)
-        self.doubts = Doubts(self)
-        self.lender = Lender(self)
-        self.residency = Residence(self)
-        self.operator = Operator(self)
-        self.deadlines = Deadlines(self)
+        effects = self._effects = EffectBuffer(site, now)
+        pool = self.pool = NodePool(effects, on_capacity_change=self._on_capacity_change)
+        runs = self.runs = RunStore(effects, pool, self._on_run_change, self._on_run_release)
+        queue = self.queue = RunQueue()
+        restore = self.restore = RestoreStatus()
+        residency = self.residency = ResidencyPolicy(site, effects)
+        session = self.session = FederationSession(
+            site,
+            timing,
+            effects,
+            runs,
+            restore,
+            build_summary=self._build_summary,
+            on_lease_change=self._on_lease_change,
+            on_resync_done=lambda: self._restorer.on_resync_done(),
+        )
+
+        fencing = self._fencing = Fencing(effects, runs, pool)
+        controller = self._controller = RunController(
+            timing, effects, runs, pool, session, fencing, site.region, residency.zone_paths
+        )
+        lender = self.lender = Lender(timing, effects, pool, controller.stop)
+        offers = self._offers = Offers(site, effects, pool, queue, lender, residency)
+        quarantine = self.quarantine = Quarantine(
+            site.region, effects, pool, on_quarantine=session.send_summary_soon
+        )
+        completion = RunCompletion(
+            timing,
+            effects,
+            runs,
+            pool,
+            session,
+            restore,
+            controller,
+            fencing,
+            on_placement_end=quarantine.on_placement_end,
+            record_run_time=offers.record_run_time,
+        )
+        self._progress = RunProgress(site.region, timing, effects, runs, pool, session, restore)
+        self._deadlines = DeadlineTimers(effects, runs, restore, controller.stop)
         self._budgets = BudgetTimers(timing.notice_ms)
+
+        leases = self._leases = NodeLeases(timing, effects, pool)
+        self.breaker = NodeCircuitBreaker(
+            timing, effects, pool, leases, recheck_nodes=lambda: self.monitor.recheck()
+        )
+        self.monitor = NodeMonitor(
+            timing, effects, pool, leases, restore, controller, completion, self.breaker.may_move
+        )
+        removal = self._removal = NodeRemoval(
+            site.region, effects, pool, completion, on_removed=self._on_node_removed
+        )
+        self._reconciler = RunReconciler(
+            effects, runs, pool, restore, controller, completion, fencing
+        )
+        self._node_controller = NodeController(
+            site, timing, effects, pool, leases, fencing, quarantine, removal, controller
+        )
+        self._force_fence = ForceFence(timing, effects, runs, pool, completion)
+
+        self._in_doubt = InDoubtRuns(
+            effects, runs, pool, session, restore, leases.expiry_ns, removal.is_removed
+        )
+        self._restorer = RestoreReconciler(
+            effects,
+            runs,
+            pool,
+            session,
+            restore,
+            self._in_doubt,
+            on_node_in_use=removal.clear_after_restore,
+            recheck_nodes=self.monitor.recheck,
+        )
+        self._assignments = Assignments(
+            site, effects, runs, queue, session, controller, residency, lender, self._restorer
+        )
+        self._operator = RunRequests(site.region, effects, runs, controller.stop)
+        self._scheduling = SchedulingLoop(
+            BestFitScheduler(timing.gang_hold_ms),
+            timing,
+            effects,
+            runs,
+            pool,
+            queue,
+            session,
+            restore,
+            quota=lender.quota,
+            apply=PlanApplier(site, effects, runs, pool, residency, controller).apply,
+        )
+        self._unschedulable = UnschedulableRuns(timing, effects, runs, pool, queue, controller.stop)
+
         for row in loaded:
             self._load(row)
-        self.downward.watch_silence_from_start()
+        self.monitor.start()
 
-    def _load(self, row: LoadedRow) -> None:
-        if row.kind == UNFENCED:
-            assert isinstance(row.value, RegionRun), "a row of a placement holds its run"
-            self.fencing.load(row.value)
-        if row.kind == REMOVED:
-            assert isinstance(row.value, Removed), "of a node that was declared dead"
-            self.removal.load(row.value)
-        if row.kind == HIGH_WATER:
-            assert isinstance(row.value, HighWater), "a mark of the federation"
-            self.session.high_water = row.value
-        if row.kind == LEADER:
-            assert isinstance(row.value, Leader), "the newest owner of the federation's shards"
-            self.owner.newest = row.value
-        if row.kind == METERED:
-            assert isinstance(row.value, NodeRecord), "until when a node was metered"
-            held = self.held_by(row.value.node)
-            held.metered_until_ms, held.is_known = row.value.until_ms, True
-        if row.kind == LEASED:
-            assert isinstance(row.value, Leased), "how long leases were"
-            self.leases.load(row.value)
-        if row.kind in (RESTORED, AWAITED):
-            assert isinstance(row.value, RestoreMarker | Awaited), "the store is an older copy"
-            self.restore.load(row.value)
-        if row.kind == QUARANTINED:
-            assert isinstance(row.value, Quarantined), "of a node that is set aside"
-            self.quarantine.load(row.value)
-        if row.kind in (LENDING, RECLAIM, POOL):
-            assert isinstance(row.value, Lending | Reclaim | Quantity), "of what is lent"
-            self.lender.load(row.value)
-        if row.kind == POLICY:
-            assert isinstance(row.value, KnownPolicy), "the row of the policy"
-            self.residency.load(row.value)
-        if row.kind == RUN:
-            assert isinstance(row.value, RegionRun), "a row of a run holds one"
-            assert row.key == row.value.key, "a row has the key of its run"
-            self._index(row.value)
-            self.deadlines.waits(row.value)
+    @property
+    def now(self) -> Now:
+        """The time of the latest event."""
+        return self._effects.now
 
     @property
     def deadline(self) -> int | None:
-        """The next instant at which a Tick has something to do, as boot_ns."""
+        """When the next `Tick` is due (boot_ns), or None if no timer is set."""
         return earliest(
             self.session.deadline,
-            self.downward.deadline,
+            self.monitor.deadline,
             self.lender.deadline,
-            self.deadlines.deadline,
+            self._deadlines.deadline,
             self._budgets.deadline,
             self.breaker.deadline,
-            self.doubts.deadline,
-            self.stranded.deadline,
-            self.scheduling.deadline,
+            self._in_doubt.deadline,
+            self._unschedulable.deadline,
+            self._scheduling.deadline,
         )
 
-    def handle(self, event: object, now: Now) -> Sequence[object]:
-        """Apply one event; see `regional.domain.events`."""
-        self.breaker.woke(now)
-        self.now, self._out, self._pending = now, [], 0
+    def handle(self, event: RegionEvent, now: Now) -> Sequence[RegionEffect]:
+        """Apply one event, schedule the queued runs, and return the resulting effects."""
+        self.breaker.detect_pause(now, lambda: self.deadline)
+        self._effects.begin(now)
+        self._dispatch(event)
+        self._scheduling.schedule()
+        return self._effects.finish()
+
+    # --- dispatch --------------------------------------------------------------------------------
+
+    def _dispatch(self, event: RegionEvent) -> None:  # noqa: C901, PLR0912 - one case per event
         match event:
             case NodeMessage():
-                self.downward.heard(event)
-            case Assigned() | AssignRefused():
-                self.assignments.heard(event)
+                self._on_node_message(event)
+            case Assigned():
+                if event.session_id == self.session.id:
+                    self._offers.consume(event.assignment.offer)
+                    self._assignments.on_assigned(event)
+            case AssignRefused():
+                if event.session_id == self.session.id:
+                    self._assignments.on_invalid(event)
             case FederationMessage():
-                self.session.heard(event)
-            case RenewalSent() | FederationConnected() | FederationDisconnected():
-                self.session.link_event(event)
-            case PolicyReceived():
-                self.residency.heard(event)
-            case RestoreDetected() | LogReplayed() | NoFederation():
-                self.restore.told(event)
-            case PurgeRuns():
-                forget_runs(self, event, SHARD, (DONE, GRANT))
-            case NodeConnected() | NodeDisconnected():
-                self.downward.link_event(event)
-            case _ if isinstance(event, OperatorRequest):
-                self.operator.ordered(event)
+                if event.session_id == self.session.id:
+                    self._on_federation_message(event.message)
             case Tick():
-                self.breaker.tick()
-                self.session.tick()
-                self.doubts.tick()
-                self.downward.tick()
-                self.lender.tick()
-                self.deadlines.tick()
-                self._check_budgets()
-                self.stranded.tick()
-                self.scheduling.tick()
+                self._on_tick()
+            case RenewalSent():
+                self.session.on_renewal_sent(event)
+            case FederationConnected():
+                self.session.on_connect(event)
+            case FederationDisconnected():
+                self.session.on_disconnect(event)
+            case PolicyReceived():
+                if self.residency.update(event):
+                    enforce_policy(self.residency, self.runs, self.pool, self._controller.stop)
+            case NodeConnected():
+                self._on_node_connect(event)
+            case NodeDisconnected():
+                self._node_controller.on_disconnect(event)
+                self.monitor.update_timer()
+            case RestoreDetected():
+                self._restorer.on_restore_detected(event)
+            case LogReplayed():
+                self._restorer.on_log_replayed(event)
+            case NoFederation():
+                self._restorer.on_no_federation()
+            case PurgeRuns():
+                self.runs.purge(event)
             case _:
-                raise AssertionError(f"unknown event {event!r}")
-        self.scheduling.place()
-        return self._effects()
+                self._on_operator_request(event)
 
-    def _check_budgets(self) -> None:
-        for run, action in self._budgets.due(self.runs, self.now):
+    def _on_operator_request(self, request: OperatorRequest) -> None:  # noqa: C901 - as above
+        match request:
+            case CreateNative():
+                self._operator.create_native(request)
+            case EvictRun():
+                self._operator.evict(request)
+            case AdjustUsage():
+                self._operator.adjust_usage(request)
+            case RemoveNode():
+                self._removal.remove(request)
+            case QuarantineNode() | ReleaseNode():
+                self.quarantine.on_request(request)
+            case FenceRun():
+                self._force_fence.fence(request)
+            case AcknowledgeCircuitBreaker():
+                self.breaker.acknowledge(request)
+            case SetLending():
+                self.lender.set_policy(request)
+            case CreateReclaim():
+                self.lender.create_reclaim(request)
+            case ReturnReclaim():
+                self.lender.return_reclaim(request)
+            case _:
+                assert_never(request)
+
+    def _on_federation_message(self, message: FromFederation) -> None:
+        match message:
+            case LeaseGrant():
+                self.session.on_lease_grant(message)
+            case OfferRequest():
+                is_resyncing = self.session.awaits_resync
+                self.session.send(self._offers.make_offer(message, is_resyncing=is_resyncing))
+            case OfferRelease():
+                self._offers.release(message.id)
+            case CancelRun():
+                self._assignments.on_cancel(message)
+            case GrantRenewal():
+                self._assignments.on_grant_renewal(message)
+            case RunClosed():
+                self._assignments.on_run_closed(message)
+            case InventoryRequest():
+                self.session.send_inventory(message.id)
+            case ResyncDone():
+                self._restorer.on_resync_done()
+            case _:
+                raise AssertionError(f"the adapter must handle {type(message).__name__}")
+
+    def _on_node_message(self, event: NodeMessage) -> None:
+        node = self._node_controller.accept_message(event)
+        if node is None:
+            return
+        match message := event.message:
+            case Heartbeat():
+                self._node_controller.on_heartbeat(node, message, self._reconciler.stop_orphan)
+            case AgentRunUpdate():
+                self._fencing.on_run_update(node.id, message)
+                self._in_doubt.on_run_update(node, message)
+                if self._removal.accept_update(node, message):
+                    self._reconciler.on_run_update(node, message)
+            case UsageSample():
+                self._progress.on_sample(node, message)
+            case CheckpointOffer():
+                self._progress.on_checkpoint_offer(node, message)
+            case _:
+                raise AssertionError(f"the server must handle {type(message).__name__}")
+
+    def _on_node_connect(self, event: NodeConnected) -> None:
+        node = self._node_controller.on_connect(event)
+        if node is not None:
+            self.lender.on_node_connect()
+            self._restorer.on_node_connect(node)
+            self._reconciler.reconcile(node)
+            self._on_capacity_change()
+        self.monitor.update_timer()
+
+    def _on_tick(self) -> None:
+        self.breaker.tick()
+        self.session.tick()
+        self._in_doubt.tick()
+        self.monitor.tick()
+        self.lender.tick()
+        self._deadlines.tick()
+        for run, action in self._budgets.due(self.runs.by_key, self.now):
             if isinstance(action, StopRequest):
-                self.downward.stop(run, action)
+                self._controller.stop(run, action)
             else:
                 self.session.send(action)
+        self._unschedulable.tick(
+            is_restoring=self.restore.in_progress, min_generation=self.session.min_generation
+        )
+        self._scheduling.tick()
 
-    def _effects(self) -> Sequence[object]:
-        """All that the present event has come to."""
-        if self._pending:
-            self.emit(UsagePending(count=self._pending))
-        if self._out and self.site.is_shared:
-            # Who was followed and does not know it would grant leases that the next one does not
-            # count, and disown the runs that the next one has begun.
-            self.emit(CheckOwnership(SHARD))
-        return self._out
+    def _load(self, row: LoadedRow) -> None:  # noqa: C901 - one case per kind of row
+        match value := row.value:
+            case RegionRun() if row.kind == RUN:
+                assert row.key == value.key, "a run is stored under its key"
+                self.runs.load(value)
+                self._deadlines.watch(value)
+            case RegionRun() if row.kind == UNFENCED:
+                self.pool.allocation(value.node).add_unfenced(value)
+            case NodeRecord():
+                self.pool.load(value)
+            case LeaseDuration():
+                self._leases.load(value)
+            case Removed():
+                self._removal.load(value)
+            case Quarantined():
+                self.quarantine.load(value)
+            case HighWater() | Leader():
+                self.session.load(value)
+            case RestoreMarker() | Awaited():
+                self.restore.load(value)
+            case Lending() | Reclaim() | Quantity():
+                self.lender.load(value)
+            case KnownPolicy():
+                self.residency.load(value)
 
-    def emit(self, effect: object) -> None:
-        """Add an effect to those of the present event."""
-        self._out.append(effect)
+    # --- callbacks -------------------------------------------------------------------------------
 
-    # --- state -----------------------------------------------------------------------------------
-
-    def change(
-        self, before: RegionRun | None, after: RegionRun, bodies: Sequence[Body] = ()
-    ) -> None:
-        """Make a run's transition durable, with its pending usage, in one commit."""
-        key = after.key
-        if before is not None:
-            assert before.key == key, "a run keeps its task and epoch"
-            assert before.token <= after.token, "tokens grow (I4)"
-            assert before.revision < after.revision, "each change is a new revision"
-            present = self.runs.get(key)
-            assert present is before or present == before, "a change of an outdated state"
-        is_same = before is None or (before.node, before.token) == (after.node, after.token)
-        if before is not None and before.node and not is_same:
-            self._release(before)
-        if not after.is_live and after.node:
-            self._release(after)
-        self._index(after)
-        self.emit(Write(SHARD, RUN, key, after, LISTED, after.ord))
-        if before is None or before.state is not after.state:
-            fact = {"task": after.task, "token": str(after.token), "state": after.state.value}
-            fact |= _why(after)
-            self.emit(Record(SHARD, key, after.project, fact))
-        for body in bodies:
-            self.pend(body)
-
-    def keep_grant(self, run: RegionRun, signed: SignedGrant | None) -> None:
-        """Keep the grant of a new run, for as long as the run."""
-        if signed is not None:
-            self.emit(Write(SHARD, GRANT, run.key, signed))
-
-    def pend(self, body: Body) -> None:
-        """Add pending usage."""
-        rid = body["rid"]
-        assert body["region"] == self.site.region, "a region meters itself only"
-        self.emit(Write(SHARD, PENDING, rid, records.pending_bytes(body)))
-        self._pending += 1
-
-    def over(self, run: RegionRun) -> None:
-        """A rank has ended: with the last one, a run that nobody else hears of is closed."""
-        if run.native and not self.lives(run):
-            self.close(run)
-
-    def lives(self, run: RegionRun) -> bool:
-        """Whether any rank of a run has not ended."""
-        return any(rank.is_live for rank in self.ranks(run))
-
-    def close(self, run: RegionRun) -> None:
-        """Forget an ended run that nobody must hear of any longer; its rows are kept as done."""
-        if self.by_task.get(run.task) == key_of(run.task, run.token.epoch):
-            del self.by_task[run.task]
-        for rank in self.ranks(run):
-            assert not rank.is_live, "close of a live run"
-            del self.runs[rank.key]
-            self.emit(Erase(SHARD, RUN, rank.key))
-            self.rewrite(rank)
-
-    def rewrite(self, run: RegionRun) -> None:
-        """Keep the row of a closed run."""
-        assert run.key not in self.runs, "a run that is kept is changed"
-        self.emit(Write(SHARD, DONE, run.key, run, LISTED, run.ord))
-
-    def run_of(self, task: str) -> RegionRun | None:
-        """The newest run of a task here: its first rank."""
-        key = self.by_task.get(task)
-        return self.runs.get(key) if key is not None else None
-
-    def ranks(self, run: RegionRun) -> tuple[RegionRun, ...]:
-        """All ranks of a run as they are now, in order."""
-        if run.resources.nodes == 1:
-            return (self.runs.get(run.key, run),)
-        epoch = run.token.epoch
-        keys = (key_of(run.task, epoch, rank) for rank in range(run.resources.nodes))
-        return tuple(self.runs[key] for key in keys if key in self.runs)
-
-    def node_of(self, id_: str) -> Node | None:
-        """A node, if it has attached in this life of the region."""
-        return self.nodes.get(id_)
-
-    def _index(self, run: RegionRun) -> None:
-        key = run.key
-        self.runs[key] = run
-        newest = self.by_task.get(run.task)
-        if not run.rank and (newest is None or self.runs[newest].token.epoch <= run.token.epoch):
-            self.by_task[run.task] = key
-        if run.node and run.is_live:
-            held = self.held_by(run.node)
-            self.running += key not in held.runs
-            held.put(run)
-        self.scheduling.index(run)
-        self._budgets.watch(run, self.now)
+    def _on_run_change(self, run: RegionRun) -> None:
+        if self.queue.sync(self.runs.ranks(run)):
+            self._scheduling.request_pass()
+        self._budgets.watch(run, self._effects.now)
         if run.state is RunState.QUEUED:
-            self.deadlines.waits(run)
+            self._deadlines.watch(run)
 
-    def held_by(self, node: str) -> NodeAllocation:
-        """What holds a node, whether it has attached or not."""
-        held = self.held.get(node)
-        if held is None:
-            held = self.held[node] = NodeAllocation()
-        return held
+    def _on_run_release(self) -> None:
+        self.lender.update_reclaims()
+        self._on_capacity_change()
 
-    def know(self, node: str) -> None:
-        """Keep that there is such a node: after a restore it is waited for."""
-        held = self.held_by(node)
-        if not held.is_known:
-            held.is_known = True
-            metered = NodeRecord(node=node, until_ms=held.metered_until_ms)
-            self.emit(Write(SHARD, METERED, node, metered))
+    def _on_capacity_change(self) -> None:
+        self._scheduling.request_pass()
+        self.session.send_summary_soon()
 
-    def _release(self, run: RegionRun) -> None:
-        held = self.held_by(run.node)
-        self.running -= run.key in held.runs
-        if held.drop(run.key):
-            metered = NodeRecord(node=run.node, until_ms=held.metered_until_ms)
-            self.emit(Write(SHARD, METERED, run.node, metered))
-        assert self.running >= 0, "more runs ended than were placed"
-        self.lender.left()
-        self.scheduling.freed()
+    def _on_lease_change(self) -> None:
+        self._on_capacity_change()
+        self._controller.send_deferred_starts()
 
-    def reserve(self, request_id: str, digest: str, result: str) -> None:
-        """Remember what a request made, in the commit of its effect."""
-        self.emit(Reserve(SHARD, REQUESTS, request_id, digest, result))
+    def _on_node_removed(self, node_id: str) -> None:
+        self.monitor.update_timer()
+        self._in_doubt.clear_node(node_id)
 
-
-def _why(run: RegionRun) -> Mapping[str, str]:
-    """Who wanted it so, and why, of a run that is being stopped or is over."""
-    if run.stop is not None:
-        return {"cause": run.stop.cause, "reason": run.stop.reason}
-    return {"cause": run.cause, "reason": run.message} if run.outcome is not None else {}
+    def _build_summary(self, revision: int) -> Summary:
+        return Summary(
+            region=self.site.region,
+            incarnation=self.site.incarnation,
+            revision=revision,
+            jurisdiction=self.site.jurisdiction,
+            classes=node_classes(self.pool.nodes.values(), self.site.declared),
+            queued=len(self.queue),
+            running=self.pool.placed_runs,
+            lending=self.lender.terms(),
+        )

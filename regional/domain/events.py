@@ -1,56 +1,56 @@
-"""What happens to a region: events in, outward effects out.
+"""The events that the region's core handles.
 
-Messages are the values of `intertie.model.federation_session` and `intertie.model.agent_session`,
-wrapped with the link that they came by. The shell has verified grants before the core hears of an
-assignment.
+Each federation session and agent session has a `session_id`. The core ignores messages from a
+session that has been replaced. The caller waits for an answer under `correlation_id`.
 """
 
 from collections.abc import Mapping
 
 from intertie.metering.grant import SignedGrant
-from intertie.model.agent_session import AgentHello, FromAgent, FromRegionToAgent
-from intertie.model.federation_session import Assignment, FromFederation, FromRegion
+from intertie.model.agent_session import AgentHello, FromAgent
+from intertie.model.federation_session import Assignment, FromFederation
 from intertie.model.lending import Lending, Quantity
 from intertie.model.spec import TaskSpec
 from intertie.residency import Policy
+from intertie.runtime.effects import Tick
 from intertie.values import Value, field
 from regional.domain.restore.replay import LoggedRun
 from regional.domain.runs.run import RegionRun
 
 
 class FederationConnected(Value, frozen=True, kw_only=True):
-    """The link to a replica stands; `generation` and `shard_epoch` as in its hello."""
+    """A session with a federation replica has opened. The fields come from its hello."""
 
     session_id: int
     replica: str
     generation: int = 1
     shard_epoch: int = 0
     supports_resync: bool = False
-    """Whether it sends a restored region the runs that this one lacks."""
+    """Whether the federation resends the runs that a restored region has lost."""
 
 
 class FederationDisconnected(Value, frozen=True, kw_only=True):
-    """The link to a replica broke."""
+    """A federation session has ended."""
 
     session_id: int
 
 
 class FederationMessage(Value, frozen=True, kw_only=True):
-    """A message of the federation (not an assignment)."""
+    """The federation sent a message other than an assignment or a policy."""
 
     session_id: int
     message: FromFederation
 
 
 class PolicyReceived(Value, frozen=True, kw_only=True):
-    """The federation says which residency policy holds; its digest was checked."""
+    """The federation sent its residency policy. The adapter has verified the digest."""
 
     revision: int
     policy: Policy
 
 
 class Assigned(Value, frozen=True, kw_only=True):
-    """An assignment whose grant was verified: what was granted, cited by its digest."""
+    """The federation assigned a run. The adapter has verified the grant."""
 
     session_id: int
     assignment: Assignment
@@ -61,7 +61,7 @@ class Assigned(Value, frozen=True, kw_only=True):
 
 
 class AssignRefused(Value, frozen=True, kw_only=True):
-    """An assignment whose grant does not hold."""
+    """The federation assigned a run, but the assignment failed verification."""
 
     session_id: int
     assignment: Assignment
@@ -70,8 +70,10 @@ class AssignRefused(Value, frozen=True, kw_only=True):
 
 
 class RenewalSent(Value, frozen=True, kw_only=True):
-    """The shell has sent a lease renewal: the lease counts from `sent_ns` (boot clock), read before
-    it was sent, however long this event waits for its batch.
+    """The adapter sent a lease renewal to the federation.
+
+    The lease counts from `sent_ns` (boot clock), which was read before sending. Time that this
+    event spends in the queue therefore cannot extend the lease.
     """
 
     seq: int
@@ -79,15 +81,16 @@ class RenewalSent(Value, frozen=True, kw_only=True):
 
 
 class RestoreDetected(Value, frozen=True, kw_only=True):
-    """The witness knows more of our log than its `size` records here: the store is an old copy."""
+    """The store was restored from a backup. `size` is as in `RestoreMarker`."""
 
     correlation_id: int
     size: int
 
 
 class LogReplayed(Value, frozen=True, kw_only=True):
-    """Our log is back; `known_runs`: what it says of our runs, by their keys; `unknown_runs`: of
-    the rest.
+    """The metering log was fetched and replayed after a restore.
+
+    Both mappings are keyed by run key. `known_runs` are in the backup; `unknown_runs` are not.
     """
 
     correlation_id: int
@@ -96,152 +99,139 @@ class LogReplayed(Value, frozen=True, kw_only=True):
 
 
 class NoFederation(Value, frozen=True, kw_only=True):
-    """The region is in no federation."""
+    """The region is standalone, so no federation will resync it after a restore."""
 
 
 class NodeConnected(Value, frozen=True, kw_only=True):
-    """An agent attached."""
+    """An agent session has opened."""
 
     session_id: int
     hello: AgentHello
 
 
 class NodeDisconnected(Value, frozen=True, kw_only=True):
-    """An agent's stream ended."""
+    """An agent session has ended."""
 
     session_id: int
     node: str
 
 
 class NodeMessage(Value, frozen=True, kw_only=True):
-    """A message of an agent."""
+    """An agent sent a message."""
 
     session_id: int
     node: str
     message: FromAgent
 
 
-class CreateNative(Value, frozen=True, kw_only=True):
-    """The operator submits a task of the region's own."""
+class PurgeRuns(Value, frozen=True, kw_only=True):
+    """Delete closed runs whose retention has expired, by key. The reply is their count."""
 
     correlation_id: int
+    runs: tuple[str, ...]
+
+
+class _Request(Value, frozen=True, kw_only=True):
+    """An idempotent request: a retry has the same `request_id` and payload digest."""
+
+    correlation_id: int
+    request_id: str
+    request_digest: str
+
+
+class CreateNative(_Request, frozen=True, kw_only=True):
+    """Submit a native task, which belongs to the pool's owner and bypasses the federation."""
+
     task: str
     spec: TaskSpec
     principal: str
-    request_id: str
-    request_digest: str
 
 
-class EvictRun(Value, frozen=True, kw_only=True):
-    """The operator stops a run."""
+class EvictRun(_Request, frozen=True, kw_only=True):
+    """Stop the active run of a task."""
 
-    correlation_id: int
     task: str
     reason: str
-    request_id: str
-    request_digest: str
 
 
-class SetLending(Value, frozen=True, kw_only=True):
-    """The operator replaces the lending policy; `revision` is the one replaced, -1 = whichever."""
+class SetLending(_Request, frozen=True, kw_only=True):
+    """Replace the lending policy if it is at `revision`. -1 matches any revision."""
 
-    correlation_id: int
     policy: Lending
     revision: int
-    request_id: str
-    request_digest: str
 
 
-class CreateReclaim(Value, frozen=True, kw_only=True):
-    """The operator takes an amount back within `deadline_ms`, for `for_ms` (0 = until returned)."""
+class CreateReclaim(_Request, frozen=True, kw_only=True):
+    """Take resources back from guests within `deadline_ms`, for `for_ms` (0 = until returned)."""
 
-    correlation_id: int
     name: str
     quantity: Quantity
     deadline_ms: int
     for_ms: int
     reason: str
-    request_id: str
-    request_digest: str
 
 
-class ReturnReclaim(Value, frozen=True, kw_only=True):
-    """The operator lends again what a reclaim took back."""
+class ReturnReclaim(_Request, frozen=True, kw_only=True):
+    """End a reclaim and lend its resources again."""
 
-    correlation_id: int
     name: str
-    request_id: str
-    request_digest: str
 
 
-class RemoveNode(Value, frozen=True, kw_only=True):
-    """The operator attests that no process of a task can live on a node any longer."""
+class RemoveNode(_Request, frozen=True, kw_only=True):
+    """Declare a node dead. The operator attests that no task process is alive on it."""
 
-    correlation_id: int
     node: str
     reason: str
-    request_id: str
-    request_digest: str
 
 
-class AdjustUsage(Value, frozen=True, kw_only=True):
-    """The operator corrects a record: `original` are the bytes of its leaf.
+class AdjustUsage(_Request, frozen=True, kw_only=True):
+    """Correct a usage record.
 
-    `run` is the key of the record's run, `closed` its row if it was closed when that was read.
+    Attributes:
+        original: The record, as the bytes of its log leaf.
+        run: The key of the record's run.
+        closed: The stored run, if it was already closed when the server read it.
+        n: The sequence number of this adjustment of the record.
+        quantity: The signed change, in the unit of the record's meter.
     """
 
-    correlation_id: int
     original: bytes
     run: str
     closed: RegionRun | None
     n: int
     quantity: int
     reason: str
-    request_id: str
-    request_digest: str
 
 
-class QuarantineNode(Value, frozen=True, kw_only=True):
-    """The operator sets a node aside: it gets no new work."""
+class QuarantineNode(_Request, frozen=True, kw_only=True):
+    """Stop placing runs on a node."""
 
-    correlation_id: int
     node: str
     reason: str
     actor: str
-    request_id: str
-    request_digest: str
 
 
-class ReleaseNode(Value, frozen=True, kw_only=True):
-    """The operator gives a node that was set aside work again."""
+class ReleaseNode(_Request, frozen=True, kw_only=True):
+    """Release a node from quarantine."""
 
-    correlation_id: int
     node: str
     reason: str
     actor: str
-    request_id: str
-    request_digest: str
 
 
-class FenceRun(Value, frozen=True, kw_only=True):
-    """The operator vouches that no process of a run lives; `reason`: how they know."""
+class FenceRun(_Request, frozen=True, kw_only=True):
+    """Force-fence a run. The operator attests that it is dead; `reason` gives the evidence."""
 
-    correlation_id: int
     task: str
     reason: str
     actor: str
-    request_id: str
-    request_digest: str
 
 
-class AcknowledgeCircuitBreaker(Value, frozen=True, kw_only=True):
-    """The operator has looked: the silent nodes are dead indeed, what is held may move."""
+class AcknowledgeCircuitBreaker(_Request, frozen=True, kw_only=True):
+    """Close the circuit breaker. The operator confirms that the unreachable nodes are down."""
 
-    correlation_id: int
     reason: str
     actor: str
-    request_id: str
-    request_digest: str
 
 
 OperatorRequest = (
@@ -257,54 +247,21 @@ OperatorRequest = (
     | CreateReclaim
     | ReturnReclaim
 )
-"""What an operator orders."""
-
-
-class ToFederation(Value, frozen=True, kw_only=True):
-    """Outward: a message to the federation by this link; lost if it is no more."""
-
-    session_id: int
-    message: FromRegion
-
-
-class ToNode(Value, frozen=True, kw_only=True):
-    """Outward: a message to a node by this link; lost if it is no more."""
-
-    node: str
-    session_id: int
-    message: FromRegionToAgent
-
-
-class CloseFederationSession(Value, frozen=True, kw_only=True):
-    """Outward: end this link to the federation, for what it says does not count; dial again."""
-
-    session_id: int
-    reason: str
-
-
-class RejectNode(Value, frozen=True, kw_only=True):
-    """Outward: end the link of a node whose supervisor is not the one that may still have this run."""
-
-    node: str
-    session_id: int
-    run: str
-
-
-class ReconnectNodes(Value, frozen=True, kw_only=True):
-    """Outward: end the links of all nodes; they dial again."""
-
-    reason: str
-
-
-class UsagePending(Value, frozen=True, kw_only=True):
-    """Outward: there is pending usage for the sequencer."""
-
-    count: int
-
-
-class Alarm(Value, frozen=True, kw_only=True):
-    """Outward: something that a person must look at. `kind` is what metrics count it under."""
-
-    kind: str
-    message: str
-    node: str = ""
+RegionEvent = (
+    FederationConnected
+    | FederationDisconnected
+    | FederationMessage
+    | PolicyReceived
+    | Assigned
+    | AssignRefused
+    | RenewalSent
+    | RestoreDetected
+    | LogReplayed
+    | NoFederation
+    | NodeConnected
+    | NodeDisconnected
+    | NodeMessage
+    | PurgeRuns
+    | OperatorRequest
+    | Tick
+)

@@ -1,127 +1,89 @@
-"""What the region's operator orders: native tasks, evictions, corrections, lending, dead nodes.
+"""Operator requests that act on runs: submit a native task, evict a run and correct usage."""
 
-Each order is remembered under its request_id in the commit of its effect.
-"""
+from dataclasses import dataclass
 
-from typing import TYPE_CHECKING
-
-from intertie.errors import IntertieError, Reason, error
+from intertie.errors import Reason, error
 from intertie.metering import records
 from intertie.model.states import Outcome
 from intertie.model.token import Epoch, Token
 from intertie.model.validate import resource_requests
-from intertie.runtime.effects import Fail, Reply
-from regional.domain.events import (
-    AcknowledgeCircuitBreaker,
-    AdjustUsage,
-    CreateNative,
-    CreateReclaim,
-    EvictRun,
-    FenceRun,
-    OperatorRequest,
-    QuarantineNode,
-    ReleaseNode,
-    RemoveNode,
-    ReturnReclaim,
-    SetLending,
-)
-from regional.domain.nodes.force_fence import fence
+from regional.domain.effects import EffectBuffer
+from regional.domain.events import AdjustUsage, CreateNative, EvictRun
 from regional.domain.runs.adjustments import adjustment_error, apply_adjustment
-from regional.domain.runs.run import RegionRun, StopRequest, ranks_of
+from regional.domain.runs.run import (
+    Attempts,
+    RegionRun,
+    RunRequest,
+    RunStopper,
+    StopRequest,
+    ranks_of,
+)
+from regional.domain.runs.store import RunStore
 
-if TYPE_CHECKING:
-    from regional.domain.core import RegionCore
 
+@dataclass(eq=False)
+class RunRequests:
+    """Handles operator requests on runs. Each request ID commits together with its change."""
 
-class Operator:
-    """See the module's text."""
+    region: str
+    effects: EffectBuffer
+    runs: RunStore
+    stop_run: RunStopper
 
-    def __init__(self, core: "RegionCore") -> None:
-        self._core = core
-
-    def ordered(self, event: OperatorRequest) -> None:
-        """Carry out one order."""
-        match event:
-            case CreateNative():
-                self._native(event)
-            case EvictRun():
-                self._evict(event)
-            case AdjustUsage():
-                self._adjust(event)
-            case RemoveNode():
-                self._core.removal.ordered(event)
-            case QuarantineNode() | ReleaseNode():
-                self._core.quarantine.ordered(event)
-            case FenceRun():
-                fence(self._core, event)
-            case AcknowledgeCircuitBreaker():
-                self._core.breaker.acknowledge(event)
-            case SetLending() | CreateReclaim() | ReturnReclaim():
-                self._core.lender.ordered(event)
-
-    def _native(self, event: CreateNative) -> None:
-        assert event.task not in self._core.by_task, "a new task has a new name"
+    def create_native(self, request: CreateNative) -> None:
+        """Queue a native task."""
+        assert self.runs.latest(request.task) is None, "a new task has a new name"
         run = RegionRun(
-            task=event.task,
-            project=self._core.site.region,
+            task=request.task,
+            project=self.region,
             token=Token(Epoch(1, 1), 0),
             native=True,
-            spec=event.spec,
-            resources=resource_requests(event.spec)[0],
-            principal=event.principal,
-            payer=self._core.site.region,
-            request_id=event.request_id,
-            local_retries=event.spec.tolerance.max_attempts,
-            queued_ms=self._core.now.utc_ms,
+            request=RunRequest(
+                spec=request.spec,
+                resources=resource_requests(request.spec)[0],
+                principal=request.principal,
+                payer=self.region,
+                request_id=request.request_id,
+                queued_ms=self.effects.now.utc_ms,
+            ),
+            attempts=Attempts(retries_left=request.spec.tolerance.max_attempts),
         )
         for rank in ranks_of(run):
-            self._core.change(None, rank)
-        self._core.reserve(event.request_id, event.request_digest, run.key)
-        self._core.emit(Reply(event.correlation_id, run))
+            self.runs.save(None, rank)
+        self.effects.reply(request, run, result=run.key)
 
-    def _evict(self, event: EvictRun) -> None:
-        run = self._core.run_of(event.task)
-        if run is None or not self._core.lives(run):
-            self._core.emit(
-                Fail(
-                    event.correlation_id,
-                    error(Reason.NOT_FOUND, f"{event.task} has no live run here."),
-                )
-            )
+    def evict(self, request: EvictRun) -> None:
+        """Stop the active run of a task."""
+        run = self.runs.latest(request.task)
+        if run is None or not self.runs.has_live_rank(run):
+            message = f"{request.task} has no active run in this region."
+            self.effects.fail(request, error(Reason.NOT_FOUND, message))
             return
-        order = StopRequest(outcome=Outcome.EVICTED, reason=event.reason, cause="owner")
-        after = self._core.downward.stop(run, order)
-        self._core.reserve(event.request_id, event.request_digest, run.key)
-        self._core.emit(Reply(event.correlation_id, after))
+        stop = StopRequest(outcome=Outcome.EVICTED, reason=request.reason, cause="owner")
+        self.effects.reply(request, self.stop_run(run, stop), result=run.key)
 
-    def _adjust(self, event: AdjustUsage) -> None:
-        live = self._core.runs.get(event.run)
-        run = live or event.closed
+    def adjust_usage(self, request: AdjustUsage) -> None:
+        """Add an adjustment record, and update the billed totals of its run."""
+        open_run = self.runs.get(request.run)
+        run = open_run or request.closed
         if run is None:
-            self._core.emit(Fail(event.correlation_id, _no_run(event.run)))
+            message = f"The run {request.run} of this record was not found."
+            remedy = "Try again. The run may have been closed during this request."
+            self.effects.fail(request, error(Reason.NOT_FOUND, message, remedy=remedy))
             return
-        assert run.key == event.run, "a record is corrected with the sums of its own run"
-        original = records.parse_record(event.original)
-        refused = adjustment_error(run, original, event.quantity, self._core.now.utc_ms)
-        if refused is not None:
-            self._core.emit(Fail(event.correlation_id, refused))
+        assert run.key == request.run, "an adjustment applies to the run of its record"
+        original = records.parse_record(request.original)
+        problem = adjustment_error(run, original, request.quantity, self.effects.now.utc_ms)
+        if problem is not None:
+            self.effects.fail(request, problem)
             return
         body = records.adjustment(
-            event.original, n=event.n, quantity=event.quantity, reason=event.reason
+            request.original, n=request.n, quantity=request.quantity, reason=request.reason
         )
-        after = apply_adjustment(run, body["meter"], event.quantity)
-        if live is not None and after is not run:
-            self._core.change(run, after)
+        after = apply_adjustment(run, body["meter"], request.quantity)
+        if open_run is not None and after is not run:
+            self.runs.save(run, after)
         elif after is not run:
-            self._core.rewrite(after)
-        self._core.pend(body)
-        self._core.reserve(event.request_id, event.request_digest, body["rid"])
-        self._core.emit(Reply(event.correlation_id, body["rid"]))
-
-
-def _no_run(key: str) -> IntertieError:
-    return error(
-        Reason.NOT_FOUND,
-        f"The run {key} of this record is not known here, so its sums are not.",
-        remedy="Try again; a run that was just closed is found the second time.",
-    )
+            self.runs.save_closed(after)
+        self.effects.add_usage(body)
+        self.effects.reply(request, body["rid"], result=body["rid"])

@@ -1,240 +1,252 @@
-"""The region's side of its link to the federation: lease, summary, digests, and updates of runs.
+"""The region's side of the federation session: leader check, lease, summaries and run updates.
 
-Commit before ack: a RunUpdate leaves only after the commit that it tells of. An ended run is told
-again on every new link until RunClosed answers. Must not decide what is accepted (`assignments`).
+A `RunUpdate` is sent only after the change that it reports is committed. The end of a run is
+reported again on every new session until the federation answers with `RunClosed`.
 """
 
 import zlib
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from dataclasses import dataclass
 
-from intertie.model.federation_session import (
-    CancelRun,
-    FromRegion,
-    GrantRenewal,
-    HighWater,
-    InventoryRequest,
-    LeaseGrant,
-    OfferRelease,
-    OfferRequest,
-    ResyncDone,
-    RunClosed,
-    RunInventory,
-)
+from intertie.model.federation_session import FromRegion, HighWater, LeaseGrant, RunInventory
 from intertie.model.pool import Summary
 from intertie.model.states import Outcome
+from intertie.ports import NS_PER_MS
 from intertie.runtime.effects import Write
-from regional.domain.events import (
-    FederationConnected,
-    FederationDisconnected,
-    FederationMessage,
-    RenewalSent,
-    ToFederation,
-)
-from regional.domain.nodes import pool
+from intertie.values import Value
+from regional.domain.effects import Alarm, CloseFederationSession, EffectBuffer, ToFederation
+from regional.domain.events import FederationConnected, FederationDisconnected, RenewalSent
+from regional.domain.restore.status import RestoreStatus
+from regional.domain.rows import HIGH_WATER, LEADER, ONLY, SHARD
 from regional.domain.runs.gangs import build_update, inventory_entry
 from regional.domain.runs.run import RegionRun
+from regional.domain.runs.store import RunStore
+from regional.domain.settings import Site, Timing
 
-if TYPE_CHECKING:
-    from regional.domain.core import RegionCore
-
-MS = 1_000_000
-HIGH_WATER = "high_water"
-"""Kind of the row of the newest mark of the federation."""
-_DIGEST_PART = 500
+_INVENTORY_PAGE_SIZE = 500
 _SUMMARY_SOON_MS = 200
 
 
-class FederationSession:
-    """See the module's text."""
+class Leader(Value, frozen=True, kw_only=True):
+    """A federation leader, identified by the epoch at which it acquired the shards."""
 
-    def __init__(self, core: "RegionCore") -> None:
-        self._core = core
-        self._link = 0
-        self._sent_ns: dict[int, int] = {}
-        self._lease_until_ns = 0
-        self._away_ns: tuple[int, int] | None = None
-        self._revision = 0
-        self._summary_due_ns = 0
-        self.reminds = False
+    generation: int
+    shard_epoch: int
+    replica: str
+    """Used only in messages."""
+
+    def is_after(self, other: "Leader") -> bool:
+        """Return whether this leader is newer. A new generation outranks all earlier epochs."""
+        return (self.generation, self.shard_epoch) > (other.generation, other.shard_epoch)
+
+    def __str__(self) -> str:
+        return f"{self.replica} (epoch {self.generation}/{self.shard_epoch})"
+
+
+@dataclass(eq=False)
+class FederationSession:
+    """Tracks the current session and the region's lease, and sends messages to the federation."""
+
+    site: Site
+    timing: Timing
+    effects: EffectBuffer
+    runs: RunStore
+    restore: RestoreStatus
+    build_summary: Callable[[int], Summary]
+    on_lease_change: Callable[[], None]
+    on_resync_done: Callable[[], None]
+
+    def __post_init__(self) -> None:
+        self.id = 0
+        """The current session, or 0 while disconnected."""
+        self.supports_resync = False
         self.min_generation = 0
-        """Of the guests that may begin, by the newest lease."""
+        """Guest runs of an older generation may not start. Set by the newest lease."""
         self.high_water: HighWater | None = None
+        self._leader: Leader | None = None
+        self._renewals_sent_ns: dict[int, int] = {}
+        self._lease_expiry_ns = 0
+        self._last_outage_ns: tuple[int, int] | None = None
+        self._summary_revision = 0
+        self._summary_due_ns = 0
+
+    def load(self, row: HighWater | Leader) -> None:
+        """Load a stored row."""
+        if isinstance(row, Leader):
+            self._leader = row
+        else:
+            self.high_water = row
+
+    @property
+    def awaits_resync(self) -> bool:
+        """Whether the federation may still resend runs that were lost in a restore."""
+        return self.restore.in_progress and self.supports_resync
+
+    # --- connection ------------------------------------------------------------------------------
+
+    def on_connect(self, event: FederationConnected) -> None:
+        """Adopt a new session and report all guest runs, unless its leader is stale."""
+        if not self._accept_leader(event):
+            return
+        self.id, self.supports_resync = event.session_id, event.supports_resync
+        self._renewals_sent_ns.clear()
+        for run in self._guest_runs():
+            self.report(run)
+        self._send_summary()
+
+    def on_disconnect(self, event: FederationDisconnected) -> None:
+        """Drop the session, unless a newer one has replaced it."""
+        if event.session_id == self.id:
+            self.id = 0
+
+    def _accept_leader(self, event: FederationConnected) -> bool:
+        """Store a newer leader. Close the session of a stale one and return False.
+
+        The federation's store normally fences a replaced leader. This check covers an old or copied
+        database that still accepts its commits. A hello without an epoch is not checked.
+        """
+        if not event.shard_epoch:
+            return True
+        newest = self._leader
+        leader = Leader(
+            generation=event.generation, shard_epoch=event.shard_epoch, replica=event.replica
+        )
+        if newest is not None and newest.is_after(leader):
+            reason = f"{leader} is a stale leader: this region has already seen {newest}"
+            self.effects.emit(Alarm(kind="owner_replaced", message=reason))
+            self.effects.emit(CloseFederationSession(session_id=event.session_id, reason=reason))
+            return False
+        if newest is None or leader.is_after(newest):
+            self._leader = leader
+            self.effects.emit(Write(SHARD, LEADER, ONLY, leader))
+        return True
+
+    def send(self, message: FromRegion) -> None:
+        """Send a message, or drop it while disconnected. Run inventories repair such losses."""
+        if self.id:
+            self.effects.emit(ToFederation(session_id=self.id, message=message))
+
+    # --- lease -----------------------------------------------------------------------------------
+
+    def on_renewal_sent(self, event: RenewalSent) -> None:
+        """Remember when a renewal was sent. Its lease will count from that time."""
+        self._renewals_sent_ns[event.seq] = event.sent_ns
+
+    def on_lease_grant(self, grant: LeaseGrant) -> None:
+        """Extend the lease. A grant never shortens it."""
+        self._store_high_water(grant.high_water)
+        sent_ns = self._renewals_sent_ns.get(grant.seq)
+        if sent_ns is None:
+            return
+        # Keep this renewal too: before a planned stop, it is answered again with a longer lease.
+        self._renewals_sent_ns = {
+            seq: at_ns for seq, at_ns in self._renewals_sent_ns.items() if seq >= grant.seq
+        }
+        assert sent_ns <= self.effects.now.boot_ns, "a renewal is sent before it is answered"
+        expiry_ns = sent_ns + grant.lease_ms * NS_PER_MS
+        if expiry_ns > self._lease_expiry_ns or grant.min_generation != self.min_generation:
+            self._last_outage_ns = self._current_outage() or self._last_outage_ns
+            self._lease_expiry_ns = max(expiry_ns, self._lease_expiry_ns)
+            self.min_generation = grant.min_generation
+            self.on_lease_change()
+        if not self.supports_resync:
+            self.on_resync_done()
+
+    def lease_left_ms(self) -> int:
+        """Return the remaining time of the federation's lease, minus the safety margin."""
+        left_ns = self._lease_expiry_ns - self.effects.now.boot_ns
+        return max(0, left_ns // NS_PER_MS - self.timing.delta_ms)
+
+    def may_start(self, run: RegionRun) -> bool:
+        """Return whether a run may start a process now.
+
+        A guest run needs a valid lease to start, even if it needs none to keep running. While the
+        region was disconnected, an operator may have force-fenced the run because it had no
+        process. A restored federation may have lost that fact, hence the generation check.
+        """
+        is_current = run.token.epoch.generation >= self.min_generation
+        return run.native or (is_current and self.lease_left_ms() > 0)
+
+    def had_outage_at(self, utc_ms: int) -> bool:
+        """Return whether the lease was too short at that time to grant nodes a full lease.
+
+        Nodes stop `move` runs before the region's own lease expires, so an outage starts early. The
+        time before a new scheduler's first lease is not an outage of the federation.
+        """
+        now = self.effects.now
+        at_ns = now.boot_ns - (now.utc_ms - utc_ms) * NS_PER_MS
+        outages = (self._last_outage_ns, self._current_outage())
+        return any(span is not None and span[0] <= at_ns <= span[1] for span in outages)
+
+    def _current_outage(self) -> tuple[int, int] | None:
+        start_ns = self._lease_expiry_ns - self.timing.agent_lease_ms * NS_PER_MS
+        now_ns = self.effects.now.boot_ns
+        return (start_ns, now_ns) if self._lease_expiry_ns and start_ns < now_ns else None
+
+    def _store_high_water(self, mark: HighWater | None) -> None:
+        """Store the mark for the next hello, where it lets the federation detect a restore."""
+        if mark is not None and (self.high_water is None or mark.is_newer_than(self.high_water)):
+            self.high_water = mark
+            self.effects.emit(Write(SHARD, HIGH_WATER, ONLY, mark))
+
+    # --- summaries -------------------------------------------------------------------------------
 
     @property
     def deadline(self) -> int | None:
-        """When the next summary is due, as boot_ns."""
-        return self._summary_due_ns if self._link else None
-
-    @property
-    def id(self) -> int:
-        """The present link, 0 = none."""
-        return self._link
-
-    def may_begin(self, run: RegionRun) -> bool:
-        """Whether a run may get a process: a guest's only under a lease, even if it lives without.
-
-        While we were away somebody may have vouched, and truly, that it had none. A federation that
-        was restored may have forgotten that.
-        """
-        is_known = run.token.epoch.generation >= self.min_generation
-        return run.native or (is_known and self.lease_left_ms() > 0)
-
-    def lease_left_ms(self) -> int:
-        """What is left of the federation's lease, counted from when its renewal was sent."""
-        left_ns = self._lease_until_ns - self._core.now.boot_ns
-        return max(0, left_ns // MS - self._core.timing.delta_ms)
-
-    def was_away(self, utc_ms: int) -> bool:
-        """Whether too little was left of the federation's lease to pass a whole one on, then.
-
-        Nodes stop what lives on a lease before the region's own is over, so that this counts from
-        earlier. A region that has just begun, and has had no lease yet, blames itself.
-        """
-        core = self._core
-        at_ns = core.now.boot_ns - (core.now.utc_ms - utc_ms) * MS
-        spans = [self._away_ns, self._away_now()]
-        return any(span is not None and span[0] <= at_ns <= span[1] for span in spans)
-
-    def _away_now(self) -> tuple[int, int] | None:
-        """Since when the lease has been too short to pass on, and now."""
-        short_ns = self._lease_until_ns - self._core.timing.agent_lease_ms * MS
-        now_ns = self._core.now.boot_ns
-        return (short_ns, now_ns) if self._lease_until_ns and short_ns < now_ns else None
-
-    # --- link ------------------------------------------------------------------------------------
-
-    def link_event(self, event: RenewalSent | FederationConnected | FederationDisconnected) -> None:
-        """The link's own events."""
-        match event:
-            case FederationConnected(session_id=link):
-                if not self._core.owner.admits(event):
-                    return
-                self._link, self.reminds = link, event.supports_resync
-                self._sent_ns.clear()
-                self._tell_all()
-                self._summary()
-            case FederationDisconnected(session_id=link):
-                if link == self._link:
-                    self._link = 0
-            case RenewalSent(seq=seq, sent_ns=sent_ns):
-                self._sent_ns[seq] = sent_ns
-
-    def heard(self, event: FederationMessage) -> None:
-        """A message of the federation."""
-        if event.session_id != self._link:
-            return
-        match event.message:
-            case LeaseGrant() as grant:
-                self._leased(grant)
-            case OfferRequest() as request:
-                self.send(self._core.scheduling.offer(request))
-            case OfferRelease(id=id_):
-                self._core.scheduling.release(id_)
-            case CancelRun() as cancel:
-                self._core.assignments.cancel(cancel)
-            case GrantRenewal() as renewal:
-                self._core.assignments.renewed(renewal)
-            case RunClosed() as closed:
-                self._core.assignments.closed(closed)
-            case InventoryRequest(id=id_):
-                self._digest(id_)
-            case ResyncDone():
-                self._core.restore.judged()
-            case _:
-                raise AssertionError(f"a {type(event.message).__name__} is not for the core")
+        """When the next summary is due (boot_ns)."""
+        return self._summary_due_ns if self.id else None
 
     def tick(self) -> None:
-        """Send the summary that is due."""
-        if self._link and self._core.now.boot_ns >= self._summary_due_ns:
-            self._summary()
+        """Send a summary if one is due."""
+        if self.id and self.effects.now.boot_ns >= self._summary_due_ns:
+            self._send_summary()
 
-    def summary_soon(self) -> None:
-        """Room has changed: tell it within `_SUMMARY_SOON_MS`, not at the next regular summary."""
-        soon_ns = self._core.now.boot_ns + _SUMMARY_SOON_MS * MS
+    def send_summary_soon(self) -> None:
+        """Send the next summary early, because the available resources have changed."""
+        soon_ns = self.effects.now.boot_ns + _SUMMARY_SOON_MS * NS_PER_MS
         self._summary_due_ns = min(self._summary_due_ns, soon_ns)
 
-    def _leased(self, grant: LeaseGrant) -> None:
-        self._keep(grant.high_water)
-        sent_ns = self._sent_ns.get(grant.seq)
-        if sent_ns is None:
-            return
-        # The newest that was answered is kept: a planned stop answers it again, with more.
-        self._sent_ns = {seq: at for seq, at in self._sent_ns.items() if seq >= grant.seq}
-        assert sent_ns <= self._core.now.boot_ns, "a renewal was sent before its answer came"
-        until = sent_ns + grant.lease_ms * MS
-        if until > self._lease_until_ns or grant.min_generation != self.min_generation:
-            self._away_ns = self._away_now() or self._away_ns
-            self._lease_until_ns = max(until, self._lease_until_ns)
-            self.min_generation = grant.min_generation
-            self._core.scheduling.freed()
-            self._core.downward.send_unsent()
-        if not self.reminds:
-            self._core.restore.judged()
+    def _send_summary(self) -> None:
+        self._summary_revision += 1
+        self._summary_due_ns = self.effects.now.boot_ns + self._summary_delay_ms() * NS_PER_MS
+        self.send(self.build_summary(self._summary_revision))
 
-    def _keep(self, mark: HighWater | None) -> None:
-        """Keep how far the federation's store is, to show it when we attach again."""
-        if mark is not None and (self.high_water is None or mark.is_newer_than(self.high_water)):
-            self.high_water = mark
-            self._core.emit(Write(0, HIGH_WATER, "only", mark))
+    def _summary_delay_ms(self) -> int:
+        """Return 75% to 100% of the period, with deterministic jitter.
 
-    def _summary(self) -> None:
-        core = self._core
-        self._revision += 1
-        self._summary_due_ns = core.now.boot_ns + self._pause_ms() * MS
-        self.send(
-            Summary(
-                region=core.site.region,
-                incarnation=core.site.incarnation,
-                revision=self._revision,
-                jurisdiction=core.site.jurisdiction,
-                classes=pool.classes(core.nodes.values(), core.site.declared),
-                queued=core.scheduling.queued,
-                running=core.running,
-                lending=core.lender.terms(),
-            )
-        )
-
-    def _pause_ms(self) -> int:
-        """How long until the next summary: 3/4 to all of the period, by region and revision.
-
-        Regions that began together must not go on publishing together, or a router sees all of
-        them as old at once, and then all again (routing.md).
+        Without jitter, regions that started together would all look stale to the router at once.
         """
-        period = self._core.timing.summary_every_ms
-        which = f"{self._core.site.region}/{self._revision}".encode()
-        return period - period * zlib.crc32(which) // (4 << 32)
+        period_ms = self.timing.summary_every_ms
+        seed = f"{self.site.region}/{self._summary_revision}".encode()
+        return period_ms - period_ms * zlib.crc32(seed) // (4 << 32)
 
-    # --- telling ---------------------------------------------------------------------------------
+    # --- runs ------------------------------------------------------------------------------------
 
-    def tell(self, run: RegionRun) -> None:
-        """Send the whole state of a guest run; while it may live, no end but a success."""
+    def report(self, run: RegionRun) -> None:
+        """Send the full state of a guest run.
+
+        After a restore the run may be alive on another node, so any end other than success is
+        withheld until the run is no longer held.
+        """
         if run.native:
             return
-        ranks = self._core.ranks(run)
+        ranks = self.runs.ranks(run)
         update = build_update(ranks)
-        may_live = any(map(self._core.restore.holds, ranks))
-        if not may_live or update.outcome in (None, Outcome.SUCCEEDED):
+        may_be_alive = any(map(self.restore.is_held, ranks))
+        if not may_be_alive or update.outcome in (None, Outcome.SUCCEEDED):
             self.send(update)
 
-    def _tell_all(self) -> None:
-        for run in self._guests():
-            self.tell(run)
+    def send_inventory(self, request_id: int) -> None:
+        """List all guest runs for the federation, in pages."""
+        if self.restore.in_progress and not self.restore.is_replayed:
+            # The federation would abandon the missing runs while they still run under our leases.
+            return
+        entries = [inventory_entry(self.runs.ranks(run)) for run in self._guest_runs()]
+        size, restored = _INVENTORY_PAGE_SIZE, self.restore.is_replayed
+        for start in range(0, max(1, len(entries)), size):
+            page, last = tuple(entries[start : start + size]), start + size >= len(entries)
+            self.send(RunInventory(id=request_id, entries=page, last=last, restored=restored))
 
-    def _guests(self) -> list[RegionRun]:
-        """The first ranks of all guest runs."""
-        return [run for run in self._core.runs.values() if not run.native and not run.rank]
-
-    def _digest(self, id_: int) -> None:
-        if self._core.restore.in_progress and not self._core.restore.is_replayed:
-            return  # what it lacks would be given up, while our nodes run it under our leases
-        entries = [inventory_entry(self._core.ranks(run)) for run in self._guests()]
-        parts = [entries[i : i + _DIGEST_PART] for i in range(0, len(entries), _DIGEST_PART)]
-        restored = self._core.restore.is_replayed
-        for index, part in enumerate(parts or [[]]):
-            last = index >= len(parts) - 1
-            self.send(RunInventory(id=id_, entries=tuple(part), last=last, restored=restored))
-
-    def send(self, message: FromRegion) -> None:
-        """Send upward; lost if there is no link, repaired by digests."""
-        if self._link:
-            self._core.emit(ToFederation(session_id=self._link, message=message))
+    def _guest_runs(self) -> list[RegionRun]:
+        """Return rank 0 of every guest run."""
+        return [run for run in self.runs.values() if not run.native and not run.rank]

@@ -1,4 +1,4 @@
-"""What a region's core is told of itself at its start: who it is, and how long things take."""
+"""The settings of a region's core. `regional.config` builds them and documents each key."""
 
 from collections.abc import Mapping
 
@@ -6,10 +6,11 @@ from intertie.values import Value, field
 
 
 class Site(Value, frozen=True, kw_only=True):
-    """Who and where this region is, and what it lends.
+    """The identity and limits of a region.
 
-    `declared` are the capability tags that the operator gives its nodes. `is_shared`: another
-    scheduler can take the store while this one lives.
+    Attributes:
+        is_shared: Whether another scheduler can take over the store while this one is running.
+        declared: Capability tags that the operator declares for all nodes.
     """
 
     region: str
@@ -22,7 +23,7 @@ class Site(Value, frozen=True, kw_only=True):
 
 
 class Timing(Value, frozen=True, kw_only=True):
-    """Intervals in ms, see the configuration for what each is for."""
+    """Lease durations and intervals, in milliseconds. `drift` is the maximum clock drift ratio."""
 
     agent_lease_ms: int = 30_000
     kill_ms: int = 10_000
@@ -36,14 +37,14 @@ class Timing(Value, frozen=True, kw_only=True):
 
     @property
     def heartbeat_every_ms(self) -> int:
-        """How often an agent heartbeats, and thereby renews its lease."""
+        """The interval between an agent's heartbeats, which also renew its lease."""
         return min(self.heartbeat_ms, self.agent_lease_ms // 6)
 
     @property
     def agent_lease_over_ms(self) -> int:
-        """How long after granting an agent's lease the region may act as if it were over."""
+        """How long after granting an agent lease the region may assume that it has expired."""
         return self.lease_over_ms(self.agent_lease_ms)
 
     def lease_over_ms(self, lease_ms: int) -> int:
-        """The same for a lease of another length."""
+        """Return a lease duration plus the safety margins for clock drift and delay."""
         return int(lease_ms * (1 + 2 * self.drift)) + self.delta_ms

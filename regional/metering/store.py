@@ -32,7 +32,7 @@ from intertie.metering.log.tiles import (
 from intertie.metering.rids import unique_key
 from intertie.metering.sequence import Batch, LogState
 from intertie.ports import Change, Claim, Delete, FencedError, Put, ShardCommit, ShardHead, Store
-from regional.domain.core import PENDING, SHARD
+from regional.domain.rows import PENDING, SHARD
 
 LOG_SHARD = 1
 LEAVES, TILE, HEAD, SPAN, COSIGNED, REJECTED = (

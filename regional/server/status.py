@@ -15,9 +15,8 @@ from intertie.transport.conditions.service import StatusServicer
 from intertie.transport.server import Server
 from regional.config import Config
 from regional.domain.core import RegionCore
-from regional.domain.nodes.monitor import missing_nodes
 from regional.domain.nodes.pool import Node
-from regional.domain.restore.reconciler import RestoreMarker
+from regional.domain.restore.status import RestoreMarker
 
 _MAX_LISTED = 10
 """Maximum number of nodes listed in one line."""
@@ -81,14 +80,17 @@ def add_status(
         return [*_sessions(id_, state.sessions), *_log(id_, state.publisher)]
 
     async def restored(_: Now) -> Iterable[Condition]:
-        awaited = sorted(core().doubts.awaited)
+        awaited = sorted(core().restore.awaited_nodes)
         return (
             [_restored(id_, core().restore.marker, awaited)] if federation_state().sessions else []
         )
 
     async def nodes(now: Now) -> Iterable[Condition]:
-        all_nodes = sorted(core().nodes.values(), key=lambda node: node.id)
-        return [*(_node(node, now) for node in all_nodes), *map(_missing, missing_nodes(core()))]
+        all_nodes = sorted(core().pool.nodes.values(), key=lambda node: node.id)
+        return [
+            *(_node(node, now) for node in all_nodes),
+            *map(_missing, core().pool.missing_nodes()),
+        ]
 
     sources: Sequence[Callable[[Now], Awaitable[Iterable[Condition]]]] = (
         common.store(id_, commit_loop),
@@ -162,7 +164,7 @@ def _log(id_: str, publisher: Publisher | None) -> Iterable[Condition]:
 def _node(node: Node, now: Now) -> Condition:
     reach, idle_ms = node.reachability, (now.boot_ns - node.last_seen_ns) // NS_PER_MS
     quarantined = ", quarantined" if node.quarantined else ""
-    unfenced = f", {len(node.owes)} unfenced" if node.owes else ""
+    unfenced = f", {len(node.pending_ends)} unfenced" if node.pending_ends else ""
     return Condition(
         subject=f"nodes/{node.id}",
         name="node",
@@ -174,6 +176,6 @@ def _node(node: Node, now: Now) -> Condition:
 
 
 def _node_runbook(node: Node) -> str:
-    if node.owes:
+    if node.pending_ends:
         return "A node with unfenced runs"
     return "A node is quarantined" if node.quarantined else "A node that never comes back"

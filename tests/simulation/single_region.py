@@ -46,6 +46,7 @@ from intertie.runtime.runtime import LoadedRow, Runtime
 from intertie.twin.engine.loop import MS
 from intertie.wire.canonical import spec_sha256
 from regional.domain.core import RegionCore
+from regional.domain.effects import ToFederation, ToNode
 from regional.domain.events import (
     Assigned,
     FederationConnected,
@@ -55,8 +56,6 @@ from regional.domain.events import (
     NodeDisconnected,
     NodeMessage,
     RenewalSent,
-    ToFederation,
-    ToNode,
 )
 from regional.domain.settings import Site
 from regional.domain.settings import Timing as RegionTiming

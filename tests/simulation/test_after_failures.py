@@ -9,7 +9,7 @@ from intertie.model.states import RunState, TaskState
 from intertie.model.task import Task
 from intertie.values import changed
 from regional.domain.events import FenceRun, ReleaseNode
-from regional.domain.nodes.quarantine import QUARANTINED
+from regional.domain.rows import QUARANTINED
 from tests.simulation.single_region import SingleRegion
 
 Submit = Callable[[TaskSpec], Task]

@@ -12,9 +12,10 @@ from intertie.model.task import Task
 from intertie.values import changed
 from regional.domain.core import RegionCore
 from regional.domain.events import EvictRun, LogReplayed, RemoveNode
-from regional.domain.nodes.removal import REMOVED, Removed
-from regional.domain.restore.reconciler import ONLY, RESTORED, RestoreMarker
+from regional.domain.nodes.removal import Removed
 from regional.domain.restore.replay import LogReplay
+from regional.domain.restore.status import RestoreMarker
+from regional.domain.rows import ONLY, REMOVED, RESTORED
 from tests.simulation.single_region import SingleRegion
 
 Submit = Callable[[TaskSpec], Task]

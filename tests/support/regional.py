@@ -23,7 +23,8 @@ from intertie.model.token import Epoch
 from intertie.ports import Now
 from intertie.runtime.effects import Erase, Record, Reserve, Tick, Write
 from intertie.runtime.runtime import LoadedRow
-from regional.domain.core import PENDING, RUN, RegionCore
+from regional.domain.core import RegionCore
+from regional.domain.effects import ToFederation, ToNode
 from regional.domain.events import (
     Assigned,
     FederationConnected,
@@ -32,10 +33,8 @@ from regional.domain.events import (
     NodeDisconnected,
     NodeMessage,
     RenewalSent,
-    ToFederation,
-    ToNode,
 )
-from regional.domain.nodes.fencing import UNFENCED
+from regional.domain.rows import PENDING, RUN, UNFENCED
 from regional.domain.runs.run import RegionRun
 from regional.domain.settings import Site, Timing
 

@@ -58,7 +58,7 @@ class LeaseChecker(Checker):
     def _on_node_lease(self, entry: MessageSent) -> None:
         """Check a lease that a region grants to a node."""
         for run in self._abandoned.values():
-            if run.node == entry.target and run.is_move and not run.unkillable:
+            if run.node == entry.target and run.is_move and not run.placement.unkillable:
                 text = f"{run.node} received a lease and may continue to run {run.key}"
                 self.fail("I2b", entry.at_ms, f"{text}, which the region has abandoned")
 

@@ -8,7 +8,7 @@ metering log: they stay in the store, where the checkers read them.
 import json
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Protocol, assert_never
 
 from intertie.metering.grant import SignedGrant
 from intertie.model.agent_session import AgentHello, FromRegionToAgent
@@ -34,13 +34,19 @@ from intertie.twin.engine.network import Endpoint, Network, Stream
 from intertie.twin.engine.recorder import Recorder
 from intertie.twin.services.federation import FederationService
 from intertie.twin.services.messages import VerifiedAssignment
-from regional.domain.admission.lending import LENDING, POOL, RECLAIM
-from regional.domain.admission.residency import POLICY
-from regional.domain.core import DONE, GRANT, PENDING, RUN, SHARD, RegionCore
-from regional.domain.events import (
+from regional.domain.core import RegionCore
+from regional.domain.effects import (
     Alarm,
-    Assigned,
     CloseFederationSession,
+    ExternalEffect,
+    ReconnectNodes,
+    RejectNode,
+    ToFederation,
+    ToNode,
+    UsagePending,
+)
+from regional.domain.events import (
+    Assigned,
     FederationConnected,
     FederationDisconnected,
     FederationMessage,
@@ -48,24 +54,31 @@ from regional.domain.events import (
     NodeConnected,
     NodeDisconnected,
     NodeMessage,
-    ReconnectNodes,
     RenewalSent,
-    ToFederation,
-    ToNode,
-    UsagePending,
 )
-from regional.domain.failures.owner import LEADER
-from regional.domain.nodes.fencing import UNFENCED
-from regional.domain.nodes.leases import LEASED
-from regional.domain.nodes.pool import METERED
-from regional.domain.nodes.quarantine import QUARANTINED
-from regional.domain.nodes.removal import REMOVED
-from regional.domain.restore.in_doubt import AWAITED
-from regional.domain.restore.reconciler import RESTORED
 from regional.domain.restore.replay import LogReplay
+from regional.domain.rows import (
+    AWAITED,
+    DONE,
+    GRANT,
+    HIGH_WATER,
+    LEADER,
+    LEASED,
+    LENDING,
+    METERED,
+    PENDING,
+    POLICY,
+    POOL,
+    QUARANTINED,
+    RECLAIM,
+    REMOVED,
+    RESTORED,
+    RUN,
+    SHARD,
+    UNFENCED,
+)
 from regional.domain.runs.gangs import build_update
 from regional.domain.runs.run import RegionRun, key_of
-from regional.domain.session import HIGH_WATER
 from regional.domain.settings import Site, Timing
 
 MIN_BACKOFF_MS, MAX_BACKOFF_MS = 200, 1_000
@@ -326,7 +339,9 @@ class RegionService:
                 stored[key_of(head.task, head.token.epoch, n)] for n in range(head.resources.nodes)
             ]
             runs.append(
-                ResyncRun(update=build_update(ranks), variant=head.variant, grant=row.value.grant)
+                ResyncRun(
+                    update=build_update(ranks), variant=head.request.variant, grant=row.value.grant
+                )
             )
         return ResyncPage(page=page, runs=tuple(runs), next=grants[-1].key if grants else "")
 
@@ -384,6 +399,7 @@ class RegionService:
 
     def dispatch(self, effect: object) -> None:
         """Execute an effect of the core."""
+        assert isinstance(effect, ExternalEffect), f"unknown effect {type(effect).__name__}"
         match effect:
             case ToFederation(session_id=session_id, message=message):
                 if session_id == self._session_id:
@@ -403,8 +419,10 @@ class RegionService:
             case CircuitBreakerChanged(is_open=frozen):
                 entry = BreakerEvent(self._recorder.now_ms, self.region, is_open=frozen)
                 self._recorder.add(entry)
+            case RejectNode():
+                raise AssertionError("simulated nodes keep their machine and their journal")
             case _:
-                raise AssertionError(f"unknown effect {type(effect).__name__}")
+                assert_never(effect)
 
     def _send_to_node(self, node: str, session_id: int, message: FromRegionToAgent) -> None:
         session = self._nodes.get(node)

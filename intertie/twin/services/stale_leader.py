@@ -20,7 +20,7 @@ from intertie.model.states import RunState
 from intertie.model.token import Token
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.network import Stream
-from regional.domain.failures.owner import Leader
+from regional.domain.session import Leader
 
 LEASE_MS = 20_000
 FIRST_LEADER = Leader(generation=1, shard_epoch=1, replica="old")

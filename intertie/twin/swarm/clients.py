@@ -24,7 +24,6 @@ from intertie.twin.engine.host import EventFactory, IdempotencyKey, OnResponse
 from intertie.twin.services.federation import FEDERATION
 from intertie.twin.swarm.cluster import Cluster
 from intertie.twin.swarm.plan import ClientRequest, request_number
-from regional.domain.core import REQUESTS as REGION_REQUESTS
 from regional.domain.events import (
     CreateNative,
     CreateReclaim,
@@ -33,6 +32,7 @@ from regional.domain.events import (
     QuarantineNode,
     RemoveNode,
 )
+from regional.domain.rows import REQUESTS as REGION_REQUESTS
 
 PROJECT = "vision"
 TIMEOUT_MS = 4_000

@@ -14,7 +14,8 @@ from intertie.twin.services.stale_leader import FIRST_LEADER, StaleLeader
 from intertie.twin.swarm.cluster import Cluster
 from intertie.twin.swarm.plan import Fault
 from intertie.twin.swarm.restores import federation_restore, region_restore
-from regional.domain.failures.owner import LEADER, Leader
+from regional.domain.rows import LEADER
+from regional.domain.session import Leader
 
 Undo = Callable[[], None]
 Inject = Callable[[Cluster, Fault], Undo]

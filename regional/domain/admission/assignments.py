@@ -1,10 +1,10 @@
-"""What the federation hands to the region: runs that are accepted or refused, stopped, and closed.
+"""Accept or reject the runs that the federation assigns, and cancel or close them on request.
 
-The same assignment again gets the same answer; an older epoch is refused as stale (I4, I5). Commit
-before ack: an AssignAck leaves only after the commit that it tells of. Must not choose nodes.
+A repeated assignment gets the same answer, and an older epoch is rejected as stale (I4, I5). An
+`AssignAck` is sent only after the run is committed.
 """
 
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
 
 from intertie.model.federation_session import (
     AssignAck,
@@ -14,201 +14,181 @@ from intertie.model.federation_session import (
     RunClosed,
 )
 from intertie.model.names import TaskName
-from intertie.model.states import Outcome, RunState
+from intertie.model.states import Outcome
 from intertie.model.token import Token
 from intertie.model.validate import resource_requests
-from regional.domain.admission import lending_rules
+from regional.domain.admission.lending import Lender
+from regional.domain.admission.lending_rules import rejection_reason
+from regional.domain.admission.residency import ResidencyPolicy
+from regional.domain.effects import EffectBuffer
 from regional.domain.events import Assigned, AssignRefused
-from regional.domain.runs import usage
-from regional.domain.runs.run import RegionRun, StopRequest, key_of, moved, ranks_of
+from regional.domain.restore.reconciler import RestoreReconciler
+from regional.domain.runs.controller import RunController
+from regional.domain.runs.run import (
+    Attempts,
+    RegionRun,
+    RunBilling,
+    RunRequest,
+    StopRequest,
+    key_of,
+    ranks_of,
+)
+from regional.domain.runs.store import RunStore
+from regional.domain.scheduler.queue import RunQueue
+from regional.domain.session import FederationSession
+from regional.domain.settings import Site
 
-if TYPE_CHECKING:
-    from regional.domain.core import RegionCore
+MAX_TOMBSTONES = 10_000
+"""How many closed or cancelled runs are remembered, so that a late assignment is rejected."""
 
 
-KEPT_OVER = 10_000
-"""Runs that are remembered when they were closed, or cancelled before they came: an assignment that
-comes late begins nothing."""
-
-
+@dataclass(eq=False)
 class Assignments:
-    """See the module's text."""
+    """Admits guest runs to the queue."""
 
-    def __init__(self, core: "RegionCore") -> None:
-        self._core = core
-        self._over: dict[str, None] = {}
+    site: Site
+    effects: EffectBuffer
+    runs: RunStore
+    queue: RunQueue
+    session: FederationSession
+    controller: RunController
+    residency: ResidencyPolicy
+    lender: Lender
+    restorer: RestoreReconciler
 
-    def heard(self, event: Assigned | AssignRefused) -> None:
-        """An assignment came, with a grant that holds or not."""
-        if isinstance(event, Assigned):
-            self.assigned(event)
-        else:
-            self.refused(event)
+    def __post_init__(self) -> None:
+        self._tombstones: dict[str, None] = {}
 
-    def assigned(self, event: Assigned) -> None:
-        """Accept or refuse an assignment. The same one again gets the same answer."""
-        core, assignment = self._core, event.assignment
-        if event.session_id != core.session.id:
+    def on_assigned(self, event: Assigned) -> None:
+        """Queue or reject a verified assignment."""
+        assignment = event.assignment
+        if key_of(assignment.task, assignment.epoch) in self._tombstones:
+            self._ack(assignment, "CANCELLED", "the run was already cancelled or closed")
             return
-        core.scheduling.used(assignment.offer)
-        if f"{assignment.task}@{assignment.epoch}" in self._over:
-            self._ack(assignment, "CANCELLED", "the region was told before that it is over")
+        if self._answer_duplicate(assignment):
             return
-        standing = core.run_of(assignment.task)
-        if standing is not None and standing.token.epoch >= assignment.epoch:
-            self._repeat(standing, assignment)
-            return
-        run = self._new(event)
-        if core.restore.takes_back(run, assignment.last_seen):
-            core.keep_grant(run, event.signed)
+        run = self._new_run(event)
+        if self.restorer.readopt(run, assignment.last_seen):
+            self.runs.save_grant(run, event.signed)
             self._ack(assignment)
             return
-        refusal = self._refusal(event)
-        if refusal is not None:
-            self._ack(assignment, *refusal)
+        if (rejected := self._check(event, run.project)) is not None:
+            self._ack(assignment, *rejected)
             return
-        if standing is not None and core.lives(standing):
-            order = StopRequest(
+        older = self.runs.latest(assignment.task)
+        if older is not None and self.runs.has_live_rank(older):
+            request = StopRequest(
                 outcome=Outcome.SUPERSEDED, reason="a newer run exists", cause="federation"
             )
-            if core.downward.stop(standing, order).is_live:
-                # Not beside it, wherever: the federation asks again when it has had time to die.
+            if self.controller.stop(older, request).is_live:
+                # Two runs of a task must not overlap. The federation assigns it again later.
                 self._ack(assignment, "WRONG_STATE", "an older run of the task is being stopped")
                 return
-        core.keep_grant(run, event.signed)
+        self.runs.save_grant(run, event.signed)
         for rank in ranks_of(run):
-            core.change(None, rank)
+            self.runs.save(None, rank)
         self._ack(assignment)
 
-    def _new(self, event: Assigned) -> RegionRun:
-        assignment = event.assignment
-        options = resource_requests(event.spec)
-        assert -1 <= assignment.variant < len(options), "the shell has checked the variant"
-        return RegionRun(
-            task=assignment.task,
-            project=TaskName.parse(assignment.task).project,
-            token=Token(assignment.epoch, 0),
-            native=False,
-            spec=event.spec,
-            resources=options[max(assignment.variant, 0)],
-            variant=assignment.variant,
-            index=assignment.index,
-            principal=assignment.principal,
-            payer=assignment.payer,
-            grant_sha256=event.grant_sha256,
-            budget_ms=event.budget_ms,
-            shard=assignment.shard,
-            shard_epoch=assignment.shard_epoch,
-            local_retries=assignment.local_retries,
-            queued_ms=self._core.now.utc_ms,
-            checkpoint=assignment.checkpoint,
-            excluded=assignment.excluded,
-            places=assignment.places,
-            relays=assignment.relays,
-            until_ms=self._until_ms(assignment),
-        )
-
-    def _until_ms(self, assignment: Assignment) -> int:
-        left_ms = assignment.deadline_ms
-        assert left_ms >= 0, "the shell has checked the deadline"
-        return self._core.now.utc_ms + left_ms if left_ms > 0 else 0
-
-    def _refusal(self, event: Assigned) -> tuple[str, str] | None:
-        """Why the region does not accept: it re-checks residency and its own bounds."""
-        core, spec = self._core, event.spec
-        places, heard = event.assignment.places, event.assignment.last_seen
-        if heard is not None and heard.accepted:
-            return "WRONG_STATE", "it was accepted before, and does not begin a second time"
-        answer = core.residency.ruling(spec, core.site.jurisdiction, places)
-        if not answer.allowed:
-            return "RESIDENCY_VIOLATION", f"{answer.rule}: {answer.reason}"
-        project = TaskName.parse(event.assignment.task).project
-        not_lent = lending_rules.rejection_reason(core.lender.policy, spec, project)
-        if not_lent:
-            return "NOT_LENT", not_lent
-        if core.scheduling.queued >= core.site.max_queue:
-            return "QUOTA_EXCEEDED", f"the queue holds {core.site.max_queue} runs already"
-        return None
-
-    def _repeat(self, standing: RegionRun, assignment: Assignment) -> None:
-        if standing.token.epoch == assignment.epoch:
-            self._ack(assignment)
-            self._core.session.tell(standing)
-        else:
-            self._ack(assignment, "STALE_TOKEN", f"epoch {standing.token.epoch} is here already")
-
-    def _ack(self, assignment: Assignment, reason: str = "", message: str = "") -> None:
-        ack = AssignAck(
-            task=assignment.task,
-            epoch=assignment.epoch,
-            accepted=not reason,
-            reason=reason,
-            message=message,
-        )
-        self._core.session.send(ack)
-
-    def refused(self, event: AssignRefused) -> None:
-        """Refuse, unless a run of that epoch or a later one stands: then that is the answer."""
-        if event.session_id != self._core.session.id:
-            return
-        standing = self._core.run_of(event.assignment.task)
-        if standing is not None and standing.token.epoch >= event.assignment.epoch:
-            self._repeat(standing, event.assignment)
-        else:
+    def on_invalid(self, event: AssignRefused) -> None:
+        """Reject an assignment that failed verification, unless it was answered before."""
+        if not self._answer_duplicate(event.assignment):
             self._ack(event.assignment, event.reason, event.message)
 
-    def cancel(self, cancel: CancelRun) -> None:
-        """Stop a run, or say that it was never accepted."""
-        core = self._core
-        key = f"{cancel.task}@{cancel.epoch}"
-        run = core.runs.get(key)
-        if run is None and core.restore.may_lack:
-            return  # it is told again when we have it back
+    def on_cancel(self, cancel: CancelRun) -> None:
+        """Stop a run, or answer that it was never accepted."""
+        key = key_of(cancel.task, cancel.epoch)
+        run = self.runs.get(key)
         if run is None:
-            self._remember(key)
-            ack = AssignAck(
-                task=cancel.task,
-                epoch=cancel.epoch,
-                accepted=False,
-                reason="CANCELLED",
-                message="the region had not accepted it",
-            )
-            self._core.session.send(ack)
+            if not self.session.awaits_resync:  # The federation cancels again after the resync.
+                self._add_tombstone(key)
+                self._ack(cancel, "CANCELLED", "the region had not accepted it")
             return
-        if not core.lives(run):
-            core.session.tell(run)
+        if not self.runs.has_live_rank(run):
+            self.session.report(run)
             return
         outcome, cause = Outcome.CANCELLED, "submitter"
         if cancel.superseded:
             outcome, cause = Outcome.SUPERSEDED, "federation"
         elif cancel.evict:
             outcome, cause = Outcome.EVICTED, "federation"
-        order = StopRequest(outcome=outcome, reason=cancel.reason, cause=cause)
-        core.downward.stop(run, order)
+        self.controller.stop(run, StopRequest(outcome=outcome, reason=cancel.reason, cause=cause))
 
-    def renewed(self, renewal: GrantRenewal) -> None:
-        """Give all ranks of a run the run time that the federation has reserved for it."""
-        run = self._core.runs.get(key_of(renewal.task, renewal.epoch))
-        for rank in self._core.ranks(run) if run is not None else ():
-            if rank.is_live and 0 < rank.budget_ms < renewal.budget_ms:
-                self._core.change(rank, moved(rank, rank.state, budget_ms=renewal.budget_ms))
+    def on_grant_renewal(self, renewal: GrantRenewal) -> None:
+        """Raise the run-time budget of all ranks of a run."""
+        run = self.runs.get(key_of(renewal.task, renewal.epoch))
+        for rank in self.runs.ranks(run) if run is not None else ():
+            if rank.is_live and 0 < rank.billing.budget_ms < renewal.budget_ms:
+                self.runs.save(rank, rank.with_billing(budget_ms=renewal.budget_ms).revised())
 
-    def closed(self, closed: RunClosed) -> None:
-        """The federation has the end of a run on disk."""
-        run = self._core.runs.get(f"{closed.task}@{closed.token.epoch}")
-        if run is not None and not self._core.lives(run):
-            self._core.close(run)
-            self._remember(run.key)
+    def on_run_closed(self, closed: RunClosed) -> None:
+        """Close a run, because the federation has committed its end."""
+        run = self.runs.get(key_of(closed.task, closed.token.epoch))
+        if run is not None and not self.runs.has_live_rank(run):
+            self.runs.close(run)
+            self._add_tombstone(run.key)
 
-    def _remember(self, key: str) -> None:
-        self._over[key] = None
-        if len(self._over) > KEPT_OVER:
-            del self._over[next(iter(self._over))]
+    def _answer_duplicate(self, assignment: Assignment) -> bool:
+        """Answer and return True if the task already has a run of this epoch or a newer one."""
+        existing = self.runs.latest(assignment.task)
+        if existing is None or existing.token.epoch < assignment.epoch:
+            return False
+        if existing.token.epoch == assignment.epoch:
+            self._ack(assignment)
+            self.session.report(existing)
+        else:
+            self._ack(assignment, "STALE_TOKEN", f"epoch {existing.token.epoch} already exists")
+        return True
 
-    def finish(self, run: RegionRun) -> None:
-        """End a run that no node holds, with its record, and tell the federation."""
-        assert run.state is RunState.ENDED, "finish ends a run"
-        assert not run.node, "a node that holds a run says itself how it ended"
-        self._core.change(None, run, [usage.run_end_body(run, self._core.site.region)])
-        self._core.session.tell(run)
-        self._core.over(run)
+    def _new_run(self, event: Assigned) -> RegionRun:
+        assignment, now_ms = event.assignment, self.effects.now.utc_ms
+        variants = resource_requests(event.spec)
+        assert -1 <= assignment.variant < len(variants), "the adapter validates the variant"
+        assert assignment.deadline_ms >= 0, "the adapter validates the deadline"
+        return RegionRun(
+            task=assignment.task,
+            project=TaskName.parse(assignment.task).project,
+            token=Token(assignment.epoch, 0),
+            native=False,
+            request=RunRequest(
+                spec=event.spec,
+                resources=variants[max(assignment.variant, 0)],
+                variant=assignment.variant,
+                index=assignment.index,
+                principal=assignment.principal,
+                payer=assignment.payer,
+                shard=assignment.shard,
+                shard_epoch=assignment.shard_epoch,
+                queued_ms=now_ms,
+                deadline_ms=now_ms + assignment.deadline_ms if assignment.deadline_ms else 0,
+                places=assignment.places,
+                relays=assignment.relays,
+            ),
+            checkpoint=assignment.checkpoint,
+            attempts=Attempts(retries_left=assignment.local_retries, excluded=assignment.excluded),
+            billing=RunBilling(grant_sha256=event.grant_sha256, budget_ms=event.budget_ms),
+        )
+
+    def _check(self, event: Assigned, project: str) -> tuple[str, str] | None:
+        """Return the reason code and the message if the region must reject the assignment."""
+        last_seen = event.assignment.last_seen
+        if last_seen is not None and last_seen.accepted:
+            return "WRONG_STATE", "the run was accepted before and cannot start a second time"
+        decision = self.residency.check(event.spec, self.site.jurisdiction, event.assignment.places)
+        if not decision.allowed:
+            return "RESIDENCY_VIOLATION", f"{decision.rule}: {decision.reason}"
+        if reason := rejection_reason(self.lender.policy, event.spec, project):
+            return "NOT_LENT", reason
+        if len(self.queue) >= self.site.max_queue:
+            return "QUOTA_EXCEEDED", f"the queue is full ({self.site.max_queue} runs)"
+        return None
+
+    def _ack(self, run: Assignment | CancelRun, reason: str = "", message: str = "") -> None:
+        ack = AssignAck(
+            task=run.task, epoch=run.epoch, accepted=not reason, reason=reason, message=message
+        )
+        self.session.send(ack)
+
+    def _add_tombstone(self, key: str) -> None:
+        self._tombstones[key] = None
+        if len(self._tombstones) > MAX_TOMBSTONES:
+            del self._tombstones[next(iter(self._tombstones))]

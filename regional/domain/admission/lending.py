@@ -1,322 +1,272 @@
-"""Holds guests to what is lent: one amount, and everybody above it leaves with notice.
+"""Limit guest runs to the resources that the pool's owner lends.
 
-Policy, hours and reclaims only change the amount; who must go follows from it alone. So a lowered
-share, a closing hour and a reclaim are one thing, and a guest that comes late meets the same rule.
-Native runs are never asked to go.
+The policy, the lending hours and the reclaims together define one quantity that is lent. When
+guests use more than that, some of them are stopped with notice. A lower share, the end of the
+lending hours and a reclaim therefore all work the same way. Native runs are never stopped.
 """
 
 import math
-from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
+from dataclasses import dataclass
 
 from intertie.errors import Reason, error, invalid
 from intertie.model.lending import Lending, Quantity, Reclaim, ReclaimState
-from intertie.model.pool import LendingTerms, ResourceRequest
+from intertie.model.pool import LendingTerms
 from intertie.model.states import Outcome
 from intertie.model.units import format_bytes
-from intertie.runtime.effects import Fail, Reply, Write
+from intertie.ports import NS_PER_MS
+from intertie.runtime.effects import Write
 from intertie.values import changed
-from regional.domain.admission import lending_rules
-from regional.domain.admission.lending_rules import Guest, Quota
+from regional.domain.admission.lending_rules import (
+    Guest,
+    Quota,
+    is_open,
+    lent_quantity,
+    next_change_ms,
+    open_ms,
+    select_victims,
+    total_quantity,
+)
+from regional.domain.effects import EffectBuffer
 from regional.domain.events import CreateReclaim, ReturnReclaim, SetLending
-from regional.domain.runs.run import RegionRun, StopRequest
+from regional.domain.nodes.pool import NodePool
+from regional.domain.rows import LENDING, ONLY, POOL, RECLAIM, RECLAIMS, SHARD
+from regional.domain.runs.run import RegionRun, RunStopper, StopRequest
+from regional.domain.settings import Timing
 
-if TYPE_CHECKING:
-    from regional.domain.core import RegionCore
-
-LENDING, RECLAIM, POOL = "lending", "reclaim", "pool"
-"""Kinds of rows: the policy (one row), reclaims, and how large the pool was (one row)."""
-RECLAIMS = "reclaims"
-"""The scope of all reclaims."""
-ONLY = "only"
-"""The key where a kind has one row."""
-_SHARD = 0
-_MS = 1_000_000
-OWNER = "owner"
-_EVERYTHING = Lending()
+_UNRESTRICTED = Lending()
 
 
+@dataclass(eq=False)
 class Lender:
-    """See the module's text."""
+    """Stores the lending policy and the reclaims, and enforces them."""
 
-    def __init__(self, core: "RegionCore") -> None:
-        self._core = core
+    timing: Timing
+    effects: EffectBuffer
+    pool: NodePool
+    stop_run: RunStopper
+
+    def __post_init__(self) -> None:
         self.policy = Lending()
         self.reclaims: dict[str, Reclaim] = {}
-        self._ends_ns: dict[str, int] = {}
-        self._known = Quantity()
-        self._settled_ns = core.started_ns + core.timing.agent_lease_over_ms * _MS
-        self._due_ns: int | None = self._settled_ns
+        self._reclaim_expiries_ns: dict[str, int] = {}
+        self._stored_pool_size = Quantity()
+        self._warmup_end_ns = self.pool.started_ns + self.timing.agent_lease_over_ms * NS_PER_MS
+        self.deadline: int | None = self._warmup_end_ns
+        """When the lent quantity next changes without a request (boot_ns)."""
 
     def load(self, row: Lending | Reclaim | Quantity) -> None:
-        """Take up a stored row."""
+        """Load a stored row."""
         if isinstance(row, Lending):
             self.policy = row
         elif isinstance(row, Quantity):
-            self._known = row
+            self._stored_pool_size = row
         elif row.state is not ReclaimState.RETURNED:
-            self.reclaims[row.name] = row
-            self._end_by_itself(row)
+            self._add_reclaim(row)
 
-    @property
-    def deadline(self) -> int | None:
-        """When the amount next changes by itself, as boot_ns."""
-        return self._due_ns
-
-    # --- what is lent ----------------------------------------------------------------------------
+    # --- the lent quantity -----------------------------------------------------------------------
 
     def lent(self) -> Quantity:
-        """What guests may hold together now."""
-        taken = [reclaim.quantity for reclaim in self.reclaims.values()]
-        return lending_rules.lent_quantity(self.policy, self._pool(), taken, self._core.now.utc_ms)
+        """Return the total that guests may use now."""
+        reclaimed = [reclaim.quantity for reclaim in self.reclaims.values()]
+        return lent_quantity(self.policy, self._pool_size(), reclaimed, self.effects.now.utc_ms)
 
     def quota(self) -> Quota | None:
-        """What guests may take in addition now; None where everything is lent to everybody."""
-        if not self.reclaims and changed(self.policy, revision=0) == _EVERYTHING:
+        """Return the limits and the usage of guests, or None if lending is unrestricted."""
+        if not self.reclaims and changed(self.policy, revision=0) == _UNRESTRICTED:
             return None
-        held, by_project = Quantity(), dict[str, Quantity]()
-        for run in self._guests():
-            holds = lending_rules.total_quantity(run.resources)
-            held = held.plus(holds)
-            by_project[run.project] = by_project.get(run.project, Quantity()).plus(holds)
-        return Quota(self.policy, self.lent(), held, by_project)
+        used, by_project = Quantity(), dict[str, Quantity]()
+        for run in self._guest_runs():
+            quantity = total_quantity(run.resources)
+            used = used.plus(quantity)
+            by_project[run.project] = by_project.get(run.project, Quantity()).plus(quantity)
+        return Quota(self.policy, self.lent(), used, by_project)
 
     def terms(self) -> LendingTerms | None:
-        """What the federation is told; None where everything is lent to everybody."""
+        """Return the terms for the region's summary, or None if lending is unrestricted."""
         quota = self.quota()
         if quota is None:
             return None
-        policy, now_ms = self.policy, self._core.now.utc_ms
-        left = quota.amount.minus(quota.held)
-        assert policy.notice >= 0, "the form of a policy is checked when it is set"
+        policy, now_ms = self.policy, self.effects.now.utc_ms
+        left = quota.limit.minus(quota.used)
         return LendingTerms(
-            open=policy.lends and lending_rules.is_open(policy.hours, now_ms),
+            open=policy.lends and is_open(policy.hours, now_ms),
             projects=policy.projects,
             kinds=policy.kinds,
             data_classes=policy.data_classes,
             models=policy.models,
             longest_run_ms=policy.longest_run,
-            closes_in_ms=max(0, lending_rules.open_ms(policy.hours, now_ms)),
+            closes_in_ms=max(0, open_ms(policy.hours, now_ms)),
             left_cpu=left.cpu,
             left_memory=left.memory,
             left_devices=left.devices,
             notice_ms=policy.notice,
         )
 
-    def shape(self, shape: ResourceRequest) -> ResourceRequest | None:
-        """The shape of a guest with the devices that are lent; None if none of them is."""
-        models = self.policy.models
-        if not models or not shape.devices:
-            return shape
-        asked = shape.device_models
-        both = tuple(m for m in models if m in asked) if asked else models
-        return changed(shape, device_models=both) if both else None
+    def on_node_connect(self) -> None:
+        """Store the size of the pool if it has changed."""
+        size = self._pool_size()
+        if size != self._stored_pool_size:
+            self._stored_pool_size = size
+            self.effects.emit(Write(SHARD, POOL, ONLY, size))
 
-    def attached(self) -> None:
-        """A node came: how large the pool is outlives the process.
+    def _pool_size(self) -> Quantity:
+        """Return the total resources of the pool.
 
-        Else a region that has just begun, and knows only its first node, would think that it lends
-        too much and send guests away.
+        After a restart, the stored size applies until all nodes have had time to connect. Otherwise
+        the pool would look too small, and guests would be stopped.
         """
-        pool = self._attached()
-        if not self._is_settled:
-            pool = pool.max_with(self._known)
-        if pool != self._known:
-            self._known = pool
-            self._core.emit(Write(_SHARD, POOL, ONLY, pool))
-
-    def _pool(self) -> Quantity:
-        return self._attached() if self._is_settled else self._attached().max_with(self._known)
-
-    def _attached(self) -> Quantity:
-        pool = Quantity()
-        for node in self._core.nodes.values():
-            has = node.hello.capability
-            devices = sum(d.healthy for d in has.devices)
-            pool = pool.plus(Quantity(cpu=has.cpu, memory=has.memory, devices=devices))
-        return pool
+        size = Quantity()
+        for node in self.pool.nodes.values():
+            capability = node.hello.capability
+            devices = sum(device.healthy for device in capability.devices)
+            size = size.plus(
+                Quantity(cpu=capability.cpu, memory=capability.memory, devices=devices)
+            )
+        return size.max_with(self._stored_pool_size) if self._is_warming_up else size
 
     @property
-    def _is_settled(self) -> bool:
-        """Whether all nodes have had the time to attach since the start."""
-        return self._core.now.boot_ns >= self._settled_ns
+    def _is_warming_up(self) -> bool:
+        return self.effects.now.boot_ns < self._warmup_end_ns
 
-    def _guests(self) -> Iterable[RegionRun]:
-        """Placed runs of guests; a gang is one, which goes and stays as a whole."""
+    def _guest_runs(self) -> Iterator[RegionRun]:
+        """Yield one rank of each placed guest run. A gang is counted and stopped as a whole."""
         seen: set[str] = set()
-        for held in self._core.held.values():
-            for run in held.runs.values():
+        for allocation in self.pool.allocations.values():
+            for run in allocation.runs.values():
                 if run.native or (run.resources.nodes > 1 and run.placement_id in seen):
                     continue
                 seen.add(run.placement_id)
                 yield run
 
-    # --- the operator ----------------------------------------------------------------------------
+    # --- operator requests -----------------------------------------------------------------------
 
-    def ordered(self, event: SetLending | CreateReclaim | ReturnReclaim) -> None:
-        """What the operator orders."""
-        match event:
-            case SetLending():
-                self._set(event)
-            case CreateReclaim():
-                self._reclaim(event)
-            case ReturnReclaim():
-                self._give_back(event)
-
-    def _set(self, event: SetLending) -> None:
-        """Replace the policy, if it is still the one that the operator saw."""
-        if event.revision not in (-1, self.policy.revision):
-            message = f"The lending policy is at revision {self.policy.revision} now."
-            remedy = "Read it again, and send your change on top of it."
-            self._core.emit(
-                Fail(event.correlation_id, error(Reason.ETAG_MISMATCH, message, remedy=remedy))
-            )
+    def set_policy(self, request: SetLending) -> None:
+        """Replace the policy, unless it has changed since the operator read it."""
+        if request.revision not in (-1, self.policy.revision):
+            message = f"The lending policy is now at revision {self.policy.revision}."
+            remedy = "Read it again, apply your change, and retry."
+            self.effects.fail(request, error(Reason.ETAG_MISMATCH, message, remedy=remedy))
             return
-        self.policy = changed(event.policy, revision=self.policy.revision + 1)
-        self._core.emit(Write(_SHARD, LENDING, ONLY, self.policy))
-        self._core.reserve(event.request_id, event.request_digest, ONLY)
-        self._core.emit(Reply(event.correlation_id, self.policy))
-        self._look()
+        self.policy = changed(request.policy, revision=self.policy.revision + 1)
+        self.effects.emit(Write(SHARD, LENDING, ONLY, self.policy))
+        self.effects.reply(request, self.policy, result=ONLY)
+        self._reconcile()
 
-    def _reclaim(self, event: CreateReclaim) -> None:
-        """Take an amount back; guests above what is left get notice."""
-        core, pool = self._core, self._pool()
-        if not pool.covers(event.quantity):
-            has = f"{pool.devices} devices, {pool.cpu / 1000:g} cpu, {format_bytes(pool.memory)}"
-            fault = invalid(
-                "quantity", f"is more than the pool has: {has}", remedy="Take back less."
-            )
-            core.emit(Fail(event.correlation_id, fault))
+    def create_reclaim(self, request: CreateReclaim) -> None:
+        """Take resources back, and stop the guests that no longer fit."""
+        size, now_ms = self._pool_size(), self.effects.now.utc_ms
+        if not size.covers(request.quantity):
+            total = f"{size.devices} devices, {size.cpu / 1000:g} cpu, {format_bytes(size.memory)}"
+            message = f"is more than the pool has: {total}"
+            self.effects.fail(request, invalid("quantity", message, remedy="Reclaim less."))
             return
-        made = Reclaim(
-            name=event.name,
-            quantity=event.quantity,
-            deadline_ms=event.deadline_ms,
-            reason=event.reason,
-            created_ms=core.now.utc_ms,
-            until_ms=core.now.utc_ms + event.for_ms if event.for_ms else 0,
+        reclaim = Reclaim(
+            name=request.name,
+            quantity=request.quantity,
+            deadline_ms=request.deadline_ms,
+            reason=request.reason,
+            created_ms=now_ms,
+            until_ms=now_ms + request.for_ms if request.for_ms else 0,
         )
-        self.reclaims[made.name] = made
-        self._end_by_itself(made)
-        core.reserve(event.request_id, event.request_digest, made.name)
-        going = self._ask_to_go(event.reason, made)
-        made = changed(made, guests=going, guests_left=going)
-        self.reclaims[made.name] = made
-        self._keep(made)
-        self._follow()
-        core.emit(Reply(event.correlation_id, self.reclaims[made.name]))
-        self._schedule()
-        core.scheduling.freed()
+        self._add_reclaim(reclaim)
+        notice_ms = min(self.policy.notice, max(0, reclaim.deadline_ms - self.timing.kill_ms))
+        stopped = self._stop_excess_guests(request.reason, notice_ms)
+        self._save_reclaim(changed(reclaim, guests=stopped, guests_left=stopped))
+        self.update_reclaims()
+        self.effects.reply(request, self.reclaims[reclaim.name], result=reclaim.name)
+        self._update_timer()
+        self.pool.on_capacity_change()
 
-    def _give_back(self, event: ReturnReclaim) -> None:
-        """End a reclaim: the amount is lent again."""
-        reclaim = self.reclaims.get(event.name)
+    def return_reclaim(self, request: ReturnReclaim) -> None:
+        """End a reclaim and lend its resources again."""
+        reclaim = self.reclaims.get(request.name)
         if reclaim is None:
-            message = f"{event.name[:80]} does not stand."
-            self._core.emit(Fail(event.correlation_id, error(Reason.NOT_FOUND, message)))
+            message = f"There is no active reclaim {request.name[:80]}."
+            self.effects.fail(request, error(Reason.NOT_FOUND, message))
             return
-        self._core.reserve(event.request_id, event.request_digest, event.name)
-        self._core.emit(Reply(event.correlation_id, self._returned(reclaim)))
-        self._schedule()
+        self.effects.reply(request, self._end_reclaim(reclaim), result=request.name)
+        self._update_timer()
 
-    def _end_by_itself(self, reclaim: Reclaim) -> None:
-        """Count its time on the clock that nobody sets: never longer than was asked for."""
-        if reclaim.until_ms:
-            now, asked_ms = self._core.now, reclaim.until_ms - reclaim.created_ms
-            left_ms = min(asked_ms, max(0, reclaim.until_ms - now.utc_ms))
-            self._ends_ns[reclaim.name] = now.boot_ns + left_ms * _MS
-
-    def _returned(self, reclaim: Reclaim) -> Reclaim:
-        assert reclaim.state is not ReclaimState.RETURNED, "it is given back once"
-        after = changed(
-            reclaim, state=ReclaimState.RETURNED, returned_ms=self._core.now.utc_ms, guests_left=0
-        )
-        del self.reclaims[reclaim.name]
-        self._ends_ns.pop(reclaim.name, None)
-        self._keep(after)
-        self._core.scheduling.freed()
-        return after
-
-    # --- keeping to it ---------------------------------------------------------------------------
+    # --- enforcement -----------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Hours begin and end, and reclaims end by themselves."""
-        if self._due_ns is None or self._core.now.boot_ns < self._due_ns:
+        """Expire reclaims, and follow the lending hours."""
+        now_ns = self.effects.now.boot_ns
+        if self.deadline is None or now_ns < self.deadline:
             return
         for reclaim in list(self.reclaims.values()):
-            if self._ends_ns.get(reclaim.name, math.inf) <= self._core.now.boot_ns:
-                self._returned(reclaim)
-        self._look()
+            if self._reclaim_expiries_ns.get(reclaim.name, math.inf) <= now_ns:
+                self._end_reclaim(reclaim)
+        self._reconcile()
 
-    def _look(self) -> None:
-        """The amount may have changed: who is above it must go."""
-        self._ask_to_go("the region lends less now", None)
-        self._follow()
-        self._schedule()
-        self._core.scheduling.freed()
-
-    def left(self) -> None:
-        """A placed run ended: reclaims may be complete."""
-        if self.reclaims:
-            self._follow()
-
-    def _ask_to_go(self, reason: str, reclaim: Reclaim | None) -> int:
-        """Stop whoever must go; returns how many are going for it."""
-        core = self._core
-        placed = {run.key: run for run in self._guests()}
-        chosen = lending_rules.select_victims(
-            [self._guest(run) for run in placed.values()], self.lent()
-        )
-        notice_ms = self.policy.notice
-        if reclaim is not None:
-            notice_ms = min(notice_ms, max(0, reclaim.deadline_ms - core.timing.kill_ms))
-        order = StopRequest(
-            outcome=Outcome.RECLAIMED, reason=reason, cause=OWNER, notice_ms=notice_ms
-        )
-        assert not any(placed[key].native for key in chosen), "native runs never go"
-        for key in chosen:
-            core.downward.stop(placed[key], order)
-        return len(chosen)
-
-    def _guest(self, run: RegionRun) -> Guest:
-        """A run that is being stopped goes anyway, so it costs nothing more."""
-        running_ms = self._core.now.utc_ms - run.started_ms if run.started_ms else 0
-        unsaved_ms = 0 if run.stop is not None else max(0, running_ms - run.kept_ms)
-        # Who is going already goes first, whatever it said: nobody else has to go for it.
-        may_go = run.spec.tolerance.interruptible or run.stop is not None
-        return Guest(
-            run.key, run.project, lending_rules.total_quantity(run.resources), unsaved_ms, may_go
-        )
-
-    def _follow(self) -> None:
-        """Bring the state of the reclaims up to date."""
-        if not any(r.state is ReclaimState.RECLAIMING for r in self.reclaims.values()):
+    def update_reclaims(self) -> None:
+        """Update the progress of the reclaims that still wait for guests to end."""
+        pending = [r for r in self.reclaims.values() if r.state is ReclaimState.RECLAIMING]
+        if not pending:
             return
-        guests = [self._guest(run) for run in self._guests()]
-        above = len(lending_rules.select_victims(guests, self.lent()))
-        for reclaim in list(self.reclaims.values()):
-            if reclaim.state is not ReclaimState.RECLAIMING:
-                continue
-            after = changed(reclaim, guests_left=above)
-            if not above:
-                after = changed(
-                    after, state=ReclaimState.RECLAIMED, reclaimed_ms=self._core.now.utc_ms
-                )
+        excess = len(select_victims(list(map(self._as_guest, self._guest_runs())), self.lent()))
+        for reclaim in pending:
+            after = changed(reclaim, guests_left=excess)
+            if not excess:
+                now_ms = self.effects.now.utc_ms
+                after = changed(after, state=ReclaimState.RECLAIMED, reclaimed_ms=now_ms)
             if after != reclaim:
-                self.reclaims[after.name] = after
-                self._keep(after)
+                self._save_reclaim(after)
 
-    def _keep(self, reclaim: Reclaim) -> None:
-        order = f"{reclaim.created_ms:015d}.{reclaim.name}"
-        self._core.emit(Write(_SHARD, RECLAIM, reclaim.name, reclaim, RECLAIMS, order))
+    def _reconcile(self) -> None:
+        self._stop_excess_guests("the region lends less now", self.policy.notice)
+        self.update_reclaims()
+        self._update_timer()
+        self.pool.on_capacity_change()
 
-    def _schedule(self) -> None:
-        now = self._core.now
-        dues = list(self._ends_ns.values())
-        change_ms = lending_rules.next_change_ms(self.policy.hours, now.utc_ms)
+    def _stop_excess_guests(self, reason: str, notice_ms: int) -> int:
+        """Stop guests until the others fit in the lent quantity, and return how many."""
+        placed = {run.key: run for run in self._guest_runs()}
+        victims = select_victims([self._as_guest(run) for run in placed.values()], self.lent())
+        request = StopRequest(
+            outcome=Outcome.RECLAIMED, reason=reason, cause="owner", notice_ms=notice_ms
+        )
+        for key in victims:
+            assert not placed[key].native, "native runs are never reclaimed"
+            self.stop_run(placed[key], request)
+        return len(victims)
+
+    def _as_guest(self, run: RegionRun) -> Guest:
+        quantity, placement = total_quantity(run.resources), run.placement
+        if run.stop is not None:  # It is stopping anyway, so prefer it to any other victim.
+            return Guest(run.key, run.project, quantity, unsaved_ms=0, interruptible=True)
+        running_ms = self.effects.now.utc_ms - placement.started_ms if placement.started_ms else 0
+        unsaved_ms = max(0, running_ms - placement.checkpointed_ms)
+        return Guest(run.key, run.project, quantity, unsaved_ms, run.spec.tolerance.interruptible)
+
+    def _add_reclaim(self, reclaim: Reclaim) -> None:
+        self.reclaims[reclaim.name] = reclaim
+        if reclaim.until_ms:  # Use the boot clock, so that a wall-clock change cannot extend it.
+            now, duration_ms = self.effects.now, reclaim.until_ms - reclaim.created_ms
+            left_ms = min(duration_ms, max(0, reclaim.until_ms - now.utc_ms))
+            self._reclaim_expiries_ns[reclaim.name] = now.boot_ns + left_ms * NS_PER_MS
+
+    def _end_reclaim(self, reclaim: Reclaim) -> Reclaim:
+        now_ms = self.effects.now.utc_ms
+        after = changed(reclaim, state=ReclaimState.RETURNED, returned_ms=now_ms, guests_left=0)
+        self._save_reclaim(after)
+        del self.reclaims[reclaim.name]
+        self._reclaim_expiries_ns.pop(reclaim.name, None)
+        self.pool.on_capacity_change()
+        return after
+
+    def _save_reclaim(self, reclaim: Reclaim) -> None:
+        self.reclaims[reclaim.name] = reclaim
+        sort_key = f"{reclaim.created_ms:015d}.{reclaim.name}"
+        self.effects.emit(Write(SHARD, RECLAIM, reclaim.name, reclaim, RECLAIMS, sort_key))
+
+    def _update_timer(self) -> None:
+        now = self.effects.now
+        timers = list(self._reclaim_expiries_ns.values())
+        change_ms = next_change_ms(self.policy.hours, now.utc_ms)
         if change_ms is not None:
-            dues.append(now.boot_ns + max(1, change_ms - now.utc_ms) * _MS)
-        due_ns = min(dues, default=None)
-        if not self._is_settled:
-            due_ns = min(due_ns or self._settled_ns, self._settled_ns)
-        self._due_ns = due_ns
+            timers.append(now.boot_ns + max(1, change_ms - now.utc_ms) * NS_PER_MS)
+        if self._is_warming_up:
+            timers.append(self._warmup_end_ns)
+        self.deadline = min(timers, default=None)

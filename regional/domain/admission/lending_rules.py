@@ -1,19 +1,13 @@
-"""The lending policy as pure rules: is it lent now, to whom, how much, and who must go.
+"""Pure rules of the lending policy: when, to whom and how much is lent, and which guests stop."""
 
-One amount, `lent_quantity`, follows from the policy, the hours and the reclaims that stand. Guests
-that hold more than it are asked to leave: first those that may be interrupted, then those whose
-going loses the least work.
-"""
-
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
 
 from intertie.model.inputs import items_of
 from intertie.model.lending import MINUTES_PER_DAY, Hours, Lending, Quantity
 from intertie.model.pool import ResourceRequest
 from intertie.model.spec import TaskSpec
 from intertie.model.units import format_millis
-from intertie.values import Value
+from intertie.values import Value, changed
 
 _MINUTE_MS = 60_000
 _DAY_MS = MINUTES_PER_DAY * _MINUTE_MS
@@ -23,7 +17,7 @@ _WEEK_DAYS = 7
 
 
 class Guest(Value, frozen=True):
-    """A placed run of a guest: what it holds and the work that would be lost with it."""
+    """A placed guest run: the resources that it uses, and the work that stopping it would lose."""
 
     key: str
     project: str
@@ -32,21 +26,21 @@ class Guest(Value, frozen=True):
     interruptible: bool = False
 
 
-def total_quantity(shape: ResourceRequest) -> Quantity:
-    """What a run of this shape holds."""
-    nodes = shape.nodes
+def total_quantity(request: ResourceRequest) -> Quantity:
+    """Return the resources of a request, summed over its nodes."""
+    nodes = request.nodes
     return Quantity(
-        cpu=shape.cpu * nodes, memory=shape.memory * nodes, devices=shape.devices * nodes
+        cpu=request.cpu * nodes, memory=request.memory * nodes, devices=request.devices * nodes
     )
 
 
 def is_open(hours: Sequence[Hours], utc_ms: int) -> bool:
-    """Whether the region lends at this time."""
+    """Return whether a time is within the lending hours. No hours means always."""
     return not hours or any(_covers(span, utc_ms) for span in hours)
 
 
 def open_ms(hours: Sequence[Hours], utc_ms: int) -> int:
-    """For how long it still lends: 0 = closed, -1 = without an end in the next week."""
+    """Return how long lending stays open: 0 if it is closed, -1 if it stays open for over a week."""
     if not is_open(hours, utc_ms):
         return 0
     change = next_change_ms(hours, utc_ms)
@@ -54,7 +48,7 @@ def open_ms(hours: Sequence[Hours], utc_ms: int) -> int:
 
 
 def next_change_ms(hours: Sequence[Hours], utc_ms: int) -> int | None:
-    """When the region next begins or ends to lend; None if never."""
+    """Return when lending next opens or closes (UTC ms), or None if it never does."""
     now = is_open(hours, utc_ms)
     day = utc_ms // _DAY_MS * _DAY_MS
     edges = sorted(
@@ -68,9 +62,9 @@ def next_change_ms(hours: Sequence[Hours], utc_ms: int) -> int | None:
 
 
 def lent_quantity(
-    policy: Lending, pool: Quantity, taken: Iterable[Quantity], utc_ms: int
+    policy: Lending, pool: Quantity, reclaimed: Iterable[Quantity], utc_ms: int
 ) -> Quantity:
-    """What guests may hold together now: the share, less the floor, less what was taken back."""
+    """Return the total that guests may use: the share, limited by the floor, minus the reclaims."""
     if not policy.lends or not is_open(policy.hours, utc_ms):
         return Quantity()
     left = pool.minus(policy.floor)
@@ -80,13 +74,13 @@ def lent_quantity(
         memory=min(left.memory, shared.memory),
         devices=min(left.devices, shared.devices),
     )
-    for quantity in taken:
+    for quantity in reclaimed:
         amount = amount.minus(quantity)
     return amount
 
 
 def rejection_reason(policy: Lending, spec: TaskSpec, project: str) -> str:
-    """Why a task is not lent to, whatever is free; empty if it is."""
+    """Return why the policy does not admit a task, or an empty string if it does."""
     if not policy.lends:
         return "the region does not lend now"
     if policy.projects and project not in policy.projects:
@@ -107,64 +101,73 @@ def rejection_reason(policy: Lending, spec: TaskSpec, project: str) -> str:
     return ""
 
 
-@dataclass(slots=True)
-class Quota:
-    """What guests may still take in one pass over the queue, together and by project."""
+def restrict_to_lent_models(policy: Lending, request: ResourceRequest) -> ResourceRequest | None:
+    """Limit a request to the device models that are lent, or return None if it accepts none."""
+    if not policy.models or not request.devices:
+        return request
+    accepted = request.device_models
+    models = tuple(model for model in policy.models if not accepted or model in accepted)
+    return changed(request, device_models=models) if models else None
+
+
+class Quota(Value, frozen=True):
+    """The total that guests may use, and what they use now, in total and by project."""
 
     policy: Lending
-    amount: Quantity
-    held: Quantity
-    by_project: dict[str, Quantity]
+    limit: Quantity
+    used: Quantity
+    by_project: Mapping[str, Quantity]
 
-    def units(self, project: str, shape: ResourceRequest, max_units: int) -> int:
-        """How many runs of a shape a project may take in addition, `max_units` at most."""
-        left, needed = self.amount.minus(self.held), total_quantity(shape)
+    def units(self, project: str, request: ResourceRequest, max_units: int) -> int:
+        """Return how many more runs of this size a project may start, up to `max_units`."""
+        left, needed = self.limit.minus(self.used), total_quantity(request)
         cap = self.policy.cap(project)
         own = cap.minus(self.by_project.get(project, Quantity())) if cap is not None else left
         bounds = [
-            min(left_, own_) // taken
-            for left_, own_, taken in (
+            min(total_left, project_left) // per_run
+            for total_left, project_left, per_run in (
                 (left.cpu, own.cpu, needed.cpu),
                 (left.memory, own.memory, needed.memory),
                 (left.devices, own.devices, needed.devices),
             )
-            if taken
+            if per_run
         ]
         return min(max_units, *bounds)
 
-    def take(self, project: str, shape: ResourceRequest) -> None:
-        """One run of the project is placed."""
-        assert self.units(project, shape, 1) == 1, "guests hold no more than is lent"
-        self.held = self.held.plus(total_quantity(shape))
-        own = self.by_project.get(project, Quantity())
-        self.by_project[project] = own.plus(total_quantity(shape))
+    def charge(self, project: str, request: ResourceRequest) -> "Quota":
+        """Return the quota after one more run of a project is placed."""
+        assert self.units(project, request, 1) == 1, "the run exceeds the quota"
+        quantity = total_quantity(request)
+        by_project = dict(self.by_project)
+        by_project[project] = by_project.get(project, Quantity()).plus(quantity)
+        return changed(self, used=self.used.plus(quantity), by_project=by_project)
 
 
 def select_victims(guests: Sequence[Guest], amount: Quantity) -> Sequence[str]:
-    """Who must go so that the others hold no more than the amount, the cheapest first.
+    """Return the keys of the guests to stop, so that the others fit in `amount`.
 
-    Those go first that said they may be interrupted. Cost = work since the last checkpoint, for
-    what the going gives back of what is over. Guests that hold the same give back the same, so that
-    only the cheapest of each size is looked at: thousands leave a large pool in one step.
+    Interruptible guests go first. Within each group, the guest with the least unsaved work per
+    freed excess goes first. Guests of equal size free the same amount, so each step compares only
+    the cheapest guest of each size. This keeps it fast for thousands of guests.
     """
-    held = Quantity()
+    used = Quantity()
     by_size: dict[tuple[bool, Quantity], list[Guest]] = {}
     for guest in guests:
-        held = held.plus(guest.quantity)
+        used = used.plus(guest.quantity)
         by_size.setdefault((guest.interruptible, guest.quantity), []).append(guest)
     for group in by_size.values():
         group.sort(key=lambda guest: (guest.unsaved_ms, guest.key), reverse=True)
     evicted: list[str] = []
-    while by_size and not amount.covers(held):
-        chosen = _pop_cheapest(by_size, held.minus(amount))
-        held = held.minus(chosen.quantity)
+    while by_size and not amount.covers(used):
+        chosen = _pop_cheapest(by_size, used.minus(amount))
+        used = used.minus(chosen.quantity)
         evicted.append(chosen.key)
-    assert amount.covers(held), "those who stay hold no more than the amount"
+    assert amount.covers(used), "the remaining guests fit"
     return evicted
 
 
 def _pop_cheapest(by_size: dict[tuple[bool, Quantity], list[Guest]], excess: Quantity) -> Guest:
-    """Take out the guest who goes first; the cheapest of each size stands last."""
+    """Remove and return the next victim. Each list is sorted with its cheapest guest last."""
     heads = ((size, group[-1], _relief(size[1], excess)) for size, group in by_size.items())
     size, chosen, _ = min(
         (head for head in heads if head[2] > 0),
@@ -177,7 +180,7 @@ def _pop_cheapest(by_size: dict[tuple[bool, Quantity], list[Guest]], excess: Qua
 
 
 def _relief(quantity: Quantity, excess: Quantity) -> float:
-    """The part of what is over that would be given back, from 0 to 3."""
+    """Return the fraction of the excess that is freed, summed over three resources (0 to 3)."""
     parts = (
         (quantity.cpu, excess.cpu),
         (quantity.memory, excess.memory),

@@ -1,14 +1,12 @@
-"""What the region knows of the federation's residency policy, and what it refuses by it.
+"""The region's copy of the residency policy, and its enforcement on runs.
 
-The newest version that the region ever heard holds, also after a restart and while the federation
-is away. The region re-checks by it on admission and again when it places; a run that waits when a
-newer version comes is sent back. One that runs goes on to its end under the version that its
-placement record cites, unless the newer one says `on_deny: move` or `stop`. Must not decide about
-bytes that leave: `regional.adapters.reading` asks.
+The newest policy that the region has received applies, also after a restart and while the
+federation is unreachable. The region checks it at admission and again at placement. Data that
+leaves the region is checked in `regional.adapters`.
 """
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
 
 from intertie.model.federation_session import OfferRequest
 from intertie.model.spec import Residency, TaskSpec
@@ -26,105 +24,96 @@ from intertie.residency import (
 from intertie.residency.evaluator import compile_policy
 from intertie.residency.parser import decode_policy
 from intertie.runtime.effects import Record, Write
-from intertie.values import Value
+from intertie.values import Value, changed
+from regional.domain.effects import EffectBuffer
 from regional.domain.events import PolicyReceived
-from regional.domain.runs.run import RegionRun, StopRequest
-
-if TYPE_CHECKING:
-    from regional.domain.core import RegionCore
-
-POLICY, ONLY = "policy", "only"
-"""Kind and key of the row."""
-_SHARD = 0
+from regional.domain.nodes.pool import NodePool
+from regional.domain.rows import ONLY, POLICY, SHARD
+from regional.domain.runs.run import RunStopper, StopRequest
+from regional.domain.runs.store import RunStore
+from regional.domain.settings import Site
 
 
 class KnownPolicy(Value, frozen=True, kw_only=True):
-    """The row: a version's number, digest and canonical bytes."""
+    """The stored policy: its revision, digest and canonical bytes."""
 
     revision: int
     sha256: str
     body: bytes
 
 
-class Residence:
-    """See the module's text."""
+@dataclass(eq=False)
+class ResidencyPolicy:
+    """Stores the newest policy and evaluates it."""
 
-    def __init__(self, core: "RegionCore") -> None:
-        self._core = core
+    site: Site
+    effects: EffectBuffer
+
+    def __post_init__(self) -> None:
         self.policy: Policy = EMPTY_POLICY
         self.revision = 0
 
     def load(self, row: KnownPolicy) -> None:
-        """Take up the stored version."""
+        """Load the stored policy."""
         self.policy, self.revision = decode_policy(row.body), row.revision
 
-    def heard(self, event: PolicyReceived) -> None:
-        """The federation says which version holds; an older one changes nothing."""
+    def update(self, event: PolicyReceived) -> bool:
+        """Store a policy if it is newer than the current one, and return whether it was."""
         if event.revision <= self.revision:
-            return
+            return False
         self.policy, self.revision = event.policy, event.revision
         body = event.policy.canonical if event.policy.is_set else b""
         row = KnownPolicy(revision=event.revision, sha256=event.policy.sha256, body=body)
-        self._core.emit(Write(_SHARD, POLICY, ONLY, row))
+        self.effects.emit(Write(SHARD, POLICY, ONLY, row))
         fact = {"policy": row.sha256, "revision": row.revision, "cause": "federation"}
-        self._core.emit(Record(_SHARD, POLICY, self._core.site.region, fact))
-        waiting = [
-            run
-            for run in self._core.runs.values()
-            if run.state is RunState.QUEUED and not run.native
-        ]
-        for run in waiting:
-            ruling = self.ruling(run.spec, self._core.site.jurisdiction, run.places)
-            if not ruling.allowed and self._core.lives(run):
-                self.send_back(run, ruling)
-        if event.policy.on_deny is not OnDeny.KEEP:
-            self._clear(event.policy.on_deny)
+        self.effects.emit(Record(SHARD, POLICY, self.site.region, fact))
+        return True
 
-    def _clear(self, on_deny: OnDeny) -> None:
-        """Stop what runs where it may not be any more; the federation routes it again."""
-        core = self._core
-        assert on_deny is not OnDeny.KEEP, "what is kept goes on"
-        for run in [r for r in core.runs.values() if r.node and r.is_live and not r.native]:
-            node = core.nodes.get(run.node)
-            place = (node.hello.site if node is not None else "") or core.site.jurisdiction
-            ruling = self.ruling(run.spec, place, run.places)
-            if ruling.allowed:
-                continue
-            order = StopRequest(
-                outcome=Outcome.EVICTED,
-                reason=_violation(ruling),
-                cause="federation",
-                notice_ms=-1 if on_deny is OnDeny.MOVE else 0,
-            )
-            core.downward.stop(run, order)
+    def check(self, spec: TaskSpec, site: str, places: Mapping[str, str]) -> ResidencyDecision:
+        """Decide whether a task may run at a site. `places` is as in `RunRequest`."""
+        constraints = constraints_of(spec, {**places, self.site.region: self.site.jurisdiction})
+        return decide(self.policy, constraints, site, self._today())
 
-    def ruling(self, spec: TaskSpec, place: str, places: Mapping[str, str]) -> ResidencyDecision:
-        """May a task be at a place of this region now? `places` are where its data come from."""
-        site = self._core.site
-        asked = constraints_of(spec, {**places, site.region: site.jurisdiction})
-        return decide(self.policy, asked, place, self._today())
-
-    def offers(self, request: OfferRequest) -> ResidencyDecision:
-        """May anything with these bounds be here?"""
+    def check_offer(self, request: OfferRequest) -> ResidencyDecision:
+        """Decide whether the residency bounds of an offer request allow this region."""
         bounds = Residency(within=request.within, not_within=request.not_within)
-        return decide(
-            self.policy, build_constraints(bounds), self._core.site.jurisdiction, self._today()
-        )
+        return decide(self.policy, build_constraints(bounds), self.site.jurisdiction, self._today())
 
-    def send_back(self, run: RegionRun, ruling: ResidencyDecision) -> None:
-        """End a run that waits and may not be here: the federation routes the task elsewhere."""
-        assert run.state is RunState.QUEUED, "what runs is not sent back"
-        reason = _violation(ruling)
-        order = StopRequest(outcome=Outcome.REJECTED, reason=reason, cause="federation")
-        self._core.downward.stop(run, order)
-
-    def paths(self, areas: tuple[str, ...]) -> tuple[str, ...]:
-        """Zones as their paths: an agent knows no policy."""
+    def zone_paths(self, areas: tuple[str, ...]) -> tuple[str, ...]:
+        """Expand zone names to jurisdiction paths, because agents do not have the policy."""
         return compile_policy(self.policy).paths(areas)
 
     def _today(self) -> str:
-        return day_of(self._core.now.utc_ms)
+        return day_of(self.effects.now.utc_ms)
 
 
-def _violation(ruling: ResidencyDecision) -> str:
-    return f"RESIDENCY_VIOLATION by {ruling.rule}: {ruling.reason}"
+def enforce_policy(
+    residency: ResidencyPolicy, runs: RunStore, pool: NodePool, stop_run: RunStopper
+) -> None:
+    """Apply a new policy to the guest runs. The federation routes stopped tasks again.
+
+    A queued run that is no longer allowed is rejected. A placed run continues under the policy in
+    its placement record, unless the new policy has `on_deny: move` or `on_deny: stop`.
+    """
+    jurisdiction, on_deny = residency.site.jurisdiction, residency.policy.on_deny
+    for run in [r for r in runs.values() if r.state is RunState.QUEUED and not r.native]:
+        decision = residency.check(run.spec, jurisdiction, run.request.places)
+        if not decision.allowed and runs.has_live_rank(run):
+            stop_run(run, rejection(decision))
+    if on_deny is OnDeny.KEEP:
+        return
+    notice_ms = -1 if on_deny is OnDeny.MOVE else 0
+    for run in [r for r in runs.values() if r.node and r.is_live and not r.native]:
+        node = pool.nodes.get(run.node)
+        site = (node.hello.site if node is not None else "") or jurisdiction
+        decision = residency.check(run.spec, site, run.request.places)
+        if not decision.allowed:
+            stop_run(
+                run, changed(rejection(decision), outcome=Outcome.EVICTED, notice_ms=notice_ms)
+            )
+
+
+def rejection(decision: ResidencyDecision) -> StopRequest:
+    """Return the stop request for a queued run that violates the policy."""
+    reason = f"RESIDENCY_VIOLATION by {decision.rule}: {decision.reason}"
+    return StopRequest(outcome=Outcome.REJECTED, reason=reason, cause="federation")

@@ -1,114 +1,88 @@
-"""The guard over the nodes of a region: a mass of silent ones moves nothing (safety.md).
+"""Pause rescheduling when many nodes become unreachable at once (docs/safety.md)."""
 
-Feeds `intertie.failure.circuit_breaker` with what is seen here, looks every second while it is
-frozen, and tells people. What it knows is of this life only: a restart waits a whole lease anyway.
-"""
+from collections.abc import Callable
+from dataclasses import dataclass
 
-from typing import TYPE_CHECKING
-
-from intertie.errors import Reason, error
+from intertie.failure.breaker_monitor import BreakerMonitor, not_open_error
 from intertie.failure.circuit_breaker import CircuitBreaker
-from intertie.model.circuit_breaker import CircuitBreakerChanged, CircuitBreakerStatus
-from intertie.ports import Now
-from intertie.runtime.effects import Fail, Reply
+from intertie.model.circuit_breaker import CircuitBreakerStatus
+from intertie.ports import NS_PER_MS, Now
+from regional.domain.effects import EffectBuffer
 from regional.domain.events import AcknowledgeCircuitBreaker
-
-if TYPE_CHECKING:
-    from regional.domain.core import RegionCore
-
-MS = 1_000_000
-LOOK_NS = 1_000 * MS
+from regional.domain.nodes.leases import NodeLeases
+from regional.domain.nodes.pool import NodePool
+from regional.domain.settings import Timing
 
 
-class NodeGuard:
-    """See the module's text."""
+@dataclass(eq=False)
+class NodeCircuitBreaker:
+    """Applies the circuit breaker of `intertie.failure` to the nodes of a region."""
 
-    def __init__(self, core: "RegionCore") -> None:
-        self._core = core
-        timing = core.timing
-        self._heartbeat_ms = min(timing.heartbeat_ms, timing.agent_lease_ms)
-        self._guard = CircuitBreaker(
-            lease_ms=timing.agent_lease_ms, heartbeat_ms=self._heartbeat_ms
+    timing: Timing
+    effects: EffectBuffer
+    pool: NodePool
+    leases: NodeLeases
+    recheck_nodes: Callable[[], None]
+    """Called while the breaker is open and when it closes, because held runs may now move."""
+
+    def __post_init__(self) -> None:
+        self._heartbeat_ms = min(self.timing.heartbeat_ms, self.timing.agent_lease_ms)
+        self._breaker = CircuitBreaker(
+            lease_ms=self.timing.agent_lease_ms, heartbeat_ms=self._heartbeat_ms
         )
-        self._due: int | None = None
+        self._monitor = BreakerMonitor(
+            self._breaker,
+            lease_expiries=self._lease_expiries,
+            count_connected=self.pool.count_connected,
+            count_held=self._count_held,
+        )
 
     @property
     def deadline(self) -> int | None:
-        """When to look again, as boot_ns; None while nothing is frozen."""
-        return self._due
+        """When to evaluate again (boot_ns), or None while the breaker is closed."""
+        return self._monitor.deadline
 
     def may_move(self) -> bool:
-        """Whether one more run may be placed on another node now."""
-        return self._guard.try_release(self._core.now.boot_ns)
+        """Return whether one more run may be rescheduled now, and count it if so."""
+        return self._breaker.try_release(self.effects.now.boot_ns)
 
-    def woke(self, now: Now) -> None:
-        """An event is handled: has something been due for long, since the last one was?"""
-        core, last_ns = self._core, self._core.now.boot_ns
-        if now.boot_ns - last_ns > self._heartbeat_ms * MS:
-            due_ns = core.deadline
+    def detect_pause(self, now: Now, next_timer: Callable[[], int | None]) -> None:
+        """Check whether this process was suspended since the last event, so that a timer is late.
+
+        Call this before the effect buffer advances to `now`.
+        """
+        last_ns = self.effects.now.boot_ns
+        if now.boot_ns - last_ns > self._heartbeat_ms * NS_PER_MS:
+            due_ns = next_timer()
             if due_ns is not None:
-                self._guard.record_wakeup(max(due_ns, last_ns), now.boot_ns)
+                self._breaker.record_wakeup(max(due_ns, last_ns), now.boot_ns)
 
     def tick(self) -> None:
-        """Look."""
-        now_ns = self._core.now.boot_ns
-        was = self._guard.trip
-        if was is None and not self._core.downward.silent:
-            return
-        silent = self._silent()
-        attached = sum(bool(node.session_id) for node in self._core.nodes.values())
-        self._guard.update(silent, attached + len(silent), now_ns)
-        if self._guard.trip is not None:
-            self._guard.set_held_runs(self._held(), now_ns)
-        self._tell(was is not None, "enough are back, or nothing is held any longer")
+        """Open or close the breaker."""
+        change = self._monitor.evaluate(self.effects.now)
+        if change is not None or self.deadline is not None:
+            self.recheck_nodes()
+        if change is not None:
+            self.effects.emit(change)
 
-    def acknowledge(self, event: AcknowledgeCircuitBreaker) -> None:
-        """Let what is held move."""
-        core = self._core
-        if not self._guard.acknowledge():
-            refused = error(
-                Reason.WRONG_STATE,
-                "The guard has frozen nothing.",
-                remedy="See intertie node guard show.",
-            )
-            core.emit(Fail(event.correlation_id, refused))
+    def acknowledge(self, request: AcknowledgeCircuitBreaker) -> None:
+        """Close the breaker at an operator's request."""
+        change = self._monitor.acknowledge(request.actor, request.reason)
+        if change is None:
+            self.effects.fail(request, not_open_error("intertie node guard show"))
             return
-        self._tell(True, f"{event.actor} acknowledged it: {event.reason}")
-        core.reserve(event.request_id, event.request_digest, "guard")
-        core.emit(Reply(event.correlation_id, self.status()))
+        self.recheck_nodes()
+        self.effects.emit(change)
+        self.effects.reply(request, self.status(), result="circuit_breaker")
 
     def status(self) -> CircuitBreakerStatus:
-        """What people are told."""
-        frozen, core = self._guard.trip, self._core
-        if frozen is None:
-            return CircuitBreakerStatus()
-        drains_ns = self._guard.deadline
-        return CircuitBreakerStatus(
-            is_open=True,
-            reason=frozen.reason,
-            since_ms=core.now.utc_ms - (core.now.boot_ns - frozen.since_ns) // MS,
-            unreachable=tuple(sorted(self._silent())),
-            held=self._held(),
-            next_ms=core.now.utc_ms + (drains_ns - core.now.boot_ns) // MS if drains_ns else 0,
-        )
+        """Return the state of the breaker for operators."""
+        return self._monitor.status(self.effects.now)
 
-    def _silent(self) -> dict[str, int]:
-        """When the lease of each node is over that is unreachable (boot_ns)."""
-        core = self._core
-        return {node: core.downward.lease_over_ns(node) for node in core.downward.silent}
+    def _lease_expiries(self) -> dict[str, int]:
+        return {node_id: self.leases.expiry_ns(node_id) for node_id in self.pool.unreachable}
 
-    def _held(self) -> int:
-        """How many runs are due to move and wait for the guard."""
-        core, now_ns = self._core, self._core.now.boot_ns
-        over = (node for node, over_ns in self._silent().items() if over_ns <= now_ns)
-        return sum(run.is_move for node in over for run in core.held_by(node).runs.values())
-
-    def _tell(self, was_frozen: bool, why: str) -> None:
-        core, frozen = self._core, self._guard.trip
-        self._due = core.now.boot_ns + LOOK_NS if frozen is not None else None
-        if frozen is not None or was_frozen:
-            core.downward.look_again()
-        if (frozen is not None) is was_frozen:
-            return
-        reason = frozen.reason if frozen is not None else why
-        core.emit(CircuitBreakerChanged(is_open=frozen is not None, reason=reason))
+    def _count_held(self) -> int:
+        now_ns = self.effects.now.boot_ns
+        expired = (node for node, at_ns in self._lease_expiries().items() if at_ns <= now_ns)
+        return sum(run.is_move for node in expired for run in self.pool.runs_on(node))

@@ -1,159 +1,154 @@
-"""Claims that stand though their placement was given up: nobody has said that it is dead.
+"""Track unfenced placements: those that the region has abandoned without proof that they are dead.
 
-A placement ends for the region when its lease is over in silence, or when its node gives up killing
-it. Both rest on a kill that nobody has verified (safety.md, C3): until the node reports the death,
-or comes back as one on which it cannot live, what the placement held stays taken, and the node is
-shown as unfenced. The run itself is not held up by it. Must not move or end runs.
+The region abandons a placement when the lease of its unreachable node expires, or when the node
+fails to kill it. Neither verifies the kill (docs/safety.md, C3). The resources therefore stay
+allocated until the node reports the end, or reconnects in a state that proves it. The run itself
+does not wait for this.
 """
 
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
 
 from intertie.model.agent_session import AgentHello, AgentRunUpdate
 from intertie.model.states import RunState
-from intertie.model.token import Token
 from intertie.runtime.effects import Erase, Write
-from intertie.values import changed
-from regional.domain.nodes.pool import NodeAllocation
-from regional.domain.runs.run import RegionRun, moved
-
-if TYPE_CHECKING:
-    from regional.domain.core import RegionCore
-
-SHARD = 0
-UNFENCED = "unfenced"
-"""The kind of rows: the run as it was on the node, by task, token and rank."""
+from regional.domain.effects import EffectBuffer
+from regional.domain.nodes.pool import NodePool
+from regional.domain.rows import SHARD, UNFENCED
+from regional.domain.runs.lifecycle import transition
+from regional.domain.runs.run import RegionRun, placement_id
+from regional.domain.runs.store import RunStore
 
 
+@dataclass(eq=False)
 class Fencing:
-    """See the module's text."""
+    """Stores unfenced placements, and tracks under which supervisor each placement may be alive."""
 
-    def __init__(self, core: "RegionCore") -> None:
-        self._core = core
+    effects: EffectBuffer
+    runs: RunStore
+    pool: NodePool
 
-    def load(self, run: RegionRun) -> None:
-        """Take a row back at the start."""
-        self._core.held_by(run.node).keep(run)
+    def add_unfenced(self, run: RegionRun) -> None:
+        """Keep the resources of an abandoned placement allocated."""
+        allocation = self.pool.allocation(run.node)
+        current = allocation.runs.get(run.key)
+        assert current is None or current.token > run.token, "the placement is still current"
+        allocation.add_unfenced(run)
+        self.effects.emit(Write(SHARD, UNFENCED, _row_key(run), run))
 
-    def keep(self, run: RegionRun) -> None:
-        """A placement was given up, and its death is not known."""
-        held = self._core.held_by(run.node)
-        present = held.runs.get(run.key)
-        assert present is None or present.token > run.token, "it is given up already"
-        held.keep(run)
-        self._core.emit(Write(SHARD, UNFENCED, _row(run), run))
-
-    def heard(self, node: str, update: AgentRunUpdate) -> None:
-        """What a node says of one: that it cannot kill it, or that it has ended: the claim goes."""
-        run = self._held(node).unfenced.get(placement_of(update.task, update.token))
+    def on_run_update(self, node_id: str, update: AgentRunUpdate) -> None:
+        """Release an unfenced placement that has ended, or note that it cannot be killed."""
+        run = self.pool.allocation(node_id).unfenced.get(placement_id(update.task, update.token))
         if run is None:
             return
-        is_over = update.state is RunState.ENDED
-        if gave_up(update) or (not is_over and update.evidence.get("unkillable")):
-            self.keep(changed(run, unkillable=True))
-        elif is_over:
-            self._drop(run)
+        has_ended = update.state is RunState.ENDED
+        if kill_failed(update) or (not has_ended and update.evidence.get("unkillable")):
+            self.add_unfenced(run.with_placement(unkillable=True))
+        elif has_ended:
+            self._release(run)
 
-    def attached(self, hello: AgentHello) -> list[RegionRun]:
-        """A node came: drop what cannot live on it any longer; returns what must be asked after.
+    def on_node_connect(self, hello: AgentHello) -> None:
+        """Release the unfenced placements that the node's hello proves dead."""
+        for run in self._unlisted(hello):
+            if is_dead(run, hello):
+                self._release(run)
 
-        What could not be killed is not asked after: that the node has forgotten it says nothing.
+    def unconfirmed_placements(self, hello: AgentHello) -> list[RegionRun]:
+        """Return the unfenced placements that the node does not list but can confirm dead.
+
+        Unkillable ones are left out, because their processes can outlive the node's record.
         """
-        listed = {placement_of(run.task, run.token) for run in hello.runs}
-        open_: list[RegionRun] = []
-        for run in list(self._held(hello.node).unfenced.values()):
-            if run.placement_id not in listed and is_dead(run, hello):
-                self._drop(run)
-            elif run.placement_id not in listed and not run.unkillable:
-                open_.append(run)
-        return open_
+        return [run for run in self._unlisted(hello) if not run.placement.unkillable]
 
-    def out_of_sight(self, hello: AgentHello) -> list[RegionRun]:
-        """Placements that may live where this node, as it now is, can neither see nor kill them."""
-        listed = {placement_of(run.task, run.token) for run in hello.runs}
-        held = self._held(hello.node).runs.values()
+    def uncontrollable_runs(self, hello: AgentHello) -> list[RegionRun]:
+        """Return the node's runs that may be alive where it can neither see nor kill them."""
+        listed = _listed_placements(hello)
         return [
             run
-            for run in held
-            if _is_elsewhere(run, hello)
-            or (run.placement_id not in listed and _is_hidden(run, hello))
+            for run in self.pool.runs_on(hello.node)
+            if _is_on_other_machine(run, hello)
+            or (run.placement_id not in listed and _has_other_journal(run, hello))
         ]
 
-    def entrust(self, run: RegionRun, hello: AgentHello) -> RegionRun:
-        """A run may live under this supervisor: the end of an earlier one proves nothing any
-        longer.
+    def bind_to_supervisor(self, run: RegionRun, hello: AgentHello) -> RegionRun:
+        """Record that a run may start under the node's current supervisor, and return it.
+
+        From then on, the end of the previous supervisor no longer proves that the run is dead.
         """
-        return self._note(run, hello.machine, life_of(hello))
+        return self._set_location(run, hello.machine, incarnation_of(hello))
 
-    def locate(self, run: RegionRun, hello: AgentHello, state: RunState) -> None:
-        """A node lists a run: its machine may be renamed, its supervisor a later one than we know."""
-        is_inherited = state is RunState.ENDED or run.unkillable or _is_hidden(run, hello)
-        self._note(run, hello.machine, run.life if run.life and is_inherited else life_of(hello))
+    def on_run_listed(self, run: RegionRun, hello: AgentHello, state: RunState) -> None:
+        """Update a run that a node lists: its machine ID or its supervisor may have changed."""
+        previous = run.placement.incarnation
+        is_inherited = (
+            state is RunState.ENDED or run.placement.unkillable or _has_other_journal(run, hello)
+        )
+        incarnation = previous if previous and is_inherited else incarnation_of(hello)
+        self._set_location(run, hello.machine, incarnation)
 
-    def _note(self, run: RegionRun, machine: str, life: str) -> RegionRun:
-        if (run.machine, run.life) == (machine, life):
+    def _set_location(self, run: RegionRun, machine: str, incarnation: str) -> RegionRun:
+        if (run.placement.machine, run.placement.incarnation) == (machine, incarnation):
             return run
-        after = moved(run, run.state, machine=machine, life=life)
-        self._core.change(run, after)
+        after = transition(run.with_placement(machine=machine, incarnation=incarnation), run.state)
+        self.runs.save(run, after)
         return after
 
-    def _drop(self, run: RegionRun) -> None:
-        self._held(run.node).let_go(run.placement_id)
-        self._core.emit(Erase(SHARD, UNFENCED, _row(run)))
-        self._core.scheduling.freed()
+    def _unlisted(self, hello: AgentHello) -> list[RegionRun]:
+        listed, unfenced = _listed_placements(hello), self.pool.allocation(hello.node).unfenced
+        return [run for run in unfenced.values() if run.placement_id not in listed]
 
-    def _held(self, node: str) -> NodeAllocation:
-        return self._core.held_by(node)
-
-
-def _row(run: RegionRun) -> str:
-    return f"{run.placement_id}#{run.rank}" if run.rank else run.placement_id
+    def _release(self, run: RegionRun) -> None:
+        self.pool.allocation(run.node).remove_unfenced(run.placement_id)
+        self.effects.emit(Erase(SHARD, UNFENCED, _row_key(run)))
+        self.pool.on_capacity_change()
 
 
-def gave_up(update: AgentRunUpdate) -> bool:
-    """Whether a node ended a run of which processes are left, for it could not kill them.
+def incarnation_of(hello: AgentHello) -> str:
+    """Return the boot ID and supervisor incarnation of a node as one string."""
+    return f"{hello.boot_id}/{hello.supervisor_incarnation}"
 
-    A run that was merely slow to die is told as `unkillable` too, but not as `lost`.
+
+def kill_failed(update: AgentRunUpdate) -> bool:
+    """Return whether a node has ended a run although some of its processes are still alive.
+
+    A run that was only slow to die is also reported as `unkillable`, but not as `lost`.
     """
     return bool(update.evidence.get("unkillable") and update.evidence.get("lost"))
 
 
 def is_dead(run: RegionRun, hello: AgentHello) -> bool:
-    """Whether no process can be left on this machine of a placement that it does not list.
+    """Return whether a hello proves that a placement, which it does not list, is dead.
 
-    Another boot is proof. Another supervisor is if it has the journal of the one before it, for
-    then it killed what that one had left; unless the kill failed already.
+    A reboot is proof. So is a new supervisor that has its predecessor's journal, because it kills
+    all leftover processes. The latter does not apply if a kill has already failed.
     """
-    boot, _, supervisor = run.life.partition("/")
-    other_supervisor = supervisor != hello.supervisor_incarnation and not _is_hidden(run, hello)
-    return boot != hello.boot_id or (other_supervisor and not run.unkillable)
+    boot_id, _, supervisor = run.placement.incarnation.partition("/")
+    is_successor = supervisor != hello.supervisor_incarnation and not _has_other_journal(run, hello)
+    return boot_id != hello.boot_id or (is_successor and not run.placement.unkillable)
 
 
-def _is_elsewhere(run: RegionRun, hello: AgentHello) -> bool:
-    """Whether it was placed on another machine: what this one lists of it is from a copied disk.
+def _is_on_other_machine(run: RegionRun, hello: AgentHello) -> bool:
+    """Return whether the run was placed on another machine, as when a node's disk was cloned.
 
-    Containers share a boot; so only its very supervisor shows that a machine was merely renamed.
+    Containers share a boot ID, so only the same supervisor proves that a machine was just renamed.
     """
-    return run.life != life_of(hello) and run.machine not in ("", hello.machine)
+    is_same_supervisor = run.placement.incarnation == incarnation_of(hello)
+    return not is_same_supervisor and run.placement.machine not in ("", hello.machine)
 
 
-def _is_hidden(run: RegionRun, hello: AgentHello) -> bool:
-    """Whether a placement's supervisor, of the same boot, had another journal than the present one."""
-    boot, _, supervisor = run.life.partition("/")
-    return boot == hello.boot_id and _journal_of(supervisor) != _journal_of(
-        hello.supervisor_incarnation
-    )
+def _has_other_journal(run: RegionRun, hello: AgentHello) -> bool:
+    """Return whether the run started in this boot, under a supervisor with a different journal."""
+    boot_id, _, supervisor = run.placement.incarnation.partition("/")
+    is_same_journal = _journal_id(supervisor) == _journal_id(hello.supervisor_incarnation)
+    return boot_id == hello.boot_id and not is_same_journal
 
 
-def _journal_of(supervisor: str) -> str:
-    """Of a supervisor's incarnation: its journal's id, and after the last slash its life."""
-    return supervisor.rpartition("/")[0]
+def _journal_id(supervisor_incarnation: str) -> str:
+    return supervisor_incarnation.rpartition("/")[0]
 
 
-def life_of(hello: AgentHello) -> str:
-    """Under which no process of an earlier one can live: the boot, and the life of the supervisor."""
-    return f"{hello.boot_id}/{hello.supervisor_incarnation}"
+def _listed_placements(hello: AgentHello) -> set[str]:
+    return {placement_id(run.task, run.token) for run in hello.runs}
 
 
-def placement_of(task: str, token: Token) -> str:
-    """Names one placement."""
-    return f"{task}@{token}"
+def _row_key(run: RegionRun) -> str:
+    return f"{run.placement_id}#{run.rank}" if run.rank else run.placement_id

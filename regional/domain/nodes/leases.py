@@ -1,58 +1,57 @@
-"""How long the leases of nodes are, over all lives of a region.
+"""Track when the leases of nodes expire, also across restarts of the scheduler.
 
-A restarted grantor does not know when it granted the last lease, so it waits for one that was
-granted at its own start (safety.md). That was as long as the configuration said then, which may
-have changed: so the length is durable before the first lease of it leaves.
+A restarted scheduler does not know when it granted the last lease, so it assumes that each node got
+one at startup (docs/safety.md). The configured duration may have changed in the restart, so the
+duration is stored before the first lease is granted.
 """
 
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
 
+from intertie.ports import NS_PER_MS
 from intertie.runtime.effects import Write
 from intertie.values import Value
-
-if TYPE_CHECKING:
-    from regional.domain.core import RegionCore
-
-LEASED = "leased"
-"""Kind of the one row."""
-MS = 1_000_000
-_SHARD = 0
+from regional.domain.effects import EffectBuffer
+from regional.domain.nodes.pool import NodePool
+from regional.domain.rows import LEASED, SHARD
+from regional.domain.settings import Timing
 
 
-class Leased(Value, frozen=True, kw_only=True):
-    """No node has a longer lease of this region."""
+class LeaseDuration(Value, frozen=True, kw_only=True):
+    """The stored upper bound on the duration of any lease that a node holds."""
 
     longest_ms: int
 
 
-class Leases:
-    """See the module's text."""
+@dataclass(eq=False)
+class NodeLeases:
+    """Computes lease expiries and stores the lease duration."""
 
-    def __init__(self, core: "RegionCore") -> None:
-        self._core = core
-        self._earlier_ms = self._kept_ms = 0
+    timing: Timing
+    effects: EffectBuffer
+    pool: NodePool
 
-    def load(self, row: Leased) -> None:
-        """What earlier lives have granted."""
-        self._earlier_ms = self._kept_ms = row.longest_ms
+    def __post_init__(self) -> None:
+        self._before_restart_ms = self._stored_ms = 0
 
-    def over_ns(self, granted_ns: int) -> int:
-        """The boot_ns at which a lease is over that was renewed last at `granted_ns`, and with it
-        whatever an earlier life granted to the same node.
-        """
-        timing = self._core.timing
-        return max(granted_ns + timing.agent_lease_over_ms * MS, self._earlier_over_ns)
+    def load(self, row: LeaseDuration) -> None:
+        """Load the duration that was in use before the restart."""
+        self._before_restart_ms = self._stored_ms = row.longest_ms
 
-    def begin(self) -> None:
-        """A node is about to be granted leases: keep how long they are."""
-        lease_ms = self._core.timing.agent_lease_ms
-        is_shorter_now = (
-            self._core.now.boot_ns >= self._earlier_over_ns and lease_ms < self._kept_ms
-        )
-        if lease_ms > self._kept_ms or is_shorter_now:
-            self._kept_ms = lease_ms
-            self._core.emit(Write(_SHARD, LEASED, "nodes", Leased(longest_ms=lease_ms)))
+    def expiry_ns(self, node_id: str) -> int:
+        """Return the time (boot_ns) after which the node must have stopped all its `move` runs."""
+        node = self.pool.nodes.get(node_id)
+        granted_ns = node.lease_granted_ns if node is not None else self.pool.started_ns
+        return max(granted_ns + self.timing.agent_lease_over_ms * NS_PER_MS, self._old_expiry_ns)
+
+    def store_duration(self) -> None:
+        """Store the configured duration. A shorter one is stored only once old leases expired."""
+        lease_ms = self.timing.agent_lease_ms
+        may_shorten = self.effects.now.boot_ns >= self._old_expiry_ns
+        if lease_ms > self._stored_ms or (may_shorten and lease_ms < self._stored_ms):
+            self._stored_ms = lease_ms
+            self.effects.emit(Write(SHARD, LEASED, "nodes", LeaseDuration(longest_ms=lease_ms)))
 
     @property
-    def _earlier_over_ns(self) -> int:
-        return self._core.started_ns + self._core.timing.lease_over_ms(self._earlier_ms) * MS
+    def _old_expiry_ns(self) -> int:
+        """When all leases from before the restart have expired."""
+        return self.pool.started_ns + self.timing.lease_over_ms(self._before_restart_ms) * NS_PER_MS

@@ -1,87 +1,123 @@
-"""What happens next to a silent node and to what runs on it, and when: told, never acted on.
+"""Watch unreachable nodes, and reschedule their runs when that is safe (docs/safety.md).
 
-Must not decide anything: `downward` moves runs, by the same instants.
+A node stops its `move` runs when its lease expires, and only then may they start elsewhere. All
+other runs wait until the node reconnects, until a reboot or a supervisor restart proves them dead,
+or until an operator attests that they are dead.
 """
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from dataclasses import dataclass
 
 from intertie.model.states import WaitReason
 from intertie.model.task import Wait
-from regional.domain.runs import run as lifecycle
+from intertie.ports import NS_PER_MS
+from regional.domain.effects import EffectBuffer
+from regional.domain.nodes.leases import NodeLeases
+from regional.domain.nodes.pool import NodePool
+from regional.domain.restore.status import RestoreStatus
+from regional.domain.runs.completion import RunCompletion
+from regional.domain.runs.controller import RunController
+from regional.domain.runs.lifecycle import transition
 from regional.domain.runs.run import RegionRun
+from regional.domain.settings import Timing
 
-if TYPE_CHECKING:
-    from regional.domain.core import RegionCore
-
-MS = 1_000_000
-_BY_WORD = "until the node reconnects or an operator vouches that it is dead"
+_UNTIL_CONFIRMED = "until the node reconnects or an operator attests that it is dead"
 
 
-def wait_of(core: "RegionCore", run: RegionRun) -> Wait:
-    """What a run waits for whose node is unreachable."""
-    assert run.node, "a run that waits is on no node"
-    detail = f"{run.node} is unreachable; nothing was restarted"
-    if not run.is_move:
+@dataclass(eq=False)
+class NodeMonitor:
+    """Acts on two timers per unreachable node: when it becomes UNKNOWN, and its lease expiry."""
+
+    timing: Timing
+    effects: EffectBuffer
+    pool: NodePool
+    leases: NodeLeases
+    restore: RestoreStatus
+    controller: RunController
+    completion: RunCompletion
+    may_move: Callable[[], bool]
+    """Asks the circuit breaker for permission to reschedule one run."""
+
+    def __post_init__(self) -> None:
+        self.deadline: int | None = None
+        """When the next timer fires (boot_ns)."""
+
+    def start(self) -> None:
+        """Treat nodes that have stored runs as unreachable until they connect."""
+        self.pool.unreachable.update(self.pool.missing_nodes())
+        self.update_timer()
+
+    def recheck(self) -> None:
+        """Check all unreachable nodes at the next tick, including any that a restore has added."""
+        self.pool.unreachable.update(self.pool.missing_nodes())
+        self.deadline = self.effects.now.boot_ns
+
+    def update_timer(self) -> None:
+        """Recompute `deadline` after the set of unreachable nodes has changed."""
+        now_ns = self.effects.now.boot_ns
+        timers = (
+            due_ns
+            for node_id in self.pool.unreachable
+            for due_ns in (self.leases.expiry_ns(node_id), self._unknown_at_ns(node_id))
+        )
+        self.deadline = min((due_ns for due_ns in timers if due_ns > now_ns), default=None)
+
+    def tick(self) -> None:
+        """Act on the timers that have fired."""
+        now_ns = self.effects.now.boot_ns
+        if self.deadline is None or now_ns < self.deadline:
+            return
+        for node_id in sorted(self.pool.unreachable):
+            if now_ns >= self.leases.expiry_ns(node_id) and not self.restore.in_progress:
+                for run in [run for run in self.pool.runs_on(node_id) if run.is_move]:
+                    if not self.may_move():
+                        break
+                    self.completion.abandon(run, "its node was unreachable until the lease expired")
+            if now_ns >= self._unknown_at_ns(node_id):
+                self._mark_unknown(node_id)
+        self.update_timer()
+
+    def next_action(self, node_id: str) -> tuple[str, int]:
+        """Describe what happens next to a node, and when (UTC ms, or 0 if not scheduled)."""
+        if self.pool.connected(node_id) is not None:
+            return "", 0
+        runs = self.pool.runs_on(node_id)
+        moving = sum(run.is_move for run in runs)
+        staying = len(runs) - moving
+        waiting = f"{_count_runs(staying, 'waits', 'wait')} {_UNTIL_CONFIRMED}" if staying else ""
+        if not moving:
+            return waiting or "gets no work until it reconnects", 0
+        text = f"when its lease expires, {_count_runs(moving, 'is', 'are')} rescheduled"
+        return f"{text}; {waiting}" if waiting else text, self._lease_expiry_ms(node_id)
+
+    def _mark_unknown(self, node_id: str) -> None:
+        for run in self.pool.runs_on(node_id):
+            if run.wait is None:
+                self.controller.update(run, transition(run, run.state, wait=self._wait(run)))
+        if (node := self.pool.nodes.get(node_id)) is not None:
+            node.unknown = True
+
+    def _wait(self, run: RegionRun) -> Wait:
+        next_step, next_ms = f"waits {_UNTIL_CONFIRMED}", 0
+        if run.is_move:
+            action = "it counts as ended" if run.stop is not None else "it starts elsewhere"
+            next_step = f"unless the node reconnects, {action} when its lease expires"
+            next_ms = self._lease_expiry_ms(run.node)
         return Wait(
             reason=WaitReason.STALE,
-            detail=detail,
-            since_ms=core.now.utc_ms,
-            next=f"waits {_BY_WORD}",
+            detail=f"{run.node} is unreachable; nothing was restarted",
+            since_ms=self.effects.now.utc_ms,
+            next=next_step,
+            next_ms=next_ms,
         )
-    after = "it counts as ended" if run.stop is not None else "it starts elsewhere"
-    return Wait(
-        reason=WaitReason.STALE,
-        detail=detail,
-        since_ms=core.now.utc_ms,
-        next=f"unless the node reconnects, {after} when its lease ends",
-        next_ms=_lease_over_ms(core, run.node),
-    )
+
+    def _unknown_at_ns(self, node_id: str) -> int:
+        return self.pool.last_seen_ns(node_id) + self.timing.unknown_after_ms * NS_PER_MS
+
+    def _lease_expiry_ms(self, node_id: str) -> int:
+        now = self.effects.now
+        return now.utc_ms + max(0, (self.leases.expiry_ns(node_id) - now.boot_ns) // NS_PER_MS)
 
 
-def tell_silence(core: "RegionCore", node: str) -> None:
-    """A node has become UNKNOWN: say what its runs wait for."""
-    for run in list(core.held_by(node).runs.values()):
-        if run.wait is None:
-            after = lifecycle.moved(run, run.state, wait=wait_of(core, run))
-            core.change(run, after)
-            core.session.tell(after)
-
-
-def tell_return(core: "RegionCore", node: str) -> None:
-    """A node is back: its runs wait for nothing."""
-    for run in list(core.held_by(node).runs.values()):
-        if run.wait is not None:
-            after = lifecycle.moved(run, run.state, wait=None)
-            core.change(run, after)
-            core.session.tell(after)
-
-
-def missing_nodes(core: "RegionCore") -> list[str]:
-    """Return the nodes that have runs but have not connected since the scheduler started."""
-    return sorted(node for node, held in core.held.items() if held.runs and node not in core.nodes)
-
-
-def outlook(core: "RegionCore", node: str) -> tuple[str, int]:
-    """What happens next to a node that is unreachable, and when (UTC ms, 0 = not scheduled)."""
-    known = core.nodes.get(node)
-    if known is not None and known.session_id:
-        return "", 0
-    held = core.held_by(node).runs.values()
-    moving = sum(run.is_move for run in held)
-    staying = len(held) - moving
-    words = f"; {_runs(staying, 'waits', 'wait')} {_BY_WORD}" if staying else ""
-    if moving:
-        told = f"its lease ends: then {_runs(moving, 'goes', 'go')} elsewhere{words}"
-        return told, _lease_over_ms(core, node)
-    if staying:
-        return f"{_runs(staying, 'waits', 'wait')} {_BY_WORD}", 0
-    return "gets no work until it reconnects", 0
-
-
-def _runs(count: int, verb: str, verbs: str) -> str:
-    return f"1 run {verb}" if count == 1 else f"{count} runs {verbs}"
-
-
-def _lease_over_ms(core: "RegionCore", node: str) -> int:
-    left_ns = core.downward.lease_over_ns(node) - core.now.boot_ns
-    return core.now.utc_ms + max(0, left_ns // MS)
+def _count_runs(count: int, singular: str, plural: str) -> str:
+    return f"1 run {singular}" if count == 1 else f"{count} runs {plural}"

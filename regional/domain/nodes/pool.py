@@ -1,25 +1,26 @@
-"""The nodes of a region: what they have, what is taken, whether they answer.
+"""The nodes of a region: their capacity, their allocated resources and their sessions.
 
-What is taken is never stored: it is kept beside the runs that hold a node and follows them, so it
-is rebuilt from them at each start.
+Allocations are not stored. They follow from the placed runs and are rebuilt at startup.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
-from intertie.model.agent_session import AgentHello
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.agent_session import AgentHello, FromRegionToAgent
 from intertie.model.pool import Device, NodeCapability, NodeClass
 from intertie.model.states import Reachability
 from intertie.model.token import Token
+from intertie.runtime.effects import Write
 from intertie.values import Value
+from regional.domain.effects import EffectBuffer, ToNode
+from regional.domain.rows import METERED, SHARD
 from regional.domain.runs.run import RegionRun
-
-METERED = "metered"
-"""The kind of rows: one per node that a metered run has left, by its id."""
+from regional.domain.scheduler.resources import NodeResources
 
 
 class NodeRecord(Value, frozen=True, kw_only=True):
-    """No interval of a run that has left the node reaches beyond `until_ms`."""
+    """The stored row of a node. `until_ms` is `NodeAllocation.metered_until_ms`."""
 
     node: str
     until_ms: int
@@ -27,166 +28,275 @@ class NodeRecord(Value, frozen=True, kw_only=True):
 
 @dataclass(slots=True)
 class NodeAllocation:
-    """The live runs placed on one node, attached or not, and the sums of what they take.
-
-    `unfenced` are placements that were given up and may still live there: they take as well.
-    `metered_until_ms`: no interval of a run that has left reaches beyond it, so that one placed
-    later is metered from there: what a node gives is never billed twice for one time (I8). It is
-    kept for the whole node, for the runs of one node share its clock. `is_known`: it has attached
-    once, and so has a row `NodeRecord`.
-    """
+    """The runs that are placed on one node, connected or not, and the resources that they use."""
 
     is_known: bool = False
+    """Whether the node has a stored `NodeRecord`."""
     metered_until_ms: int = 0
+    """The end of the last interval of any run that has left the node.
+
+    A run that is placed later is metered from this time on, so that the same resources are never
+    billed twice (I8). One value per node is enough, because its runs share one clock.
+    """
     runs: dict[str, RegionRun] = field(default_factory=dict)
     unfenced: dict[str, RegionRun] = field(default_factory=dict)
+    """Abandoned placements that may still be alive, by placement ID. They use resources too."""
     cpu: int = 0
     memory: int = 0
     disk: int = 0
     devices: set[int] = field(default_factory=set)
-    unnamed_devices: int = 0
-    """Taken by placements that a restored region has learned of: it may be any of them."""
+    unknown_devices: int = 0
+    """Devices of placements that were reconstructed after a restore. Their indices are unknown."""
 
     @property
-    def is_taken(self) -> bool:
-        """Whether anything is held."""
+    def is_in_use(self) -> bool:
+        """Whether any resources are allocated."""
         return bool(self.runs or self.unfenced)
 
-    def put(self, run: RegionRun) -> None:
-        """Add a run, or replace it by what it has become; a placement keeps its shape."""
-        assert run.is_live, "an ended run holds nothing"
-        assert run.node, "a run that waits holds nothing"
+    def put(self, run: RegionRun) -> bool:
+        """Add or update a rank. Return whether it is new on this node."""
+        assert run.is_live, "an ended run has no allocation"
         before = self.runs.get(run.key)
-        assert before is None or before.resources == run.resources, "a placement keeps its shape"
-        assert before is None or before.devices == run.devices, "a placement keeps its devices"
         if before is None:
             self._count(run, 1)
+        else:
+            assert before.resources == run.resources, "a placement keeps its resources"
+            assert before.placement.devices == run.placement.devices, "and its devices"
         self.runs[run.key] = run
+        return before is None
 
-    def drop(self, key: str) -> bool:
-        """Forget a run, if it is here; returns whether the node was metered for longer by it."""
+    def remove(self, key: str) -> RegionRun | None:
+        """Remove and return a rank, if it is on this node."""
         run = self.runs.pop(key, None)
-        if run is None:
-            return False
-        self._count(run, -1)
-        assert run.is_live, "an ended run holds nothing"
-        before_ms = self.metered_until_ms
-        self.metered_until_ms = max(before_ms, run.metered_until_ms)
-        return self.metered_until_ms > before_ms
+        if run is not None:
+            self._count(run, -1)
+        return run
 
-    def keep(self, run: RegionRun) -> None:
-        """Go on holding what a placement took that was given up."""
-        assert run.node, "a run that waits holds nothing"
+    def add_unfenced(self, run: RegionRun) -> None:
+        """Keep the resources of an abandoned placement allocated."""
+        assert run.node, "a queued run has no allocation"
         if run.placement_id not in self.unfenced:
             self._count(run, 1)
         self.unfenced[run.placement_id] = run
 
-    def let_go(self, placement: str) -> None:
-        """It is known to be dead."""
+    def remove_unfenced(self, placement: str) -> None:
+        """Free the resources of an abandoned placement that is confirmed dead."""
         self._count(self.unfenced.pop(placement), -1)
 
     def _count(self, run: RegionRun, sign: int) -> None:
+        resources, devices = run.resources, run.placement.devices
         if sign > 0:
-            assert self.devices.isdisjoint(run.devices), f"a device of {run.node} is taken twice"
-            self.devices.update(run.devices)
+            assert self.devices.isdisjoint(devices), f"a device of {run.node} is allocated twice"
+            self.devices.update(devices)
         else:
-            self.devices.difference_update(run.devices)
-        self.unnamed_devices += sign * (run.resources.devices - len(run.devices))
-        self.cpu += sign * run.resources.cpu
-        self.memory += sign * run.resources.memory
-        self.disk += sign * run.resources.disk
-        assert min(self.cpu, self.memory, self.disk) >= 0, "more was given back than was taken"
+            self.devices.difference_update(devices)
+        self.unknown_devices += sign * (resources.devices - len(devices))
+        self.cpu += sign * resources.cpu
+        self.memory += sign * resources.memory
+        self.disk += sign * resources.disk
+        assert min(self.cpu, self.memory, self.disk) >= 0, "more was released than allocated"
 
 
 @dataclass(slots=True)
 class Node:
-    """One node that has attached in this life of the region. Instants in boot_ns.
-
-    `session_id` 0 = not attached now. `granted_ns` is when its lease was last granted. It was lost
-    `faults` times since `since_ns`; `tags` are what it can do. `owes` names placements whose end it
-    has to report before it gets work, for it was declared dead and came back. `quarantined`: it is
-    to blame for failures and gets no work. `unclear`: it holds what an older copy of the store does
-    not know; `strays`: what of that still lives though it is not taken back, by task and token.
-    """
+    """A node that has connected since the scheduler started. `_ns` fields use the boot clock."""
 
     hello: AgentHello
     session_id: int
-    granted_ns: int
+    """0 while the node is disconnected."""
+    lease_granted_ns: int
     allocation: NodeAllocation
     last_seen_ns: int = 0
     last_seen_ms: int = 0
-    lost_ns: int = 0
     unknown: bool = False
-    since_ns: int = 0
-    faults: int = 0
+    """Whether it has been unreachable for longer than `Timing.unknown_after_ms`."""
+    first_seen_ns: int = 0
+    outages: int = 0
+    """How often it has become UNKNOWN."""
     tags: Mapping[str, str] = field(default_factory=dict)
-    owes: set[str] = field(default_factory=set)
+    pending_ends: set[str] = field(default_factory=set)
+    """Placements whose end the node must report, because it came back after being declared dead."""
     quarantined: bool = False
-    unclear: bool = False
-    strays: set[tuple[str, Token]] = field(default_factory=set)
-    kind: tuple[str, ...] = field(init=False)
-    """What alike nodes have in common."""
+    has_unknown_runs: bool = False
+    """Whether it reported runs that the restored store does not have."""
+    orphans: set[tuple[str, Token]] = field(default_factory=set)
+    """Task and token of such runs that are still alive although the restore did not adopt them."""
+    class_key: tuple[str, ...] = field(init=False)
+    """Equal for the nodes of one `NodeClass`."""
 
     def __post_init__(self) -> None:
-        self.kind = _kind(self.hello.capability, self.tags)
-
-    @property
-    def is_schedulable(self) -> bool:
-        """Whether runs may be placed on it."""
-        return bool(self.session_id) and not (
-            self.owes or self.quarantined or self.unclear or self.strays
-        )
+        self.class_key = _class_key(self.hello.capability, self.tags)
 
     @property
     def id(self) -> str:
-        """The node's id."""
+        """The node's ID."""
         return self.hello.node
 
     @property
+    def is_schedulable(self) -> bool:
+        """Whether new runs may be placed on the node."""
+        return bool(self.session_id) and not (
+            self.pending_ends or self.quarantined or self.has_unknown_runs or self.orphans
+        )
+
+    @property
     def reachability(self) -> Reachability:
-        """What is observed of the node."""
+        """The node's reachability as shown to operators."""
         if self.session_id:
             return Reachability.REACHABLE
         return Reachability.UNKNOWN if self.unknown else Reachability.UNREACHABLE
 
     @property
     def free_cpu(self) -> int:
-        """Thousandths of a core that no run holds."""
+        """Unallocated CPU, in thousandths of a core."""
         return self.hello.capability.cpu - self.allocation.cpu
 
     @property
     def free_memory(self) -> int:
-        """Bytes of memory that no run holds."""
+        """Unallocated memory, in bytes."""
         return self.hello.capability.memory - self.allocation.memory
 
     @property
     def free_disk(self) -> int:
-        """Bytes of disk that no run holds."""
+        """Unallocated disk, in bytes."""
         return self.hello.capability.disk - self.allocation.disk
 
     def free_devices(self) -> list[Device]:
-        """Healthy devices that no run holds."""
-        if self.allocation.unnamed_devices:
+        """Return the healthy devices that are not allocated."""
+        if self.allocation.unknown_devices:
             return []
-        taken = self.allocation.devices
-        return [d for d in self.hello.capability.devices if d.healthy and d.index not in taken]
+        in_use = self.allocation.devices
+        return [d for d in self.hello.capability.devices if d.healthy and d.index not in in_use]
+
+    def available(self) -> NodeResources:
+        """Return a snapshot of the unallocated resources."""
+        return NodeResources(
+            self.id,
+            self.free_cpu,
+            self.free_memory,
+            self.free_disk,
+            tuple(self.free_devices()),
+            self.hello.capability,
+            self.tags,
+            self.hello.address,
+        )
 
 
-def classes(nodes: Iterable[Node], declared: Iterable[str] = ()) -> tuple[NodeClass, ...]:
-    """Alike nodes of the pool with their free blocks, for the summary.
+@dataclass(eq=False)
+class NodePool:
+    """The nodes of the region and their allocations."""
 
-    `declared` names the tags that the operator gave.
-    """
+    effects: EffectBuffer
+    on_capacity_change: Callable[[], None]
+    """Any component calls this when queued runs may have become schedulable."""
+
+    def __post_init__(self) -> None:
+        self.started_ns = self.effects.now.boot_ns
+        """When the scheduler started. Nodes that have not connected count as last seen then."""
+        self.nodes: dict[str, Node] = {}
+        self.allocations: dict[str, NodeAllocation] = {}
+        self.unreachable: set[str] = set()
+        """Nodes that have disconnected, or that have runs and have not connected yet."""
+        self.placed_runs = 0
+
+    def load(self, row: NodeRecord) -> None:
+        """Load a stored row."""
+        allocation = self.allocation(row.node)
+        allocation.metered_until_ms, allocation.is_known = row.until_ms, True
+
+    def connected(self, node_id: str) -> Node | None:
+        """Return a node if it has a session."""
+        node = self.nodes.get(node_id)
+        return node if node is not None and node.session_id else None
+
+    def count_connected(self) -> int:
+        """Return the number of nodes that have a session."""
+        return sum(bool(node.session_id) for node in self.nodes.values())
+
+    def missing_nodes(self) -> list[str]:
+        """Return the nodes that have runs but have not connected since the scheduler started."""
+        in_use = (node_id for node_id, allocation in self.allocations.items() if allocation.runs)
+        return sorted(node_id for node_id in in_use if node_id not in self.nodes)
+
+    def last_seen_ns(self, node_id: str) -> int:
+        """Return when the last message from a node arrived (boot_ns)."""
+        node = self.nodes.get(node_id)
+        return node.last_seen_ns if node is not None else self.started_ns
+
+    def available(self) -> list[NodeResources]:
+        """Return the free resources of each schedulable node."""
+        return [node.available() for node in self.nodes.values() if node.is_schedulable]
+
+    def capacity(self) -> list[NodeResources]:
+        """Return the total resources of each schedulable node."""
+        return [
+            NodeResources.of_empty_node(node.id, node.hello.capability, node.tags)
+            for node in self.nodes.values()
+            if node.is_schedulable
+        ]
+
+    def allocation(self, node_id: str) -> NodeAllocation:
+        """Return the allocation of a node, creating an empty one if necessary."""
+        allocation = self.allocations.get(node_id)
+        if allocation is None:
+            allocation = self.allocations[node_id] = NodeAllocation()
+        return allocation
+
+    def runs_on(self, node_id: str) -> list[RegionRun]:
+        """Return a snapshot of the live ranks on a node."""
+        return list(self.allocation(node_id).runs.values())
+
+    def register(self, node_id: str) -> None:
+        """Store that a node exists, so that a restored region waits for it."""
+        allocation = self.allocation(node_id)
+        if not allocation.is_known:
+            allocation.is_known = True
+            self._save_record(node_id, allocation)
+
+    def allocate(self, run: RegionRun) -> None:
+        """Add or update a placed rank. Only `RunStore` calls this."""
+        self.placed_runs += self.allocation(run.node).put(run)
+
+    def release(self, run: RegionRun) -> None:
+        """Free the resources of a rank. Only `RunStore` calls this."""
+        allocation = self.allocation(run.node)
+        removed = allocation.remove(run.key)
+        if removed is None:
+            return
+        self.placed_runs -= 1
+        if removed.billing.metered_until_ms > allocation.metered_until_ms:
+            allocation.metered_until_ms = removed.billing.metered_until_ms
+            self._save_record(run.node, allocation)
+
+    def send(self, node_id: str, message: FromRegionToAgent) -> None:
+        """Send a message, or drop it if the node is disconnected. Reconnecting repairs the loss."""
+        node = self.connected(node_id)
+        if node is not None:
+            self.effects.emit(ToNode(node=node_id, session_id=node.session_id, message=message))
+
+    def _save_record(self, node_id: str, allocation: NodeAllocation) -> None:
+        record = NodeRecord(node=node_id, until_ms=allocation.metered_until_ms)
+        self.effects.emit(Write(SHARD, METERED, node_id, record))
+
+
+def node_not_found_error(node_id: str) -> IntertieError:
+    """Return the error for a request that names an unknown node."""
+    message = f"There is no node {node_id[:63]}."
+    return error(Reason.NOT_FOUND, message, remedy="List the nodes: intertie node list.")
+
+
+def node_classes(nodes: Iterable[Node], declared: Iterable[str] = ()) -> tuple[NodeClass, ...]:
+    """Group the schedulable nodes for the summary. `declared` names the operator's own tags."""
     groups: dict[tuple[str, ...], list[Node]] = {}
     for node in nodes:
         if node.is_schedulable:
-            groups.setdefault(node.kind, []).append(node)
-    given = frozenset(declared)
-    return tuple(_class(group, given) for _, group in sorted(groups.items()))
+            groups.setdefault(node.class_key, []).append(node)
+    declared_tags = frozenset(declared)
+    return tuple(_node_class(group, declared_tags) for _, group in sorted(groups.items()))
 
 
-def _kind(capability: NodeCapability, tags: Mapping[str, str]) -> tuple[str, ...]:
-    """All that a task can ask of a node by name."""
+def _class_key(capability: NodeCapability, tags: Mapping[str, str]) -> tuple[str, ...]:
+    """Return all attributes by which a task can select a node."""
     device = capability.devices[0] if capability.devices else None
     return (
         capability.architecture,
@@ -197,7 +307,7 @@ def _kind(capability: NodeCapability, tags: Mapping[str, str]) -> tuple[str, ...
     )
 
 
-def _class(group: list[Node], declared: frozenset[str]) -> NodeClass:
+def _node_class(group: list[Node], declared: frozenset[str]) -> NodeClass:
     blocks: dict[int, int] = {}
     for node in group:
         free = len(node.free_devices())

@@ -1,38 +1,35 @@
-"""Nodes that get no work because they are to blame (I12).
+"""Quarantine nodes that make tasks fail (I12).
 
-Different tasks failing on one node, which fail so nowhere else, are the node's fault
-(`intertie.failure.blame`). It is set aside with an alarm until the operator releases it; what runs
-there goes on. Failures are counted in this life of the region; that a node is set aside is durable.
-Never is more than a quarter of the pool set aside by itself: what fails everywhere is no node's
-fault, and only the alarm is raised.
+A node is blamed when several different tasks fail on it in a way that they do not fail elsewhere
+(`intertie.failure.blame`). It gets no new work until an operator releases it; its current runs
+continue. The quarantine is stored, but the failure history is lost in a restart.
+
+At most a quarter of the pool is quarantined automatically, because a failure that occurs everywhere
+is not caused by a node. Beyond that limit, the region only raises an alarm.
 """
 
 from collections import deque
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from dataclasses import dataclass
 
-from intertie.errors import IntertieError, Reason, error
 from intertie.failure.blame import NODE_FAILURE_CLASSES, NodeFailure, failures_blamed_on_node
 from intertie.model.failure import Failure
 from intertie.model.states import Outcome
-from intertie.runtime.effects import Erase, Fail, Record, Reply, Write
+from intertie.runtime.effects import Erase, Record, Write
 from intertie.values import Value
-from regional.domain.events import Alarm, QuarantineNode, ReleaseNode
+from regional.domain.effects import Alarm, EffectBuffer
+from regional.domain.events import QuarantineNode, ReleaseNode
+from regional.domain.nodes.pool import NodePool, node_not_found_error
+from regional.domain.rows import QUARANTINED, SHARD
 from regional.domain.runs.run import RegionRun
 
-if TYPE_CHECKING:
-    from regional.domain.core import RegionCore
-
-SHARD = 0
-QUARANTINED = "quarantined"
-"""The kind of rows: one per node that is set aside, by its id."""
-MOST = 4
-"""At most one in so many attached nodes is set aside by itself, and one in any case."""
-REMEMBERED = 64
-"""Failures in a row that are remembered of a node."""
+NODES_PER_QUARANTINE = 4
+"""At most one in this many connected nodes is quarantined automatically, but always one."""
+MAX_FAILURES_PER_NODE = 64
 
 
 class Quarantined(Value, frozen=True, kw_only=True):
-    """A node that gets no work: since when (UTC ms), by whom, and why."""
+    """The stored row of a quarantined node: since when (UTC ms), by whom, and why."""
 
     node: str
     since_ms: int
@@ -40,108 +37,89 @@ class Quarantined(Value, frozen=True, kw_only=True):
     reason: str
 
 
+@dataclass(eq=False)
 class Quarantine:
-    """See the module's text."""
+    """Counts consecutive failures per node, and handles quarantine requests."""
 
-    def __init__(self, core: "RegionCore") -> None:
-        self._core = core
-        self.rows: dict[str, Quarantined] = {}
-        self._failed: dict[str, deque[NodeFailure]] = {}
+    region: str
+    effects: EffectBuffer
+    pool: NodePool
+    on_quarantine: Callable[[], None]
+
+    def __post_init__(self) -> None:
+        self._rows: dict[str, Quarantined] = {}
+        self._failures: dict[str, deque[NodeFailure]] = {}
 
     def load(self, row: Quarantined) -> None:
-        """Take a row back at the start."""
-        assert row.node not in self.rows, "a row is loaded once"
-        self.rows[row.node] = row
+        """Load a stored row."""
+        self._rows[row.node] = row
 
-    def of(self, node: str) -> Quarantined | None:
-        """Why a node is set aside, None if it is not."""
-        return self.rows.get(node)
+    def get(self, node_id: str) -> Quarantined | None:
+        """Return the quarantine of a node, if it has one."""
+        return self._rows.get(node_id)
 
-    # --- blame -----------------------------------------------------------------------------------
-
-    def ended(self, run: RegionRun, outcome: Outcome, failure: Failure | None) -> None:
-        """A placement ended on its node: a success clears the node, a failure may blame it."""
-        assert run.node, "a placement ends on a node"
+    def on_placement_end(self, run: RegionRun, outcome: Outcome, failure: Failure | None) -> None:
+        """Clear the node's history after a success. After a failure, check whether to blame it."""
         if outcome is Outcome.SUCCEEDED:
-            self._failed.pop(run.node, None)
+            self._failures.pop(run.node, None)
         if (
             failure is None
             or not failure.signature
             or failure.failure_class not in NODE_FAILURE_CLASSES
         ):
             return
-        seen = self._failed.setdefault(run.node, deque(maxlen=REMEMBERED))
-        now_ms = self._core.now.utc_ms
-        seen.append(NodeFailure(kind=kind_of(run), signature=failure.signature, at_ms=now_ms))
-        blamed = failures_blamed_on_node(run.node, self._failed, now_ms)
-        if blamed and run.node not in self.rows:
-            self._blame(run.node, blamed)
+        now_ms = self.effects.now.utc_ms
+        kind = f"{run.project}/{run.spec.name}/{run.spec.run.command!r}"
+        history = self._failures.setdefault(run.node, deque(maxlen=MAX_FAILURES_PER_NODE))
+        history.append(NodeFailure(kind=kind, signature=failure.signature, at_ms=now_ms))
+        evidence = failures_blamed_on_node(run.node, self._failures, now_ms)
+        if evidence and run.node not in self._rows:
+            self._blame(run.node, evidence)
 
-    def _blame(self, node: str, blamed: tuple[NodeFailure, ...]) -> None:
-        attached = sum(bool(each.session_id) for each in self._core.nodes.values())
-        told = f"{len(blamed)} different tasks failed on it in a row: "
-        told += ", ".join(sorted({failure.signature for failure in blamed}))
-        if len(self.rows) >= max(1, attached // MOST):
-            why = f"{node} is suspected ({told}), but too much is set aside already"
-            self._core.emit(Alarm(kind="node_suspected", message=why, node=node))
+    def on_request(self, request: QuarantineNode | ReleaseNode) -> None:
+        """Quarantine or release a node. Repeating either has no effect."""
+        node_id = request.node
+        is_known = node_id in self.pool.nodes or node_id in self._rows
+        if not is_known and not self.pool.allocation(node_id).is_in_use:
+            self.effects.fail(request, node_not_found_error(node_id))
             return
-        self._set_aside(node, self._core.site.region, told)
-        self._core.emit(Alarm(kind="node_quarantined", message=told, node=node))
+        if isinstance(request, ReleaseNode):
+            self._release(request)
+        elif node_id not in self._rows:
+            self._quarantine(node_id, request.actor, request.reason)
+        self.effects.reply(request, node_id, result=node_id)
 
-    # --- orders ----------------------------------------------------------------------------------
-
-    def ordered(self, event: QuarantineNode | ReleaseNode) -> None:
-        """An operator sets a node aside, or gives it work again; the same again is no harm."""
-        core = self._core
-        known = event.node in core.nodes or event.node in self.rows
-        if not known and not core.held_by(event.node).is_taken:
-            core.emit(Fail(event.correlation_id, _missing(event.node)))
+    def _blame(self, node_id: str, evidence: tuple[NodeFailure, ...]) -> None:
+        reason = f"{len(evidence)} different tasks failed on it in a row: "
+        reason += ", ".join(sorted({failure.signature for failure in evidence}))
+        if len(self._rows) >= max(1, self.pool.count_connected() // NODES_PER_QUARANTINE):
+            message = f"{node_id} is suspected ({reason}), but too many nodes are in quarantine"
+            self.effects.emit(Alarm(kind="node_suspected", message=message, node=node_id))
             return
-        if isinstance(event, ReleaseNode):
-            self._release(event)
-        elif event.node not in self.rows:
-            self._set_aside(event.node, event.actor, event.reason)
-        core.reserve(event.request_id, event.request_digest, event.node)
-        core.emit(Reply(event.correlation_id, event.node))
+        self._quarantine(node_id, self.region, reason)
+        self.effects.emit(Alarm(kind="node_quarantined", message=reason, node=node_id))
 
-    def _set_aside(self, node: str, by: str, reason: str) -> None:
-        core = self._core
-        row = Quarantined(node=node, since_ms=core.now.utc_ms, by=by, reason=reason)
-        self.rows[node] = row
-        core.emit(Write(SHARD, QUARANTINED, node, row))
-        fact = {"node": node, "quarantined": reason, "by": by}
-        core.emit(Record(SHARD, node, core.site.region, fact))
-        self._mark(node)
-        core.session.summary_soon()
+    def _quarantine(self, node_id: str, actor: str, reason: str) -> None:
+        row = Quarantined(node=node_id, since_ms=self.effects.now.utc_ms, by=actor, reason=reason)
+        self._rows[node_id] = row
+        self.effects.emit(Write(SHARD, QUARANTINED, node_id, row))
+        fact = {"node": node_id, "quarantined": reason, "by": actor}
+        self.effects.emit(Record(SHARD, node_id, self.region, fact))
+        self._update_node(node_id)
+        self.on_quarantine()
 
-    def _release(self, event: ReleaseNode) -> None:
-        core = self._core
-        self._failed.pop(event.node, None)
-        if self.rows.pop(event.node, None) is None:
+    def _release(self, request: ReleaseNode) -> None:
+        self._failures.pop(request.node, None)
+        if self._rows.pop(request.node, None) is None:
             return
-        core.emit(Erase(SHARD, QUARANTINED, event.node))
-        fact = {"node": event.node, "released": event.reason, "by": event.actor}
-        core.emit(Record(SHARD, event.node, core.site.region, fact))
-        self._mark(event.node)
-        core.scheduling.freed()
+        self.effects.emit(Erase(SHARD, QUARANTINED, request.node))
+        fact = {"node": request.node, "released": request.reason, "by": request.actor}
+        self.effects.emit(Record(SHARD, request.node, self.region, fact))
+        self._update_node(request.node)
+        self.pool.on_capacity_change()
 
-    def _mark(self, name: str) -> None:
-        """Tell the node's place in the pool."""
-        node = self._core.nodes.get(name)
+    def _update_node(self, node_id: str) -> None:
+        node = self.pool.nodes.get(node_id)
         if node is not None:
-            node.quarantined = name in self.rows
-            assert not (node.quarantined and node.is_schedulable), "set aside, and given work (I12)"
-
-
-def kind_of(run: RegionRun) -> str:
-    """What tasks of one making have in common."""
-    program = run.spec.run
-    return f"{run.project}/{run.spec.name}/{program.command!r}"
-
-
-def _missing(node: str) -> IntertieError:
-    return error(
-        Reason.NOT_FOUND,
-        f"There is no node {node[:63]}.",
-        remedy="List the nodes: intertie node list.",
-    )
+            node.quarantined = node_id in self._rows
+            assert not (node.quarantined and node.is_schedulable), "quarantine blocks work (I12)"

@@ -1,148 +1,142 @@
-"""Nodes that an operator declared dead: what they held goes elsewhere, and what if they come back.
+"""Remove nodes that an operator declares dead, and handle such a node coming back.
 
-The operator's word is proof of death for the runs, but the row outlives it: a node that comes back
-is let in only to stop what it still has. Until it has reported the end of all of it, it gets no new
-work, and what the old placements took stays taken. A node that began again, and so can hold nothing
-of before, is a node like any other at once.
+The operator's attestation counts as proof of death, so the node's runs are rescheduled. If the node
+reconnects anyway, it gets no new work until it has reported the end of all its old placements.
+Their resources stay allocated until then. A node that has restarted cannot have old placements, so
+it is schedulable at once.
 """
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 
 from intertie.errors import Reason, error
 from intertie.model.agent_session import AgentRunUpdate
 from intertie.model.states import RunState
-from intertie.runtime.effects import Erase, Fail, Record, Reply, Write
+from intertie.runtime.effects import Erase, Record, Write
 from intertie.values import Value
+from regional.domain.effects import EffectBuffer
 from regional.domain.events import RemoveNode
-from regional.domain.nodes.fencing import gave_up, life_of, placement_of
-from regional.domain.nodes.pool import Node
-
-if TYPE_CHECKING:
-    from regional.domain.core import RegionCore
-
-SHARD = 0
-REMOVED = "removed"
-"""The kind of rows: one per node that was declared dead and has not come back clean, by its id."""
+from regional.domain.nodes.fencing import incarnation_of, kill_failed
+from regional.domain.nodes.pool import Node, NodeAllocation, NodePool, node_not_found_error
+from regional.domain.rows import REMOVED, SHARD
+from regional.domain.runs.completion import RunCompletion
+from regional.domain.runs.run import placement_id
 
 
 class Removed(Value, frozen=True, kw_only=True):
-    """`life` is the boot and the life of the supervisor as last known; empty if the region had
-    begun again and the node held nothing. `removed_ms` in UTC ms.
-    """
+    """The stored row of a node that was declared dead and has not come back clean."""
 
     node: str
-    life: str = ""
+    incarnation: str = ""
+    """The last known boot ID and supervisor incarnation, or empty if unknown."""
     removed_ms: int = 0
     reason: str = ""
 
 
-class Removal:
-    """See the module's text."""
+@dataclass(eq=False)
+class NodeRemoval:
+    """Handles `RemoveNode` requests. Every removal and return is audited (I14)."""
 
-    def __init__(self, core: "RegionCore") -> None:
-        self._core = core
+    region: str
+    effects: EffectBuffer
+    pool: NodePool
+    completion: RunCompletion
+    on_removed: Callable[[str], None]
+
+    def __post_init__(self) -> None:
         self._rows: dict[str, Removed] = {}
 
     def load(self, row: Removed) -> None:
-        """Take a row back at the start."""
+        """Load a stored row."""
         self._rows[row.node] = row
 
-    def is_gone(self, id_: str) -> bool:
-        """Whether a node was declared dead, and has not been seen since."""
-        return id_ in self._rows and id_ not in self._core.nodes
+    def is_removed(self, node_id: str) -> bool:
+        """Return whether a node was declared dead and has not connected since."""
+        return node_id in self._rows and node_id not in self.pool.nodes
 
-    def ordered(self, event: RemoveNode) -> None:
-        """An operator attests that a node is dead: that is proof of death for all that it held.
-
-        The way out for runs that never start elsewhere by silence alone.
-        """
-        core, node = self._core, self._core.nodes.get(event.node)
-        if node is not None and node.session_id:
-            message = f"{event.node} is attached: it lives, and can stop its runs itself."
-            remedy = "Evict its runs; remove it when it is switched off."
-            core.emit(Fail(event.correlation_id, error(Reason.WRONG_STATE, message, remedy=remedy)))
+    def remove(self, request: RemoveNode) -> None:
+        """Remove a disconnected node and abandon its runs. The reply is their count."""
+        node_id = request.node
+        if self.pool.connected(node_id) is not None:
+            message = f"{node_id} is connected, so it can stop its runs itself."
+            remedy = "Evict its runs, switch it off, and then remove it."
+            self.effects.fail(request, error(Reason.WRONG_STATE, message, remedy=remedy))
             return
-        held = core.held_by(event.node)
-        if not held.is_known and not held.is_taken and event.node not in self._rows:
-            message = f"There is no node {event.node[:63]}."
-            core.emit(
-                Fail(
-                    event.correlation_id,
-                    error(Reason.NOT_FOUND, message, remedy="List the nodes: intertie node list."),
-                )
-            )
+        allocation = self.pool.allocation(node_id)
+        if not allocation.is_known and not allocation.is_in_use and node_id not in self._rows:
+            self.effects.fail(request, node_not_found_error(node_id))
             return
-        runs = len(held.runs)
-        self._keep(event, node)
-        for run in list(held.runs.values()):
-            why = f"an operator declared {event.node} dead: {event.reason}"
-            core.ends.lost(run, why, dead=True)
-            core.fencing.keep(run)  # for the case that it comes back
-        assert not held.runs, "a dead node runs nothing"
-        core.downward.forget(event.node)
-        core.doubts.cleared(event.node)
-        core.reserve(event.request_id, event.request_digest, str(runs))
-        core.emit(Reply(event.correlation_id, runs))
-        core.scheduling.freed()
+        runs = self.pool.runs_on(node_id)
+        self._save(request, allocation)
+        for run in runs:
+            message = f"an operator declared {node_id} dead: {request.reason}"
+            self.completion.abandon(run, message, node_is_dead=True)
+        assert not allocation.runs, "a removed node has no runs"
+        self.pool.nodes.pop(node_id, None)
+        self.pool.unreachable.discard(node_id)
+        self.on_removed(node_id)
+        self.effects.reply(request, len(runs), result=str(len(runs)))
+        self.pool.on_capacity_change()
 
-    def _keep(self, event: RemoveNode, node: Node | None) -> None:
-        held = self._core.held_by(event.node)
-        lives = [run.life for run in (*held.unfenced.values(), *held.runs.values())]
-        life = life_of(node.hello) if node is not None else (lives or [""])[-1]
-        row = Removed(
-            node=event.node, life=life, removed_ms=self._core.now.utc_ms, reason=event.reason
-        )
-        self._rows[row.node] = row
-        self._core.emit(Write(SHARD, REMOVED, row.node, row))
-        self._record(row.node, {"removed": event.reason, "life": life, "runs": len(held.runs)})
+    def on_node_connect(self, node: Node) -> None:
+        """Require a removed node to report the end of everything that may be alive on it.
 
-    def attached(self, node: Node) -> None:
-        """A node came: if it was declared dead, it has to report the end of what may live there.
-
-        Called after fencing has dropped the claims that its boot and its supervisor prove to be
-        dead.
+        Call this after `Fencing` has released the placements that the hello proves dead.
         """
         if node.id not in self._rows:
             return
-        assert not node.allocation.runs, "what was declared dead gets no work"
-        listed = [run for run in node.hello.runs if run.state is not RunState.ENDED]
-        node.owes = {placement_of(run.task, run.token) for run in listed}
-        node.owes |= node.allocation.unfenced.keys()
-        self._settle(node)
+        assert not node.allocation.runs, "a removed node has no runs"
+        alive = (run for run in node.hello.runs if run.state is not RunState.ENDED)
+        node.pending_ends = {placement_id(run.task, run.token) for run in alive}
+        node.pending_ends |= node.allocation.unfenced.keys()
+        self._readmit_if_clean(node)
 
-    def was_back(self, id_: str) -> None:
-        """A node got work after the copy that we were restored from: it had come back clean."""
-        if self._rows.pop(id_, None) is None:
-            return
-        self._core.emit(Erase(SHARD, REMOVED, id_))
-        self._record(id_, {"back": "before the restore"})
-        if id_ in self._core.nodes:
-            self._core.nodes[id_].owes.clear()
+    def accept_update(self, node: Node, update: AgentRunUpdate) -> bool:
+        """Count an end that a returning node reports. Return whether to process the update further.
 
-    def heard(self, node: Node, update: AgentRunUpdate) -> bool:
-        """A node reports an end; returns whether it is one that has not been settled by it.
-
-        Where processes are left, the node must not forget it: another end is waited for.
+        An end with leftover processes is not acknowledged, so the node has to report it again.
         """
-        placement = placement_of(update.task, update.token)
-        if update.state is not RunState.ENDED or placement not in node.owes:
-            return False
-        if gave_up(update):
+        placement = placement_id(update.task, update.token)
+        if update.state is not RunState.ENDED or placement not in node.pending_ends:
             return True
-        node.owes.discard(placement)
-        self._settle(node)
-        return False
+        if kill_failed(update):
+            return False
+        node.pending_ends.discard(placement)
+        self._readmit_if_clean(node)
+        return True
 
-    def _settle(self, node: Node) -> None:
-        if node.owes:
+    def clear_after_restore(self, node_id: str) -> None:
+        """Drop a restored removal: the node got work after the backup, so it had come back clean."""
+        if self._rows.pop(node_id, None) is None:
+            return
+        self.effects.emit(Erase(SHARD, REMOVED, node_id))
+        self._audit(node_id, {"back": "before the restore"})
+        if node_id in self.pool.nodes:
+            self.pool.nodes[node_id].pending_ends.clear()
+
+    def _save(self, request: RemoveNode, allocation: NodeAllocation) -> None:
+        runs = [*allocation.unfenced.values(), *allocation.runs.values()]
+        incarnation = runs[-1].placement.incarnation if runs else ""
+        if (node := self.pool.nodes.get(request.node)) is not None:
+            incarnation = incarnation_of(node.hello)
+        row = self._rows[request.node] = Removed(
+            node=request.node,
+            incarnation=incarnation,
+            removed_ms=self.effects.now.utc_ms,
+            reason=request.reason,
+        )
+        self.effects.emit(Write(SHARD, REMOVED, row.node, row))
+        count = len(allocation.runs)
+        self._audit(row.node, {"removed": row.reason, "incarnation": incarnation, "runs": count})
+
+    def _readmit_if_clean(self, node: Node) -> None:
+        if node.pending_ends:
             return
         row = self._rows.pop(node.id)
-        assert not node.allocation.is_taken, "a node that owes nothing holds nothing"
-        self._core.emit(Erase(SHARD, REMOVED, node.id))
-        self._record(node.id, {"back": life_of(node.hello), "life": row.life})
-        self._core.scheduling.freed()
+        assert not node.allocation.is_in_use, "a clean node has no allocations"
+        self.effects.emit(Erase(SHARD, REMOVED, node.id))
+        self._audit(node.id, {"back": incarnation_of(node.hello), "incarnation": row.incarnation})
+        self.pool.on_capacity_change()
 
-    def _record(self, node: str, fact: Mapping[str, str | int]) -> None:
-        """Every removal and every return is in the audit chain, with or without runs (I14)."""
-        self._core.emit(Record(SHARD, node, self._core.site.region, {"node": node, **fact}))
+    def _audit(self, node_id: str, fact: Mapping[str, str | int]) -> None:
+        self.effects.emit(Record(SHARD, node_id, self.region, {"node": node_id, **fact}))

@@ -1,124 +1,122 @@
-"""After a restore, a guest's run may be on any node that has not said what it holds.
+"""Hold guest runs after a restore until every node has reported its runs (ADR 10).
 
-Neither log nor federation knows what the region placed while it was cut off. So the runs that it
-has when both have told are in doubt: they begin nowhere, and the federation hears of no end of them
-but a success. That lasts until each node that the region knows has attached and holds
-nothing living but what it should, or was declared dead; for a `move` run no longer than the leases
-of those nodes. Runs that come later do not wait (ADR 10).
+Neither the log nor the federation has the placements that the region made while it was
+disconnected. Any guest run that exists after the resync may thus be alive on any node: it is "in
+doubt". Such a run does not start, and its end is reported only if it is a success.
+
+This lasts until each known node has connected without live orphans, or has been removed. For `move`
+runs it ends earlier, when the leases of those nodes expire. Runs that are assigned later are not
+affected.
 """
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from dataclasses import dataclass
 
 from intertie.model.agent_session import AgentRun, AgentRunUpdate
 from intertie.model.states import RunState
 from intertie.runtime.effects import Erase, Write
-from intertie.values import Value, changed
-from regional.domain.events import ReconnectNodes
-from regional.domain.nodes.fencing import gave_up
-from regional.domain.nodes.pool import Node
+from intertie.values import changed
+from regional.domain.effects import EffectBuffer, ReconnectNodes
+from regional.domain.nodes.fencing import kill_failed
+from regional.domain.nodes.pool import Node, NodePool
+from regional.domain.restore.status import Awaited, RestoreStatus
+from regional.domain.rows import AWAITED, SHARD
 from regional.domain.runs.run import RegionRun
-
-if TYPE_CHECKING:
-    from regional.domain.core import RegionCore
-
-AWAITED = "awaited"
-"""The kind of rows: one for each such node, by its id."""
-_SHARD = 0
+from regional.domain.runs.store import RunStore
+from regional.domain.session import FederationSession
 
 
-class Awaited(Value, frozen=True, kw_only=True):
-    """A node may run what the region has forgotten."""
+@dataclass(eq=False)
+class InDoubtRuns:
+    """Tracks the awaited nodes, and releases the runs that wait for them."""
 
-    node: str
+    effects: EffectBuffer
+    runs: RunStore
+    pool: NodePool
+    session: FederationSession
+    status: RestoreStatus
+    lease_expiry_ns: Callable[[str], int]
+    is_removed: Callable[[str], bool]
 
+    def __post_init__(self) -> None:
+        self._leases_expired = False
 
-class Doubts:
-    """See the module's text."""
-
-    def __init__(self, core: "RegionCore") -> None:
-        self._core = core
-        self.awaited: set[str] = set()
-        self._are_leases_over = False
-
-    def begin(self) -> None:
-        """Log and federation have told what they know; nodes that have attached did so, too."""
-        core = self._core
-        assert not core.restore.in_progress, "all runs of before are back"
-        self._are_leases_over = False
-        for id_, held in core.held.items():
-            if (held.is_known or held.is_taken) and not core.removal.is_gone(id_):
-                self.awaited.add(id_)
-                core.emit(Write(_SHARD, AWAITED, id_, Awaited(node=id_)))
-        for run in list(core.runs.values()):
-            if self.awaited and not run.native and not run.is_end_logged:
-                spent_sub = max(run.token.sub, run.spent_sub) + run.local_retries + 1
-                self._mark(run, in_doubt=True, spent_sub=spent_sub)
-        for node in core.nodes.values():
-            self.attached(node)
+    def start(self) -> None:
+        """Mark the guest runs as in doubt and the known nodes as awaited."""
+        assert not self.status.in_progress, "the resync must be complete"
+        self._leases_expired = False
+        for node_id, allocation in self.pool.allocations.items():
+            if (allocation.is_known or allocation.is_in_use) and not self.is_removed(node_id):
+                self.status.awaited_nodes.add(node_id)
+                self.effects.emit(Write(SHARD, AWAITED, node_id, Awaited(node=node_id)))
+        for run in list(self.runs.values()):
+            if self.status.awaited_nodes and not run.native and not run.restore.is_end_logged:
+                sub = max(run.token.sub, run.restore.max_lost_sub) + run.attempts.retries_left + 1
+                self._set_flags(run, in_doubt=True, max_lost_sub=sub)
+        for node in self.pool.nodes.values():
+            self.on_node_connect(node)
         self.tick()
 
-    def attached(self, node: Node) -> None:
-        """A node has said what it holds."""
-        core = self._core
-        if node.id not in self.awaited or core.restore.in_progress:
+    def on_node_connect(self, node: Node) -> None:
+        """Check the runs in the hello of an awaited node."""
+        if node.id not in self.status.awaited_nodes or self.status.in_progress:
             return
-        for listed in node.hello.runs:
-            if listed.state is RunState.ENDED:
+        for reported in node.hello.runs:
+            if reported.state is RunState.ENDED:
                 continue
-            run = core.downward.run_of(node, listed.task, listed.token)
+            run = self.runs.find_on_node(node.id, reported.task, reported.token)
             if run is None or not run.is_live:
-                node.strays.add((listed.task, listed.token))
-            elif run.in_doubt and not run.is_move and run.resources.nodes == 1:
-                self._mark(run, in_doubt=False)  # such a one is not replaced while it lives
-        if not node.strays:
-            self.cleared(node.id)
+                node.orphans.add((reported.task, reported.token))
+            elif run.restore.in_doubt and not run.is_move and run.resources.nodes == 1:
+                self._set_flags(run, in_doubt=False)  # A live `stay` run cannot have a successor.
+        if not node.orphans:
+            self.clear_node(node.id)
 
-    def heard(self, node: Node, update: AgentRunUpdate) -> None:
-        """What a node should not hold may have ended, or may have been missing in its hello."""
-        if self._core.restore.in_progress:  # an order of before may have waited for its disk
-            told = AgentRun(task=update.task, token=update.token, state=update.state)
-            others = (r for r in node.hello.runs if (r.task, r.token) != (told.task, told.token))
-            node.hello = changed(node.hello, runs=(*others, told))
-        if node.strays and update.state is RunState.ENDED and not gave_up(update):
-            node.strays.discard((update.task, update.token))
-            if not node.strays:
-                self.cleared(node.id)
+    def on_run_update(self, node: Node, update: AgentRunUpdate) -> None:
+        """Track the end of orphans, and runs that were missing from the node's hello."""
+        if self.status.in_progress:  # An earlier start command may have waited for the node's disk.
+            run = AgentRun(task=update.task, token=update.token, state=update.state)
+            others = (r for r in node.hello.runs if (r.task, r.token) != (run.task, run.token))
+            node.hello = changed(node.hello, runs=(*others, run))
+        if node.orphans and update.state is RunState.ENDED and not kill_failed(update):
+            node.orphans.discard((update.task, update.token))
+            if not node.orphans:
+                self.clear_node(node.id)
 
-    def cleared(self, id_: str) -> None:
-        """Nothing lives on a node that we do not know of."""
-        if id_ not in self.awaited:
+    def clear_node(self, node_id: str) -> None:
+        """Stop waiting for a node, because it has no unknown live runs."""
+        if node_id not in self.status.awaited_nodes:
             return
-        self.awaited.remove(id_)
-        self._core.emit(Erase(_SHARD, AWAITED, id_))
-        self._core.scheduling.freed()
-        if not self.awaited:
-            self._release([run for run in self._core.runs.values() if run.in_doubt])
+        self.status.awaited_nodes.remove(node_id)
+        self.effects.emit(Erase(SHARD, AWAITED, node_id))
+        self.pool.on_capacity_change()
+        if not self.status.awaited_nodes:
+            self._release([run for run in self.runs.values() if run.restore.in_doubt])
 
     @property
     def deadline(self) -> int | None:
-        """When the leases of all awaited nodes are over, as boot_ns."""
-        if not self.awaited or self._are_leases_over:
+        """When the leases of all awaited nodes have expired (boot_ns)."""
+        if not self.status.awaited_nodes or self._leases_expired:
             return None
-        return max(map(self._core.downward.lease_over_ns, self.awaited))
+        return max(map(self.lease_expiry_ns, self.status.awaited_nodes))
 
     def tick(self) -> None:
-        """Wherever a `move` run was, it may have stopped itself by now."""
-        core, due_ns = self._core, self.deadline
-        if due_ns is not None and due_ns <= core.now.boot_ns:
-            self._are_leases_over = True
-            self._release([run for run in core.runs.values() if run.in_doubt and run.is_move])
+        """Release the `move` runs once every awaited node must have stopped them."""
+        due_ns = self.deadline
+        if due_ns is not None and due_ns <= self.effects.now.boot_ns:
+            self._leases_expired = True
+            self._release([r for r in self.runs.values() if r.restore.in_doubt and r.is_move])
 
     def _release(self, runs: list[RegionRun]) -> None:
-        core = self._core
         for run in runs:
-            assert run.is_move or not self.awaited, "silence frees no `stay` run"
-            self._mark(run, in_doubt=False)
+            assert run.is_move or not self.status.awaited_nodes, "a `stay` run waits for all nodes"
+            self._set_flags(run, in_doubt=False)
         for run in runs:
-            core.session.tell(run)
-        if any(run.is_live and run.node for run in runs):  # those may wait to be asked after
-            core.emit(ReconnectNodes(reason="The region knows again where its runs may be."))
-        core.scheduling.freed()
+            self.session.report(run)
+        if any(run.is_live and run.node for run in runs):  # Reconciliation skipped these so far.
+            self.effects.emit(ReconnectNodes(reason="The region has located its restored runs."))
+        self.pool.on_capacity_change()
 
-    def _mark(self, run: RegionRun, **changes: object) -> None:
-        assert not run.native, "the owner's own work is never in doubt"
-        self._core.change(run, changed(run, revision=run.revision + 1, **changes))
+    def _set_flags(self, run: RegionRun, **changes: object) -> None:
+        assert not run.native, "a native run is never in doubt"
+        self.runs.save(run, run.with_restore(**changes).revised())

@@ -1,204 +1,159 @@
-"""A region whose store is an older copy begins no guest's run before the federation has spoken.
+"""Reconcile a store that was restored from a backup (ADR 10).
 
-The copy holds runs that have ended since, have moved, or are forbidden by now, and lacks those that
-came later. So guests wait, and what lives on nodes goes on, until two have told what became of
-them: our own metering log, fetched back from the mirror (`runs.relearned`), and then the
-federation, which judges all that we hold and sends again what we lack (ADR 10). A run is where the
-newest token puts it that the log, the federation or a node knows. Native work goes on. The mark is
-a row; whoever restores the store has the shell make it (`regional.metering.replay`).
+The backup has runs that have since ended, moved or become forbidden, and it lacks newer runs. No
+guest run starts until the region has caught up. Running processes and native runs are unaffected.
+
+1. The region fetches its metering log from the federation's mirror and replays it (`replay`).
+2. The federation checks the region's run inventory and resends the missing runs.
+3. The region waits until its nodes have reported their runs (`in_doubt`).
+
+For each run, the newest token from the log, the federation or a node decides where it is placed.
 """
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from dataclasses import dataclass
 
 from intertie.model.federation_session import LastSeenRun
 from intertie.model.token import Token
 from intertie.runtime.effects import Erase, Reply, Write
-from intertie.values import Value, changed, field
-from regional.domain.events import (
-    CloseFederationSession,
-    LogReplayed,
-    NoFederation,
-    ReconnectNodes,
-    RestoreDetected,
-)
-from regional.domain.nodes.pool import Node
-from regional.domain.restore.in_doubt import Awaited
+from intertie.values import changed
+from regional.domain.effects import CloseFederationSession, EffectBuffer, ReconnectNodes
+from regional.domain.events import LogReplayed, RestoreDetected
+from regional.domain.nodes.pool import Node, NodePool
+from regional.domain.restore.in_doubt import InDoubtRuns
 from regional.domain.restore.replay import LoggedRun, apply_log
-from regional.domain.runs.run import RegionRun, key_of, moved, ranks_of
-
-if TYPE_CHECKING:
-    from regional.domain.core import RegionCore
-
-RESTORED, ONLY = "restored", "only"
-"""Kind and key of the row."""
-_SHARD = 0
+from regional.domain.restore.status import RestoreMarker, RestoreStatus
+from regional.domain.rows import ONLY, RESTORED, SHARD
+from regional.domain.runs.run import RegionRun, key_of, ranks_of
+from regional.domain.runs.store import RunStore
+from regional.domain.session import FederationSession
 
 
-class RestoreMarker(Value, frozen=True, kw_only=True):
-    """The store is one; `size`: records of the log that it held, -1 = no fewer than there are.
+@dataclass(eq=False)
+class RestoreReconciler:
+    """Performs steps 1 and 2, and starts step 3."""
 
-    `is_replayed`: what the log says since then was taken in; `unknown_runs` is what it says of runs
-    that the copy lacks, by their keys.
-    """
+    effects: EffectBuffer
+    runs: RunStore
+    pool: NodePool
+    session: FederationSession
+    status: RestoreStatus
+    in_doubt: InDoubtRuns
+    on_node_in_use: Callable[[str], None]
+    """Called for a node that turns out to have received work after the backup."""
+    recheck_nodes: Callable[[], None]
 
-    size: int = -1
-    is_replayed: bool = False
-    unknown_runs: Mapping[str, LoggedRun] = field(default_factory=dict)
+    def on_restore_detected(self, event: RestoreDetected) -> None:
+        """Start the reconciliation, or restart it if the log must be replayed again."""
+        assert event.size >= -1, "the size is a count or -1"
+        marker = self.status.marker
+        if marker is None or marker.is_replayed or marker.size < 0:
+            self._save_marker(RestoreMarker(size=event.size))
+        self.effects.emit(Reply(event.correlation_id, None))
 
+    def on_log_replayed(self, event: LogReplayed) -> None:
+        """Update the runs from the log, except those that have advanced beyond it."""
+        marker = self.status.marker
+        assert marker is not None, "the log is replayed only after a restore"
+        for key, logged in event.known_runs.items():
+            run = self.runs.get(key)
+            if run is None or not run.is_live or run.token > logged.token:
+                continue
+            after = apply_log(run, logged, self.effects.now.utc_ms)
+            self._save_run(run, after)
+            self.session.report(after)
+            self.runs.close_if_native(after)
+        self._save_marker(changed(marker, is_replayed=True, unknown_runs=event.unknown_runs))
+        if self.session.id and self.session.supports_resync:
+            # A new session starts with an inventory request, which starts the resync.
+            reason = "The region's store was restored from a backup."
+            self.effects.emit(CloseFederationSession(session_id=self.session.id, reason=reason))
+        self.effects.emit(Reply(event.correlation_id, None))
 
-class Restored:
-    """See the module's text."""
+    def on_no_federation(self) -> None:
+        """Finish at once in a standalone region that has no guest runs."""
+        if self.status.in_progress and all(run.native for run in self.runs.values()):
+            self._finish()
 
-    def __init__(self, core: "RegionCore") -> None:
-        self._core = core
-        self.marker: RestoreMarker | None = None
+    def on_resync_done(self) -> None:
+        """Finish the resync, and start waiting for the nodes."""
+        if not self.status.is_replayed:
+            return
+        # Nodes may have placements and samples that reached neither the log nor the federation.
+        for node in self.pool.nodes.values():
+            self._adopt_newer_placements(node)
+        for run in [run for run in self.runs.values() if run.is_live and run.node]:
+            self.runs.save(run, run.with_restore(may_skip_samples=True).revised())
+        self._finish()
+        self.in_doubt.start()
 
-    def load(self, row: RestoreMarker | Awaited) -> None:
-        """Take a row back at the start."""
-        if isinstance(row, Awaited):
-            self._core.doubts.awaited.add(row.node)
-        else:
-            self.marker = row
+    def on_node_connect(self, node: Node) -> None:
+        """Take the runs of an awaited node into account."""
+        if not self.status.in_progress and node.id in self.status.awaited_nodes:
+            self._adopt_newer_placements(node)
+            self.in_doubt.on_node_connect(node)
 
-    @property
-    def in_progress(self) -> bool:
-        """Whether what became of our runs is not known yet."""
-        return self.marker is not None
-
-    @property
-    def is_replayed(self) -> bool:
-        """Whether it is only the federation that has not told yet."""
-        return self.marker is not None and self.marker.is_replayed
-
-    @property
-    def may_lack(self) -> bool:
-        """Whether the federation may yet send runs that we have forgotten."""
-        return self.in_progress and self._core.session.reminds
-
-    def holds(self, run: RegionRun) -> bool:
-        """Whether a run may begin nowhere for now, and is not given up either."""
-        return run.in_doubt or (self.marker is not None and not (run.native or run.is_end_logged))
-
-    def told(self, event: RestoreDetected | LogReplayed | NoFederation) -> None:
-        """What the shell found out."""
-        match event:
-            case RestoreDetected():
-                assert event.size >= -1, "a size, or none"
-                if self.marker is None or self.marker.is_replayed or self.marker.size < 0:
-                    self._keep(RestoreMarker(size=event.size))
-                self._core.emit(Reply(event.correlation_id, None))
-            case LogReplayed():
-                self._read(event)
-                self._core.emit(Reply(event.correlation_id, None))
-            case NoFederation():
-                if all(run.native for run in self._core.runs.values()):
-                    self._over()
-
-    def judged(self) -> None:
-        """The federation has judged all that we hold, and said what is not ours any more."""
-        if self.is_replayed:
-            self._ask_nodes()
-            self._over()
-            self._core.doubts.begin()
-
-    def attached(self, node: Node) -> None:
-        """A node comes that may know more than log and federation have told."""
-        if not self.in_progress and node.id in self._core.doubts.awaited:
-            self._ask(node)
-            self._core.doubts.attached(node)
-
-    def takes_back(self, run: RegionRun, heard: LastSeenRun | None) -> bool:
-        """Have a run again that was accepted after the copy was made; False if it is a new one."""
-        core, copy = self._core, self.marker
-        if copy is None or heard is None or not copy.is_replayed:
+    def readopt(self, run: RegionRun, last_seen: LastSeenRun | None) -> bool:
+        """Recreate a run that was accepted after the backup. Return False if the run is new."""
+        marker = self.status.marker
+        if marker is None or last_seen is None or not marker.is_replayed:
             return False
-        if not (heard.accepted or run.key in copy.unknown_runs or self._is_listed(run)):
+        if not (last_seen.accepted or run.key in marker.unknown_runs or self._is_on_a_node(run)):
             return False
-        assert run.key not in core.runs, "what we have is not taken back"
-        for rank in ranks_of(changed(run, queued_ms=heard.since_ms)):
-            since = copy.unknown_runs.get(rank.key)
-            self._learn(None, self._as_last_known(rank, since, heard))
-        core.session.tell(run)
+        assert self.runs.get(run.key) is None, "the run already exists"
+        request = changed(run.request, queued_ms=last_seen.since_ms)
+        for rank in ranks_of(changed(run, request=request)):
+            logged = marker.unknown_runs.get(rank.key)
+            self._save_run(None, self._last_known_state(rank, logged, last_seen))
+        self.session.report(run)
         return True
 
-    def _learn(self, before: RegionRun | None, after: RegionRun) -> None:
-        if after.node:
-            self._core.removal.was_back(after.node)
-            self._core.know(after.node)
-        self._core.change(before, after)
-
-    def _as_last_known(
-        self, rank: RegionRun, since: LoggedRun | None, heard: LastSeenRun
+    def _last_known_state(
+        self, rank: RegionRun, logged: LoggedRun | None, last_seen: LastSeenRun
     ) -> RegionRun:
-        if since is not None:
-            rank = apply_log(rank, since, self._core.now.utc_ms)
-        if heard.token <= rank.token:
+        if logged is not None:
+            rank = apply_log(rank, logged, self.effects.now.utc_ms)
+        if last_seen.token <= rank.token:
             return rank
-        node = heard.nodes[rank.rank] if rank.rank < len(heard.nodes) else ""
-        if node and rank.is_live:
-            return self._placed(rank, heard.token, node)
-        return changed(rank, token=heard.token)
+        node_id = last_seen.nodes[rank.rank] if rank.rank < len(last_seen.nodes) else ""
+        if node_id and rank.is_live:
+            return self._with_unlogged_placement(rank, last_seen.token, node_id)
+        return changed(rank, token=last_seen.token)
 
-    def _placed(self, run: RegionRun, token: Token, node: str) -> RegionRun:
-        """A run after a placement that never reached the log."""
-        assert token > run.token, "tokens grow (I4)"
-        since = LoggedRun(token, 0, node, placement_ms=max(run.queued_ms, run.placement_ms))
-        return apply_log(run, since, self._core.now.utc_ms)
+    def _with_unlogged_placement(self, run: RegionRun, token: Token, node_id: str) -> RegionRun:
+        assert token > run.token, "tokens never decrease (I4)"
+        placement_ms = max(run.request.queued_ms, run.placement.created_ms)
+        logged = LoggedRun(token, 0, node_id, placement_ms=placement_ms)
+        return apply_log(run, logged, self.effects.now.utc_ms)
 
-    def _is_listed(self, run: RegionRun) -> bool:
-        listed = (held for node in self._core.nodes.values() for held in node.hello.runs)
-        return any(key_of(held.task, held.token.epoch) == run.key for held in listed)
+    def _is_on_a_node(self, run: RegionRun) -> bool:
+        reported = (each for node in self.pool.nodes.values() for each in node.hello.runs)
+        return any(key_of(each.task, each.token.epoch) == run.key for each in reported)
 
-    def _ask_nodes(self) -> None:
-        """Nodes know what was placed and metered while neither log nor federation heard of it."""
-        core = self._core
-        for node in core.nodes.values():
-            self._ask(node)
-        for run in [run for run in core.runs.values() if run.is_live and run.node]:
-            core.change(run, moved(run, run.state, may_skip=True))
-
-    def _ask(self, node: Node) -> None:
-        core = self._core
-        for held in node.hello.runs:
-            run = core.runs.get(key_of(held.task, held.token.epoch))
-            if run is None or not run.is_live or run.resources.nodes > 1 or held.token <= run.token:
+    def _adopt_newer_placements(self, node: Node) -> None:
+        for reported in node.hello.runs:
+            run = self.runs.get(key_of(reported.task, reported.token.epoch))
+            if run is None or not run.is_live or run.resources.nodes > 1:
                 continue
-            if self.in_progress or run.in_doubt:
-                self._learn(run, changed(self._placed(run, held.token, node.id), may_skip=True))
-                core.session.tell(run)
+            if reported.token > run.token and (self.status.in_progress or run.restore.in_doubt):
+                after = self._with_unlogged_placement(run, reported.token, node.id)
+                self._save_run(run, after.with_restore(may_skip_samples=True))
+                self.session.report(run)
 
-    def _read(self, event: LogReplayed) -> None:
-        """Take in what the log says; runs that have changed meanwhile know better."""
-        core = self._core
-        assert self.marker is not None, "the log is read for an older copy only"
-        for key, since in event.known_runs.items():
-            run = core.runs.get(key)
-            if run is None or not run.is_live or run.token > since.token:
-                continue
-            after = apply_log(run, since, core.now.utc_ms)
-            self._learn(run, after)
-            core.session.tell(after)
-            if not after.is_live:
-                core.over(after)
-        self._keep(changed(self.marker, is_replayed=True, unknown_runs=event.unknown_runs))
-        if core.session.id and core.session.reminds:  # a new link begins with a digest
-            core.emit(
-                CloseFederationSession(
-                    session_id=core.session.id, reason="Our store is an older copy."
-                )
-            )
+    def _save_run(self, before: RegionRun | None, after: RegionRun) -> None:
+        if after.node:
+            self.on_node_in_use(after.node)
+            self.pool.register(after.node)
+        self.runs.save(before, after)
 
-    def _keep(self, copy: RestoreMarker) -> None:
-        self.marker = copy
-        self._core.emit(Write(_SHARD, RESTORED, ONLY, copy))
+    def _save_marker(self, marker: RestoreMarker) -> None:
+        self.status.marker = marker
+        self.effects.emit(Write(SHARD, RESTORED, ONLY, marker))
 
-    def _over(self) -> None:
-        """Go on as ever; nodes attach again, so that what they hold is compared again."""
-        if self.marker is None:
-            return
-        self.marker = None
-        self._core.emit(Erase(_SHARD, RESTORED, ONLY))
-        self._core.emit(ReconnectNodes(reason="The region knows again what became of its runs."))
-        self._core.scheduling.freed()
-        self._core.downward.look_again()
+    def _finish(self) -> None:
+        """Resume normal operation. Nodes reconnect, so that their runs are reconciled again."""
+        self.status.marker = None
+        self.effects.emit(Erase(SHARD, RESTORED, ONLY))
+        self.effects.emit(ReconnectNodes(reason="The region has resynced after a restore."))
+        self.pool.on_capacity_change()
+        self.recheck_nodes()

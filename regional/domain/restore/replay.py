@@ -1,8 +1,8 @@
-"""What the metering log says of runs since an older copy of the region's store was made.
+"""Reconstruct runs from the metering log records that are newer than a restored backup.
 
-After a restore the log comes back from the mirror, the runs do not. The log tells which of them
-have ended, where the others were placed last, and what they were billed: enough to go on with what
-still lives, and never to bill or end anything twice. Pure functions; must not read the log.
+The log can be fetched back from the federation's mirror, but the runs cannot. The log shows which
+runs have ended, where the others were last placed, and what was billed. That is enough to continue
+the live runs without billing or ending anything twice.
 """
 
 from collections import deque
@@ -16,20 +16,21 @@ from intertie.model.names import TaskName
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.token import Token
 from intertie.values import changed
-from regional.domain.runs import run as lifecycle
+from regional.domain.runs import lifecycle
 from regional.domain.runs.run import RegionRun, StopRequest, key_of
 
 MAX_ENDED_RUNS = 10_000
-"""Ends of runs that the copy does not know, the newest: the federation has heard the others."""
+"""How many of the latest ended runs outside the backup are kept. The federation has the rest."""
 _BILLABLE = frozenset(meter.name for meter in METERS.values() if meter.billable)
-_SOURCE = "by the metering log, since the copy from which this region's store was restored"
+_AFTER_BACKUP = "after the backup from which this region was restored"
 
 
 @dataclass(slots=True)
 class LoggedRun:
-    """What became of one rank after the copy was made; instants in UTC ms.
+    """What the log shows about one rank since the backup. Timestamps are UTC milliseconds.
 
-    `token`, `intervals` and `run_ms` are of its newest placement, `earlier_ms` of those between.
+    `token`, `intervals` and `run_ms` describe its newest placement. `earlier_ms` is the run time of
+    the placements between the backup and that one.
     """
 
     token: Token
@@ -45,16 +46,18 @@ class LoggedRun:
 
 
 class LogReplay:
-    """Reads the records that the copy lacks, in their order."""
+    """Accumulates the records that the backup lacks. Add them in log order."""
 
     def __init__(self, runs: Iterable[RegionRun]) -> None:
-        self._backup = {run.key: (run.token, run.intervals) for run in runs if run.is_live}
+        self._backup = {
+            run.key: (run.token, run.placement.intervals) for run in runs if run.is_live
+        }
         self._logged = {key: LoggedRun(*known) for key, known in self._backup.items()}
         self._counted: dict[str, set[tuple[Token, int]]] = {}
         self._ended: deque[str] = deque()
 
     def add(self, record: Mapping[str, Any]) -> None:
-        """Note what a record says, if it is of a run."""
+        """Apply one record. Records that are not about a run are ignored."""
         if record["kind"] not in ("run_end", "placement", "usage"):
             return
         token = Token.parse(record["run"])
@@ -72,7 +75,7 @@ class LogReplay:
                 self._add_usage(key, logged, token, record)
 
     def known_runs(self) -> Mapping[str, LoggedRun]:
-        """What was found of the copy's runs, by their keys; nothing where the log says nothing."""
+        """Return the runs of the backup that have changed according to the log, by key."""
         return {
             key: logged
             for key, known in self._backup.items()
@@ -80,7 +83,7 @@ class LogReplay:
         }
 
     def unknown_runs(self) -> Mapping[str, LoggedRun]:
-        """The same of runs that came after the copy was made."""
+        """Return the runs that were accepted after the backup, by key."""
         return {key: logged for key, logged in self._logged.items() if key not in self._backup}
 
     def _add_end(self, key: str, logged: LoggedRun, record: Mapping[str, Any]) -> None:
@@ -99,14 +102,14 @@ class LogReplay:
         interval = parse_rid(record["rid"]).interval
         assert interval > 0, "intervals are counted from 1"
         if key in self._backup and (token, interval) <= self._backup[key]:
-            return  # pending when the copy was made: the run has it
+            return  # The record was pending at the backup, so the run already includes it.
         if record["meter"] in _BILLABLE:
             meter = record["meter"]
             logged.billed[meter] = logged.billed.get(meter, 0) + record["quantity"]
         logged.metered_until_ms = max(logged.metered_until_ms, record["end_ms"])
         counted = self._counted.setdefault(key, set())
         if (token, interval) in counted:
-            return  # each meter of an interval has a record
+            return  # An interval has one record per meter.
         counted.add((token, interval))
         if token == logged.token:
             logged.intervals = max(logged.intervals, interval)
@@ -116,82 +119,88 @@ class LogReplay:
 
 
 def apply_log(run: RegionRun, logged: LoggedRun, now_ms: int) -> RegionRun:
-    """A run of the copy as the log knows it.
+    """Return a restored run, updated from the log.
 
-    One that has ended is LOST if its result had outputs, for the log has none: a federation that
-    knows its end is not surprised, and one that does not tries again.
+    The log has no outputs, so a successful run that declares outputs becomes LOST. A federation
+    that already has the result ignores this; otherwise it retries the task.
     """
-    assert run.is_live, "what has ended stays as it is"
-    assert run.token <= logged.token, "tokens grow (I4)"
-    after = (
-        _counted(run, logged) if logged.token == run.token else _apply_new_placement(run, logged)
+    assert run.is_live, "an ended run does not change"
+    assert run.token <= logged.token, "tokens never decrease (I4)"
+    after = _with_placement(run, logged).with_billing(
+        metered_until_ms=max(run.billing.metered_until_ms, logged.metered_until_ms),
+        billed=_sum(run.billing.billed, logged.billed),
     )
     if logged.outcome is None:
-        return changed(after, revision=run.revision + 1)
+        return after.revised()
     outcome = logged.outcome
     if outcome is Outcome.SUCCEEDED and run.spec.outputs:
         outcome = Outcome.LOST
-    return lifecycle.ended(
-        changed(after, exit_code=0 if outcome is Outcome.SUCCEEDED else None, is_end_logged=True),
+    after = after.with_result(exit_code=0 if outcome is Outcome.SUCCEEDED else None)
+    return lifecycle.end(
+        after.with_restore(is_end_logged=True),
         outcome,
         now_ms,
         cause="region",
-        message=f"it ended {logged.outcome.value} {_SOURCE}",
+        message=f"it ended {logged.outcome.value} {_AFTER_BACKUP}",
         failure_class=logged.failure_class,
     )
 
 
-def _counted(run: RegionRun, logged: LoggedRun) -> RegionRun:
-    """The same placement, with what was metered of it."""
-    assert logged.token == run.token, "another placement counts from 1"
-    return changed(
-        run,
-        intervals=max(run.intervals, logged.intervals),  # it may have told one more meanwhile
-        placed_ms=run.placed_ms + logged.run_ms,
-        metered_until_ms=max(run.metered_until_ms, logged.metered_until_ms),
-        billed=_sum(run.billed, logged.billed),
-    )
+def _with_placement(run: RegionRun, logged: LoggedRun) -> RegionRun:
+    """Update the current placement, or replace it with the newer one from the log.
 
-
-def _apply_new_placement(run: RegionRun, logged: LoggedRun) -> RegionRun:
-    """On the node that had it last, which says whether it still lives.
-
-    Which devices it has there nobody knows, nor where a gang meets: such a run is stopped first.
+    The log has neither device indices nor a rendezvous address, so a newer placement that needs
+    them is stopped.
     """
-    assert logged.node, "a placement is on a node"
+    placement, billing = run.placement, run.billing
+    if logged.token == run.token:
+        return run.with_placement(
+            # The node may have reported another interval during the replay.
+            intervals=max(placement.intervals, logged.intervals),
+            run_ms=placement.run_ms + logged.run_ms,
+        )
+    assert logged.node, "a placement has a node"
     can_continue = run.resources.nodes == 1 and not run.resources.devices
-    tries = logged.token.sub - run.token.sub - (run.state is RunState.QUEUED)
-    retries = max(0, run.local_retries - tries)
-    # Not `again`: it may have succeeded before its node hears the order.
-    stop = StopRequest(
-        outcome=Outcome.LOST, reason=f"it was placed again {_SOURCE}", cause="region"
-    )
+    new_placements = logged.token.sub - run.token.sub
+    retries_used = new_placements - (run.state is RunState.QUEUED)
+    # No requeue: the run may succeed before its node gets the stop command.
+    reason = f"it was placed again {_AFTER_BACKUP}"
+    stop = StopRequest(outcome=Outcome.LOST, reason=reason, cause="region")
     return changed(
         run,
         state=RunState.STAGING if can_continue else RunState.STOPPING,
         stop=run.stop if can_continue else run.stop or stop,
         token=logged.token,
-        node=logged.node,
-        life="",
-        machine="",
-        devices=(),
-        placements=run.placements + logged.token.sub - run.token.sub,
-        local_retries=retries,
-        placement_ms=logged.placement_ms,
-        placed_at="",
-        started_ms=logged.placement_ms,
-        first_started_ms=run.first_started_ms or run.started_ms or logged.placement_ms,
-        done_ms=run.run_ms + logged.earlier_ms,
-        placed_ms=logged.run_ms,
-        kept_ms=0,
-        lost_ms=run.lost_ms + max(0, run.placed_ms - run.kept_ms) + logged.earlier_ms,
-        intervals=logged.intervals,
-        metered_until_ms=max(run.metered_until_ms, logged.metered_until_ms),
-        billed=_sum(run.billed, logged.billed),
-        usage_complete=False,
-        usage_lost=True,
-        unkillable=False,
         wait=None,
+        placement=changed(
+            placement,
+            node=logged.node,
+            incarnation="",
+            machine="",
+            devices=(),
+            created_ms=logged.placement_ms,
+            created_boot_time="",
+            started_ms=logged.placement_ms,
+            run_ms=logged.run_ms,
+            checkpointed_ms=0,
+            intervals=logged.intervals,
+            usage_complete=False,
+            unkillable=False,
+        ),
+        attempts=changed(
+            run.attempts,
+            count=run.attempts.count + new_placements,
+            retries_left=max(0, run.attempts.retries_left - retries_used),
+        ),
+        billing=changed(
+            billing,
+            first_started_ms=(
+                billing.first_started_ms or placement.started_ms or logged.placement_ms
+            ),
+            earlier_run_ms=run.run_ms + logged.earlier_ms,
+            lost_ms=billing.lost_ms + placement.unsaved_ms + logged.earlier_ms,
+            usage_lost=True,
+        ),
     )
 
 

@@ -1,8 +1,7 @@
-"""What a correction does to the sums of its run, and which corrections are refused.
+"""Validate usage adjustments and apply them to the billed totals of a run.
 
-Whoever verifies the log compares the net total of each grant and meter with 0 and with the cap
-(`intertie.metering.audit`): a correction that breaks that is refused before it becomes a record.
-Must not change anything.
+Log verifiers check that the net total of each grant and meter is between 0 and its cap
+(`intertie.metering.audit`). An adjustment that would fail this check is rejected.
 """
 
 from collections.abc import Mapping
@@ -10,7 +9,6 @@ from typing import Any
 
 from intertie.errors import IntertieError, invalid
 from intertie.model.meters import METERS
-from intertie.values import changed
 from regional.domain.runs.run import RegionRun
 from regional.domain.runs.usage import billing_limits
 
@@ -18,42 +16,46 @@ from regional.domain.runs.usage import billing_limits
 def adjustment_error(
     run: RegionRun, original: Mapping[str, Any], quantity: int, now_ms: int
 ) -> IntertieError | None:
-    """Why usage of this run may not be corrected by this quantity; None if it may."""
+    """Return why the record `original` cannot be adjusted by `quantity`, or None if it can."""
     meter, recorded = original["meter"], original["quantity"]
     if recorded + quantity < 0:
         return invalid(
             "quantity",
-            f"{quantity} takes back more than the {recorded} that the record says",
-            remedy="Correct each record by itself.",
+            f"{quantity} subtracts more than the recorded quantity of {recorded}",
+            remedy="Correct each record separately.",
         )
     if not _is_billed(run, meter):
         return None
-    after, cap = run.billed.get(meter, 0) + quantity, billing_limits(run, now_ms).get(meter, 0)
+    after, cap = (
+        run.billing.billed.get(meter, 0) + quantity,
+        billing_limits(run, now_ms).get(meter, 0),
+    )
     if after < 0:
         return invalid(
             "quantity",
             f"{quantity} leaves {after} of {meter} billed for {run.key}",
-            remedy=f"Take back {run.billed.get(meter, 0)} at most.",
+            remedy=f"Subtract at most {run.billing.billed.get(meter, 0)}.",
         )
     if quantity > 0 and after > cap:
         return invalid(
             "quantity",
-            f"{quantity} makes {after} of {meter} for {run.key}; its grant allows {cap} "
-            "(the requested resources times the duration of the run)",
-            remedy=f"Add {max(0, cap - run.billed.get(meter, 0))} at most.",
+            (
+                f"{quantity} raises {meter} to {after} for {run.key}, but its grant allows {cap} (the "
+                "requested resources times the duration of the run)"
+            ),
+            remedy=f"Add at most {max(0, cap - run.billing.billed.get(meter, 0))}.",
         )
     return None
 
 
 def apply_adjustment(run: RegionRun, meter: str, quantity: int) -> RegionRun:
-    """The run with its sums as the correction leaves them."""
+    """Return the run with its billed total adjusted, or the same object if the meter is not billed."""
     if not _is_billed(run, meter):
         return run
-    after = run.billed.get(meter, 0) + quantity
-    assert after >= 0, f"{meter}: {after} was to be refused"
-    return changed(run, billed={**run.billed, meter: after}, revision=run.revision + 1)
+    after = run.billing.billed.get(meter, 0) + quantity
+    assert after >= 0, f"the total of {meter} would be negative: {after}"
+    return run.with_billing(billed={**run.billing.billed, meter: after}).revised()
 
 
 def _is_billed(run: RegionRun, meter: str) -> bool:
-    """Native work has no grant, and what only informs is not billed."""
     return not run.native and METERS[meter].billable

@@ -9,9 +9,10 @@ from collections.abc import Iterator, Mapping
 from intertie.model.federation_session import GrantRequest
 from intertie.model.states import FailureClass, Outcome
 from intertie.model.units import format_millis
-from intertie.ports import Now
+from intertie.ports import NS_PER_MS, Now
 from regional.domain.runs.commands import MAX_NOTICE_MS
-from regional.domain.runs.run import MS, RegionRun, StopRequest, placement_age_ms
+from regional.domain.runs.lifecycle import placement_age_ms
+from regional.domain.runs.run import RegionRun, StopRequest
 
 _MIN_RETRY_MS = 500
 
@@ -39,7 +40,7 @@ class BudgetTimers:
             self._due_ns.pop(run.key, None)
             return
         left_ms = self._left_ms(run, now)
-        due_ns = now.boot_ns + min(left_ms, max(left_ms // 2, _MIN_RETRY_MS)) * MS
+        due_ns = now.boot_ns + min(left_ms, max(left_ms // 2, _MIN_RETRY_MS)) * NS_PER_MS
         if run.key not in self._due_ns or due_ns < self._due_ns[run.key]:
             self._due_ns[run.key] = due_ns
             heapq.heappush(self._heap, (due_ns, run.key))
@@ -65,7 +66,7 @@ class BudgetTimers:
         return StopRequest(
             outcome=Outcome.PREEMPTED,
             failure_class=FailureClass.BUDGET,
-            reason=f"the {format_millis(run.budget_ms)} of run time reserved from budget.total "
+            reason=f"the {format_millis(run.billing.budget_ms)} of run time reserved from budget.total "
             "are running out",
             cause="federation",
             notice_ms=max(self._lead_ms(run), self._default_grace_ms),
@@ -77,16 +78,23 @@ class BudgetTimers:
 
     def _lead_ms(self, run: RegionRun) -> int:
         """How early SIGTERM is sent. Even the smallest budget spends half of itself on work."""
-        return min(self._grace_ms(run), run.budget_ms // 2)
+        return min(self._grace_ms(run), run.billing.budget_ms // 2)
 
     def _left_ms(self, run: RegionRun, now: Now) -> int:
-        return max(0, run.budget_ms - self._lead_ms(run) - _used_ms(run, now))
+        return max(0, run.billing.budget_ms - self._lead_ms(run) - _used_ms(run, now))
 
 
 def _is_spending(run: RegionRun) -> bool:
-    return bool(run.budget_ms and run.node) and run.has_started and run.is_live and run.stop is None
+    return (
+        bool(run.billing.budget_ms and run.node)
+        and run.has_started
+        and run.is_live
+        and run.stop is None
+    )
 
 
 def _used_ms(run: RegionRun, now: Now) -> int:
     """Run time so far. Samples arrive only once a minute, so the region's clock fills the gap."""
-    return run.done_ms + max(run.placed_ms, placement_age_ms(run, now) - run.staging_ms)
+    return run.billing.earlier_run_ms + max(
+        run.placement.run_ms, placement_age_ms(run, now) - run.placement.staging_ms
+    )

@@ -18,12 +18,12 @@ def complete_round(ranks: Sequence[RegionRun], *, final: bool) -> list[Checkpoin
     """Return one offer per rank, or nothing while a rank's offer is missing."""
     offers = []
     for rank in ranks:
-        if rank.offer is None:
+        if rank.placement.offer is None:
             return []
-        is_current = rank.offer_pending and rank.offer.final == final
-        if not is_current and rank.outcome is not Outcome.SUCCEEDED:
+        is_current = rank.placement.offer_pending and rank.placement.offer.final == final
+        if not is_current and rank.result.outcome is not Outcome.SUCCEEDED:
             return []
-        offers.append(rank.offer)
+        offers.append(rank.placement.offer)
     return offers
 
 
@@ -37,7 +37,7 @@ def next_checkpoint(
         previous = old.snapshots[0]
         if old.token == run.token:
             step = max(step, old.step + 1)
-        elif old.previous is not None and old.previous.step == run.resumed_step:
+        elif old.previous is not None and old.previous.step == run.placement.resumed_step:
             previous = old.previous  # The newer one could not be restored.
     unchanged = previous is not None and previous.manifests == manifests
     if len(offers) > 1 and (unchanged or set(manifests) == {EMPTY_MANIFEST}):

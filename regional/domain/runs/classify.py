@@ -1,7 +1,7 @@
-"""Why a run ended, from what the agent saw (tasks.md, Failure classes).
+"""Derive the outcome and failure class of a run from the evidence that its agent reports.
 
-Evidence in this order: our own stop order; kernel and cgroup; start failures; exit code and
-signal. Pure table work, so that each row is one test.
+The order of precedence is: a failed kill, the region's stop request, kernel and cgroup events,
+start failures, and finally the exit code or signal.
 """
 
 from collections.abc import Mapping
@@ -12,9 +12,9 @@ from intertie.values import Value, changed
 from regional.domain.runs.run import StopRequest
 
 MAX_EVIDENCE = 2_000
-"""Characters of a node's words that go upward. Cut, for a refused end would come for ever."""
+"""Evidence is truncated to this many characters. An oversized update would be retried forever."""
 _CRASH_SIGNALS = frozenset({4, 6, 7, 8, 11, 31})
-"""SIGILL, SIGABRT, SIGBUS, SIGFPE, SIGSEGV, SIGSYS: the program's own doing."""
+"""SIGILL, SIGABRT, SIGBUS, SIGFPE, SIGSEGV and SIGSYS, which the program itself causes."""
 
 _ERRNO_MESSAGES: Mapping[str, str] = {
     "ENOENT": "the executable does not exist on the node",
@@ -25,7 +25,7 @@ _ERRNO_MESSAGES: Mapping[str, str] = {
 
 
 class Cause(Value, frozen=True):
-    """What an end counts as, whose doing it is, and the words for it."""
+    """Why a run ended. `cause` names the responsible party, such as "task" or "region"."""
 
     outcome: Outcome
     failure_class: FailureClass | None
@@ -36,13 +36,13 @@ class Cause(Value, frozen=True):
 def classify(
     update: AgentRunUpdate, stop: StopRequest | None, *, federation_was_down: bool
 ) -> Cause:
-    """The meaning of an ENDED update.
+    """Return the cause of an ENDED update.
 
     Args:
-        update: what the agent saw.
-        stop: the region's own order, if there was one.
-        federation_was_down: whether the region had no lease of the federation to pass on when the
-            run ended.
+        update: The agent's report.
+        stop: The region's stop request, if there was one.
+        federation_was_down: Whether the region's own lease was too short to renew the node's lease
+            when the run ended.
     """
     evidence = {name: text[:MAX_EVIDENCE] for name, text in update.evidence.items()}
     if evidence.get("unkillable") and evidence.get("lost"):
@@ -55,7 +55,7 @@ def classify(
         if evidence.get(name):
             return cause
     if evidence.get("deadline"):
-        return _by_deadline(federation_was_down)
+        return _lease_expiry_cause(federation_was_down)
     if evidence.get("residency"):
         return Cause(Outcome.REJECTED, None, "region", evidence["residency"])
     errno = evidence.get("errno", "")
@@ -68,11 +68,11 @@ def classify(
         return Cause(Outcome.FAILED, FailureClass.ENVIRONMENT, "region", evidence["staging"])
     if evidence.get("output"):
         return Cause(Outcome.FAILED, FailureClass.USER, "task", evidence["output"])
-    return _by_status(update)
+    return _exit_cause(update)
 
 
 def with_output_warning(cause: Cause, update: AgentRunUpdate) -> Cause:
-    """Append to the message what the agent left out of the run's outputs or logs."""
+    """Append the agent's warning about omitted outputs or logs to the message."""
     warning = update.evidence.get("output_warning", "")[:MAX_EVIDENCE]
     if warning in cause.message:
         return cause
@@ -80,7 +80,7 @@ def with_output_warning(cause: Cause, update: AgentRunUpdate) -> Cause:
 
 
 def stop_cause(stop: StopRequest) -> Cause:
-    """The end that an order of ours asked for."""
+    """Return the cause of a run that ended because of a stop request."""
     failure = FailureClass.TIME_LIMIT if stop.outcome is Outcome.TIMED_OUT else stop.failure_class
     return Cause(stop.outcome, failure, stop.cause, stop.reason)
 
@@ -96,21 +96,21 @@ _EVIDENCE_CAUSES: Mapping[str, Cause] = {
 }
 
 
-def _by_deadline(federation_was_down: bool) -> Cause:
-    """A lease that ended: the federation's doing only if the region itself had none any longer."""
+def _lease_expiry_cause(federation_was_down: bool) -> Cause:
+    """Attribute an expired lease to the federation only if the region's own lease had run out."""
     if federation_was_down:
-        text = "its lease was over before the federation answered the region again"
+        text = "its lease expired while the federation was unreachable"
         return Cause(Outcome.LOST, None, "federation", text)
-    text = "its lease was over before the region answered again"
+    text = "its lease expired while the region was unreachable"
     return Cause(Outcome.LOST, None, "region", text)
 
 
 def _succeeded(update: AgentRunUpdate) -> bool:
-    """Whether it exited with 0 by itself, even if it was being stopped."""
+    """Return whether the process exited with 0 on its own, even if a stop was under way."""
     return update.exit_code == 0 and not update.signal and not update.evidence.get("stopped")
 
 
-def _by_status(update: AgentRunUpdate) -> Cause:
+def _exit_cause(update: AgentRunUpdate) -> Cause:
     if update.exit_code == 0:
         return Cause(Outcome.SUCCEEDED, None, "task", "")
     if update.exit_code is not None:

@@ -1,6 +1,4 @@
-"""From a placed run to the order that its node gets: everything the agent needs and nothing
-more.
-"""
+"""Build the start and stop commands that the region sends to agents."""
 
 from collections.abc import Callable
 
@@ -13,17 +11,21 @@ from intertie.values import changed
 from regional.domain.runs.run import RegionRun
 
 MAX_NOTICE_MS = 600_000
-"""Longest notice that a task gets by what it says of its checkpoints."""
+"""The upper limit on the notice that a task gets through `checkpoint.write_time`."""
 ZonePaths = Callable[[tuple[str, ...]], tuple[str, ...]]
 
 
 def start_command(run: RegionRun, lease_ms: int, paths: ZonePaths) -> StartRun:
-    """The StartRun of the present placement. `lease_ms` counts for `move` runs only; `paths` turns
-    zones into what an agent can compare with its site.
+    """Return the start command for the current placement.
+
+    Args:
+        run: The placed rank.
+        lease_ms: The initial lease of a `move` run, otherwise 0.
+        paths: Expands residency zones to paths that the agent can compare with its site.
     """
     assert run.node, "only a placed run is started"
-    assert run.token.sub > 0, "a placement has a token of its own"
-    assert run.is_move or not lease_ms, "only `move` runs live on a lease"
+    assert run.token.sub > 0, "each placement has its own token"
+    assert run.is_move or not lease_ms, "only `move` runs have a lease"
     spec = run.spec
     checkpoint = spec.checkpoint or CheckpointSpec()
     interval_ms = checkpoint.interval or CHECKPOINT_INTERVAL_MS
@@ -31,7 +33,7 @@ def start_command(run: RegionRun, lease_ms: int, paths: ZonePaths) -> StartRun:
         task=run.task,
         run=run.token.epoch.n,
         token=run.token,
-        index=run.index,
+        index=run.request.index,
         rank=run.rank,
         nodes=run.resources.nodes,
         execution=execution_spec(run),
@@ -39,7 +41,7 @@ def start_command(run: RegionRun, lease_ms: int, paths: ZonePaths) -> StartRun:
         cpu=run.resources.cpu,
         memory=run.resources.memory,
         disk=run.resources.disk,
-        devices=run.devices,
+        devices=run.placement.devices,
         is_move=run.is_move,
         lease_ms=lease_ms,
         checkpoint_interval_ms=interval_ms,
@@ -47,15 +49,19 @@ def start_command(run: RegionRun, lease_ms: int, paths: ZonePaths) -> StartRun:
         checkpoint=run.checkpoint,
         within=paths(spec.residency.within),
         not_within=paths(spec.residency.not_within),
-        master=run.master,
-        started_ms=run.started_ms,
+        master=run.placement.rendezvous,
+        started_ms=run.placement.started_ms,
     )
 
 
 def execution_spec(run: RegionRun) -> RunSpec:
     """Resolve the task's `run` section for this placement. Other fields pass through unchanged."""
     section = run.spec.run
-    variant = section.variants[run.variant] if 0 <= run.variant < len(section.variants) else None
+    variant = (
+        section.variants[run.request.variant]
+        if 0 <= run.request.variant < len(section.variants)
+        else None
+    )
     return changed(
         section,
         command=variant.command if variant is not None and variant.command else section.command,
@@ -67,18 +73,18 @@ def execution_spec(run: RegionRun) -> RunSpec:
 
 
 def stop_command(run: RegionRun, notice_ms: int) -> StopRun:
-    """The StopRun of the present placement; `notice_ms` is what the region gives by itself.
+    """Return the stop command for the current placement. `notice_ms` is the region's default.
 
-    What is evicted goes on elsewhere, so it gets the time that writing a checkpoint takes.
+    An evicted run continues elsewhere, so it gets enough time to write a checkpoint.
     """
     stop = run.stop
-    assert stop is not None, "a stop without an order"
-    assert run.node, "a stop without a node"
+    assert stop is not None, "the run has no stop request"
+    assert run.node, "the run is not placed"
     if stop.notice_ms >= 0:
         notice_ms = stop.notice_ms
     elif stop.outcome is Outcome.EVICTED and run.spec.checkpoint is not None:
         notice_ms = max(notice_ms, min(run.spec.checkpoint.write_time, MAX_NOTICE_MS))
-    assert notice_ms >= 0, "nobody has less than no time"
+    assert notice_ms >= 0, "the notice is not negative"
     return StopRun(
         task=run.task,
         token=run.token,
@@ -89,26 +95,26 @@ def stop_command(run: RegionRun, notice_ms: int) -> StopRun:
 
 
 def _time_limit(run: RegionRun) -> int:
-    """The task's own limit, or what is left of its deadline, whichever ends first; 0 = none."""
+    """Return the shorter of the task's timeout and the time until its deadline, or 0 for none."""
     limit = run.spec.run.timeout
-    if not run.until_ms:
+    if not run.request.deadline_ms:
         return limit
-    assert run.placement_ms > 0, "time is given to what is placed"
-    left = max(1, run.until_ms - run.placement_ms)
+    assert run.placement.created_ms > 0, "the run is not placed"
+    left = max(1, run.request.deadline_ms - run.placement.created_ms)
     return min(limit, left) if limit else left
 
 
 def environment(run: RegionRun) -> dict[str, str]:
-    """The part of the task's environment that does not depend on the node (contract.md).
+    """Return the task's environment variables that do not depend on the node.
 
-    Data are named below the work directory, which only the node knows.
+    Input paths are relative to the work directory, which only the node knows.
     """
     return {
         **run.spec.run.env,
         **{variable_of(item): path_of(item) for _, item in items_of(run.spec)},
         "INTERTIE_TASK": run.task,
         "INTERTIE_RUN": str(run.token.epoch.n),
-        "INTERTIE_ARRAY_INDEX": str(run.index),
+        "INTERTIE_ARRAY_INDEX": str(run.request.index),
         "INTERTIE_NODES": str(run.resources.nodes),
         "INTERTIE_NODE_RANK": str(run.rank),
     }

@@ -1,174 +1,210 @@
-"""How a placement ends, and what becomes of its run: elsewhere, at an end, or kept for its death.
+"""Handle the end of a placement: retry the run on another node, or end it.
 
-Only a fault of the node lets the region try again by itself (contract.md, retries). A run that goes
-on without a lease is never beside itself: if its node could not kill it, it stays where it is until
-it is known to be dead.
+The region retries only after a node failure; the federation decides on all other retries. A run
+that needs no lease must never execute twice at once. If its node cannot kill it, it therefore stays
+on that node until its death is confirmed.
 """
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from dataclasses import dataclass
 
 from intertie.failure.blame import repeated_signature
+from intertie.failure.signature import signature
 from intertie.model.agent_session import AckRun, AgentRunUpdate
+from intertie.model.failure import Failure
 from intertie.model.states import FailureClass, Outcome, RunState
-from intertie.values import changed
-from regional.domain.failures.recorded import recorded
-from regional.domain.nodes.fencing import gave_up
-from regional.domain.runs import run as lifecycle
-from regional.domain.runs import usage
+from regional.domain.effects import EffectBuffer
+from regional.domain.nodes.fencing import Fencing, kill_failed
+from regional.domain.nodes.pool import NodePool
+from regional.domain.restore.status import RestoreStatus
+from regional.domain.runs import lifecycle, usage
 from regional.domain.runs.classify import Cause, classify, stop_cause, with_output_warning
-from regional.domain.runs.gangs import blamed, excluded_nodes, gather, require_outputs
-from regional.domain.runs.run import RegionRun
-from regional.domain.scheduler.resources import Room, could
+from regional.domain.runs.controller import RunController
+from regional.domain.runs.gangs import blame_unreachable_rank, excluded_nodes, require_outputs
+from regional.domain.runs.lifecycle import transition
+from regional.domain.runs.run import RegionRun, StopRequest
+from regional.domain.runs.store import RunStore
+from regional.domain.scheduler.resources import can_place
+from regional.domain.session import FederationSession
+from regional.domain.settings import Timing
 
-if TYPE_CHECKING:
-    from regional.domain.core import RegionCore
-
-_ELSEWHERE = frozenset({FailureClass.HARDWARE, FailureClass.COMMUNICATION})
-"""Failures for which the region itself tries another node."""
-_STARTS_NOTHING = frozenset({Outcome.CANCELLED, Outcome.TIMED_OUT})
-"""Orders after which nobody starts the task again, so that its end need not wait for a death."""
+MAX_FAILURES = 16
+"""How many of its latest failed placements a run keeps."""
+_NODE_FAILURES = frozenset({FailureClass.HARDWARE, FailureClass.COMMUNICATION})
+_FINAL_OUTCOMES = frozenset({Outcome.CANCELLED, Outcome.TIMED_OUT})
+"""Outcomes after which the task is not retried, so leftover processes cannot be duplicated."""
 
 
-class Ends:
-    """See the module's text."""
+@dataclass(eq=False)
+class RunCompletion:
+    """Ends or requeues a rank whose placement is over, and stops the other ranks of its gang."""
 
-    def __init__(self, core: "RegionCore") -> None:
-        self._core = core
+    timing: Timing
+    effects: EffectBuffer
+    runs: RunStore
+    pool: NodePool
+    session: FederationSession
+    restore: RestoreStatus
+    controller: RunController
+    fencing: Fencing
+    on_placement_end: Callable[[RegionRun, Outcome, Failure | None], None]
+    record_run_time: Callable[[int], None]
 
-    def told(self, run: RegionRun, update: AgentRunUpdate) -> None:
-        """The node that has the run says that it ended."""
-        core = self._core
-        if gave_up(update) and not _may_leave_it(run):
-            self._keep(run)
+    def on_ended(self, run: RegionRun, update: AgentRunUpdate) -> None:
+        """Handle a node's report that a rank has ended."""
+        if kill_failed(update) and not _may_abandon(run):
+            self._mark_unkillable(run)
             return
-        away = core.session.was_away(min(update.ended_ms, core.now.utc_ms))
-        ran_ms = min(update.boot_ms, usage.max_run_ms(run, core.now, core.timing))
-        cause = blamed(core, run, classify(update, run.stop, federation_was_down=away))
-        seen = changed(
-            run,
-            started_ms=run.started_ms or update.started_ms,
+        now, ranks = self.effects.now, self.runs.ranks(run)
+        had_outage = self.session.had_outage_at(min(update.ended_ms, now.utc_ms))
+        cause = classify(update, run.stop, federation_was_down=had_outage)
+        cause = blame_unreachable_rank(ranks, cause, self.pool.unreachable)
+        run_ms = min(update.boot_ms, usage.max_run_ms(run, now, self.timing))
+        observed = run.with_placement(
+            started_ms=run.placement.started_ms or update.started_ms,
+            run_ms=max(run.placement.run_ms, run_ms),
+            resumed_step=update.resumed_step or run.placement.resumed_step,
+        ).with_result(
             exit_code=update.exit_code,
             signal=update.signal,
-            placed_ms=max(run.placed_ms, ran_ms),
-            resumed_step=update.resumed_step or run.resumed_step,
             outputs=update.outputs,
             logs=update.logs,
         )
-        cause = require_outputs(core.ranks(run), seen, cause)
-        core.scheduling.ended(seen.placed_ms)
-        if run.stop is None or run.stop.caused_by_rank < 0:  # or another rank is to blame
-            seen = self._recorded(seen, cause, update)
-        self._settle(run, seen, with_output_warning(cause, update))
-        if gave_up(update):
-            core.fencing.keep(changed(run, unkillable=True))
-        core.downward.send(run.node, AckRun(task=run.task, token=run.token))
+        cause = require_outputs(ranks, observed, cause)
+        self.record_run_time(observed.placement.run_ms)
+        if run.stop is None or run.stop.caused_by_rank < 0:  # Otherwise another rank failed.
+            failure = _failure(run, cause, update)
+            self.on_placement_end(observed, cause.outcome, failure)
+            observed = _with_failure(observed, failure)
+        self._complete(run, observed, with_output_warning(cause, update))
+        if kill_failed(update):
+            self.fencing.add_unfenced(run.with_placement(unkillable=True))
+        self.pool.send(run.node, AckRun(task=run.task, token=run.token))
 
-    def lost(self, run: RegionRun, message: str, *, dead: bool = False) -> RegionRun:
-        """A placement that cannot live any longer: elsewhere if it may, else it ends LOST.
+    def mark_lost(self, run: RegionRun, message: str, *, node_is_dead: bool = False) -> RegionRun:
+        """Requeue a rank whose placement is lost, or end it as LOST if it cannot be retried.
 
-        Returns what became of the run, which may be closed by then.
+        Args:
+            run: The placed rank.
+            message: The explanation for users.
+            node_is_dead: Whether to exclude the node. A node that was only unreachable or has
+                restarted may be used again, because it may be the only suitable one.
 
-        A node that was declared `dead` is not tried again for the run. One that was silent or began
-        again may be: it gets no work before it answers, and it may be the only one.
+        Returns:
+            The new state of the rank, which may already be closed.
         """
-        failure = FailureClass.HARDWARE if dead else None
-        assert run.node, "a run that waits is not lost"
-        cause = Cause(Outcome.LOST, failure, "region", message)
+        assert run.node, "only a placed run can be lost"
         if run.stop is not None and not run.stop.requeue:
-            return self._finish(run, run, stop_cause(run.stop))
-        return self._settle(run, recorded(run, cause, None), cause)
+            return self._end(run, run, stop_cause(run.stop))
+        failure_class = FailureClass.HARDWARE if node_is_dead else None
+        cause = Cause(Outcome.LOST, failure_class, "region", message)
+        return self._complete(run, _with_failure(run, _failure(run, cause, None)), cause)
 
-    def _settle(self, before: RegionRun, seen: RegionRun, cause: Cause) -> RegionRun:
-        """Elsewhere, or at its end; the other ranks of the run go the same way."""
-        again = self._goes_elsewhere(seen, cause)
-        settle = self._requeue if again else self._finish
-        after = settle(before, seen, cause)
-        gather(self._core, seen, cause, again=again)
+    def abandon(self, run: RegionRun, message: str, *, node_is_dead: bool = False) -> RegionRun:
+        """Like `mark_lost`, but keep the resources allocated until the node confirms the end."""
+        after = self.mark_lost(run, message, node_is_dead=node_is_dead)
+        self.fencing.add_unfenced(run)
         return after
 
-    def _recorded(self, seen: RegionRun, cause: Cause, update: AgentRunUpdate) -> RegionRun:
-        """The run with its failure, if it failed; its node is blamed or cleared."""
-        after = recorded(seen, cause, update)
-        failure = after.failures[-1] if after is not seen else None
-        self._core.quarantine.ended(seen, cause.outcome, failure)
+    def _complete(self, before: RegionRun, observed: RegionRun, cause: Cause) -> RegionRun:
+        retry = self._should_retry(observed, cause)
+        if retry:
+            exclude = cause.failure_class in _NODE_FAILURES
+            after = lifecycle.requeue(observed, cause.message, cause=cause.cause, exclude=exclude)
+            self.controller.update(before, after)
+        else:
+            after = self._end(before, observed, cause)
+        self._stop_other_ranks(observed, cause, requeue=retry)
         return after
 
-    def _keep(self, run: RegionRun) -> None:
-        """It holds its node until it is known to be dead: its node is not told to forget it."""
-        message = f"{run.node} could not kill it and may still run it, until it is known to be dead"
-        if run.unkillable and run.message == message:
-            return
-        state = RunState.STOPPING if run.stop is not None else run.state
-        after = lifecycle.moved(run, state, unkillable=True, message=message)
-        self._core.change(run, after)
-        self._core.session.tell(after)
-
-    def _goes_elsewhere(self, run: RegionRun, cause: Cause) -> bool:
-        """Whether the region itself tries again: a fault of the node, and somewhere to go.
-
-        A guest's run for which no attached node is left returns to the federation.
-        """
-        if self._core.restore.holds(run):
-            return False  # the federation knows whether it is to begin again
-        if run.stop is not None:
-            return run.stop.requeue
-        is_lost = cause.outcome is Outcome.LOST or cause.failure_class in _ELSEWHERE
-        if not is_lost or run.local_retries <= 0:
-            return False
-        ranks = self._core.ranks(run)
-        if not all(other.is_live for other in ranks):
-            return False  # what has ended does not begin again
-        if repeated_signature(run.failures):
-            return False  # it fails alike on disjoint nodes: it is the task
-        bad = (
-            {*excluded_nodes(ranks), run.node}
-            if _is_node_fault(cause)
-            else {*excluded_nodes(ranks)}
-        )
-        left = (
-            Room.whole(node)
-            for node in self._core.nodes.values()
-            if node.is_schedulable and node.id not in bad
-        )
-        return run.native or could(left, run.resources)
-
-    def _requeue(self, before: RegionRun, seen: RegionRun, cause: Cause) -> RegionRun:
-        core = self._core
-        after = lifecycle.requeued(
-            seen, cause.message, cause=cause.cause, exclude=_is_node_fault(cause)
-        )
-        core.change(before, after)
-        core.session.tell(after)
-        return after
-
-    def _finish(self, before: RegionRun, seen: RegionRun, cause: Cause) -> RegionRun:
-        core = self._core
-        after = lifecycle.ended(
-            seen,
+    def _end(self, before: RegionRun, observed: RegionRun, cause: Cause) -> RegionRun:
+        after = lifecycle.end(
+            observed,
             cause.outcome,
-            core.now.utc_ms,
+            self.effects.now.utc_ms,
             cause=cause.cause,
             message=cause.message,
             failure_class=cause.failure_class,
-            exclude=_is_node_fault(cause),
-            follows=seen.stop.caused_by_rank if seen.stop is not None else -1,
+            exclude=cause.failure_class in _NODE_FAILURES,
+            caused_by_rank=observed.stop.caused_by_rank if observed.stop is not None else -1,
         )
-        assert not after.is_live, "an end"
-        core.change(before, after, [usage.run_end_body(after, core.site.region)])
-        core.session.tell(after)
-        core.over(after)
+        self.controller.finish(before, after)
         return after
 
+    def _should_retry(self, run: RegionRun, cause: Cause) -> bool:
+        """Retry after a node failure. A guest with no usable node returns to the federation."""
+        if self.restore.is_held(run):
+            return False  # Only the federation knows whether the run is still wanted.
+        if run.stop is not None:
+            return run.stop.requeue
+        is_node_failure = cause.failure_class in _NODE_FAILURES
+        if not (is_node_failure or cause.outcome is Outcome.LOST) or run.attempts.retries_left <= 0:
+            return False
+        ranks = self.runs.ranks(run)
+        if not all(rank.is_live for rank in ranks):
+            return False  # An ended rank cannot start again.
+        if repeated_signature(run.attempts.failures):
+            return False  # The same failure on different nodes points to the task.
+        excluded = set(excluded_nodes(ranks)) | ({run.node} if is_node_failure else set())
+        candidates = (node for node in self.pool.capacity() if node.id not in excluded)
+        return run.native or can_place(candidates, run.resources)
 
-def _may_leave_it(run: RegionRun) -> bool:
-    """Whether the run may end though processes of it are left on the node.
+    def _stop_other_ranks(self, run: RegionRun, cause: Cause, *, requeue: bool) -> None:
+        """Make the other ranks end or requeue like this one, unless it succeeded."""
+        if run.resources.nodes == 1 or (cause.outcome is Outcome.SUCCEEDED and not requeue):
+            return
+        request = StopRequest(
+            outcome=Outcome.LOST if requeue else cause.outcome,
+            reason=f"rank {run.rank} on {run.node or 'no node'}: {cause.message}",
+            cause=cause.cause,
+            caused_by_rank=run.rank,
+            requeue=requeue,
+        )
+        for other in self.runs.ranks(run):
+            is_requeued = requeue and other.state is RunState.QUEUED
+            is_stopping = other.stop is not None and (requeue or not other.stop.requeue)
+            if other.rank != run.rank and other.is_live and not is_requeued and not is_stopping:
+                self.controller.stop_rank(other, request)
 
-    One with a lease has stopped itself everywhere by the time that another begins; one after which
-    nobody begins another may end as well. Fencing keeps what it holds.
+    def _mark_unkillable(self, run: RegionRun) -> None:
+        """Leave the rank on its node. The end is not acknowledged, so the node keeps its record."""
+        message = f"{run.node} could not kill it and may still run it, until it is confirmed dead"
+        if run.placement.unkillable and run.message == message:
+            return
+        state = RunState.STOPPING if run.stop is not None else run.state
+        after = transition(run.with_placement(unkillable=True), state, message=message)
+        self.controller.update(run, after)
+
+
+def _may_abandon(run: RegionRun) -> bool:
+    """Return whether a run may end although its node could not kill all of its processes.
+
+    This is allowed for `move` runs, which rely on their lease, and for tasks that will not be
+    retried. The placement then counts as unfenced.
     """
-    return run.is_move or (run.stop is not None and run.stop.outcome in _STARTS_NOTHING)
+    return run.is_move or (run.stop is not None and run.stop.outcome in _FINAL_OUTCOMES)
 
 
-def _is_node_fault(cause: Cause) -> bool:
-    """Whether the node itself is not to be tried again for the run."""
-    return cause.failure_class in _ELSEWHERE
+def _failure(run: RegionRun, cause: Cause, update: AgentRunUpdate | None) -> Failure | None:
+    """Describe a failed or lost placement. Only a signature of its output leaves the region."""
+    if cause.outcome not in (Outcome.FAILED, Outcome.LOST):
+        return None
+    digest = ""
+    if update is not None and cause.outcome is Outcome.FAILED:
+        tail = update.evidence.get("tail", "")
+        digest = signature(
+            cause.failure_class, update.exit_code, update.signal, cause.message, tail
+        )
+    return Failure(
+        node=run.node,
+        outcome=cause.outcome,
+        failure_class=cause.failure_class,
+        signature=digest,
+        message=cause.message,
+    )
+
+
+def _with_failure(run: RegionRun, failure: Failure | None) -> RegionRun:
+    if failure is None:
+        return run
+    return run.with_attempts(failures=(*run.attempts.failures, failure)[-MAX_FAILURES:])

@@ -1,68 +1,70 @@
-"""Runs whose task has a deadline: they do not wait beyond it, and run no longer than is left.
+"""Enforce task deadlines.
 
-The federation tells with each assignment how much is left; from then on our own clock counts. What
-runs is stopped by its node, through the time limit of its order (`nodes.orders`). That limit starts
-with the process, so a run that was delayed by staging is stopped from here.
+Each assignment carries the time left until the deadline; after that, the region's clock counts. The
+node enforces the deadline of a running process through the time limit in its start command. That
+limit counts from the process start, so the region itself stops runs that are queued, are still
+staging, or were delayed by staging.
 """
 
 import heapq
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
 
 from intertie.model.states import Outcome, RunState
-from regional.domain.runs.run import RegionRun, StopRequest
+from intertie.ports import NS_PER_MS, NS_PER_S
+from regional.domain.effects import EffectBuffer
+from regional.domain.restore.status import RestoreStatus
+from regional.domain.runs.run import RegionRun, RunStopper, StopRequest
+from regional.domain.runs.store import RunStore
 
-if TYPE_CHECKING:
-    from regional.domain.core import RegionCore
-
-MS = 1_000_000
-_LATER_NS = 1_000 * MS
-"""How soon to look again at a run of which it is not known whether it has ended."""
+_RECHECK_NS = NS_PER_S
 _SLOW_STAGING_MS = 2_000
 
 
-class Deadlines:
-    """See the module's text."""
+@dataclass(eq=False)
+class DeadlineTimers:
+    """One timer for each rank whose task has a deadline."""
 
-    def __init__(self, core: "RegionCore") -> None:
-        self._core = core
-        self._due: list[tuple[int, str]] = []
+    effects: EffectBuffer
+    runs: RunStore
+    restore: RestoreStatus
+    stop_run: RunStopper
+
+    def __post_init__(self) -> None:
+        self._heap: list[tuple[int, str]] = []
 
     @property
     def deadline(self) -> int | None:
-        """When the next one passes, as boot_ns."""
-        return self._due[0][0] if self._due else None
+        """When the next timer fires (boot_ns)."""
+        return self._heap[0][0] if self._heap else None
 
-    def waits(self, run: RegionRun) -> None:
-        """Set the timer of a run that is queued or was loaded from the store."""
-        if run.until_ms:
-            left_ms = max(0, run.until_ms - self._core.now.utc_ms)
-            heapq.heappush(self._due, (self._core.now.boot_ns + left_ms * MS, run.key))
+    def watch(self, run: RegionRun) -> None:
+        """Set the timer of a run that was queued or loaded from the store."""
+        if run.request.deadline_ms:
+            now = self.effects.now
+            left_ms = max(0, run.request.deadline_ms - now.utc_ms)
+            heapq.heappush(self._heap, (now.boot_ns + left_ms * NS_PER_MS, run.key))
 
     def tick(self) -> None:
-        """End what waits too long."""
-        core = self._core
-        while self._due and self._due[0][0] <= core.now.boot_ns:
-            run = core.runs.get(heapq.heappop(self._due)[1])
+        """Stop the runs whose deadline has passed."""
+        now = self.effects.now
+        while self._heap and self._heap[0][0] <= now.boot_ns:
+            run = self.runs.get(heapq.heappop(self._heap)[1])
             if run is None or not _needs_stop(run):
                 continue
-            assert run.until_ms > 0, "only runs with a deadline are looked at"
-            if core.restore.holds(run):
-                heapq.heappush(self._due, (core.now.boot_ns + _LATER_NS, run.key))
-                continue
-            if core.now.utc_ms < run.until_ms:  # the wall clock was set back
-                self.waits(run)
-                continue
-            order = StopRequest(
-                outcome=Outcome.TIMED_OUT,
-                reason="the task's deadline passed"
-                + (" while it waited for a node" if run.state is RunState.QUEUED else ""),
-                cause="submitter",
-            )
-            core.downward.stop(run, order)
+            if self.restore.is_held(run):  # It may have ended since the backup.
+                heapq.heappush(self._heap, (now.boot_ns + _RECHECK_NS, run.key))
+            elif now.utc_ms < run.request.deadline_ms:  # The wall clock was set back.
+                self.watch(run)
+            else:
+                reason = "the task's deadline passed"
+                if run.state is RunState.QUEUED:
+                    reason += " while it waited for a node"
+                stop = StopRequest(outcome=Outcome.TIMED_OUT, reason=reason, cause="submitter")
+                self.stop_run(run, stop)
 
 
 def _needs_stop(run: RegionRun) -> bool:
-    """Whether the node's own time limit would end the run too late."""
+    """Return whether the node's own time limit would end the run too late."""
     if run.state is RunState.RUNNING:
-        return run.staging_ms > _SLOW_STAGING_MS
+        return run.placement.staging_ms > _SLOW_STAGING_MS
     return run.state in (RunState.QUEUED, RunState.STAGING)

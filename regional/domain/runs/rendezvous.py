@@ -1,51 +1,42 @@
-"""Where the ranks of a gang meet: the address of the first rank's node, and a port there.
+"""Choose the rendezvous address of a gang: the address of rank 0's node, and a port on it.
 
-Both must be known to all ranks before any of them starts, so the region chooses the port: one that
-no other gang at that address was given. Nodes of one machine share their address. Another placement
-of the run gets another port, should something else hold the first one. A node that its region
-knows by a loopback address is reached from the region's own machine only: it is the first rank's
-only where all are such.
+All ranks need the address before any of them starts, so the region picks the port. It avoids the
+ports of other gangs at the same address, since nodes on one machine share their address. Each new
+placement gets a different port, in case an unrelated process was using the previous one.
 """
 
 import zlib
-from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
 
 from intertie.model.states import RunState
 from regional.domain.runs.run import RegionRun
-from regional.domain.scheduler.resources import Room
-
-if TYPE_CHECKING:
-    from regional.domain.core import RegionCore
 
 FIRST_PORT = 30_000
 PORTS = 2_700
-"""Above the ports that agents give to tasks of one node, and below those that Linux gives to
-connections that leave (32768).
-"""
-
-
-def reached_first(core: "RegionCore", rooms: Sequence[Room]) -> list[Room]:
-    """The rooms of a gang in the order of its ranks."""
-    return sorted(rooms, key=lambda room: is_loopback(core.nodes[room.node].hello.address))
+"""The range lies above the ports for single-node tasks and below Linux's ephemeral ports."""
 
 
 def is_loopback(address: str) -> bool:
-    """Whether only the machine itself reaches it."""
+    """Return whether an address is reachable only from its own machine."""
     return address.startswith("127.") or address in ("::1", "localhost", "")
 
 
-def meeting_place(core: "RegionCore", run: RegionRun, node: str) -> str:
-    """host:port for the ranks of a run that is about to be placed; empty if it has only one."""
+def rendezvous_address(run: RegionRun, address: str, runs: Iterable[RegionRun]) -> str:
+    """Return host:port for a run that is about to be placed, or "" if it has a single rank.
+
+    Args:
+        run: Rank 0, still queued.
+        address: The address of the node that gets rank 0.
+        runs: All open ranks of the region.
+    """
     if run.resources.nodes == 1:
         return ""
-    address = core.nodes[node].hello.address
-    assert run.state is RunState.QUEUED, "ranks know where to meet before any of them starts"
+    assert run.state is RunState.QUEUED, "the address is chosen before any rank starts"
     host = f"[{address}]" if ":" in address else address
-    taken = {other.master for other in core.runs.values() if other.master and other.is_live}
-    first = zlib.crc32(f"{run.placement_id}/{run.placements}".encode())
+    in_use = {other.placement.rendezvous for other in runs if other.is_live}
+    offset = zlib.crc32(f"{run.placement_id}/{run.attempts.count}".encode())
     for step in range(PORTS):
-        master = f"{host}:{FIRST_PORT + (first + step) % PORTS}"
-        if master not in taken:
-            return master
-    raise AssertionError("a node does not hold thousands of gangs")
+        candidate = f"{host}:{FIRST_PORT + (offset + step) % PORTS}"
+        if candidate not in in_use:
+            return candidate
+    raise AssertionError(f"all rendezvous ports of {host} are in use")

@@ -1,8 +1,8 @@
-"""From what agents report to pending usage: records that commit together with the run's transition.
+"""Build metering records from runs and usage samples (docs/billing.md).
 
-Held meters count what the run kept others from using, by the boot clock: that is what is billed.
-Used meters inform. A sample is taken once: intervals are numbered, and a repeated one changes
-nothing. A guest is never billed more than its grant allows: quantities are cut at the cap, exactly.
+Billable meters count allocated resources over time, by the boot clock. The "used" meters are
+informational. Intervals are numbered, so a repeated sample is metered only once. Billable
+quantities of a guest run are capped at what its grant allows.
 """
 
 from collections.abc import Mapping
@@ -19,48 +19,48 @@ from intertie.model.pool import NodeCapability
 from intertie.ports import Now
 from intertie.residency import ResidencyDecision
 from intertie.values import Value, changed
-from regional.domain.runs.run import RegionRun, placement_age_ms
+from regional.domain.runs.lifecycle import placement_age_ms
+from regional.domain.runs.run import RegionRun
 from regional.domain.settings import Timing
 
 MIB = 1 << 20
 MAX_SAMPLE_MS = 3_600_000
-"""Longest sample: they are cut at each UTC minute, and a suspended host may be late."""
+"""Samples normally end at each UTC minute, but a suspended host can report a longer one."""
 MAX_INSTANT_MS = 1 << 43
 MAX_SKEW_MS = 600_000
-"""How far the clock of a node may be off: what a verifier of usage lets pass as well."""
+"""The tolerated error of a node's wall clock. Usage verifiers allow the same."""
 _USED_SLACK = 2
-"""Used time is counted in other ticks than run time: what informs is bounded, not judged."""
+"""CPU time and run time have different resolutions, so the bound on CPU time is generous."""
 NEVER_PLACED = "none"
-"""Stands in `node` for a run that ended before any node had it."""
+"""The node name in the records of a run that ended in the queue."""
 
 
-def run_key(run: RegionRun, region: str) -> RunKey:
-    """What every record of the present placement carries."""
+def record_key(run: RegionRun, region: str) -> RunKey:
+    """Return the fields that all records of the current placement share."""
     return RunKey(
         region=region,
         project=run.project,
-        payer=run.payer,
-        principal=run.principal,
+        payer=run.request.payer,
+        principal=run.request.principal,
         task=TaskName.parse(run.task).id,
         run=str(run.token),
         rank=run.rank,
         node=run.node or NEVER_PLACED,
-        grant_sha256=run.grant_sha256,
+        grant_sha256=run.billing.grant_sha256,
     )
 
 
 class MeteredSample(Value, frozen=True):
-    """What one sample comes to: its records and the run's new sums."""
+    """The records of one sample, and the run's new billed totals."""
 
     bodies: list[Body]
     billed: Mapping[str, int]
 
 
 def max_run_ms(run: RegionRun, now: Now, timing: Timing) -> int:
-    """The longest that the present placement can have run, by the region's own clock.
+    """Return the longest possible run time of the current placement, by the region's clock.
 
-    A node that counts too fast, or lies, is believed no more time than has passed since its
-    placement, a drift and a delay allowed.
+    This limits what a node with a fast clock or a dishonest node can report.
     """
     return int(placement_age_ms(run, now) * (1 + 2 * timing.drift)) + timing.delta_ms
 
@@ -68,18 +68,17 @@ def max_run_ms(run: RegionRun, now: Now, timing: Timing) -> int:
 def clamp_sample(
     run: RegionRun, reported: UsageSample, now: Now, timing: Timing, node: NodeCapability
 ) -> UsageSample:
-    """The sample, as far as the region can believe it.
+    """Return the sample, limited to what is plausible.
 
-    No longer than the placement can have run, and no more used in that time than the whole node
-    has. It lasts as long as the boot clock says, and only its place may be wrong: intervals of a
-    run, and of a node, follow each other whatever their clocks say, and a clock that is wrong by
-    more than a verifier lets pass counts as wrong by that much.
+    Its duration comes from the node's boot clock and is at most `max_run_ms` in total. Its usage is
+    at most the node's capacity. Its start is shifted so that intervals of a run or node never
+    overlap, and so that the clock error stays within `MAX_SKEW_MS`.
     """
-    boot_ms = max(0, min(reported.boot_ms, max_run_ms(run, now, timing) - run.placed_ms))
+    boot_ms = max(0, min(reported.boot_ms, max_run_ms(run, now, timing) - run.placement.run_ms))
     latest_ms = now.utc_ms + MAX_SKEW_MS - INTERVAL_MS - boot_ms
-    floor_ms = max(run.metered_until_ms, run.placement_ms - MAX_SKEW_MS)
+    floor_ms = max(run.billing.metered_until_ms, run.placement.created_ms - MAX_SKEW_MS)
     start_ms = _within_hour(max(min(reported.start_ms, latest_ms), floor_ms), boot_ms, floor_ms)
-    assert start_ms >= floor_ms, "no interval begins before the last one was over (I8)"
+    assert start_ms >= floor_ms, "intervals never overlap (I8)"
     return changed(
         reported,
         start_ms=start_ms,
@@ -91,11 +90,11 @@ def clamp_sample(
 
 
 def _within_hour(start_ms: int, boot_ms: int, floor_ms: int) -> int:
-    """Where an interval begins so that it crosses no UTC hour: before the hour if there is room.
+    """Shift an interval so that it does not cross a UTC hour, earlier if possible.
 
-    The node has cut it at its own hours; it crosses one only if it was moved.
+    Nodes split intervals at the hour, so only an interval that was already shifted can cross one.
     """
-    assert start_ms >= floor_ms, "it is moved later, or not before what it follows"
+    assert start_ms >= floor_ms, "the interval starts after its predecessor"
     hour_ms = (start_ms + boot_ms - 1) // HOUR_MS * HOUR_MS
     if start_ms >= hour_ms or boot_ms > HOUR_MS:
         return start_ms
@@ -103,10 +102,10 @@ def _within_hour(start_ms: int, boot_ms: int, floor_ms: int) -> int:
 
 
 def meter_sample(run: RegionRun, sample: UsageSample, region: str, now_ms: int) -> MeteredSample:
-    """The records of one interval, one per meter that applies, within what the grant allows."""
-    assert not sample_error(sample), "the shell has checked the sample"
-    assert sample.interval == run.intervals + 1, "intervals are metered once and in order"
-    key = run_key(run, region)
+    """Return one record per non-zero meter of a sample, capped by the grant."""
+    assert not sample_error(sample), "the server validates samples"
+    assert sample.interval == run.placement.intervals + 1, "intervals are metered once and in order"
+    key = record_key(run, region)
     span = Span(sample.start_ms, sample.end_ms, sample.boot_ms)
     allocated, billed = _within_limits(run, sample, now_ms)
     used = {
@@ -118,7 +117,7 @@ def meter_sample(run: RegionRun, sample: UsageSample, region: str, now_ms: int) 
         for meter, quantity in (allocated | used).items()
         if quantity
     ]
-    if not bodies and span.start_ms < span.end_ms:  # or a complete log would show a gap here
+    if not bodies and span.start_ms < span.end_ms:  # An empty record avoids a gap in the log.
         empty = records.usage(
             key, span, meter="cpu.used_core_ms", interval=sample.interval, quantity=0
         )
@@ -132,11 +131,13 @@ def billing_limits(run: RegionRun, now_ms: int) -> dict[str, int]:
     The time from acceptance to end lies within what the federation observes. Under a budget only
     metered time counts, because the federation releases the remaining money when the run ends.
     """
-    if run.budget_ms:
-        limit_ms = min(run.run_ms, run.budget_ms)
+    if run.billing.budget_ms:
+        limit_ms = min(run.run_ms, run.billing.budget_ms)
     else:
-        limit_ms = max(run.run_ms, with_tolerance((run.ended_ms or now_ms) - run.queued_ms))
-    timeout_ms = timeout_limit_ms(run.spec.run.timeout, run.placements)
+        limit_ms = max(
+            run.run_ms, with_tolerance((run.result.ended_ms or now_ms) - run.request.queued_ms)
+        )
+    timeout_ms = timeout_limit_ms(run.spec.run.timeout, run.attempts.count)
     return _allocated_quantities(run, min(limit_ms, timeout_ms or limit_ms))
 
 
@@ -148,12 +149,12 @@ def _allocated_quantities(run: RegionRun, duration_ms: int) -> dict[str, int]:
 def _within_limits(
     run: RegionRun, sample: UsageSample, now_ms: int
 ) -> tuple[dict[str, int], Mapping[str, int]]:
-    """Return the billable quantities of a sample, and the run's new sums."""
+    """Return the billable quantities of a sample, and the run's new billed totals."""
     allocated = _allocated_quantities(run, sample.boot_ms)
-    if run.native:  # the owner's own: no grant, never priced
-        return allocated, run.billed
-    caps = billing_limits(changed(run, placed_ms=run.placed_ms + sample.boot_ms), now_ms)
-    billed, allowed = dict(run.billed), dict[str, int]()
+    if run.native:  # Native runs have no grant and no price.
+        return allocated, run.billing.billed
+    caps = billing_limits(run.with_placement(run_ms=run.placement.run_ms + sample.boot_ms), now_ms)
+    billed, allowed = dict(run.billing.billed), dict[str, int]()
     for meter, quantity in allocated.items():
         before = billed.get(meter, 0)
         allowed[meter] = min(quantity, max(0, caps[meter] - before))
@@ -163,51 +164,52 @@ def _within_limits(
 
 
 def sample_error(sample: UsageSample) -> str:
-    """Why a sample can be no record, empty if it can: an agent's fault, found before it is kept."""
+    """Return why a sample is invalid, or an empty string if it is valid."""
     if sample.interval < 1:
-        return "interval: is not counted from 1"
+        return "interval: must be at least 1"
     if not 0 < sample.start_ms <= sample.end_ms < MAX_INSTANT_MS:
-        return "end_ms: is before start_ms, or no instant"
+        return "end_ms: is before start_ms, or out of range"
     if not 0 <= sample.boot_ms <= MAX_SAMPLE_MS:
         return f"boot_ms: is not between 0 and {MAX_SAMPLE_MS}"
     if not 0 <= sample.cpu_used_ms <= MAX_SAMPLE_MS * 10_000 or sample.memory_peak < 0:
-        return "cpu_used_ms, memory_peak: are not what a node can use"
+        return "cpu_used_ms, memory_peak: are out of range"
     return ""
 
 
 def placement_body(
-    run: RegionRun, region: str, jurisdiction: str, policy_sha256: str, ruling: ResidencyDecision
+    run: RegionRun, region: str, jurisdiction: str, policy_sha256: str, decision: ResidencyDecision
 ) -> Body:
-    """Where the present placement is, by which policy, and which rule allowed it."""
-    assert ruling.allowed, "nothing is placed where it may not be"
-    assert run.node, "a placement is on a node"
+    """Return the record of a placement: its location, and the policy and rule that allowed it."""
+    assert decision.allowed, "the residency policy must allow the placement"
+    assert run.node, "the run is not placed"
     return records.placement(
-        run_key(run, region),
-        start_ms=run.placement_ms,
+        record_key(run, region),
+        start_ms=run.placement.created_ms,
         jurisdiction=jurisdiction,
         policy_sha256=policy_sha256,
-        verdict=f"allowed: {ruling.rule}",
-        relay=", ".join(run.relays),
+        verdict=f"allowed: {decision.rule}",
+        relay=", ".join(run.request.relays),
     )
 
 
 def run_end_body(run: RegionRun, region: str) -> Body:
-    """How the run ended, with useful and lost time apart."""
-    assert run.outcome is not None, "a run that has not ended"
-    assert 0 <= run.lost_ms <= run.run_ms, "lost time is a part of run time"
+    """Return the record of a run's end, with its useful and lost time."""
+    assert run.result.outcome is not None, "the run has not ended"
+    assert 0 <= run.billing.lost_ms <= run.run_ms, "lost time is a part of run time"
     time = RunTime(
-        useful_ms=run.run_ms - run.lost_ms,
-        reclaimed_ms=run.reclaimed_ms,
-        lost_ms=run.lost_ms,
+        useful_ms=run.run_ms - run.billing.lost_ms,
+        reclaimed_ms=run.billing.reclaimed_ms,
+        lost_ms=run.billing.lost_ms,
     )
-    start_ms = run.first_started_ms or run.started_ms or run.ended_ms
+    start_ms = run.billing.first_started_ms or run.placement.started_ms or run.result.ended_ms
     return records.run_end(
-        run_key(run, region),
-        Span(start_ms, max(run.ended_ms, start_ms), run.run_ms),
-        outcome=run.outcome,
+        record_key(run, region),
+        Span(start_ms, max(run.result.ended_ms, start_ms), run.run_ms),
+        outcome=run.result.outcome,
         time=time,
         cause=run.cause,
-        complete=(run.usage_complete or not run.placements) and not run.usage_lost,
-        failure_class=run.failure_class,
+        complete=(run.placement.usage_complete or not run.attempts.count)
+        and not run.billing.usage_lost,
+        failure_class=run.result.failure_class,
         checkpoint=run.checkpoint.manifest if run.checkpoint else "",
     )

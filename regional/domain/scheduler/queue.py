@@ -1,28 +1,28 @@
-"""The queue of a region: who is next, and who may pass.
+"""The run queue of a region.
 
-Order: native, guaranteed, normal, opportunistic; inside, first come first served. Runs that ask for
-the same thing stand in one line, so that a line whose first run does not fit is passed over as a
-whole: that is backfill, and it costs one look a line, not one a run. Must not know nodes.
+Runs with equal requirements form a scheduling class, in first-come, first-served order. If the
+first run of a class does not fit, the scheduler can skip the whole class. The cost of a pass
+therefore depends on the number of classes, not on the number of runs.
 """
 
 import bisect
-import heapq
-from collections.abc import Iterator
+from collections.abc import Mapping, Sequence
 
 from intertie.model.pool import ResourceRequest
 from intertie.model.states import RunState
 from intertie.values import Value
+from regional.domain.runs.gangs import excluded_nodes
 from regional.domain.runs.run import RegionRun
 
-Place = tuple[int, str]
-"""(queued_ms, key of the run)."""
+QueueEntry = tuple[int, str]
+"""The time at which a run was first queued (UTC ms), and the key of its rank 0."""
 
 
-class Demand(Value, frozen=True):
-    """What all runs of one line ask for."""
+class SchedulingClass(Value, frozen=True):
+    """The requirements that a group of queued runs has in common."""
 
-    precedence: int
-    shape: ResourceRequest
+    priority: int
+    resources: ResourceRequest
     excluded: tuple[str, ...]
     is_move: bool
     project: str
@@ -30,81 +30,57 @@ class Demand(Value, frozen=True):
 
     @property
     def is_native(self) -> bool:
-        """Whether it is the owner's own."""
-        return self.precedence == 0
+        """Whether the runs belong to the pool's owner."""
+        return self.priority == 0
 
 
-class Queue:
-    """Waiting runs by demand."""
+class RunQueue:
+    """An index of the queued runs by scheduling class."""
 
     def __init__(self) -> None:
-        self._lines: dict[Demand, list[Place]] = {}
-        self._places: dict[str, tuple[Demand, Place]] = {}
+        self._classes: dict[SchedulingClass, list[QueueEntry]] = {}
+        self._entries: dict[str, tuple[SchedulingClass, QueueEntry]] = {}
 
     def __len__(self) -> int:
-        return len(self._places)
+        return len(self._entries)
 
-    def __contains__(self, key: str) -> bool:
-        return key in self._places
+    @property
+    def classes(self) -> Mapping[SchedulingClass, Sequence[QueueEntry]]:
+        """A live, read-only view of the queue. Each class is sorted and not empty."""
+        return self._classes
 
-    def add(self, run: RegionRun, excluded: tuple[str, ...]) -> None:
-        """A run begins to wait, at its place by when it was first queued; it shuns some nodes."""
-        assert run.key not in self._places, "a run waits once"
-        assert run.state is RunState.QUEUED, "only what is queued waits"
-        assert not run.node, "what waits is on no node"
+    def sync(self, ranks: Sequence[RegionRun]) -> bool:
+        """Add or remove a run after one of its ranks has changed. Return whether it was added.
+
+        A run is in the queue while all its ranks are queued. A run that is in doubt after a restore
+        stays out, because it would block the rest of its class.
+        """
+        head = ranks[0]
+        is_ready = len(ranks) == head.resources.nodes and all(
+            rank.state is RunState.QUEUED and not rank.restore.in_doubt for rank in ranks
+        )
+        is_queued = head.key in self._entries
+        if is_ready and not is_queued:
+            self._add(head, excluded_nodes(ranks))
+            return True
+        if is_queued and not is_ready:
+            self._remove(head.key)
+        return False
+
+    def _add(self, run: RegionRun, excluded: tuple[str, ...]) -> None:
+        assert not run.node, "a queued run has no node"
         generation = run.token.epoch.generation
-        demand = Demand(run.priority, run.resources, excluded, run.is_move, run.project, generation)
-        place = (run.queued_ms, run.key)
-        self._places[run.key] = (demand, place)
-        bisect.insort(self._lines.setdefault(demand, []), place)
+        group = SchedulingClass(
+            run.priority, run.resources, excluded, run.is_move, run.project, generation
+        )
+        entry = (run.request.queued_ms, run.key)
+        self._entries[run.key] = (group, entry)
+        bisect.insort(self._classes.setdefault(group, []), entry)
 
-    def remove(self, key: str) -> None:
-        """A run waits no longer."""
-        demand, place = self._places.pop(key)
-        line = self._lines[demand]
-        at = bisect.bisect_left(line, place)
-        assert line[at] == place, "a run waits where it was put"
-        line.pop(at)
-        if not line:
-            del self._lines[demand]
-
-    def waiting(self) -> dict[Demand, list[str]]:
-        """The keys of those that wait, line by line."""
-        return {demand: [key for _, key in line] for demand, line in self._lines.items()}
-
-    def lengths(self) -> dict[Demand, int]:
-        """How many wait, by what they ask for."""
-        return {demand: len(line) for demand, line in self._lines.items()}
-
-    def lines(self) -> "Pass":
-        """Begin a pass over the queue."""
-        return Pass(self._lines)
-
-
-class Pass:
-    """One look at the queue: the next run of any line that was not passed over.
-
-    Runs may be removed while it lasts, if they are the ones that it gave.
-    """
-
-    def __init__(self, lines: dict[Demand, list[Place]]) -> None:
-        self._heads = [(d.precedence, *line[0], i, d) for i, (d, line) in enumerate(lines.items())]
-        heapq.heapify(self._heads)
-        self._lines = lines
-        self._passed = False
-
-    def __iter__(self) -> Iterator[tuple[Demand, str]]:
-        while self._heads:
-            precedence, _, key, i, demand = self._heads[0]
-            assert self._lines[demand][0][1] == key, "the first of a line is the next"
-            self._passed = False
-            yield demand, key
-            line = self._lines.get(demand)
-            if self._passed or not line:
-                heapq.heappop(self._heads)
-            else:
-                heapq.heapreplace(self._heads, (precedence, *line[0], i, demand))
-
-    def pass_over(self) -> None:
-        """The line of the run that was just given does not fit: look at the others only."""
-        self._passed = True
+    def _remove(self, key: str) -> None:
+        group, entry = self._entries.pop(key)
+        entries = self._classes[group]
+        removed = entries.pop(bisect.bisect_left(entries, entry))
+        assert removed == entry, "the queue index is inconsistent"
+        if not entries:
+            del self._classes[group]

@@ -1,167 +1,133 @@
-"""Room on nodes: does a unit fit, how many do, which node is the best for one.
+"""Resource arithmetic: whether a request fits on a node, how often, and which node fits best.
 
-A pass over the pool works on rooms: what is left of each node while units are counted or placed.
-Devices are given whole. Must not know runs or links.
+A request for several nodes needs the stated resources on each of them. Devices are not shared.
 """
 
 import heapq
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Mapping
 from itertools import islice
 
 from intertie.capability import software
-from intertie.model.pool import Device, ResourceRequest
+from intertie.model.pool import Device, NodeCapability, ResourceRequest
 from intertie.model.requires import satisfies_requirements
-from regional.domain.nodes.pool import Node
+from intertie.values import Value, changed
 
 
-@dataclass(slots=True)
-class Room:
-    """What is left of one node in one pass."""
+class NodeResources(Value, frozen=True):
+    """An immutable snapshot of the resources that are available on one node.
 
-    node: str
+    `cpu` is in thousandths of a core; `memory` and `disk` are in bytes.
+    """
+
+    id: str
     cpu: int
     memory: int
     disk: int
-    devices: list[Device]
-    architecture: str
-    software: Mapping[str, str]
+    devices: tuple[Device, ...]
+    capability: NodeCapability
     tags: Mapping[str, str]
+    address: str = ""
 
     @classmethod
-    def of(cls, node: Node) -> "Room":
-        """The room of a node now."""
-        capability = node.hello.capability
+    def of_empty_node(
+        cls, node_id: str, capability: NodeCapability, tags: Mapping[str, str]
+    ) -> "NodeResources":
+        """Return the resources of a node that has no runs."""
+        devices = tuple(device for device in capability.devices if device.healthy)
         return cls(
-            node.id,
-            node.free_cpu,
-            node.free_memory,
-            node.free_disk,
-            node.free_devices(),
-            capability.architecture,
-            capability.software,
-            node.tags,
+            node_id, capability.cpu, capability.memory, capability.disk, devices, capability, tags
         )
 
-    @classmethod
-    def whole(cls, node: Node) -> "Room":
-        """The room of a node if nothing ran on it."""
-        capability = node.hello.capability
-        return cls(
-            node.id,
-            capability.cpu,
-            capability.memory,
-            capability.disk,
-            [d for d in capability.devices if d.healthy],
-            capability.architecture,
-            capability.software,
-            node.tags,
-        )
-
-    def matching(self, shape: ResourceRequest) -> list[Device]:
-        """Free devices that suit the shape."""
+    def matching_devices(self, request: ResourceRequest) -> list[Device]:
+        """Return the available devices that satisfy the request."""
         return [
-            d
-            for d in self.devices
-            if d.memory >= shape.device_memory
-            and (not shape.device_models or d.model in shape.device_models)
-            and (not shape.device_vendors or d.vendor in shape.device_vendors)
+            device
+            for device in self.devices
+            if device.memory >= request.device_memory
+            and (not request.device_models or device.model in request.device_models)
+            and (not request.device_vendors or device.vendor in request.device_vendors)
         ]
 
-    def fits(self, shape: ResourceRequest) -> bool:
-        """Whether one node's part of a unit fits."""
+    def fits(self, request: ResourceRequest) -> bool:
+        """Return whether one rank of the request fits."""
+        capability = self.capability
         return (
-            shape.cpu <= self.cpu
-            and shape.memory <= self.memory
-            and shape.disk <= self.disk
-            and self.suits(shape)
-            and (not shape.devices or len(self.matching(shape)) >= shape.devices)
-        )
-
-    def suits(self, shape: ResourceRequest) -> bool:
-        """Whether the node is of a kind that can run the shape, whatever is free."""
-        return (
-            (not shape.architectures or self.architecture in shape.architectures)
-            and (not shape.software or software.satisfies_software(shape.software, self.software))
-            and (not shape.requires or satisfies_requirements(shape.requires, self.tags))
-        )
-
-    def units(self, shape: ResourceRequest) -> int:
-        """How many such parts fit, where one does."""
-        bounds = [
-            left // taken
-            for left, taken in (
-                (self.cpu, shape.cpu),
-                (self.memory, shape.memory),
-                (self.disk, shape.disk),
+            request.cpu <= self.cpu
+            and request.memory <= self.memory
+            and request.disk <= self.disk
+            and (not request.architectures or capability.architecture in request.architectures)
+            and (
+                not request.software
+                or software.satisfies_software(request.software, capability.software)
             )
-            if taken
-        ]
-        if shape.devices:
-            bounds.append(len(self.matching(shape)) // shape.devices)
-        assert bounds, "a shape takes something"
-        return min(bounds)
-
-    def take(self, shape: ResourceRequest, units: int = 1) -> tuple[int, ...]:
-        """Take units; returns the indices of their devices."""
-        assert units >= 0, "units are counted"
-        devices = self.matching(shape)[: shape.devices * units] if shape.devices else []
-        assert len(devices) == shape.devices * units, "a node has the devices that it gives (I6)"
-        self.cpu -= shape.cpu * units
-        self.memory -= shape.memory * units
-        self.disk -= shape.disk * units
-        assert min(self.cpu, self.memory, self.disk) >= 0 or not units, (
-            "a node is not oversubscribed"
+            and (not request.requires or satisfies_requirements(request.requires, self.tags))
+            and (not request.devices or len(self.matching_devices(request)) >= request.devices)
         )
-        if devices:
-            self.devices = [d for d in self.devices if d not in devices]
-        return tuple(d.index for d in devices)
 
-    def leftover(self, shape: ResourceRequest) -> tuple[int, int, int]:
-        """What would be left: devices first, then cpu, then memory; best fit takes the least."""
-        return (len(self.devices) - shape.devices, self.cpu - shape.cpu, self.memory - shape.memory)
+    def max_ranks(self, request: ResourceRequest) -> int:
+        """Return how many ranks of the request fit, given that at least one does."""
+        return min(available // needed for available, needed in self.compare(request))
+
+    def compare(self, request: ResourceRequest) -> list[tuple[int, int]]:
+        """Return (available, needed) for each resource that the request needs."""
+        pairs = [(self.cpu, request.cpu), (self.memory, request.memory), (self.disk, request.disk)]
+        if request.devices:
+            pairs.append((len(self.matching_devices(request)), request.devices))
+        return [pair for pair in pairs if pair[1]]
+
+    def allocate(
+        self, request: ResourceRequest, ranks: int = 1
+    ) -> tuple["NodeResources", tuple[int, ...]]:
+        """Return what remains after placing some ranks, and the indices of their devices."""
+        count = request.devices * ranks
+        devices = self.matching_devices(request)[:count] if count else []
+        assert len(devices) == count, "the node has too few devices (I6)"
+        rest = changed(
+            self,
+            cpu=self.cpu - request.cpu * ranks,
+            memory=self.memory - request.memory * ranks,
+            disk=self.disk - request.disk * ranks,
+            devices=tuple(d for d in self.devices if d not in devices) if count else self.devices,
+        )
+        assert min(rest.cpu, rest.memory, rest.disk) >= 0, "the node is oversubscribed"
+        return rest, tuple(device.index for device in devices)
 
 
-def rooms(nodes: Iterable[Node]) -> list[Room]:
-    """The rooms of the nodes that take work."""
-    return [Room.of(node) for node in nodes if node.is_schedulable]
+def can_place(nodes: Iterable[NodeResources], request: ResourceRequest) -> bool:
+    """Return whether enough nodes can each take one rank of the request."""
+    matches = (True for node in nodes if node.fits(request))
+    return sum(islice(matches, request.nodes)) == request.nodes
 
 
-def could(rooms_: Iterable[Room], shape: ResourceRequest) -> bool:
-    """Whether there is a room for each node of a unit."""
-    able = (True for room in rooms_ if room.fits(shape))
-    return sum(islice(able, shape.nodes)) == shape.nodes
-
-
-def best(rooms_: Iterable[Room], shape: ResourceRequest, excluded: Iterable[str]) -> list[Room]:
-    """A room for each node of a unit, those with the least left over (best fit); empty if one
-    is missing.
-    """
-    bad = frozenset(excluded)
-    able = [r for r in rooms_ if r.node not in bad and r.fits(shape)]
-    if len(able) < shape.nodes:
+def best_fit(
+    nodes: Iterable[NodeResources], request: ResourceRequest, excluded: Collection[str]
+) -> list[NodeResources]:
+    """Return the fullest nodes that fit, one per rank, or an empty list if there are too few."""
+    candidates = [node for node in nodes if node.id not in excluded and node.fits(request)]
+    if len(candidates) < request.nodes:
         return []
-    return heapq.nsmallest(shape.nodes, able, key=lambda r: (r.leftover(shape), r.node))
+    return heapq.nsmallest(request.nodes, candidates, key=_fullest_first)
 
 
-def count(rooms_: Iterable[Room], shape: ResourceRequest, most: int) -> int:
-    """How many units fit; takes them out of the rooms, the fullest first as best fit does.
+def allocate_units(nodes: dict[str, NodeResources], request: ResourceRequest, limit: int) -> int:
+    """Fit up to `limit` runs, subtract them from `nodes` in best-fit order, and return the count.
 
-    So many gangs fit as give no room more than one part of each: k of them, if the rooms have k *
-    nodes places when none counts more than k times.
+    A gang cannot have two ranks on one node. So k gangs fit if the nodes have space for all their
+    ranks when no node counts for more than k.
     """
-    able = sorted(
-        (room for room in rooms_ if room.fits(shape)), key=lambda r: (r.leftover(shape), r.node)
-    )
-    places = [room.units(shape) for room in able]
-    units = most
-    while (fits := sum(min(units, has) for has in places) // shape.nodes) < units:
-        units = fits
-    left = units * shape.nodes
-    for room, has in zip(able, places, strict=True):
-        taken = min(units, has, left)
-        if taken:
-            room.take(shape, taken)
-        left -= taken
-    assert not left, "what fits is taken"
+    candidates = sorted((node for node in nodes.values() if node.fits(request)), key=_fullest_first)
+    slots = [node.max_ranks(request) for node in candidates]
+    units = limit
+    while (possible := sum(min(units, count) for count in slots) // request.nodes) < units:
+        units = possible
+    remaining = units * request.nodes
+    for node, count in zip(candidates, slots, strict=True):
+        if ranks := min(units, count, remaining):
+            nodes[node.id], _ = node.allocate(request, ranks)
+            remaining -= ranks
+    assert not remaining, "every counted rank is allocated"
     return units
+
+
+def _fullest_first(node: NodeResources) -> tuple[int, int, int, str]:
+    return len(node.devices), node.cpu, node.memory, node.id

@@ -1,90 +1,79 @@
-"""Guests' runs that wait for nodes which cannot come: the federation looks for another region.
+"""Return queued guest runs to the federation when no node of this region can take them.
 
-An assignment was accepted when there was room; since then nodes left, were set aside, or failed the
-task and are shunned by it. Where every attached node that could run it is shunned, waiting does not
-help, unless the region began just now and others may still attach: the run ends REJECTED, and the
-region is out for its task. Where no attached node could run
-it, they have the time of an agent's lease to come back; then it ends EVICTED, and the federation
-decides again. So does one that a restored federation lets begin on no node (ADR 10). What never
-started is nowhere, so nothing needs proof of death. Native runs wait.
+After a run was accepted, its nodes may disconnect, be quarantined, or be excluded for its task:
+
+- If the suitable nodes are excluded, waiting does not help. The run ends REJECTED, and the task is
+  not routed here again. Right after startup it first waits for more nodes to connect.
+- If too few suitable nodes are connected, the run waits for one agent lease. Then it ends EVICTED,
+  and the federation routes it again. The same applies to a run that a restored federation does not
+  allow to start (ADR 10).
+
+A queued run has no processes, so no proof of death is needed. Native runs always keep waiting.
 """
 
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
 
-from intertie.model.pool import ResourceRequest
 from intertie.model.states import Outcome
-from regional.domain.runs.run import StopRequest
-from regional.domain.scheduler.queue import Demand
-from regional.domain.scheduler.resources import Room
+from intertie.ports import NS_PER_MS
+from regional.domain.effects import EffectBuffer
+from regional.domain.nodes.pool import NodePool
+from regional.domain.runs.run import RunStopper, StopRequest
+from regional.domain.runs.store import RunStore
+from regional.domain.scheduler.queue import RunQueue, SchedulingClass
+from regional.domain.settings import Timing
 
-if TYPE_CHECKING:
-    from regional.domain.core import RegionCore
-
-MS = 1_000_000
-_NO_NODE = "no node that could run it is attached"
-_DOUBTED = "the federation was restored, and does not know yet whether it was replaced"
+_NO_NODE = "no node that could run it is connected"
+_OLD_GENERATION = "the federation was restored and cannot confirm that this run is still current"
 
 
-class Stranded:
-    """See the module's text."""
+@dataclass(eq=False)
+class UnschedulableRuns:
+    """Tracks since when each scheduling class has been unschedulable."""
 
-    def __init__(self, core: "RegionCore") -> None:
-        self._core = core
-        self._since: dict[Demand, int] = {}
+    timing: Timing
+    effects: EffectBuffer
+    runs: RunStore
+    pool: NodePool
+    queue: RunQueue
+    stop_run: RunStopper
+
+    def __post_init__(self) -> None:
+        self._timeout_ns = self.timing.agent_lease_over_ms * NS_PER_MS
+        self._since_ns: dict[SchedulingClass, int] = {}
 
     @property
     def deadline(self) -> int | None:
-        """When the next line has waited long enough, as boot_ns."""
-        return min(self._since.values()) + self._patience_ns if self._since else None
+        """When the next class times out (boot_ns)."""
+        return min(self._since_ns.values()) + self._timeout_ns if self._since_ns else None
 
-    @property
-    def _patience_ns(self) -> int:
-        return self._core.timing.agent_lease_over_ms * MS
-
-    def tick(self) -> None:
-        """Look at each line of the queue; what stands in one line asks for the same."""
-        now_ns = self._core.now.boot_ns
-        if self._core.restore.in_progress:
-            self._since.clear()
+    def tick(self, *, is_restoring: bool, min_generation: int) -> None:
+        """Check every class of guest runs. Runs older than `min_generation` may not start."""
+        if is_restoring:
+            self._since_ns.clear()
             return
-        waiting = self._core.scheduling.waiting()
-        self._since = {line: at for line, at in self._since.items() if line in waiting}
-        for line, keys in waiting.items():
-            if line.is_native:
-                continue
-            is_doubted = line.generation < self._core.session.min_generation
-            able = set() if is_doubted else self._able(line.shape)
-            if len(able - set(line.excluded)) >= line.shape.nodes:
-                self._since.pop(line, None)
-                continue
-            since_ns = self._since.setdefault(line, now_ns)
-            is_over = now_ns - since_ns >= self._patience_ns
-            are_enough = len(able) >= line.shape.nodes
-            if are_enough and (is_over or not self._is_new):
-                shunned = ", ".join(sorted(able & set(line.excluded)))
-                why = f"too few nodes that could run it are not shunned; these are: {shunned}"
-                self._send_back(keys, Outcome.REJECTED, why)
-            elif is_over and not are_enough:
-                self._send_back(keys, Outcome.EVICTED, _DOUBTED if is_doubted else _NO_NODE)
-            else:
-                continue
-            del self._since[line]
+        classes = self.queue.classes
+        self._since_ns = {group: at for group, at in self._since_ns.items() if group in classes}
+        for group in [group for group in classes if not group.is_native]:
+            request = self._evaluate(group, is_old=group.generation < min_generation)
+            if request is not None:
+                del self._since_ns[group]
+                for _, key in list(classes[group]):
+                    self.stop_run(self.runs.by_key[key], request)
 
-    @property
-    def _is_new(self) -> bool:
-        """Whether nodes may not have found us again since our start."""
-        core = self._core
-        return core.now.boot_ns - core.started_ns < self._patience_ns
-
-    def _able(self, shape: ResourceRequest) -> set[str]:
-        """Attached nodes that could run it if nothing else ran there."""
-        nodes = self._core.nodes.values()
-        return {node.id for node in nodes if node.is_schedulable and Room.whole(node).fits(shape)}
-
-    def _send_back(self, keys: list[str], outcome: Outcome, why: str) -> None:
-        core = self._core
-        for key in keys:
-            run = core.runs[key]
-            assert not run.native, "the owner's own waits for the owner's nodes"
-            assert not run.node, "what is on a node is not sent back by this"
-            core.downward.stop(run, StopRequest(outcome=outcome, reason=why, cause="region"))
+    def _evaluate(self, group: SchedulingClass, *, is_old: bool) -> StopRequest | None:
+        now_ns, needed = self.effects.now.boot_ns, group.resources.nodes
+        nodes = [] if is_old else self.pool.capacity()
+        suitable = {node.id for node in nodes if node.fits(group.resources)}
+        if len(suitable.difference(group.excluded)) >= needed:
+            self._since_ns.pop(group, None)
+            return None
+        timed_out = now_ns - self._since_ns.setdefault(group, now_ns) >= self._timeout_ns
+        if len(suitable) < needed:
+            reason = _OLD_GENERATION if is_old else _NO_NODE
+            request = StopRequest(outcome=Outcome.EVICTED, reason=reason, cause="region")
+            return request if timed_out else None
+        if not timed_out and now_ns - self.pool.started_ns < self._timeout_ns:
+            return None
+        excluded = ", ".join(sorted(suitable.intersection(group.excluded)))
+        reason = f"too few suitable nodes remain; excluded after failures: {excluded}"
+        return StopRequest(outcome=Outcome.REJECTED, reason=reason, cause="region")

@@ -13,7 +13,8 @@ from intertie.transport.call import Context, caller
 from intertie.wire.canonical import check_request_id, request_digest
 from intertie.wire.failures import circuit_breaker_to_pb
 from regional.domain import events
-from regional.domain.core import REQUESTS, RegionCore
+from regional.domain.core import RegionCore
+from regional.domain.rows import REQUESTS
 from regional.server.validation import MAX_REASON, check_reason
 
 MIN_ATTESTATION = 8

@@ -28,11 +28,10 @@ from intertie.transport.call import Context
 from intertie.wire.canonical import check_request_id, request_digest
 from intertie.wire.mapping import mapper
 from intertie.wire.tokens import Tokens
-from regional.domain.admission.lending import LENDING, ONLY, RECLAIM, RECLAIMS
-from regional.domain.admission.residency import ONLY as POLICY_KEY
-from regional.domain.admission.residency import POLICY, KnownPolicy
-from regional.domain.core import REQUESTS, SHARD
+from regional.domain.admission.residency import KnownPolicy
 from regional.domain.events import CreateReclaim, ReturnReclaim, SetLending
+from regional.domain.rows import LENDING, ONLY, POLICY, RECLAIM, RECLAIMS, REQUESTS, SHARD
+from regional.domain.rows import ONLY as POLICY_KEY
 from regional.server.validation import check_reason, page_size
 
 LENDING_PB = mapper(Lending, lending_pb2.Lending)

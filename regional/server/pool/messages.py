@@ -11,10 +11,9 @@ from intertie.wire.mapping import mapper
 from intertie.wire.pool import capability_to_pb, checkpoint_to_pb, token_to_pb
 from intertie.wire.tasks import stored_file_to_pb
 from regional.domain.core import RegionCore
-from regional.domain.nodes.monitor import outlook
 from regional.domain.nodes.pool import Node
 from regional.domain.runs.run import RegionRun
-from regional.domain.scheduler.resources import Room, could
+from regional.domain.scheduler.resources import can_place
 
 _WAIT = mapper(Wait, task_pb2.Wait)
 
@@ -34,11 +33,11 @@ def node_to_pb(core: RegionCore, node: Node) -> pb.Node:
         incarnation=node.hello.incarnation,
         unfenced_runs=len(node.allocation.unfenced),
     )
-    quarantine = core.quarantine.of(node.id)
+    quarantine = core.quarantine.get(node.id)
     if quarantine is not None:
         message.quarantine.by, message.quarantine.reason = quarantine.by, quarantine.reason
         message.quarantine.since_time.FromMilliseconds(quarantine.since_ms)
-    message.next, due_ms = outlook(core, node.id)
+    message.next, due_ms = core.monitor.next_action(node.id)
     if due_ms:
         message.next_time.FromMilliseconds(due_ms)
     return message
@@ -46,11 +45,11 @@ def node_to_pb(core: RegionCore, node: Node) -> pb.Node:
 
 def missing_node_to_pb(core: RegionCore, node: str) -> pb.Node:
     """Convert a node that has runs but has not connected since the scheduler started."""
-    next_, due_ms = outlook(core, node)
+    next_, due_ms = core.monitor.next_action(node)
     return pb.Node(
         name=f"nodes/{node}",
         reachability="REACHABILITY_UNKNOWN",
-        runs=len(core.held_by(node).runs),
+        runs=len(core.pool.allocation(node).runs),
         next=next_,
         next_time=_timestamp(due_ms),
     )
@@ -62,25 +61,25 @@ def run_to_pb(core: RegionCore, run: RegionRun) -> pb.PoolRun:
         task=run.task,
         token=token_to_pb(run.token),
         state=f"RUN_STATE_{run.state.value}",
-        outcome=f"OUTCOME_{run.outcome.value}" if run.outcome is not None else None,
+        outcome=f"OUTCOME_{run.result.outcome.value}" if run.result.outcome is not None else None,
         native=run.native,
         node=run.node,
-        queue_time=_timestamp(run.queued_ms),
-        start_time=_timestamp(run.first_started_ms or run.started_ms),
-        end_time=_timestamp(run.ended_ms),
+        queue_time=_timestamp(run.request.queued_ms),
+        start_time=_timestamp(run.billing.first_started_ms or run.placement.started_ms),
+        end_time=_timestamp(run.result.ended_ms),
         message=run.message,
-        outputs=[stored_file_to_pb(file) for file in run.outputs],
-        failures=[failure_to_pb(failure) for failure in run.failures],
+        outputs=[stored_file_to_pb(file) for file in run.result.outputs],
+        failures=[failure_to_pb(failure) for failure in run.attempts.failures],
         rank=run.rank,
     )
-    if run.attestation is not None:
-        ATTESTATION.fill(run.attestation, message.attestation)
+    if run.attempts.attestation is not None:
+        ATTESTATION.fill(run.attempts.attestation, message.attestation)
     if run.wait is not None:
         _WAIT.fill(run.wait, message.wait)
     elif run.state is RunState.QUEUED:
         _WAIT.fill(_why_queued(core, run), message.wait)
-    if run.exit_code is not None:
-        message.exit_code = run.exit_code
+    if run.result.exit_code is not None:
+        message.exit_code = run.result.exit_code
     if run.checkpoint is not None:
         message.checkpoint.CopyFrom(checkpoint_to_pb(run.checkpoint))
     return message
@@ -88,11 +87,9 @@ def run_to_pb(core: RegionCore, run: RegionRun) -> pb.PoolRun:
 
 def _why_queued(core: RegionCore, run: RegionRun) -> Wait:
     reason, detail = WaitReason.QUEUED_IN_REGION, "waiting for a node"
-    if not could(
-        (Room.whole(node) for node in core.nodes.values() if node.is_schedulable), run.resources
-    ):
+    if not can_place(core.pool.capacity(), run.resources):
         reason, detail = WaitReason.NO_CAPACITY, "it fits on no available node, even an idle one"
-    return Wait(reason=reason, detail=detail, since_ms=run.queued_ms)
+    return Wait(reason=reason, detail=detail, since_ms=run.request.queued_ms)
 
 
 def _timestamp(utc_ms: int) -> Timestamp | None:

@@ -30,9 +30,9 @@ from intertie.transport.outbox import take_batch
 from intertie.wire.canonical import check_request_id, check_size, encode_spec, request_digest
 from intertie.wire.tasks import spec_from_pb
 from intertie.wire.tokens import Tokens
-from regional.domain.core import DONE, LISTED, REQUESTS, RUN, SHARD, RegionCore
+from regional.domain.core import RegionCore
 from regional.domain.events import AdjustUsage, CreateNative, EvictRun, RemoveNode
-from regional.domain.nodes.monitor import missing_nodes
+from regional.domain.rows import DONE, LISTED, REQUESTS, RUN, SHARD
 from regional.domain.runs.run import RegionRun, key_of
 from regional.server.pool.failures import FailureMethods, node_id
 from regional.server.pool.lending import LendingMethods
@@ -98,7 +98,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         size = page_size(request.page_size)
         after = self._tokens.open_page("nodes", (), request.page_token)
         core = self._core()
-        nodes = [*core.nodes, *missing_nodes(core)]
+        nodes = [*core.pool.nodes, *core.pool.missing_nodes()]
         names = sorted(name for name in nodes if name > after)
         more = names[size - 1] if len(names) > size else ""
         return pb.ListNodesResponse(
@@ -113,15 +113,15 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
 
     def _node(self, name: str) -> pb.Node:
         core = self._core()
-        if name not in core.nodes and name in missing_nodes(core):
+        if name not in core.pool.nodes and name in core.pool.missing_nodes():
             return missing_node_to_pb(core, name)
-        if name not in core.nodes:
+        if name not in core.pool.nodes:
             raise error(
                 Reason.NOT_FOUND,
                 f"Node {name[:63]} has not attached since this scheduler started.",
                 remedy="List the nodes: intertie node list.",
             )
-        return node_to_pb(core, core.nodes[name])
+        return node_to_pb(core, core.pool.nodes[name])
 
     async def RemoveNode(
         self, request: pb.RemoveNodeRequest, context: Context

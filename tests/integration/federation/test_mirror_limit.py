@@ -13,7 +13,7 @@ from intertie.metering import records
 from intertie.metering.log.note import ED25519_COSIGNATURE, Signer
 from intertie.ports import Put, ShardCommit, ShardHead, Store
 from intertie.store.open import open_store
-from regional.domain.core import PENDING, SHARD
+from regional.domain.rows import PENDING, SHARD
 from regional.metering.publisher import Publisher
 from regional.metering.sequencer import Sequencer
 from regional.metering.signing import DurableSigner

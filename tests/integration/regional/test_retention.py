@@ -13,7 +13,7 @@ from intertie.ports import Now
 from intertie.store.codec import decoder
 from regional.adapters.retention import BlobReferences, RunRetention
 from regional.app import Application
-from regional.domain.core import DONE, RUN, SHARD
+from regional.domain.rows import DONE, RUN, SHARD
 from regional.domain.runs.run import RegionRun
 from tests.support.regional_harness import RegionHarness, commit_loop_of
 from tests.support.waiting import eventually

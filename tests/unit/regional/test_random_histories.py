@@ -14,7 +14,8 @@ from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec, Tole
 from intertie.model.states import OnDisconnect, RunState
 from intertie.model.token import Epoch, Token
 from intertie.runtime.effects import Tick
-from regional.domain.events import EvictRun, FederationDisconnected, RemoveNode, ToNode
+from regional.domain.effects import ToNode
+from regional.domain.events import EvictRun, FederationDisconnected, RemoveNode
 from regional.domain.runs.usage import billing_limits
 from tests.support.regional import Ask, Region
 
@@ -275,7 +276,7 @@ class History:
         return [v for (kind, _), v in self.region.rows.items() if kind in ("run", "done")]
 
     def check_room(self) -> None:
-        for node in self.region.core.nodes.values():
+        for node in self.region.core.pool.nodes.values():
             live = [r for r in self.region.live() if r.node == node.id and r.is_live]
             assert {r.key for r in live} == set(node.allocation.runs)
             unfenced = [
@@ -290,9 +291,9 @@ class History:
             assert (
                 sum(r.resources.memory for r in live) == node.allocation.memory <= capability.memory
             )
-            devices = [index for r in live for index in r.devices]
+            devices = [index for r in live for index in r.placement.devices]
             assert len(devices) == len(set(devices)), "a device is held once"
-        assert self.region.core.running == sum(
+        assert self.region.core.pool.placed_runs == sum(
             1 for r in self.region.live() if r.is_live and r.node
         )
 

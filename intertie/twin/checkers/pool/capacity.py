@@ -74,7 +74,7 @@ class CapacityChecker(Checker):
                 and (value.is_live or kind == "unfenced")
             ):
                 shape = value.resources
-                allocation = (shape.cpu, shape.memory, value.devices)
+                allocation = (shape.cpu, shape.memory, value.placement.devices)
                 self._placed.setdefault(value.node, {})[slot] = allocation
                 self._node_by_row[entry.store, slot] = value.node
 

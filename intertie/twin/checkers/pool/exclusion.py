@@ -90,4 +90,4 @@ class ExclusionChecker(Checker):
             for status, nodes in self._unschedulable.items():
                 if run.node in nodes:
                     self.fail("I12", at_ms, f"{key} was placed on {run.node}, which is {status}")
-        excluded.update(run.excluded)
+        excluded.update(run.attempts.excluded)

@@ -45,7 +45,7 @@ class PriorityChecker(Checker):
             waiting.pop(key, None)
             if not isinstance(run, RegionRun) or run.resources.nodes > 1:
                 continue
-            if run.state is RunState.QUEUED and not run.node and not run.in_doubt:
+            if run.state is RunState.QUEUED and not run.node and not run.restore.in_doubt:
                 waiting[key] = run
             elif run.node and self._tokens.get((entry.store, key)) != run.token:
                 placed.append(run)
@@ -62,7 +62,7 @@ class PriorityChecker(Checker):
 
 def _overtakes(run: RegionRun, other: RegionRun) -> bool:
     """Return whether `run` took resources that `other`, with higher priority, could have used."""
-    if other.priority >= run.priority or run.node in other.excluded:
+    if other.priority >= run.priority or run.node in other.attempts.excluded:
         return False
     if other.is_move and not run.is_move:  # `other` may be waiting for a lease.
         return False

@@ -14,7 +14,7 @@ from intertie.model.pool import NodeCapability
 from intertie.model.token import Token
 from intertie.twin.checkers.base import Checker
 from intertie.twin.engine.history import Committed, NodeJoined, StoreRestored
-from regional.domain.restore.reconciler import RestoreMarker
+from regional.domain.restore.status import RestoreMarker
 from regional.domain.runs.run import RegionRun, key_of
 
 SLACK = 1.01

@@ -152,7 +152,7 @@ def _missing_from_row(run: RegionRun, ack: AckUsage | AckRun | CheckpointVerdict
     """Describe the acknowledged state that is missing from an active run's row, or return ""."""
     match ack:
         case AckUsage(interval=interval):
-            return f"interval {interval} of {run.key}" if run.intervals < interval else ""
+            return f"interval {interval} of {run.key}" if run.placement.intervals < interval else ""
         case CheckpointVerdict(token=token, step=step):
             ref = run.checkpoint
             is_older = ref is None or (ref.token, ref.step) < (token, step)

@@ -14,7 +14,7 @@ from intertie.metering.sequence import LogState
 from intertie.model.states import Outcome
 from intertie.ports import Put, ShardCommit, ShardHead
 from intertie.store.open import open_store
-from regional.domain.core import PENDING, SHARD
+from regional.domain.rows import PENDING, SHARD
 from regional.metering.sequencer import Sequencer
 from regional.metering.store import LOG_SHARD, REJECTED, LogStore
 from tests.support.clock import FakeClock, SeededIds

@@ -4,7 +4,7 @@ from intertie.model.federation_session import AssignAck, RunUpdate
 from intertie.model.states import Outcome, RunState
 from intertie.model.token import Epoch, Token
 from regional.adapters.coalesce import coalesce_run_updates
-from regional.domain.events import ToFederation
+from regional.domain.effects import ToFederation
 
 EPOCH = Epoch(1, 1)
 

@@ -17,13 +17,8 @@ from intertie.model.states import Outcome, RunState
 from intertie.model.token import Epoch
 from intertie.runtime.effects import Write
 from intertie.values import changed
-from regional.domain.events import (
-    AssignRefused,
-    FederationConnected,
-    FederationDisconnected,
-    ToFederation,
-    ToNode,
-)
+from regional.domain.effects import ToFederation, ToNode
+from regional.domain.events import AssignRefused, FederationConnected, FederationDisconnected
 from tests.support.regional import Ask, Region
 
 
@@ -106,7 +101,7 @@ def test_residency_is_checked_again_by_the_region(linked: Region, ask: Ask, spec
     task, out = linked.assign(bound)
     (ack,) = ask.sent(out, AssignAck)
     assert (ack.accepted, ack.reason) == (False, "RESIDENCY_VIOLATION")
-    assert linked.core.run_of(task) is None
+    assert linked.core.runs.latest(task) is None
 
 
 def test_a_full_queue_refuses(region: Region, ask: Ask, spec: TaskSpec) -> None:
@@ -174,7 +169,7 @@ def test_the_first_order_to_stop_stands(linked: Region, ask: Ask, spec: TaskSpec
     linked.said(CancelRun(task=task, epoch=Epoch(1, 1), reason="enough"))
     linked.said(CancelRun(task=task, epoch=Epoch(1, 1), reason="newer", superseded=True))
     linked.ends("n1", order, exit_code=None, signal=15, evidence={"stopped": "1"})
-    assert linked.run(task).outcome is Outcome.CANCELLED
+    assert linked.run(task).result.outcome is Outcome.CANCELLED
 
 
 def test_an_end_is_told_again_on_a_new_link_until_it_is_closed(
@@ -189,9 +184,9 @@ def test_an_end_is_told_again_on_a_new_link_until_it_is_closed(
     (update,) = ask.sent(out, RunUpdate)
     assert update.outcome is Outcome.SUCCEEDED
     linked.said(RunClosed(task=task, token=update.token))
-    assert linked.core.runs == {}
+    assert linked.core.runs.by_key == {}
     assert ask.sent(linked.attach_upward(), RunUpdate) == []
-    assert linked.run(task).outcome is Outcome.SUCCEEDED
+    assert linked.run(task).result.outcome is Outcome.SUCCEEDED
 
 
 def test_an_assignment_that_comes_after_the_end_was_closed_begins_nothing(
@@ -205,7 +200,7 @@ def test_an_assignment_that_comes_after_the_end_was_closed_begins_nothing(
     _, out = linked.assign(spec, task)
     (ack,) = ask.sent(out, AssignAck)
     assert not ack.accepted
-    assert linked.core.runs == {}
+    assert linked.core.runs.by_key == {}
 
 
 def test_an_assignment_that_comes_after_its_cancel_begins_nothing(

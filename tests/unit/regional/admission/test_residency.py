@@ -13,8 +13,9 @@ from intertie.residency import NO_POLICY, OnDeny, Policy, TransferRule, Zone
 from intertie.residency.parser import decode_policy
 from intertie.store.codec import decoder, encode
 from intertie.values import changed
-from regional.domain.admission.residency import ONLY, POLICY, KnownPolicy
+from regional.domain.admission.residency import KnownPolicy
 from regional.domain.events import CreateNative, PolicyReceived
+from regional.domain.rows import ONLY, POLICY
 from tests.support.regional import Ask, Region
 
 EU = Policy(zones=(Zone("EU", ("DE", "FR")),), data_classes=(("personal", ""),))
@@ -96,7 +97,9 @@ def test_a_policy_that_says_so_sends_away_what_runs_where_it_may_not_be(
     assert "RESIDENCY_VIOLATION by within EU" in stop.reason
     assert linked.run(free).stop is None
     linked.ends("n1", order, exit_code=None, signal=15)
-    assert linked.run(order.task).outcome is Outcome.EVICTED, "the federation routes it again"
+    assert linked.run(order.task).result.outcome is Outcome.EVICTED, (
+        "the federation routes it again"
+    )
 
 
 def test_native_runs_are_the_owners_whatever_the_policy_says(

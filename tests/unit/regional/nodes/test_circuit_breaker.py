@@ -49,7 +49,7 @@ def _silence(region: Region, count: int) -> list[object]:
 
 def _given_up(region: Region, tasks: list[str]) -> int:
     """How many runs were given up with their node."""
-    return sum(region.run(task).outcome is Outcome.LOST for task in tasks)
+    return sum(region.run(task).result.outcome is Outcome.LOST for task in tasks)
 
 
 def test_two_of_five_silent_nodes_lose_their_runs(busy: tuple[Any, list[str]]) -> None:

@@ -21,7 +21,7 @@ def _kept(region: Region) -> list[str]:
 
 
 def _free(region: Region, node: str = "n1") -> int:
-    free: int = region.core.nodes[node].free_cpu
+    free: int = region.core.pool.nodes[node].free_cpu
     return free
 
 
@@ -49,9 +49,9 @@ def test_a_move_run_that_its_node_gave_up_killing_goes_on_elsewhere_and_keeps_wh
     linked.attach("n2")
     out = linked.ends("n1", order, exit_code=None, signal=9, evidence=GAVE_UP)
     assert len(ask.sent(out, StartRun, "n2")) == 1, "the run itself goes on"
-    assert linked.run(task).excluded == ("n1",)
+    assert linked.run(task).attempts.excluded == ("n1",)
     assert _free(linked) == before
-    assert len(linked.core.nodes["n1"].allocation.unfenced) == 1
+    assert len(linked.core.pool.nodes["n1"].allocation.unfenced) == 1
 
 
 def test_no_lease_lets_live_again_what_was_given_up_when_the_last_one_ended(
@@ -94,7 +94,7 @@ def test_a_run_that_was_slow_to_die_and_is_dead_holds_nothing(
         evidence={"unkillable": "1"},
     )
     linked.says("n1", stopping)
-    assert linked.run(order.task).unkillable
+    assert linked.run(order.task).placement.unkillable
     linked.ends("n1", order, exit_code=None, signal=9, evidence={"unkillable": "1"})
     assert _kept(linked) == []
     assert _free(linked) == 4_000
@@ -144,7 +144,7 @@ def test_only_another_boot_proves_that_a_stay_run_which_could_not_be_killed_is_d
     assert [start.token > order.token for start in ask.sent(out, StartRun)] == [True] * (
         boot == "b2"
     )
-    assert linked.run(task).unkillable is (boot == "b1")
+    assert linked.run(task).placement.unkillable is (boot == "b1")
 
 
 def test_a_cancelled_run_that_could_not_be_killed_ends_for_nobody_starts_it_again(
@@ -223,13 +223,13 @@ def test_a_silent_node_that_turns_out_to_have_given_up_stays_unfenced(
 
 
 def test_devices_of_an_unfenced_claim_are_given_to_nobody(linked: Region, ask: Ask) -> None:
-    capability = changed(linked.core.nodes["n1"].hello.capability, devices=ask.devices(1))
+    capability = changed(linked.core.pool.nodes["n1"].hello.capability, devices=ask.devices(1))
     linked.attach("n1", capability=capability)
     spec = ask.on_devices(1)
     (order,) = ask.sent(linked.assign(spec, retries=0)[1], StartRun)
     linked.runs_on("n1", order)
     linked.ends("n1", order, exit_code=None, signal=9, evidence=GAVE_UP)
-    assert linked.core.nodes["n1"].free_devices() == []
+    assert linked.core.pool.nodes["n1"].free_devices() == []
     task, out = linked.assign(spec)
     assert ask.sent(out, StartRun) == []
     assert linked.run(task).state is RunState.QUEUED

@@ -72,12 +72,12 @@ def test_the_old_place_stays_taken_until_its_node_reports_the_death(
 ) -> None:
     region, task, order = silent
     _fence(region, task)
-    assert region.core.held_by("n1").unfenced
+    assert region.core.pool.allocation("n1").unfenced
     out = region.attach("n1", runs=[order])
     assert ask.sent(out, StopRun, "n1"), "what was vouched for as dead is stopped"
-    assert region.core.held_by("n1").unfenced
+    assert region.core.pool.allocation("n1").unfenced
     region.ends("n1", order, signal=15, exit_code=None, evidence={"stopped": "1"})
-    assert not region.core.held_by("n1").unfenced
+    assert not region.core.pool.allocation("n1").unfenced
     assert region.run(task).outcome is Outcome.LOST
 
 

@@ -9,7 +9,6 @@ from intertie.model.federation_session import RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import WaitReason
 from intertie.runtime.effects import Tick
-from regional.domain.nodes.monitor import outlook
 from tests.support.regional import Ask, Region
 
 
@@ -40,7 +39,7 @@ def test_a_move_run_of_a_silent_node_tells_when_its_lease_ends(
     assert (wait.reason, "starts elsewhere" in wait.next) == (WaitReason.STALE, True)
     lease_ms = region.core.timing.agent_lease_over_ms
     assert wait.next_ms - region.now.utc_ms == lease_ms - 3_000
-    told, due_ms = outlook(region.core, "n1")
+    told, due_ms = region.core.monitor.next_action("n1")
     assert told == "its lease ends: then 1 run goes elsewhere"
     assert due_ms == wait.next_ms
 
@@ -55,7 +54,7 @@ def test_a_run_that_stays_tells_that_only_a_word_moves_it(
     wait = linked.run(task).wait
     assert "vouches" in wait.next
     assert wait.next_ms == 0
-    assert "1 run waits" in outlook(linked.core, "n1")[0]
+    assert "1 run waits" in linked.core.monitor.next_action("n1")[0]
 
 
 def test_a_node_that_is_back_clears_what_was_told(
@@ -66,7 +65,7 @@ def test_a_node_that_is_back_clears_what_was_told(
     out = region.attach("n1", runs=[order])
     assert ask.sent(out, RunUpdate)[-1].wait is None
     assert region.run(task).wait is None
-    assert outlook(region.core, "n1") == ("", 0)
+    assert region.core.monitor.next_action("n1") == ("", 0)
 
 
 def test_a_run_that_went_elsewhere_waits_for_nothing(

@@ -10,8 +10,10 @@ from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, Reachability, RunState
 from intertie.runtime.effects import Tick
 from intertie.values import changed
-from regional.domain.events import RejectNode, RenewalSent
-from regional.domain.nodes.leases import LEASED, Leased
+from regional.domain.effects import RejectNode
+from regional.domain.events import RenewalSent
+from regional.domain.nodes.leases import LeaseDuration
+from regional.domain.rows import LEASED
 from tests.support.regional import Ask, Region
 
 LEASE_MS = 6_000
@@ -37,7 +39,7 @@ def test_a_move_run_starts_elsewhere_only_when_its_lease_is_over(linked: Region,
     (again,) = ask.sent(linked.do(Tick()), StartRun, "n2")
     assert again.token == order.token.next()
     run = linked.run(task)
-    assert (run.placements, run.excluded, run.local_retries) == (2, (), 1)
+    assert (run.attempts.count, run.attempts.excluded, run.attempts.retries_left) == (2, (), 1)
 
 
 def test_the_lease_counts_from_the_last_heartbeat_that_was_heard(linked: Region, ask: Ask) -> None:
@@ -55,7 +57,7 @@ def test_the_core_asks_to_be_woken_when_a_lease_is_over(linked: Region, ask: Ask
     _running(linked, ask, ask.moving())
     granted_ns = linked.now_ns
     linked.detach("n1")
-    linked.core.session._link = 0
+    linked.core.session.id = 0
     assert linked.core.deadline == granted_ns + 3_000 * 1_000_000
     linked.pass_ms(3_000)
     linked.do(Tick())
@@ -71,7 +73,7 @@ def test_a_stay_run_is_not_started_elsewhere_by_silence(
     linked.pass_ms(3_600_000)
     assert ask.sent(linked.do(Tick()), StartRun) == []
     assert linked.run(task).state is RunState.RUNNING
-    assert linked.core.nodes["n1"].reachability is Reachability.UNKNOWN
+    assert linked.core.pool.nodes["n1"].reachability is Reachability.UNKNOWN
 
 
 def test_a_move_run_for_which_no_node_is_left_returns_to_the_federation(
@@ -93,7 +95,7 @@ def test_a_run_without_tries_left_returns_to_the_federation(linked: Region, ask:
     linked.pass_ms(OVER_MS)
     linked.renew()
     linked.do(Tick())
-    assert linked.run(task).outcome is Outcome.LOST
+    assert linked.run(task).result.outcome is Outcome.LOST
 
 
 def test_what_the_node_says_after_its_run_was_given_away_is_stopped(
@@ -141,7 +143,7 @@ def test_another_life_of_the_supervisor_is_proof_of_death(
     linked.detach("n1")
     (again,) = ask.sent(linked.attach("n1", supervisor="k2"), StartRun)
     assert again.token == order.token.next()
-    assert linked.run(task).excluded == ()
+    assert linked.run(task).attempts.excluded == ()
 
 
 @pytest.mark.parametrize("told", ["still runs", "not yet told of"])
@@ -243,9 +245,9 @@ def test_a_restarted_region_adopts_what_runs(linked: Region, ask: Ask, spec: Tas
     linked.attach_upward()
     out = linked.attach("n1", runs=[order])
     assert ask.sent(out, StartRun) == []
-    assert linked.core.nodes["n1"].free_cpu == 3_000
+    assert linked.core.pool.nodes["n1"].free_cpu == 3_000
     linked.ends("n1", order)
-    assert linked.run(task).outcome is Outcome.SUCCEEDED
+    assert linked.run(task).result.outcome is Outcome.SUCCEEDED
 
 
 def test_a_restarted_region_waits_a_whole_lease_before_it_moves_anything(
@@ -282,10 +284,10 @@ def test_longer_leases_are_forgotten_when_they_are_over(linked: Region) -> None:
     shorter = changed(linked.core.timing, agent_lease_ms=3_000)
     linked.restart(timing=shorter)
     linked.attach("n1")
-    assert linked.rows[LEASED, "nodes"] == Leased(longest_ms=6_000)
+    assert linked.rows[LEASED, "nodes"] == LeaseDuration(longest_ms=6_000)
     linked.pass_ms(OVER_MS)
     linked.attach("n2")
-    assert linked.rows[LEASED, "nodes"] == Leased(longest_ms=3_000)
+    assert linked.rows[LEASED, "nodes"] == LeaseDuration(longest_ms=3_000)
 
 
 def test_a_restarted_region_knows_the_life_under_which_it_placed(
@@ -361,7 +363,7 @@ def test_a_lease_that_ended_while_the_federation_answered_is_the_regions_doing(
     linked.pass_ms(LEASE_MS)
     linked.renew()
     _killed_at_the_deadline(linked, order)
-    assert (linked.run(task).outcome, linked.run(task).cause) == (Outcome.LOST, "region")
+    assert (linked.run(task).result.outcome, linked.run(task).cause) == (Outcome.LOST, "region")
 
 
 def test_a_lease_that_ended_while_the_federation_was_away_is_its_doing_even_if_told_later(

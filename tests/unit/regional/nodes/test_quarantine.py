@@ -8,8 +8,9 @@ from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.runtime.effects import Fail
 from intertie.values import changed
-from regional.domain.events import Alarm, QuarantineNode, ReleaseNode
-from regional.domain.nodes.quarantine import QUARANTINED
+from regional.domain.effects import Alarm
+from regional.domain.events import QuarantineNode, ReleaseNode
+from regional.domain.rows import QUARANTINED
 from tests.support.regional import Ask, Region
 
 BROKEN = {"staging": "the driver is gone"}
@@ -21,12 +22,12 @@ def _fails(region: Region, ask: Ask, spec: TaskSpec, name: str, node: str = "n1"
     (order,) = ask.sent(out, StartRun)
     region.runs_on(node, order)
     out = region.ends(node, order, exit_code=None, signal=9, evidence=BROKEN)
-    assert region.run(task).outcome is Outcome.FAILED
+    assert region.run(task).result.outcome is Outcome.FAILED
     return list(out)
 
 
 def _others(region: Region, node: str) -> tuple[str, ...]:
-    return tuple(sorted(region.core.nodes.keys() - {node}))
+    return tuple(sorted(region.core.pool.nodes.keys() - {node}))
 
 
 def _order(region: Region, kind: Any, node: str = "n1") -> list[object]:
@@ -145,7 +146,7 @@ def test_an_operator_sets_a_node_aside_and_what_runs_there_goes_on(
     assert not ask.sent(linked.assign(spec)[1], StartRun)
     assert linked.run(task).state is RunState.RUNNING
     linked.ends("n1", order, exit_code=0)
-    assert linked.run(task).outcome is Outcome.SUCCEEDED
+    assert linked.run(task).result.outcome is Outcome.SUCCEEDED
 
 
 def test_nobody_sets_aside_what_is_not_there(linked: Region) -> None:

@@ -70,7 +70,7 @@ def test_a_node_that_an_operator_declares_dead_frees_its_stay_runs(
     assert [e.value for e in out if isinstance(e, Reply)] == [1]
     (again,) = ask.sent(out, StartRun, "n2")
     assert again.token > order.token
-    assert linked.run(task).excluded == ("n1",)
+    assert linked.run(task).attempts.excluded == ("n1",)
 
 
 def test_what_a_removed_node_still_runs_is_stopped_and_holds_its_devices_until_it_is_dead(
@@ -81,7 +81,7 @@ def test_what_a_removed_node_still_runs_is_stopped_and_holds_its_devices_until_i
     out = region.attach("n1", capability=capability, runs=[order])
     assert [stop.token for stop in ask.sent(out, StopRun, "n1")] == [order.token]
     assert ask.sent(out, StartRun) == [], "no new work beside what it still has"
-    assert region.core.nodes["n1"].free_devices() == []
+    assert region.core.pool.nodes["n1"].free_devices() == []
     assert region.run(waiting).state is RunState.QUEUED
     out = region.ends("n1", order, exit_code=None, signal=9)
     assert [start.task for start in ask.sent(out, StartRun, "n1")] == [waiting]

@@ -10,17 +10,11 @@ from intertie.model.federation_session import CancelRun, RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.values import changed
-from regional.domain.core import RUN
-from regional.domain.events import (
-    CreateNative,
-    LogReplayed,
-    NoFederation,
-    ReconnectNodes,
-    RejectNode,
-    RestoreDetected,
-)
-from regional.domain.restore.reconciler import ONLY, RESTORED, RestoreMarker
+from regional.domain.effects import ReconnectNodes, RejectNode
+from regional.domain.events import CreateNative, LogReplayed, NoFederation, RestoreDetected
 from regional.domain.restore.replay import LogReplay
+from regional.domain.restore.status import RestoreMarker
+from regional.domain.rows import ONLY, RESTORED, RUN
 from tests.support.regional import Ask, Region
 
 MARK = (RESTORED, ONLY)
@@ -107,7 +101,7 @@ def test_a_run_that_lives_goes_on_and_is_billed_on_from_what_the_log_has(
     since = copies.restore()
     out = region.attach("n2", runs=[order])
     assert not ask.sent(out, StopRun), "it may be younger than the copy"
-    assert not region.core.nodes["n2"].is_schedulable, "nobody knows what it holds"
+    assert not region.core.pool.nodes["n2"].is_schedulable, "nobody knows what it holds"
     copies.read(since)
     out = region.attach_upward() + region.attach("n2", runs=[order])
     assert not ask.sent(out, StopRun)
@@ -178,7 +172,7 @@ def test_a_node_may_tell_more_while_the_log_is_read(
     linked.sample("n1", order, 1)
     linked.sample("n1", order, 2)
     linked.do(LogReplayed(correlation_id=1, known_runs=found.known_runs()))
-    assert linked.run(task).intervals == 2
+    assert linked.run(task).placement.intervals == 2
 
 
 def test_native_work_goes_on_meanwhile(linked: Region, ask: Ask, spec: TaskSpec) -> None:
@@ -226,7 +220,7 @@ def test_samples_that_were_lost_with_the_store_do_not_hold_up_later_ones(
     linked.attach_upward()
     linked.attach("n1", runs=[order])
     assert ask.sent(linked.sample("n1", order, 2), AckUsage)
-    assert linked.run(task).usage_lost
+    assert linked.run(task).billing.usage_lost
     assert not ask.sent(linked.sample("n1", order, 4), AckUsage), "once only"
 
 
@@ -256,7 +250,7 @@ def test_a_run_that_was_placed_since_belongs_to_the_machine_that_lists_it(
 def test_a_node_gives_no_device_while_a_forgotten_placement_may_have_any(
     linked: Region, ask: Ask
 ) -> None:
-    capability = changed(linked.core.nodes["n1"].hello.capability, devices=ask.devices(2))
+    capability = changed(linked.core.pool.nodes["n1"].hello.capability, devices=ask.devices(2))
     linked.assign(ask.on_devices(1))
     copies = Copies(linked)
     (order,) = ask.sent(linked.attach("n1", capability=capability), StartRun)

@@ -53,7 +53,7 @@ def test_a_run_without_a_budget_is_metered_for_a_month_without_the_federation(
     for hour in range(1, 721):
         linked.sample("n1", order, hour, ms=3_600_000)
     assert linked.run(task).stop is None
-    assert linked.run(task).billed["cpu.held_core_ms"] == 720 * 3_600_000
+    assert linked.run(task).billing.billed["cpu.held_core_ms"] == 720 * 3_600_000
 
 
 @pytest.mark.parametrize("starts", [False, True])

@@ -21,7 +21,8 @@ from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.token import Epoch, Token
 from intertie.runtime.effects import Fail, Reply
 from intertie.values import changed
-from regional.domain.events import AdjustUsage, CreateNative, EvictRun, UsagePending
+from regional.domain.effects import UsagePending
+from regional.domain.events import AdjustUsage, CreateNative, EvictRun
 from tests.support.regional import Ask, Region
 
 LONG_ENOUGH_MS = 10_000
@@ -170,7 +171,9 @@ def test_time_of_a_placement_that_was_lost_counts_and_is_lost(linked: Region, as
     )
     (again,) = ask.sent(deadline, StartRun)
     assert again.checkpoint.step == 3
-    linked.runs_on("n1" if again.task in str(linked.core.held["n1"].runs) else "n2", again)
+    linked.runs_on(
+        "n1" if again.task in str(linked.core.pool.allocations["n1"].runs) else "n2", again
+    )
     node = linked.run(task).node
     linked.sample(node, again, 1, ms=2_000, final=True)
     linked.ends(node, again, boot_ms=2_000)
@@ -207,7 +210,7 @@ def test_a_hardware_fault_sends_a_run_to_another_node_for_good(linked: Region, a
     region.attach("n2")
     out = region.ends("n1", order, exit_code=None, signal=9, evidence=UNKILLED)
     assert len(ask.sent(out, StartRun, "n2")) == 1
-    assert region.run(task).excluded == ("n1",)
+    assert region.run(task).attempts.excluded == ("n1",)
     (update, *_) = ask.sent(out, RunUpdate)
     assert (update.state, update.excluded) == (RunState.QUEUED, ("n1",))
 
@@ -269,7 +272,7 @@ def test_what_earlier_placements_were_billed_counts_against_the_cap(
     linked.runs_on("n1", again)
     linked.sample("n1", again, 1, ms=29_000)
     assert _billed(linked, "cpu.held_core_ms") == [2_000, 28_000]
-    assert linked.run(task).billed["cpu.held_core_ms"] == 30_000
+    assert linked.run(task).billing.billed["cpu.held_core_ms"] == 30_000
 
 
 def test_the_owners_own_work_has_no_cap(linked: Region, ask: Ask, spec: TaskSpec) -> None:
@@ -293,7 +296,7 @@ def test_native_work_needs_no_federation_and_is_not_told_to_it(
     region.runs_on("n1", order)
     out = region.ends("n1", order)
     assert ask.sent(out, RunUpdate) == []
-    assert region.core.runs == {}
+    assert region.core.runs.by_key == {}
     (end,) = region.records("run_end")
     assert (end["payer"], end["project"]) == ("eu", "eu")
     assert "grant_sha256" not in end

@@ -82,4 +82,4 @@ def test_a_deadline_outlives_a_restart_of_the_region(linked: Region, spec: TaskS
     task, _ = linked.assign(changed(spec, resources=WHOLE), deadline_ms=60_000)
     linked.restart()
     assert linked.core.deadline is not None
-    assert linked.run(task).until_ms - linked.now.utc_ms == 60_000
+    assert linked.run(task).request.deadline_ms - linked.now.utc_ms == 60_000

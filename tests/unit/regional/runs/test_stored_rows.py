@@ -25,7 +25,7 @@ def test_a_run_survives_its_row_at_every_stage(linked: Region, ask: Ask, spec: T
     stages.append(linked.run(task))
     for run in stages:
         assert decode(encode(run)) == run
-    assert stages[-1].outcome is Outcome.FAILED
+    assert stages[-1].result.outcome is Outcome.FAILED
 
 
 def test_fields_of_a_newer_version_are_ignored(linked: Region, spec: TaskSpec) -> None:
@@ -38,12 +38,12 @@ def test_fields_of_a_newer_version_are_ignored(linked: Region, spec: TaskSpec) -
 
 def test_runs_of_one_task_are_listed_in_the_order_of_their_epochs(linked: Region, ask: Ask) -> None:
     task, out = linked.assign(TaskSpec(run=ask.moving().run))
-    first = linked.core.run_of(task)
+    first = linked.core.runs.latest(task)
     (order,) = ask.sent(out, StartRun)
     linked.runs_on("n1", order)
     linked.ends("n1", order, exit_code=1)
     linked.assign(ask.moving(), task, epoch=Epoch(1, 2))
-    assert first.ord < linked.core.run_of(task).ord
+    assert first.ord < linked.core.runs.latest(task).ord
 
 
 def test_pending_usage_is_kept_under_its_rid(linked: Region, ask: Ask, spec: TaskSpec) -> None:

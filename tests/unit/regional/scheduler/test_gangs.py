@@ -153,7 +153,7 @@ def test_a_lost_node_frees_the_others_before_the_gang_starts_anew(pool: Any, ask
         for node in set(pool.links):
             pool.heartbeat(node)
         out = pool.renew()
-    assert pool.core.run_of(task).state in (RunState.QUEUED, RunState.STOPPING)
+    assert pool.core.runs.latest(task).state in (RunState.QUEUED, RunState.STOPPING)
     out = pool.ends(left, order, exit_code=None, signal=15, evidence={"stopped": "1"})
     again = started(ask, out)
     assert set(again) == {"n1", "n2", "n3"} - {gone}
@@ -169,9 +169,12 @@ def test_a_rank_that_gives_up_on_a_silent_one_is_not_to_blame(pool: Any, ask: As
     (gone, _), (left, order) = orders.items()
     pool.detach(gone)
     pool.ends(left, order, exit_code=1)
-    run = pool.core.run_of(task)
-    assert {rank.state for rank in pool.core.ranks(run)} == {RunState.QUEUED, RunState.STOPPING}
-    assert not any(left in rank.excluded for rank in pool.core.ranks(run))
+    run = pool.core.runs.latest(task)
+    assert {rank.state for rank in pool.core.runs.ranks(run)} == {
+        RunState.QUEUED,
+        RunState.STOPPING,
+    }
+    assert not any(left in rank.excluded for rank in pool.core.runs.ranks(run))
 
 
 def test_a_gang_that_waits_can_be_cancelled(pool: Any, ask: Ask) -> None:

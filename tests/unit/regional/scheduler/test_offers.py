@@ -79,7 +79,7 @@ def test_an_assignment_uses_its_hold(linked: Region, ask: Ask, spec: TaskSpec) -
     assert _offer(linked, ask, _request("o2", 4)).units_now == 0
     for _ in range(3):
         linked.assign(spec, offer="o1")
-    assert linked.core.running == 4
+    assert linked.core.pool.placed_runs == 4
 
 
 def test_a_shape_that_no_node_could_ever_run_is_refused(linked: Region, ask: Ask) -> None:

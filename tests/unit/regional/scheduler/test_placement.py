@@ -9,8 +9,8 @@ from intertie.model.states import RunState
 from intertie.runtime.effects import Tick
 from intertie.values import changed
 from regional.domain.events import CreateNative
-from regional.domain.scheduler import loop
-from regional.domain.scheduler.resources import best
+from regional.domain.scheduler.resources import best_fit
+from regional.domain.scheduler.resources import best_fit as scheduling
 from tests.support.regional import Ask, Region
 
 GIB = 1 << 30
@@ -195,8 +195,8 @@ def test_placement_of_many_alike_runs_looks_at_their_line_once(
 
     def look(*arguments: Any) -> Any:
         looks.append(1)
-        return best(*arguments)
+        return best_fit(*arguments)
 
-    monkeypatch.setattr(loop, "best", look)
+    monkeypatch.setattr(scheduling, "best_fit", look)
     region.assign(_cpu(3))
     assert len(looks) == 2

@@ -2,7 +2,7 @@
 
 from intertie.model.federation_session import HighWater, LeaseGrant
 from intertie.store.codec import decoder, encode
-from regional.domain.session import HIGH_WATER
+from regional.domain.rows import HIGH_WATER
 from tests.support.regional import Region
 
 

@@ -3,14 +3,10 @@
 from intertie.model.federation_session import CancelRun, LeaseGrant
 from intertie.model.token import Epoch
 from intertie.store.codec import decoder, encode
-from regional.domain.events import (
-    Alarm,
-    CloseFederationSession,
-    FederationConnected,
-    FederationMessage,
-    RenewalSent,
-)
-from regional.domain.failures.owner import LEADER, Leader
+from regional.domain.effects import Alarm, CloseFederationSession
+from regional.domain.events import FederationConnected, FederationMessage, RenewalSent
+from regional.domain.rows import LEADER
+from regional.domain.session import Leader
 from tests.support.regional import Ask, Region
 
 

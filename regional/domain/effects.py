@@ -1,0 +1,125 @@
+"""The effects that the region's core returns, and the buffer that collects them.
+
+The runtime commits durable effects first and dispatches external effects only after the commit.
+"""
+
+from collections.abc import Sequence
+
+from intertie.errors import IntertieError
+from intertie.metering import records
+from intertie.metering.records import Body
+from intertie.model.agent_session import FromRegionToAgent
+from intertie.model.circuit_breaker import CircuitBreakerChanged
+from intertie.model.federation_session import FromRegion
+from intertie.ports import Now
+from intertie.runtime.effects import CheckOwnership, Durable, Fail, Reply, Reserve, Write
+from intertie.values import Value
+from regional.domain.events import OperatorRequest
+from regional.domain.rows import PENDING, REQUESTS, SHARD
+from regional.domain.settings import Site
+
+
+class ToFederation(Value, frozen=True, kw_only=True):
+    """Send a message to the federation. It is dropped if the session has ended."""
+
+    session_id: int
+    message: FromRegion
+
+
+class ToNode(Value, frozen=True, kw_only=True):
+    """Send a message to a node. It is dropped if the session has ended."""
+
+    node: str
+    session_id: int
+    message: FromRegionToAgent
+
+
+class CloseFederationSession(Value, frozen=True, kw_only=True):
+    """Close a federation session and reconnect."""
+
+    session_id: int
+    reason: str
+
+
+class RejectNode(Value, frozen=True, kw_only=True):
+    """Close the session of a node because `run` may be alive under another supervisor."""
+
+    node: str
+    session_id: int
+    run: str
+
+
+class ReconnectNodes(Value, frozen=True, kw_only=True):
+    """Close all agent sessions, so that the agents reconnect and report their runs again."""
+
+    reason: str
+
+
+class UsagePending(Value, frozen=True, kw_only=True):
+    """Wake the sequencer: `count` usage records were added."""
+
+    count: int
+
+
+class Alarm(Value, frozen=True, kw_only=True):
+    """Report a problem that needs an operator. `kind` is the metric label."""
+
+    kind: str
+    message: str
+    node: str = ""
+
+
+ExternalEffect = (
+    ToFederation
+    | ToNode
+    | CloseFederationSession
+    | RejectNode
+    | ReconnectNodes
+    | UsagePending
+    | Alarm
+    | CircuitBreakerChanged
+)
+RegionEffect = Durable | Reply | Fail | ExternalEffect
+
+
+class EffectBuffer:
+    """Holds the time of the event that is being handled, and collects its effects."""
+
+    def __init__(self, site: Site, now: Now) -> None:
+        self.now = now
+        self._site = site
+        self._effects: list[RegionEffect] = []
+        self._usage_count = 0
+
+    def begin(self, now: Now) -> None:
+        """Start collecting for a new event."""
+        self.now, self._effects, self._usage_count = now, [], 0
+
+    def finish(self) -> Sequence[RegionEffect]:
+        """Return the effects of the current event, in order."""
+        if self._usage_count:
+            self.emit(UsagePending(count=self._usage_count))
+        if self._effects and self._site.is_shared:
+            # A scheduler that was replaced without noticing must not send anything. It would grant
+            # leases that its successor does not wait for, and stop the successor's runs as orphans.
+            self.emit(CheckOwnership(SHARD))
+        return self._effects
+
+    def emit(self, effect: RegionEffect) -> None:
+        """Add an effect."""
+        self._effects.append(effect)
+
+    def add_usage(self, body: Body) -> None:
+        """Store a usage record for the sequencer."""
+        assert body["region"] == self._site.region, "a region meters only its own usage"
+        self.emit(Write(SHARD, PENDING, body["rid"], records.pending_bytes(body)))
+        self._usage_count += 1
+
+    def reply(self, request: OperatorRequest, value: object, *, result: str) -> None:
+        """Answer a request with `value`. A retry with the same request ID gets `result`."""
+        self.emit(Reserve(SHARD, REQUESTS, request.request_id, request.request_digest, result))
+        self.emit(Reply(request.correlation_id, value))
+
+    def fail(self, request: OperatorRequest, cause: IntertieError) -> None:
+        """Answer a request with an error."""
+        self.emit(Fail(request.correlation_id, cause))

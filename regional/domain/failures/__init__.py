@@ -1,1 +1,0 @@
-"""What failures mean to the region: signatures, quarantined nodes, vouched deaths. Pure."""

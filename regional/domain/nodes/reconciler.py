@@ -1,0 +1,123 @@
+"""Reconcile the runs that a node reports with the runs that the region placed on it."""
+
+from dataclasses import dataclass
+
+from intertie.model.agent_session import AckRun, AgentHello, AgentRun, AgentRunUpdate, StopRun
+from intertie.model.states import RUN_TRANSITIONS, Outcome, RunState
+from intertie.model.token import Token
+from intertie.values import changed
+from regional.domain.effects import EffectBuffer
+from regional.domain.nodes.fencing import Fencing, incarnation_of, is_dead
+from regional.domain.nodes.pool import Node, NodePool
+from regional.domain.restore.status import RestoreStatus
+from regional.domain.runs.completion import RunCompletion
+from regional.domain.runs.controller import RunController
+from regional.domain.runs.lifecycle import placement_age_ms, transition
+from regional.domain.runs.run import RegionRun
+from regional.domain.runs.store import RunStore
+
+
+@dataclass(eq=False)
+class RunReconciler:
+    """Applies the run inventory in a node's hello, and its later run updates."""
+
+    effects: EffectBuffer
+    runs: RunStore
+    pool: NodePool
+    restore: RestoreStatus
+    controller: RunController
+    completion: RunCompletion
+    fencing: Fencing
+
+    def reconcile(self, node: Node) -> None:
+        """Adopt the runs of a node that has just connected, resend commands, and stop orphans."""
+        reported = {(run.task, run.token): run for run in node.hello.runs}
+        for run in self.pool.runs_on(node.id):
+            if (agent_run := reported.pop((run.task, run.token), None)) is not None:
+                self._adopt(run, agent_run, node.hello)
+            elif not self.restore.is_held(run):  # A held run may have ended since the backup.
+                self._handle_missing(run, node.hello)
+        node.has_unknown_runs = self.restore.in_progress and bool(reported)
+        for orphan in reported.values():
+            self.stop_orphan(node.id, orphan.task, orphan.token, orphan.state)
+        for run in self.pool.runs_on(node.id):
+            if run.wait is not None:
+                self.controller.update(run, transition(run, run.state, wait=None))
+        self.controller.update_stop_messages(node.id)
+        for run in self.fencing.unconfirmed_placements(node.hello):
+            self._probe(run)
+
+    def _adopt(self, run: RegionRun, agent_run: AgentRun, hello: AgentHello) -> None:
+        self.fencing.on_run_listed(run, hello, agent_run.state)
+        if agent_run.needs_start_command:
+            self.controller.send_start(run)  # The agent attaches it to the existing process.
+        if run.stop is not None:
+            self.controller.send_stop(run)
+
+    def _handle_missing(self, run: RegionRun, hello: AgentHello) -> None:
+        if not run.has_started and run.stop is None:
+            self.controller.resend_start(run)
+        elif not run.has_started:
+            self.controller.send_stop(run)  # The start command may still wait for the node's disk.
+        elif run.placement.incarnation != incarnation_of(hello) and is_dead(run, hello):
+            self.completion.mark_lost(run, "its node restarted without it")
+        elif not run.placement.unkillable:  # An unkillable process can outlive the node's record.
+            self._probe(run)
+
+    def _probe(self, run: RegionRun) -> None:
+        """Ask a node to confirm that a run is dead. Absence from its hello does not prove that.
+
+        A node answers a stop command for an unknown run with an ENDED update and `lost` evidence.
+        """
+        command = StopRun(
+            task=run.task,
+            token=run.token,
+            outcome=Outcome.LOST,
+            reason="the node does not list it",
+            notice_ms=0,
+        )
+        self.pool.send(run.node, command)
+
+    def on_run_update(self, node: Node, update: AgentRunUpdate) -> None:
+        """Apply a state change that a node reports. Ignore duplicate and late reports."""
+        run = self.runs.find_on_node(node.id, update.task, update.token)
+        if run is None or not run.is_live:
+            self.stop_orphan(node.id, update.task, update.token, update.state)
+            return
+        if update.state is RunState.ENDED:
+            self.completion.on_ended(run, update)
+            return
+        placement = run.placement
+        state = RunState.STOPPING if run.stop is not None else update.state
+        if state not in RUN_TRANSITIONS[run.state]:
+            state = run.state
+        just_started = bool(update.started_ms) and not placement.started_ms
+        unkillable = placement.unkillable or bool(update.evidence.get("unkillable"))
+        if state is run.state and not just_started and unkillable == placement.unkillable:
+            return
+        placement = changed(
+            placement,
+            started_ms=placement.started_ms or update.started_ms,
+            resumed_step=update.resumed_step or placement.resumed_step,
+            unkillable=unkillable,
+            staging_ms=(
+                placement_age_ms(run, self.effects.now) if just_started else placement.staging_ms
+            ),
+        )
+        self.controller.update(run, transition(run, state, placement=placement))
+
+    def stop_orphan(self, node_id: str, task: str, token: Token, state: RunState) -> None:
+        """Stop a placement that a node should not have, or acknowledge it if it has ended."""
+        if self.restore.in_progress:
+            return  # It may be valid but newer than the backup.
+        if state is RunState.ENDED:
+            self.pool.send(node_id, AckRun(task=task, token=token))
+            return
+        command = StopRun(
+            task=task,
+            token=token,
+            outcome=Outcome.SUPERSEDED,
+            reason="a newer placement exists",
+            notice_ms=0,
+        )
+        self.pool.send(node_id, command)

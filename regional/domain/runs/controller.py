@@ -1,0 +1,139 @@
+"""Start and stop runs: store the change, report it to the federation and command the nodes."""
+
+from dataclasses import dataclass
+
+from intertie.model.states import RunState
+from intertie.model.token import Token
+from intertie.values import changed
+from regional.domain.effects import EffectBuffer
+from regional.domain.nodes.fencing import Fencing
+from regional.domain.nodes.pool import NodePool
+from regional.domain.runs import lifecycle, usage
+from regional.domain.runs.commands import ZonePaths, start_command, stop_command
+from regional.domain.runs.lifecycle import transition
+from regional.domain.runs.run import RegionRun, StopRequest
+from regional.domain.runs.store import RunStore
+from regional.domain.session import FederationSession
+from regional.domain.settings import Timing
+
+
+@dataclass(eq=False)
+class RunController:
+    """Sends start and stop commands. Lost commands are sent again when the node reconnects."""
+
+    timing: Timing
+    effects: EffectBuffer
+    runs: RunStore
+    pool: NodePool
+    session: FederationSession
+    fencing: Fencing
+    region: str
+    zone_paths: ZonePaths
+
+    def __post_init__(self) -> None:
+        self._deferred_starts: dict[str, Token] = {}
+
+    def update(self, before: RegionRun, after: RegionRun) -> None:
+        """Store a change of a rank and report it to the federation."""
+        self.runs.save(before, after)
+        self.session.report(after)
+
+    def finish(self, before: RegionRun | None, after: RegionRun) -> None:
+        """Store an ended rank together with its end record, and report it."""
+        assert not after.is_live, "the run has not ended"
+        self.runs.save(before, after, [usage.run_end_body(after, self.region)])
+        self.session.report(after)
+        self.runs.close_if_native(after)
+
+    def node_lease_ms(self) -> int:
+        """Return the lease to grant a node. It never outlasts the region's own (docs/safety.md)."""
+        return min(self.timing.agent_lease_ms, self.session.lease_left_ms())
+
+    # --- start -----------------------------------------------------------------------------------
+
+    def start(self, run: RegionRun) -> None:
+        """Report a run that was just placed, and send a start command for each rank."""
+        self.session.report(run)
+        for rank in self.runs.ranks(run):
+            self.send_start(rank)
+
+    def send_start(self, run: RegionRun) -> None:
+        """Send the start command of a placed rank."""
+        lease_ms = self.node_lease_ms() if run.is_move else 0
+        self.pool.send(run.node, start_command(run, lease_ms, self.zone_paths))
+
+    def resend_start(self, run: RegionRun) -> None:
+        """Resend a start command that was lost, or defer it until the region has a lease."""
+        if not self.session.may_start(run):
+            self._deferred_starts[run.key] = run.token
+        elif (node := self.pool.connected(run.node)) is not None:
+            self.send_start(self.fencing.bind_to_supervisor(run, node.hello))
+
+    def send_deferred_starts(self) -> None:
+        """Send the starts that waited for a lease.
+
+        This is safe because the federation cancels replaced runs before it grants a lease.
+        """
+        deferred, self._deferred_starts = self._deferred_starts, {}
+        for key, token in deferred.items():
+            run = self.runs.get(key)
+            if run is None or run.token != token or run.has_started:
+                continue
+            if run.node and run.is_live and run.stop is None:
+                self.resend_start(run)
+
+    # --- stop ------------------------------------------------------------------------------------
+
+    def stop(self, run: RegionRun, request: StopRequest) -> RegionRun:
+        """Stop all ranks of a run. Return a rank that is still live, or else an ended one."""
+        live = [rank for rank in self.runs.ranks(run) if rank.is_live]
+        assert live, "an ended run cannot be stopped"
+        stopped = [self.stop_rank(rank, request) for rank in live]
+        return next((rank for rank in stopped if rank.is_live), stopped[0])
+
+    def stop_rank(self, run: RegionRun, request: StopRequest) -> RegionRun:
+        """End a queued rank at once, or ask the node to stop a placed one.
+
+        The first stop request decides the outcome, unless it only requeues the rank. A later
+        request can shorten the notice.
+        """
+        assert run.is_live, "an ended run cannot be stopped"
+        after = run
+        if run.state is RunState.QUEUED:
+            assert not run.node, "a queued run has no node"
+            after = lifecycle.end(
+                run,
+                request.outcome,
+                self.effects.now.utc_ms,
+                cause=request.cause,
+                message=request.reason,
+                caused_by_rank=request.caused_by_rank,
+            )
+            self.finish(None, after)
+            return after
+        if run.stop is None or (run.stop.requeue and not request.requeue):
+            message = self._stop_message(run)
+            after = transition(run, RunState.STOPPING, stop=request, message=message)
+            self.update(run, after)
+        elif 0 <= request.notice_ms < stop_command(run, self.timing.notice_ms).notice_ms:
+            after = transition(run, run.state, stop=changed(run.stop, notice_ms=request.notice_ms))
+            self.runs.save(run, after)
+        self.send_stop(after)
+        return after
+
+    def send_stop(self, run: RegionRun) -> None:
+        """Send the stop command of a stopping rank."""
+        self.pool.send(run.node, stop_command(run, self.timing.notice_ms))
+
+    def update_stop_messages(self, node_id: str) -> None:
+        """Refresh the status message of stopping runs after their node connects or disconnects."""
+        for run in self.pool.runs_on(node_id):
+            message = self._stop_message(run)
+            if run.stop is not None and run.message != message:
+                self.update(run, transition(run, run.state, message=message))
+
+    def _stop_message(self, run: RegionRun) -> str:
+        if self.pool.connected(run.node) is not None:
+            return ""
+        limit = "its lease expires" if run.is_move else "the run is confirmed dead"
+        return f"{run.node} is unreachable and may still run it, until it reconnects or {limit}"

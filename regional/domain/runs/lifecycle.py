@@ -1,0 +1,160 @@
+"""State transitions of a run, as pure functions. docs/states.md shows the allowed transitions."""
+
+from intertie.metering.intervals import split_run_time
+from intertie.model.states import FailureClass, Outcome, RunState, check_run
+from intertie.model.token import Token
+from intertie.ports import NS_PER_MS, Now
+from intertie.values import changed
+from regional.domain.runs.run import Attempts, RegionRun, RunPlacement
+
+
+def transition(run: RegionRun, state: RunState, **changes: object) -> RegionRun:
+    """Return the next revision of a live run, in a new state or in the same one."""
+    check_run(run.state, state)
+    assert run.is_live, "an ended run has no transitions"
+    after = changed(run, state=state, revision=run.revision + 1, **changes)
+    assert after.is_live == (after.result.outcome is None), "only an ended run has an outcome"
+    return after
+
+
+def place(
+    run: RegionRun,
+    node: str,
+    incarnation: str,
+    devices: tuple[int, ...],
+    now: Now,
+    *,
+    machine: str,
+    metered_until_ms: int,
+    rendezvous: str = "",
+) -> RegionRun:
+    """Return a queued rank placed on a node, with the next token.
+
+    `metered_until_ms` is the end of the last interval of the runs that have left the node.
+    """
+    assert run.state is RunState.QUEUED, "only a queued run is placed"
+    assert node not in run.attempts.excluded, "an excluded node is never chosen again (I10)"
+    assert len(devices) == run.resources.devices, "a rank gets all of its devices"
+    assert run.stop is None, "a stopping run is not placed"
+    return transition(
+        run,
+        RunState.STAGING,
+        token=Token(run.token.epoch, max(run.token.sub, run.restore.max_lost_sub)).next(),
+        placement=RunPlacement(
+            node=node,
+            incarnation=incarnation,
+            machine=machine,
+            devices=devices,
+            rendezvous=rendezvous,
+            created_ms=now.utc_ms,
+            created_boot_time=f"{_short_boot_id(now)}/{now.boot_ns}",
+        ),
+        attempts=changed(run.attempts, count=run.attempts.count + 1),
+        billing=changed(
+            run.billing, metered_until_ms=max(run.billing.metered_until_ms, metered_until_ms)
+        ),
+        cause="",
+        message="",
+        wait=None,
+    )
+
+
+def requeue(run: RegionRun, message: str, *, cause: str, exclude: bool) -> RegionRun:
+    """Return a placed rank back in the queue. Its work since the last checkpoint counts as lost.
+
+    With `exclude`, the run is never placed on the same node again.
+    """
+    placement, billing = run.placement, run.billing
+    assert run.node, "only a placed run is requeued"
+    assert run.attempts.retries_left > 0, "no local retries are left"
+    assert run.stop is None or run.stop.requeue, "a stopping run is not requeued"
+    return transition(
+        run,
+        RunState.QUEUED,
+        placement=changed(
+            placement,
+            node="",
+            incarnation="",
+            machine="",
+            devices=(),
+            started_ms=0,
+            run_ms=0,
+            checkpointed_ms=0,
+            unkillable=False,
+        ),
+        attempts=changed(
+            _exclude_node(run) if exclude else run.attempts,
+            retries_left=run.attempts.retries_left - 1,
+        ),
+        billing=changed(
+            billing,
+            first_started_ms=billing.first_started_ms or placement.started_ms,
+            earlier_run_ms=run.run_ms,
+            usage_lost=billing.usage_lost or (run.has_started and not placement.usage_complete),
+            lost_ms=billing.lost_ms + placement.unsaved_ms,
+        ),
+        result=changed(run.result, exit_code=None, signal=0),
+        stop=None,
+        wait=None,
+        cause=cause,
+        message=message,
+    )
+
+
+def end(
+    run: RegionRun,
+    outcome: Outcome,
+    now_ms: int,
+    *,
+    cause: str,
+    message: str = "",
+    failure_class: FailureClass | None = None,
+    exclude: bool = False,
+    caused_by_rank: int = -1,
+) -> RegionRun:
+    """Return the ended rank, with its run time split into useful and lost (docs/billing.md).
+
+    With `exclude`, later runs of the task avoid this node too.
+    """
+    time = split_run_time(run.placement.run_ms, run.placement.unsaved_ms, outcome, cause)
+    lost_ms = run.billing.lost_ms + time.lost_ms
+    reclaimed_ms = run.billing.reclaimed_ms + time.reclaimed_ms
+    assert reclaimed_ms <= lost_ms <= run.run_ms, "reclaimed <= lost <= total run time"
+    return transition(
+        run,
+        RunState.ENDED,
+        result=changed(
+            run.result,
+            outcome=outcome,
+            ended_ms=now_ms,
+            failure_class=failure_class,
+            caused_by_rank=caused_by_rank,
+        ),
+        attempts=_exclude_node(run) if exclude else run.attempts,
+        billing=changed(run.billing, lost_ms=lost_ms, reclaimed_ms=reclaimed_ms),
+        cause=cause,
+        message=message,
+        stop=None,
+        wait=None,
+    )
+
+
+def placement_age_ms(run: RegionRun, now: Now) -> int:
+    """Return the time since the current placement was made.
+
+    This uses the boot clock, which is never adjusted. Only after a reboot of the region's host does
+    it fall back to the wall clock.
+    """
+    assert run.attempts.count, "the run was never placed"
+    boot_id, _, created_ns = run.placement.created_boot_time.partition("/")
+    if created_ns and boot_id == _short_boot_id(now):
+        return (now.boot_ns - int(created_ns)) // NS_PER_MS
+    return max(0, now.utc_ms - run.placement.created_ms)
+
+
+def _short_boot_id(now: Now) -> str:
+    return now.boot_id[:8]
+
+
+def _exclude_node(run: RegionRun) -> Attempts:
+    return changed(run.attempts, excluded=tuple(sorted({*run.attempts.excluded, run.node})))

@@ -1,0 +1,149 @@
+"""The open runs of a region. Every change of a run goes through `RunStore.save`.
+
+A guest run stays open until the federation acknowledges its end. A native run is closed as soon as
+its last rank ends. Closed runs exist only in the database.
+"""
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+
+from intertie.metering.grant import SignedGrant
+from intertie.metering.records import Body
+from intertie.model.token import Token
+from intertie.runtime.effects import Erase, Record, Reply, Write
+from regional.domain.effects import EffectBuffer
+from regional.domain.events import PurgeRuns
+from regional.domain.nodes.pool import NodePool
+from regional.domain.rows import DONE, GRANT, LISTED, RUN, SHARD
+from regional.domain.runs.run import RegionRun, key_of
+
+
+@dataclass(eq=False)
+class RunStore:
+    """Indexes the open runs, writes their changes, and keeps node allocations up to date."""
+
+    effects: EffectBuffer
+    pool: NodePool
+    on_change: Callable[[RegionRun], None]
+    """Called after a rank is loaded or changed."""
+    on_release: Callable[[], None]
+    """Called after a rank has left its node."""
+
+    def __post_init__(self) -> None:
+        self.by_key: dict[str, RegionRun] = {}
+        self._latest_keys: dict[str, str] = {}
+
+    def get(self, key: str) -> RegionRun | None:
+        """Return the rank with this key."""
+        return self.by_key.get(key)
+
+    def values(self) -> Collection[RegionRun]:
+        """Return a live view of all ranks."""
+        return self.by_key.values()
+
+    def latest(self, task: str) -> RegionRun | None:
+        """Return rank 0 of the newest open run of a task."""
+        key = self._latest_keys.get(task)
+        return self.by_key.get(key) if key is not None else None
+
+    def ranks(self, run: RegionRun) -> tuple[RegionRun, ...]:
+        """Return the current state of all ranks of a run, in order."""
+        nodes = run.resources.nodes
+        if nodes == 1:
+            return (self.by_key.get(run.key, run),)
+        keys = (key_of(run.task, run.token.epoch, rank) for rank in range(nodes))
+        return tuple(self.by_key[key] for key in keys if key in self.by_key)
+
+    def has_live_rank(self, run: RegionRun) -> bool:
+        """Return whether any rank of a run has not ended."""
+        return any(rank.is_live for rank in self.ranks(run))
+
+    def find_on_node(self, node_id: str, task: str, token: Token) -> RegionRun | None:
+        """Return the rank that is placed on a node, if `token` is its current token (I4)."""
+        head = self.by_key.get(key_of(task, token.epoch))
+        ranks = self.ranks(head) if head is not None else ()
+        return next((run for run in ranks if run.node == node_id and run.token == token), None)
+
+    def load(self, run: RegionRun) -> None:
+        """Add a stored rank at startup."""
+        self._index(run)
+
+    def save(self, before: RegionRun | None, after: RegionRun, usage: Sequence[Body] = ()) -> None:
+        """Store a change of a rank, in one commit with its audit record and its usage records.
+
+        Args:
+            before: The current state, or None to skip the checks against it, as for a new run.
+            after: The new state.
+            usage: The usage records that the change produces.
+        """
+        key = after.key
+        if before is not None:
+            assert before.key == key, "a run keeps its task and epoch"
+            assert before.token <= after.token, "tokens never decrease (I4)"
+            assert before.revision < after.revision, "each change needs a new revision"
+            current = self.by_key.get(key)
+            assert current is before or current == before, "the change is based on a stale state"
+            if before.node and (before.node, before.token) != (after.node, after.token):
+                self._release(before)
+        if not after.is_live and after.node:
+            self._release(after)
+        self._index(after)
+        self.effects.emit(Write(SHARD, RUN, key, after, LISTED, after.ord))
+        if before is None or before.state is not after.state:
+            self.effects.emit(Record(SHARD, key, after.project, _audit_fact(after)))
+        for body in usage:
+            self.effects.add_usage(body)
+
+    def save_grant(self, run: RegionRun, signed: SignedGrant | None) -> None:
+        """Store the grant of a new run. It is purged together with the run."""
+        if signed is not None:
+            self.effects.emit(Write(SHARD, GRANT, run.key, signed))
+
+    def save_closed(self, run: RegionRun) -> None:
+        """Write the row of a closed rank."""
+        assert run.key not in self.by_key, "the run is still open"
+        self.effects.emit(Write(SHARD, DONE, run.key, run, LISTED, run.ord))
+
+    def close(self, run: RegionRun) -> None:
+        """Remove an ended run from memory and store its ranks as closed."""
+        if self._latest_keys.get(run.task) == key_of(run.task, run.token.epoch):
+            del self._latest_keys[run.task]
+        for rank in self.ranks(run):
+            assert not rank.is_live, "a live run cannot be closed"
+            del self.by_key[rank.key]
+            self.effects.emit(Erase(SHARD, RUN, rank.key))
+            self.save_closed(rank)
+
+    def close_if_native(self, run: RegionRun) -> None:
+        """Close a native run if all of its ranks have ended."""
+        if run.native and not self.has_live_rank(run):
+            self.close(run)
+
+    def purge(self, event: PurgeRuns) -> None:
+        """Delete closed runs and their grants."""
+        for key in event.runs:
+            assert key not in self.by_key, "an open run cannot be purged"
+            self.effects.emit(Erase(SHARD, DONE, key))
+            self.effects.emit(Erase(SHARD, GRANT, key))
+        self.effects.emit(Reply(event.correlation_id, len(event.runs)))
+
+    def _index(self, run: RegionRun) -> None:
+        key = run.key
+        self.by_key[key] = run
+        latest = self.latest(run.task)
+        if not run.rank and (latest is None or latest.token.epoch <= run.token.epoch):
+            self._latest_keys[run.task] = key
+        if run.node and run.is_live:
+            self.pool.allocate(run)
+        self.on_change(run)
+
+    def _release(self, run: RegionRun) -> None:
+        self.pool.release(run)
+        self.on_release()
+
+
+def _audit_fact(run: RegionRun) -> dict[str, str]:
+    fact = {"task": run.task, "token": str(run.token), "state": run.state.value}
+    if run.stop is not None:
+        return fact | {"cause": run.stop.cause, "reason": run.stop.reason}
+    return fact if run.is_live else fact | {"cause": run.cause, "reason": run.message}
