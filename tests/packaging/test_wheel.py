@@ -3,9 +3,10 @@
 import tomllib
 import zipfile
 from pathlib import Path
-from typing import Protocol
 
 import pytest
+
+from tests.support.packaging import Installed
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 PACKAGES = {"intertie", "federation", "regional", "edge_agent"}
@@ -35,15 +36,6 @@ print(*sorted({name.split(".")[0] for name in sys.modules} & {"grpc", "google", 
 """
 
 
-class Installed(Protocol):
-    """The fixture of conftest.py."""
-
-    directory: Path
-    python: Path
-
-    def run(self, *command: str | Path) -> str: ...
-
-
 def test_the_wheel_holds_the_four_packages_and_their_licence(wheel: Path) -> None:
     names = zipfile.ZipFile(wheel).namelist()
     tops = {name.split("/")[0] for name in names}
@@ -58,9 +50,9 @@ def test_every_module_imports_without_the_development_tools(installed: Installed
 
 
 def test_a_postgres_store_without_its_extra_names_the_extra(installed: Installed) -> None:
-    told = installed.run(installed.python, "-I", "-c", OPEN_POSTGRES)
-    assert told.startswith("CONFIG_INVALID")
-    assert "intertie[postgres]" in told
+    output = installed.run(installed.python, "-I", "-c", OPEN_POSTGRES)
+    assert output.startswith("CONFIG_INVALID")
+    assert "intertie[postgres]" in output
 
 
 def test_the_newest_allowed_protobuf_is_what_gets_installed(installed: Installed) -> None:
